@@ -8,8 +8,8 @@ pub const ARGUMENTS_MAX: usize = 1000;
 /// The maximum number of values of a JSON or XML document. Lists of numbers in JSON do not count.
 pub(crate) const VALUES_MAX: usize = 20_000;
 pub(crate) const TOO_MANY: Unclear = Unclear::Malformed("its body has more than 20,000 values");
-/// The maximum number of bytes that all names have together. Without it, a long member at the top
-/// of a JSON document would be repeated in the name of each value below.
+/// The maximum total size of all names, in bytes. A long top-level JSON member name is repeated in
+/// the name of every value below it.
 const NAME_BYTES_MAX: usize = 1 << 20;
 
 /// Collects arguments.
@@ -22,18 +22,18 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// A collection for a request that has this number of arguments already.
+    /// Returns a collector for a request that already has `count` arguments.
     pub(crate) fn new(count: usize) -> Self {
         let too_many = Unclear::Malformed("it has more than 1,000 arguments");
         Self { fields: Fields::default(), left: ARGUMENTS_MAX.saturating_sub(count), too_many, name_bytes: 0 }
     }
 
-    /// A collection for the values of a JSON document. Bulk requests have many.
+    /// Returns a collector for JSON values, with a higher limit for bulk requests.
     pub(crate) fn for_json() -> Self {
         Self { fields: Fields::default(), left: VALUES_MAX, too_many: TOO_MANY, name_bytes: 0 }
     }
 
-    /// Adds an argument, and a second one if applications may decode the value again.
+    /// Adds an argument, and also its decoded form if applications may decode it twice.
     pub(crate) async fn add(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {
         let decoded = decode_text(value).await;
         self.push(name, value)?;
@@ -47,7 +47,7 @@ impl Arguments {
         Ok(())
     }
 
-    /// Counts the bytes of a name that is kept for a value.
+    /// Counts a stored name against the size limit for names.
     pub(crate) fn count_name(&mut self, name: &[u8]) -> Result<(), Unclear> {
         self.name_bytes += name.len();
         if self.name_bytes > NAME_BYTES_MAX {
@@ -56,7 +56,7 @@ impl Arguments {
         Ok(())
     }
 
-    /// Counts something else that is like an argument, such as a file.
+    /// Counts another item, such as a file, against the argument limit.
     pub(crate) fn count(&mut self) -> Result<(), Unclear> {
         self.left = self.left.checked_sub(1).ok_or(self.too_many)?;
         Ok(())

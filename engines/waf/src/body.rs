@@ -46,7 +46,7 @@ impl Request {
             Syntax::Form => {
                 form::read(&raw, &mut arguments).await?;
                 form::check_charset(&arguments)?;
-                // `curl -d` calls every body a form, so applications accept JSON and XML with this type.
+                // `curl -d` labels any body as a form, so applications accept JSON and XML here.
                 read_document(&raw, Syntax::guess(&raw), &mut body).await?;
             }
             Syntax::Multipart => {

@@ -4,9 +4,9 @@
 /// that exceptions remain valid when a rule set is added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rule {
-    /// Its number in exceptions.
+    /// The rule id, for exceptions.
     pub id: u32,
-    /// Its tag in exceptions.
+    /// The rule tag, for exceptions.
     pub tag: &'static str,
 }
 
@@ -16,7 +16,7 @@ pub(crate) const SQL: Rule = Rule { id: 942_100, tag: "attack-sqli" };
 /// Finds cross-site scripting.
 pub(crate) const SCRIPT: Rule = Rule { id: 941_100, tag: "attack-xss" };
 
-/// Finds requests that applications may read in different ways.
+/// Finds ambiguous requests, which applications may parse differently.
 pub(crate) const UNCLEAR: Rule = Rule { id: 200_002, tag: "attack-protocol" };
 
 /// The rule in findings about requests that are too large or too slow to be inspected. It has no

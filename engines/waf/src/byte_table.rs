@@ -1,7 +1,7 @@
-//! Tables with an element for each byte.
+//! Lookup tables indexed by byte.
 
-/// Computes an array with an element for each byte, at compile time. Looking an element up needs no
-/// branch, which the processor could not predict in a text.
+/// Builds a 256-entry lookup table at compile time. A lookup avoids branches, which the CPU could
+/// not predict on text.
 macro_rules! byte_table {
     (|$byte:ident| $element:expr) => {{
         let mut $byte = 0_u8;

@@ -11,7 +11,7 @@ const CHUNK_BYTES: usize = 4 << 10;
 /// can move that start past `chunk.end`.
 pub(crate) type Convert = fn(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize;
 
-/// The progress with one value.
+/// The progress of converting one value.
 #[derive(Debug, Default)]
 pub(crate) struct Conversion {
     read: usize,
@@ -19,7 +19,7 @@ pub(crate) struct Conversion {
 }
 
 impl Conversion {
-    /// Prepares for another value.
+    /// Resets the state for the next value.
     pub(crate) fn clear(&mut self) {
         self.read = 0;
         self.output.clear();

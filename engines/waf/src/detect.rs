@@ -15,17 +15,17 @@ use crate::{
     work::{Progress, Work, Yielded},
 };
 
-/// The maximum number of findings of a request. The rest is then not inspected.
+/// The maximum number of findings per request. Inspection stops at this limit.
 pub const FINDINGS_MAX: usize = 100;
 /// The score of a finding. Critical rules in CRS have the same score.
 pub const CRITICAL: u32 = 5;
-/// The maximum number of bytes that are kept of a value.
+/// The maximum size of a value excerpt in a finding, in bytes.
 const VALUE_MAX: usize = 100;
-/// The time for looking at a value, and for each of its bytes, in nanoseconds.
+/// The cost per inspected value, and per byte, in nanoseconds.
 const VALUE_COST: usize = 20;
 const BYTE_COST: usize = 1;
 
-/// Something suspicious in a request.
+/// A rule match in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// The id of the rule.
@@ -34,14 +34,13 @@ pub struct Finding {
     pub target: String,
     /// The part of the value around the match.
     pub value: String,
-    /// The part that shows the attack.
+    /// The matched text.
     pub matched: String,
-    /// How much it adds to the score of the request.
+    /// The points added to the request's anomaly score.
     pub score: u32,
 }
 
-/// Returns the finding for a body that applications may read in different ways, unless an exception
-/// for `REQUEST_BODY` ignores it.
+/// Returns the finding for an ambiguous body, unless an exception for `REQUEST_BODY` suppresses it.
 pub fn unclear_body(reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
     unclear(Variable::Body, reason, exceptions)
 }
@@ -68,9 +67,9 @@ fn unclear(variable: Variable, reason: Unclear, exceptions: &[Exception]) -> Opt
 /// part is done.
 #[derive(Debug, Default)]
 pub struct Detection {
-    /// The sections that are left of the part.
+    /// The remaining sections of the current part (head or body).
     sections: &'static [Section],
-    /// The next value of the first section. For segments, it is an offset in the path.
+    /// The index of the next value in the current section. For segments, an offset in the path.
     index: usize,
     /// The decoded path.
     path: Vec<u8>,
@@ -80,7 +79,7 @@ pub struct Detection {
     work: Work,
 }
 
-/// Some values of a request.
+/// A group of request values that are inspected together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Section {
     Path,
@@ -104,34 +103,34 @@ struct Value<'a> {
     bytes: &'a [u8],
 }
 
-/// The searches in one value.
+/// The state of the searches in one value.
 #[derive(Debug)]
 struct Searches {
-    /// The rules that are left.
+    /// The rules that have not run yet.
     rules: &'static [Rule],
     /// The value after a second decoding.
     decoded: Conversion,
-    /// True if the first rule has found nothing in the value itself.
+    /// True once the current rule has moved on from the raw value to its decoded form.
     reads_decoded: bool,
     sql: SqlSearch,
     script: ScriptSearch,
 }
 
 impl Detection {
-    /// Begins an inspection that may need this multiple of the work for a body of 256 KiB.
+    /// Starts an inspection. Its work limit is `work_factor` times the limit for a 256 KiB body.
     pub fn new(work_factor: usize) -> Self {
         let mut work = Work::for_level(1);
         work.multiply_max(work_factor);
         Self { work, ..Self::default() }
     }
 
-    /// Begins with the path, the query, the cookies, and the headers that applications often store.
+    /// Starts inspecting the path, query, cookies, and headers that applications often store.
     pub fn begin_head(&mut self, request: &Request) {
         self.path = decode_path(request.path());
         self.begin(&[Section::Path, Section::Segments, Section::Headers, Section::Cookies, Section::Query]);
     }
 
-    /// Begins with the values of the body, and the names of its files.
+    /// Starts inspecting the body's values and file names.
     pub fn begin_body(&mut self) {
         self.begin(&[Section::Arguments, Section::FileNames, Section::XmlTexts, Section::XmlAttributes]);
     }
@@ -140,7 +139,7 @@ impl Detection {
         (self.sections, self.index, self.current) = (sections, 0, None);
     }
 
-    /// Continues the part, and returns after about this work, in nanoseconds.
+    /// Continues the current part for about `work` nanoseconds.
     pub fn advance(&mut self, request: &Request, exceptions: &[Exception], work: usize) -> Progress {
         self.work.begin_turn(work);
         let path = take(&mut self.path);
@@ -268,11 +267,11 @@ impl Section {
     fn rules(self, Value { variable, name, bytes }: Value<'_>) -> &'static [Rule] {
         match self {
             Self::Headers if !matches!(name, b"user-agent" | b"referer") => &[],
-            // Most values are harmless because of their bytes alone.
+            // Fast path: alphanumeric values are harmless.
             _ if bytes.iter().all(u8::is_ascii_alphanumeric) => &[],
             Self::Segments => &[SQL],
-            // A random session id such as `9--rrsH8…` is no comment of SQL. It would lock out its
-            // user.
+            // A random session id such as `9--rrsH8…` looks like an SQL comment, and would lock out
+            // its user.
             _ if (variable == Variable::Cookie && is_token(bytes)) || is_password(bytes) => &[SCRIPT],
             _ => &[SQL, SCRIPT],
         }
@@ -298,13 +297,13 @@ impl Searches {
     }
 }
 
-/// True for long values that are only base64.
+/// True for long values with only base64 characters.
 fn is_token(value: &[u8]) -> bool {
     value.len() >= 16 && value.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_=.".contains(byte))
 }
 
-/// True for texts such as `Secret!@#`, with which many passwords end. No database accepts `!@#`
-/// after a name or number, unless a quote before makes it a text.
+/// True for values such as `Secret!@#`, a common password ending. No database accepts `!@#` after a
+/// name or number, unless an earlier quote opens a string.
 fn is_password(value: &[u8]) -> bool {
     let mut rests = memchr::memchr_iter(b'!', value).filter_map(|at| value.split_at_checked(at));
     let before = rests.find(|(_, rest)| rest.starts_with(b"!@#")).map(|(before, _)| before);

@@ -9,7 +9,7 @@ use crate::{
     work::{Work, Yielded},
 };
 
-/// The time for decoding a byte again, in nanoseconds.
+/// The cost per byte of a second decoding, in nanoseconds.
 const BYTE_COST: usize = 2;
 
 /// Decodes a name or value of a form: `+` is a space, and `%27` a quote. A percent sign without two
@@ -29,9 +29,9 @@ pub(crate) fn decode_path(text: &[u8]) -> Vec<u8> {
     conversion::run(|text, chunk, output| convert_percent(text, chunk, output, b'+'), text)
 }
 
-/// Returns a value after a second decoding, or `None` if that changes nothing. Some applications
-/// decode twice, know `%u0027`, ignore zeros, or replace wide characters such as `＜`. If it yields,
-/// call it again with the same value and conversion.
+/// Decodes a value a second time. Returns `None` if nothing changes. Some applications decode
+/// twice, accept `%u0027`, drop null bytes, or map fullwidth characters such as `＜` to ASCII. After
+/// a yield, call it again with the same value and conversion.
 pub(crate) fn decode_again<'c>(
     value: &[u8],
     conversion: &'c mut Conversion,
@@ -47,9 +47,8 @@ pub(crate) fn decode_again<'c>(
     Ok((conversion.output.len() < value.len()).then_some(&conversion.output))
 }
 
-/// Returns a text without the escapes of JSON (`\u0027`), and without characters that have more
-/// bytes in UTF-8 than they need, which some old applications accept. Returns `None` if it has
-/// neither.
+/// Decodes JSON escapes (`\u0027`) and overlong UTF-8, which some old applications accept. Returns
+/// `None` if the text has neither.
 pub(crate) async fn decode_text(text: &[u8]) -> Option<Vec<u8>> {
     memchr3(b'\\', 0xc0, 0xc1, text)?;
     Some(conversion::run_yielding(convert_characters, text).await)
@@ -71,7 +70,7 @@ fn convert_percent(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>, plus:
     })
 }
 
-/// Also decodes the escapes that only some applications know, and removes zeros.
+/// Also decodes non-standard escapes, and removes null bytes.
 fn convert_tolerantly(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(text, chunk, |first, after| {
         let escape = match (first, after) {
@@ -79,7 +78,7 @@ fn convert_tolerantly(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
                 number(digits, 4).map(|(code, after)| (narrow(code), after))
             }
             (b'%', digits) => escaped_byte(digits),
-            // The three bytes of the characters from U+FF01 to U+FF5E.
+            // The UTF-8 encoding of the fullwidth forms U+FF01 to U+FF5E.
             (0xef, [0xbc, low @ 0x81..=0xbf, after @ ..]) => Some((low - 0x60, after)),
             (0xef, [0xbd, low @ 0x80..=0x9e, after @ ..]) => Some((low - 0x20, after)),
             _ => None,
@@ -92,7 +91,7 @@ fn convert_tolerantly(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
     })
 }
 
-/// Decodes `\u0027`, and characters with too many bytes.
+/// Decodes `\u0027` and overlong UTF-8.
 fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(text, chunk, |first, after| {
         let character = match (first, after) {
@@ -126,8 +125,8 @@ pub(crate) fn number(text: &[u8], len: usize) -> Option<(u16, &[u8])> {
     Some((u16::try_from(digits.iter().try_fold(0, append)?).ok()?, after))
 }
 
-/// Returns the byte that old applications use for a character. Wide forms of ASCII characters, such as
-/// `＜`, become these characters.
+/// Returns the byte that old applications truncate a character to. Fullwidth forms such as `＜` map
+/// to ASCII.
 fn narrow(code: u16) -> u8 {
     let [high, low] = code.to_be_bytes();
     if high == 0xff && low <= 0x5e { low.wrapping_add(0x20) } else { low }

@@ -18,7 +18,7 @@ impl Exception {
     /// `ARGS:comment` or `REQUEST_COOKIES:/^pref_/`. Without a target, the rules ignore the request.
     ///
     /// # Errors
-    /// A text that says which rule or target is wrong.
+    /// A message that names the invalid rule or target.
     pub fn for_rules(ids: &[u32], target: Option<&str>) -> Result<Self, String> {
         if let Some(unknown) = ids.iter().find(|id| RULES.iter().all(|rule| rule.id != **id)) {
             let known = RULES.map(|rule| rule.id.to_string()).join(", ");
@@ -30,7 +30,7 @@ impl Exception {
     /// Makes an exception for rules with a tag, such as `attack-sqli`.
     ///
     /// # Errors
-    /// A text that says that the tag or target is wrong.
+    /// A message that names the invalid tag or target.
     pub fn for_tag(tag: &str, target: Option<&str>) -> Result<Self, String> {
         let rules: Vec<u32> = RULES.iter().filter(|rule| rule.tag == tag).map(|rule| rule.id).collect();
         if rules.is_empty() {

@@ -4,11 +4,11 @@ use std::{ops::Range, sync::Arc};
 
 /// Above this size in bytes, the buffer reserves its maximum capacity at once.
 const COPIED_BYTES_MAX: usize = 64 << 10;
-/// The capacity that is then reserved, in bytes. Unused capacity takes no physical memory, but
+/// The capacity reserved at that point, in bytes. Unused capacity takes no physical memory, but
 /// outgrown buffers do.
 const ROOM_BYTES: usize = 2 << 20;
 
-/// A named value: an argument, a header or a cookie. Both are decoded, and may hold any bytes.
+/// An argument, header or cookie. Its name and value are decoded, and may hold any bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Field {
     /// The name.
@@ -24,7 +24,7 @@ impl Field {
     }
 }
 
-/// A list of names and values. It needs 8 bytes for each field besides the text, since a body can
+/// A compact list of names and values. The overhead is only 8 bytes per field, since a body can
 /// have 20,000 fields.
 #[derive(Debug, Clone, Default)]
 pub struct Fields {

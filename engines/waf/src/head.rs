@@ -99,8 +99,8 @@ async fn read_path_parameters(path: &[u8], arguments: &mut Arguments) -> Result<
     Ok(())
 }
 
-/// Reads the cookies with quotes in a `Cookie` header as old applications do (RFC 2109, section 4.4): a value
-/// can contain `;`, and escapes such as `\"` or `\074`.
+/// Parses quoted cookies as old applications do (RFC 2109, section 4.4): a value can contain `;`,
+/// and escapes such as `\"` or `\074`.
 fn quoted_cookies_of(header: &[u8]) -> impl Iterator<Item = Field> {
     let mut rest = header;
     std::iter::from_fn(move || {

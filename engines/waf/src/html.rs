@@ -1,8 +1,7 @@
-//! Finds cross-site scripting (XSS).
-//!
-//! A value is read as a part of an HTML page: between tags, and in an attribute with each kind of
-//! quote. An attack adds an element, attribute or address that can run a script. This is the method
-//! of [libinjection](https://github.com/libinjection/libinjection) by Nick Galbreath.
+//! Finds cross-site scripting (XSS). \n A value is parsed as an HTML fragment: between tags, and in
+//! an attribute with each kind of quote. An attack adds an element, attribute or URL that can run a
+//! script. This is the method of [libinjection](https://github.com/libinjection/libinjection) by
+//! Nick Galbreath.
 
 mod names;
 mod parts;
@@ -17,7 +16,7 @@ use self::{
 };
 use crate::work::{Work, Yielded};
 
-/// The time for a step through the HTML, and for each of its bytes, in nanoseconds.
+/// The cost per tokenizer step, and per byte, in nanoseconds.
 const STEP_COST: usize = 30;
 const BYTE_COST: usize = 2;
 /// The HTML contexts in which each value is parsed.
@@ -29,18 +28,18 @@ const CONTEXTS: [Context; 5] = [
     Context::Attribute(b'`'),
 ];
 
-/// Finds cross-site scripting in a value. Returns the part that shows it.
+/// Finds cross-site scripting in a value. Returns the range of the match.
 pub fn find_script(value: &[u8]) -> Option<Range<usize>> {
     ScriptSearch::default().advance(value, &mut Work::unlimited()).unwrap_or_default()
 }
 
-/// A search for cross-site scripting. It can yield between two parts of the HTML.
+/// A search for cross-site scripting. It can yield between HTML tokens.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptSearch {
     /// The index in [`CONTEXTS`].
     context: usize,
     suspended: Option<Position>,
-    /// The effect and the start of the attribute whose value comes next.
+    /// The risk and the offset of the attribute whose value comes next.
     attribute: Option<(Effect, usize)>,
 }
 

@@ -3,7 +3,7 @@
 pub use crate::fields::{Field, Fields};
 use crate::unclear::Unclear;
 
-/// A request, with everything that rules can ask for.
+/// A request, with everything that rules can inspect.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     /// The id that the gateway gives to the request.
@@ -36,9 +36,9 @@ pub enum Syntax {
     /// The body is missing or not inspected.
     #[default]
     None,
-    /// A form of a web page.
+    /// A URL-encoded form.
     Form,
-    /// A form with files, or another body with parts.
+    /// A multipart body, such as a form with files.
     Multipart,
     /// JSON.
     Json,
@@ -46,10 +46,10 @@ pub enum Syntax {
     Xml,
 }
 
-/// A body, taken apart.
+/// A parsed body.
 #[derive(Debug, Clone, Default)]
 pub struct Body {
-    /// The syntax by which the body was read.
+    /// The syntax that the body was parsed as.
     pub syntax: Syntax,
     /// The raw body. Empty if it is not inspected.
     pub raw: Vec<u8>,
@@ -68,9 +68,9 @@ pub struct Body {
 /// A file in a multipart body.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct File {
-    /// The field of the form.
+    /// The name of the form field.
     pub field: Vec<u8>,
-    /// The name that the client gives to the file.
+    /// The file name that the client sent.
     pub name: Vec<u8>,
     /// The length in bytes.
     pub len: usize,

@@ -23,8 +23,8 @@ use self::{
 };
 use crate::work::{Work, Yielded};
 
-/// The ways in which a value is read. The second of each pair is only needed if it finds other
-/// comments.
+/// The contexts in which a value is parsed. The second of each pair (MySQL) is only needed if MySQL
+/// would see different comments.
 const CONTEXTS: [Context; 5] = [
     Context { quote: 0, is_mysql: false },
     Context { quote: 0, is_mysql: true },
@@ -33,7 +33,7 @@ const CONTEXTS: [Context; 5] = [
     Context { quote: b'"', is_mysql: true },
 ];
 
-/// Finds SQL injection in a value. Returns the part that shows it.
+/// Finds SQL injection in a value. Returns the range of the match.
 pub fn find_sql(value: &[u8]) -> Option<Range<usize>> {
     SqlSearch::default().advance(value, &mut Work::unlimited()).unwrap_or_default()
 }
@@ -93,8 +93,8 @@ fn is_attack(value: &[u8], folded: &Folded<'_>) -> bool {
     words::is_attack(fingerprint) && !is_harmless(value, tokens, folded.count)
 }
 
-/// True for texts that people write, although some attacks have the same fingerprint. `count` is
-/// the number of tokens before they were reduced.
+/// True for ordinary text that shares its fingerprint with an attack. `count` is the number of
+/// tokens before folding.
 fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
     use Kind::{Comment, Keyword, Logic, Number, Operator, Text, Union, Variable, Word};
     // SQL Server does not log statements with this word.
@@ -119,7 +119,7 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
         }
         [_, second] => second.text().len() > 2 && second.first() == b'-',
         [first, middle, last] => match (first.kind, middle.kind, last.kind) {
-            // `foo' + 'bar` continues a text. `'foo' + 'bar'` may be a quotation.
+            // `foo' + 'bar` continues a string literal. `'foo' + 'bar'` may be a quotation.
             (Text, Operator | Logic, Text) => {
                 !(first.opening == 0 && last.closing == 0 && first.closing == last.opening)
             }

@@ -6,7 +6,7 @@ use regex::bytes::{Regex, RegexBuilder};
 /// each level. The Core Rule Set 4 needs about 40.
 pub(crate) const REGEX_LEVELS_MAX: u32 = 64;
 
-/// The maximum number of bytes of a name that a finding has.
+/// The maximum length of a name in a finding, in bytes.
 const NAME_BYTES_MAX: usize = 100;
 
 /// The kind of a value.
@@ -34,7 +34,7 @@ use Variable::{
     XmlAttribute, XmlText,
 };
 
-/// The names in exceptions. The first one with a variable is also its name in findings.
+/// The variable names in exceptions. Findings use the first name listed for a variable.
 const NAMES: [(&str, &[Variable]); 15] = [
     ("REQUEST_FILENAME", &[Path]),
     ("REQUEST_HEADERS", &[Header]),
@@ -62,10 +62,10 @@ impl Variable {
     }
 }
 
-/// Writes a value as exceptions name it: `ARGS:comment`. A name that the parser would change, that is not
-/// UTF-8, or that is long becomes a pattern: `ARGS:/^\x27a$/`.
+/// Formats a target in exception syntax: `ARGS:comment`. A name that is long, is not UTF-8, or
+/// would not parse back unchanged becomes a regex: `ARGS:/^\x27a$/`.
 pub(crate) fn format_target(variable: &str, name: &[u8]) -> String {
-    // An exception for `ARGS` would be for all arguments, and not only for those without a name.
+    // A bare `ARGS` would exclude all arguments, and not only the unnamed ones.
     let has_names = matches!(variable, "ARGS" | "ARGS_GET" | "ARGS_POST" | "REQUEST_COOKIES" | "FILES");
     if name.is_empty() && !has_names {
         return variable.to_owned();

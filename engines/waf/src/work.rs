@@ -1,11 +1,10 @@
-//! Counts the work of an inspection, which yields after each turn and stops at a limit.
+//! Meters the work of an inspection, which yields after each time slice and stops at a limit.
 
-/// The maximum work for a request at level 1 of paranoia, in nanoseconds. Most harmless texts of
-/// 256 KiB need up to three quarters of it if no transition is known yet. English texts with
-/// findings need nine tenths.
+/// The work limit per request at paranoia level 1, in nanoseconds. With a cold DFA cache, most
+/// harmless texts of 256 KiB need up to 75% of it. English texts with findings need 90%.
 const WORK_MAX: usize = 25_000_000;
 
-/// The size from which a list grows only once more, in bytes.
+/// From this size on, a list is reallocated only once more, in bytes.
 const COPIED_BYTES_MAX: usize = 128 << 10;
 /// The maximum capacity that such a list reserves, in bytes.
 const ROOM_BYTES_MAX: usize = 64 << 20;
@@ -17,12 +16,12 @@ pub enum Progress {
     Done,
     /// Let other requests run, and then call `advance` again.
     More,
-    /// The request needs more work than it may have. Refuse it: attackers send such requests to get
-    /// past rules, or to keep the gateway busy.
+    /// The request exceeds its work limit. Reject it: attackers send such requests to bypass rules,
+    /// or to keep the gateway busy.
     TooMuch,
 }
 
-/// The inspection has used up its turn, or all of its work. The function that returns this has
+/// The inspection has used up its time slice or its work limit. The function that returns this has
 /// saved its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Yielded;
@@ -37,7 +36,7 @@ pub(crate) struct Work {
 }
 
 impl Work {
-    /// Returns the counter for a request. Each further level of paranoia allows half as much again.
+    /// Returns the meter for a request. Each higher paranoia level allows 50% more work.
     pub(crate) fn for_level(paranoia: u8) -> Self {
         Self { max: WORK_MAX / 2 * (usize::from(paranoia) + 1), ..Self::default() }
     }
@@ -71,17 +70,17 @@ impl Work {
         self.done = self.done.saturating_add(work);
     }
 
-    /// Allows this much work until the inspection next yields.
+    /// Starts a time slice with this much work.
     pub(crate) fn begin_turn(&mut self, work: usize) {
         self.turn_end = self.done.saturating_add(work).min(self.max);
     }
 
-    /// Returns the work that is left for this turn.
+    /// Returns the work left in this time slice.
     pub(crate) fn left(&self) -> usize {
         self.turn_end.saturating_sub(self.done)
     }
 
-    /// Fails if the turn is over.
+    /// Fails if the time slice is used up.
     pub(crate) fn check(&self) -> Result<(), Yielded> {
         if self.done < self.turn_end { Ok(()) } else { Err(Yielded) }
     }
@@ -98,12 +97,12 @@ impl Work {
         more + (self.max.saturating_sub(self.done) / cost).min(ROOM_BYTES_MAX / size_of::<T>())
     }
 
-    /// Ends the inspection, because its next step would need too much.
+    /// Ends the inspection, because its next step would exceed the work limit.
     pub(crate) fn exhaust(&mut self) {
         (self.turn_end, self.max) = (0, 0);
     }
 
-    /// True if the request needs more work than it may have.
+    /// True if the request has exceeded its work limit.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.done >= self.max
     }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};
 /// The minimum number of bytes that a parser reads before it yields again.
 const STEP_BYTES: usize = 1 << 10;
 
-/// Makes a parser yield at regular distances in its input.
+/// Makes a parser yield at regular intervals of its input.
 #[derive(Debug, Default)]
 pub(crate) struct YieldPoints {
     yielded_at: usize,
@@ -30,7 +30,7 @@ impl YieldPoints {
     }
 }
 
-/// The input for a third-party parser. Makes the parser yield at regular distances.
+/// The input for a third-party parser. Makes the parser yield at regular intervals.
 #[derive(Debug)]
 pub(crate) struct YieldingInput<'a> {
     rest: &'a [u8],

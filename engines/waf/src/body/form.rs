@@ -3,10 +3,8 @@
 use super::media_type;
 use crate::{arguments::Arguments, escapes::decode_form, unclear::Unclear, yielding::YieldPoints};
 
-/// Reads the arguments of a form or query.
-///
-/// Where frameworks differ, an argument is added for each reading: some also split at `;`, and some
-/// take a text without `=` as a value, not as a name.
+/// Parses the arguments of a form or query. \n Where frameworks differ, each interpretation becomes
+/// an argument: some also split at `;`, and some treat a field without `=` as a value, not a name.
 pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     let (mut yielding, mut read) = (YieldPoints::default(), 0);
     for pair in text.split(|byte| *byte == b'&') {
@@ -27,15 +25,15 @@ async fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear
         return arguments.add(&decode_form(name).await, &decode_form(value).await).await;
     }
     let text = decode_form(pair).await;
-    // Letters and digits are harmless, whatever they are.
+    // Alphanumeric text is harmless, as a name or as a value.
     if !text.iter().all(u8::is_ascii_alphanumeric) {
         arguments.add(b"", &text).await?;
     }
     arguments.add(&text, b"").await
 }
 
-/// Returns an error if the field `_charset_`, with which browsers name the charset of a form, has a
-/// value that is not allowed.
+/// Fails if the `_charset_` field, in which browsers declare a form's charset, has a value that is
+/// not allowed.
 pub(super) fn check_charset(arguments: &Arguments) -> Result<(), Unclear> {
     let charsets = arguments.fields().iter().filter(|(name, _)| *name == b"_charset_");
     charsets
@@ -43,7 +41,7 @@ pub(super) fn check_charset(arguments: &Arguments) -> Result<(), Unclear> {
         .try_for_each(|(_, value)| media_type::check_charset(value))
 }
 
-/// Splits a text at the first of these bytes.
+/// Splits at the first `separator`.
 pub(crate) fn split_once(text: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
     let at = memchr::memchr(separator, text)?;
     Some((text.get(..at)?, text.get(at + 1..)?))

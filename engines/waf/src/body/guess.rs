@@ -6,9 +6,9 @@ use crate::{request::Syntax, yielding::YieldPoints};
 const NAME_MAX: usize = 64;
 
 impl Syntax {
-    /// Returns the syntax that the beginning of a body has, or `None` if it is no form, JSON or XML. Many
-    /// applications read such a body without looking at its type. White space alone is taken for JSON, since
-    /// anything can follow.
+    /// Guesses the syntax from the start of a body: form, JSON, XML, or else `None`. Many
+    /// applications parse such a body regardless of its type. White space alone counts as JSON,
+    /// since anything can follow.
     pub fn guess(beginning: &[u8]) -> Self {
         let wide = wide_characters(beginning).map(without_wide_padding);
         let text = skip_padding(wide.as_ref().map_or(beginning, String::as_bytes));
@@ -38,7 +38,7 @@ fn skip_padding(text: &[u8]) -> &[u8] {
     text.get(padding..).unwrap_or_default()
 }
 
-/// Returns enough of a text in UTF-16 or UTF-32 to guess its syntax.
+/// Decodes enough of a UTF-16 or UTF-32 body, after its padding, to guess its syntax.
 fn without_wide_padding(characters: impl Iterator<Item = char>) -> String {
     let mut characters = characters.peekable();
     characters.next_if_eq(&'\u{feff}');

@@ -12,8 +12,8 @@ use crate::{
 const CHECKED_BYTES: usize = 8 << 10;
 const INVALID: Unclear = Unclear::Malformed("its body is not valid JSON");
 
-/// Reads the values of a document. Their names are the paths to them, as `json.items.0.name`. All
-/// members of the same name are read, since parsers disagree on which one counts.
+/// Reads the values of a document, each named by its path, such as `json.items.0.name`. All
+/// duplicate members are read, since parsers disagree on which one wins.
 pub(super) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     check_utf8(text).await?;
     let mut reader = Reader::new(text);
@@ -54,8 +54,8 @@ pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> R
     Ok(())
 }
 
-/// Reads the text between each two quotes. A quote in a comment can turn an opening quote into a
-/// closing one, so both kinds count.
+/// Reads the text between each pair of consecutive quotes. A quote in a comment can swap opening
+/// and closing quotes, so text on both sides counts.
 async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Result<(), Unclear> {
     let Some(start) = memchr::memchr(quote, text) else { return Ok(()) };
     let mut bytes = text.get(start..).unwrap_or_default().iter().copied();
@@ -82,12 +82,12 @@ async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Resul
     Ok(())
 }
 
-/// An object or array that has not ended.
+/// An open object or array.
 #[derive(Debug)]
 struct Container {
     /// The length of its name.
     name_len: usize,
-    /// The index of the present value. `None` for an object.
+    /// The index of the current element. `None` for an object.
     index: Option<usize>,
 }
 
@@ -98,7 +98,7 @@ struct Reader<'a> {
     yielding: YieldPoints,
     /// The end of the last value that was read completely.
     value_end: usize,
-    /// The name of the present value.
+    /// The name of the current value.
     name: Vec<u8>,
     open: Vec<Container>,
 }
@@ -149,8 +149,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a value. Returns `true` after the beginning of an object or array, whose first value
-    /// is next.
+    /// Reads a value. Returns `true` if it opened an object or array, whose first value is next.
     async fn value(&mut self, arguments: &mut Arguments) -> Result<bool, Unclear> {
         let first = self.next_byte().ok_or(INVALID)?;
         let text = match first {
@@ -159,7 +158,7 @@ impl<'a> Reader<'a> {
                 let is_empty = self.next_byte() == Some(if first == b'{' { b'}' } else { b']' });
                 if is_empty {
                     self.at += 1;
-                    // Its name may be an attack.
+                    // The name itself may carry an attack.
                     arguments.add(&self.name, b"").await?;
                     return Ok(false);
                 }
@@ -188,8 +187,8 @@ impl<'a> Reader<'a> {
         Ok(false)
     }
 
-    /// True for an element of a list that is not the first one, and whose name has nothing else
-    /// that is new. Numbers there are harmless, and there can be many, such as coordinates.
+    /// True for an array element after the first whose name differs only in the index. Numbers
+    /// there are harmless, and can be numerous, such as coordinates.
     fn is_further_element(&self) -> bool {
         self.open.iter().rev().map_while(|container| container.index).any(|index| index > 0)
     }
@@ -263,7 +262,7 @@ impl<'a> Reader<'a> {
                     }
                     self.at = before;
                 }
-                // Browsers send half a character if a script has cut a text.
+                // Browsers send a lone surrogate if a script has truncated a string.
                 char::from_u32(high.into()).unwrap_or(char::REPLACEMENT_CHARACTER)
             }
             _ => return Err(INVALID),
@@ -307,7 +306,7 @@ impl<'a> Reader<'a> {
         Ok(literal)
     }
 
-    /// Skips up to this number of bytes. Returns how many it has skipped.
+    /// Skips up to `max` matching bytes, and returns their count.
     fn skip(&mut self, is_skipped: impl Fn(u8) -> bool, max: usize) -> usize {
         let count = self.rest().iter().take(max).take_while(|byte| is_skipped(**byte)).count();
         self.at += count;

@@ -2,8 +2,7 @@
 
 use crate::unclear::Unclear;
 
-/// The charsets that CRS allows. ASCII characters have the same bytes in each of them, so that nothing
-/// can hide.
+/// The charsets that CRS allows. All are ASCII-compatible, so attacks can't hide in them.
 const CHARSETS: [&str; 6] = ["utf-8", "utf8", "us-ascii", "iso-8859-1", "iso-8859-15", "windows-1252"];
 
 /// The maximum number of parameters of a media type. Each one is compared with all earlier ones.
@@ -73,8 +72,8 @@ impl MediaType {
     }
 }
 
-/// True if parsers that only search a `Content-Type` for the word `boundary` find this boundary, too. PHP
-/// takes the value after the first occurrence, and Rack the value after the last one, up to `;` or `,`.
+/// True if naive parsers, which search `Content-Type` for `boundary`, find this same boundary. PHP
+/// takes the first occurrence and Rack the last, up to `;` or `,`.
 fn is_only_boundary(content_type: &str, boundary: &str) -> bool {
     let lower = content_type.to_ascii_lowercase();
     let first = content_type.find("boundary").or_else(|| lower.find("boundary")).unwrap_or_default();
@@ -98,7 +97,7 @@ fn parameter_value(text: &str) -> Option<(&str, &str)> {
     if let Some(quoted) = text.strip_prefix('"') {
         let (value, after) = quoted.split_once('"')?;
         let after = after.trim_ascii_start();
-        // Only some parsers know escapes in quotes.
+        // Only some parsers support escapes in quoted strings.
         let is_clear = !value.contains('\\') && (after.is_empty() || after.starts_with(';'));
         return is_clear.then_some((value, after));
     }

@@ -1,7 +1,6 @@
-//! Bodies with several parts (RFC 7578 and RFC 2046).
-//!
-//! Parsers tolerate different errors, and attackers hide values in the differences. So everything
-//! that browsers and HTTP libraries don't send is an error.
+//! Multipart bodies (RFC 7578 and RFC 2046). \n Parsers tolerate different errors, and attackers
+//! hide values in the differences. So anything that browsers and HTTP libraries don't send is an
+//! error.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use memchr::memmem;
@@ -17,8 +16,7 @@ use crate::{
 
 /// The maximum length of a boundary.
 const BOUNDARY_BYTES_MAX: usize = 70;
-/// The maximum length of a head of a part, in bytes. The name of the part is copied for each
-/// header.
+/// The maximum size of a part's headers, in bytes. The part's name is copied for each header.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADER: Unclear = Unclear::Malformed("a part of its body has a malformed header");
 const TWO_NAMES: Unclear = Unclear::Malformed("a part of its body has two names");
@@ -93,7 +91,7 @@ async fn read_part(part: &[u8], arguments: &mut Arguments, body: &mut Body) -> R
         arguments.count_name(&name)?;
         body.part_headers.push(&name, format!("{header}: {value}").as_bytes());
     }
-    // Some frameworks also read parts without a name, or of other multipart types than forms.
+    // Some frameworks also read unnamed parts, and multipart types other than `form-data`.
     let is_file = part.file.is_some() || (name.is_empty() && !is_text);
     if !is_file || part.may_be_field {
         arguments.add(&name, content).await?;
@@ -152,7 +150,7 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
             "name" => part.name = Some(value.to_owned()),
             "filename" => part.file = Some(value.to_owned()),
             "filename*" => {
-                // Before `filename`, its quotes could hide that parameter.
+                // If it precedes `filename`, its quotes could hide that parameter.
                 part.may_be_field |= part.file.is_none();
                 encoded_file = Some(value);
             }
@@ -165,7 +163,7 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
     }
     match (&part.file, encoded_file) {
         (None, Some(encoded)) => part.file = Some(encoded.to_owned()),
-        // .NET sends the same name in both ways.
+        // .NET sends the same name in both `filename` and `filename*`.
         (Some(file), Some(encoded)) => part.file = Some(common_name(file, encoded).ok_or(TWO_NAMES)?),
         (_, None) => {}
     }
@@ -189,7 +187,7 @@ fn parameter_value(text: &str, is_encoded: bool) -> Option<(&str, &str)> {
     let Some(quoted) = text.strip_prefix('"') else {
         let (value, after) = text.split_once(';').unwrap_or((text, ""));
         let value = value.trim_ascii();
-        // Some parsers know single quotes.
+        // Some parsers treat single quotes as quoting.
         return (is_token(value) && (is_encoded || !value.contains('\''))).then_some((value, after));
     };
     let (value, after) = quoted.split_once('"')?;

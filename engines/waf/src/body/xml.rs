@@ -1,7 +1,5 @@
-//! XML, as lists of its texts and attributes.
-//!
-//! Parsers that build a tree and resolve namespaces need quadratic time for elements with many
-//! attributes. So this reads one token after another.
+//! XML, as lists of its text nodes and attribute values. \n Parsers that build a tree and resolve
+//! namespaces need quadratic time for elements with many attributes. So this is a streaming parser.
 
 use std::borrow::Cow;
 
@@ -24,8 +22,8 @@ use crate::{
 
 /// The length from which a text is decoded and normalised in chunks, in bytes.
 const CHUNK_BYTES: usize = 2 << 10;
-/// In UTF-8, a document can be longer by this number of bytes, or by a quarter. Some steps can't
-/// yield, and must not take three times as long because of a charset.
+/// Converting to UTF-8 may grow a document by this many bytes, or by a quarter. Some steps can't
+/// yield, and a charset must not triple their time.
 const GROWTH_BYTES_MAX: usize = 64 << 10;
 const INVALID: Unclear = Unclear::Malformed("its body is not valid XML");
 const DEFINITION: Unclear = Unclear::Malformed("its body has a document type definition");
@@ -58,7 +56,7 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
     if encodings.any(|other| other != encoding) {
         return Err(CHARSETS);
     }
-    // Parsers would read a text with zeros as UTF-16.
+    // Parsers would read a document with null bytes as UTF-16.
     if raw.contains(&0) {
         return Err(INVALID);
     }
@@ -85,7 +83,7 @@ async fn read_events(text: &str, allows_html: bool, body: &mut Body) -> Result<(
     loop {
         buffer.clear();
         let event = reader.read_event_into_async(&mut buffer).await.map_err(|error| match error {
-            // The library can miss the end of a valid definition that it reads in several steps.
+            // The library can miss the end of a valid DTD that spans several reads.
             Error::Syntax(SyntaxError::UnclosedDoctype) => DEFINITION,
             _ => INVALID,
         })?;
@@ -105,7 +103,7 @@ async fn read_events(text: &str, allows_html: bool, body: &mut Body) -> Result<(
                 depth = depth.saturating_sub(1);
                 document.end_text()?;
             }
-            // A comment within a text does not divide it.
+            // A comment does not split a text node.
             Event::Comment(_) | Event::PI(_) | Event::Decl(_) => {}
             // Such a body may really be JSON or a form.
             Event::Text(text) if depth == 0 && !text.trim_ascii().is_empty() => {
@@ -155,7 +153,7 @@ fn declared_charset(raw: &[u8]) -> Result<Option<&'static Encoding>, Unclear> {
     Ok(Encoding::for_label(name.as_bytes()))
 }
 
-/// Returns the first chunk of a text, and the rest. The cut is not in a reference or in `\r\n`.
+/// Splits off the first chunk, but never inside an entity reference or `\r\n`.
 fn split_chunk(text: &str, has_references: bool) -> (&str, &str) {
     if text.len() <= CHUNK_BYTES {
         return (text, "");
@@ -198,8 +196,7 @@ impl Document<'_> {
     async fn element(&mut self, element: &BytesStart<'_>) -> Result<(), Unclear> {
         self.end_text()?;
         let (mut yielding, mut read) = (YieldPoints::default(), 0);
-        // The library finds repeated names with a hash function for which attackers can compute
-        // collisions.
+        // The library's own duplicate check uses a hash that attackers can make collide.
         let mut names = AHashSet::new();
         for attribute in element.attributes().with_checks(false) {
             let Attribute { key, value } = attribute.map_err(|_| INVALID)?;
@@ -216,7 +213,7 @@ impl Document<'_> {
         Ok(())
     }
 
-    /// Adds the text before a tag, unless it only indents the tag.
+    /// Adds the text before a tag, unless it is only indentation.
     fn end_text(&mut self) -> Result<(), Unclear> {
         if !self.text.trim_ascii().is_empty() {
             self.count()?;

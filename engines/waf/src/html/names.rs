@@ -1,4 +1,4 @@
-//! Elements, attributes and addresses that can run scripts.
+//! Elements, attributes and URLs that can run scripts.
 
 use std::sync::LazyLock;
 
@@ -26,7 +26,7 @@ const ELEMENTS: [&[u8]; 20] = [
     b"xss",
 ];
 
-/// How the names of events begin that can run a script, without the `on` of their attributes.
+/// Name prefixes of event handler attributes, without the leading `on`.
 const EVENTS: &str = "\
     abort activ add after animation audio auto auxclick before begin blocked blur bounce boundary buffer \
     cached cancel canplay cell change charging check click close command complete composition connect content \
@@ -48,7 +48,7 @@ static EVENTS_BY_LETTER: LazyLock<[Vec<&[u8]>; 26]> = LazyLock::new(|| {
     std::array::from_fn(|at| (b'a'..=b'z').nth(at).into_iter().flat_map(begins_with).collect())
 });
 
-/// Attributes with an address, which a browser may load or run.
+/// Attributes with a URL, which a browser may load or run.
 const ADDRESSES: [&[u8]; 16] = [
     b"action",
     b"background",
@@ -71,11 +71,11 @@ const ADDRESSES: [&[u8]; 16] = [
 /// The prefixes of URLs that run scripts or embed a document.
 const SCHEMES: [&[u8]; 4] = [b"data", b"java", b"vbscript", b"view-source"];
 
-/// The maximum number of parts between the zeros of a name that are looked up. This can't yield, so
-/// a name with more parts counts as an attack.
+/// The maximum number of null-separated parts of a name that are looked up. The lookup can't yield,
+/// so a name with more parts counts as an attack.
 const NAME_PARTS_MAX: usize = 1_000;
 
-/// The danger of an attribute.
+/// How an attribute can be used for an attack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     /// Its value can't run a script.
@@ -88,7 +88,7 @@ pub(super) enum Effect {
     Name,
 }
 
-/// The first letters of a name in lower case, without zeros, which old browsers ignore.
+/// The start of a name in lower case, without null bytes, which old browsers ignore.
 #[derive(Debug)]
 struct Letters {
     letters: [u8; Self::MAX],
@@ -96,7 +96,7 @@ struct Letters {
 }
 
 impl Letters {
-    /// More than all known names have.
+    /// Longer than any known name.
     const MAX: usize = 24;
 
     fn new(name: &[u8]) -> Self {
@@ -122,7 +122,7 @@ impl Letters {
     }
 }
 
-/// True if an event with this name, in lower case, can run a script.
+/// True if this lower-case name begins with the name of a known event.
 fn begins_event(name: &[u8]) -> bool {
     let letter = name.first().and_then(|first| first.checked_sub(b'a'));
     let known = letter.and_then(|letter| EVENTS_BY_LETTER.get(usize::from(letter)));
@@ -142,7 +142,7 @@ pub(super) fn effect(name: &[u8]) -> Effect {
     if effect != Effect::None || memchr::memchr(0, name).is_none() {
         return effect;
     }
-    // Some browsers ignored zeros, and others began a new attribute.
+    // Some browsers ignored null bytes, and others began a new attribute at them.
     let mut parts = name.split(|byte| *byte == 0).filter(|part| part.len() > 1);
     let found = parts.by_ref().take(NAME_PARTS_MAX).map(effect_of).find(|effect| *effect != Effect::None);
     found.unwrap_or_else(|| if parts.next().is_some() { Effect::Script } else { Effect::None })
@@ -168,7 +168,7 @@ fn effect_of(name: &[u8]) -> Effect {
     }
 }
 
-/// True if an address can run a script.
+/// True if a URL can run a script.
 pub(super) fn is_dangerous_address(address: &[u8]) -> bool {
     let start = address.iter().position(|byte| (33..127).contains(byte)).unwrap_or(address.len());
     let mut rest = address.get(start..).unwrap_or_default();
@@ -177,7 +177,7 @@ pub(super) fn is_dangerous_address(address: &[u8]) -> bool {
         rest = rest.get(len..)?;
         Some(character)
     });
-    // Browsers ignore tabs and line breaks in addresses, and spaces before them.
+    // Browsers ignore tabs and line breaks in URLs, and leading spaces.
     let characters = characters.filter(|character| *character > 32);
     let letters = Letters::from_bytes(characters.map_while(|character| u8::try_from(character).ok()));
     SCHEMES.iter().any(|scheme| letters.get().starts_with(scheme))

@@ -1,4 +1,4 @@
-//! Splits HTML into its parts, as browsers do, and as old browsers did.
+//! Tokenizes HTML as current and old browsers do.
 
 use std::ops::Range;
 
@@ -9,11 +9,11 @@ use memchr::{memchr, memmem};
 pub(super) enum Context {
     /// Between tags.
     Text,
-    /// In the value of an attribute, with this quote. 0 stands for no quote.
+    /// In an attribute value with this quote character, or 0 if it is unquoted.
     Attribute(u8),
 }
 
-/// A part of a page, with its offset in the value.
+/// An HTML token, with its range in the value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Part {
     /// The name of an element.
@@ -28,13 +28,13 @@ pub(super) enum Part {
     Doctype(Range<usize>),
 }
 
-/// The kind of text that is expected next.
+/// The tokenizer state.
 #[derive(Debug, Clone, Copy)]
 enum State {
     Text,
     Attribute,
     AfterAttributeName,
-    /// The value of an attribute that has this quote. The quote was read.
+    /// In an attribute value, after this opening quote.
     Value(u8),
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// Returns the beginning of a value.
+    /// Returns the start position for a context.
     pub(super) fn new(context: Context) -> Self {
         let state = match context {
             Context::Text => State::Text,
@@ -58,7 +58,7 @@ impl Position {
     }
 }
 
-/// Reads the parts of a value. Looks at each byte a few times at most.
+/// The HTML tokenizer. It reads each byte only a few times.
 #[derive(Debug)]
 pub(super) struct Parts<'a> {
     value: &'a [u8],
@@ -80,7 +80,7 @@ impl<'a> Parts<'a> {
         self.at >= self.value.len() && !matches!(self.state, State::Value(_))
     }
 
-    /// Reads up to the end of the next part at most.
+    /// Advances by at most one token.
     pub(super) fn step(&mut self) -> Option<Part> {
         match self.state {
             State::Text => {
@@ -104,7 +104,7 @@ impl<'a> Parts<'a> {
         self.value.get(self.at..).unwrap_or_default()
     }
 
-    /// Returns the text up to this end, and continues after it.
+    /// Returns the range up to the delimiter `end`, and skips the delimiter.
     fn until(&mut self, end: &[u8]) -> Range<usize> {
         let start = self.at.min(self.value.len());
         let found =
@@ -117,7 +117,7 @@ impl<'a> Parts<'a> {
         start..start + len
     }
 
-    /// Returns the text up to a byte that ends it.
+    /// Returns the range up to the first byte for which `is_end` is true.
     fn take(&mut self, is_end: impl Fn(u8) -> bool) -> Range<usize> {
         let start = self.at.min(self.value.len());
         let len = self.rest().iter().position(|byte| is_end(*byte)).unwrap_or(self.rest().len());
@@ -125,7 +125,7 @@ impl<'a> Parts<'a> {
         start..self.at
     }
 
-    /// Skips spaces. Old browsers also ignore zeros.
+    /// Skips white space, and null bytes, which old browsers ignore.
     fn skip_spaces(&mut self) {
         self.take(|byte| !is_space(byte) && byte != 0);
     }
@@ -191,7 +191,7 @@ impl<'a> Parts<'a> {
         Some(Part::Comment(self.comment()))
     }
 
-    /// Reads a comment that ends with `-->` or `-!>`. Old browsers ignore zeros between the dashes.
+    /// Reads a comment up to `-->` or `-!>`. Old browsers ignore null bytes between the dashes.
     fn comment(&mut self) -> Range<usize> {
         let start = self.at;
         while let Some(found) = self.rest().iter().position(|byte| *byte == b'-') {
@@ -227,7 +227,7 @@ impl<'a> Parts<'a> {
         if self.byte() == Some(b'=') {
             self.at += 1;
             self.skip_spaces();
-            // Old browsers know a third quote.
+            // Old browsers also accept backticks as quotes.
             let quote = self.byte().filter(|byte| matches!(byte, b'"' | b'\'' | b'`'));
             self.at += usize::from(quote.is_some());
             self.state = State::Value(quote.unwrap_or_default());

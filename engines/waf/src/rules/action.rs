@@ -22,7 +22,7 @@ pub(super) struct Actions {
     /// `None` for `block`, which follows `SecDefaultAction`.
     pub decision: Option<Decision>,
     pub skip_after: Option<String>,
-    /// The number of rules that `skip` leaves out.
+    /// The number of rules that `skip` jumps over.
     pub skip: Option<usize>,
     pub is_chain: bool,
     pub captures: bool,
@@ -85,7 +85,7 @@ impl Actions {
             "t" => self.transforms.push(Transform::parse(value)?),
             "setvar" => self.effects.push(Effect::parse_variable(value, names)?),
             "ctl" => self.effects.extend(Effect::parse_control(value, names)?),
-            // They only describe the rule, or ask for logs that the gateway doesn't write.
+            // These actions are only metadata, or request logs that the gateway doesn't write.
             "accuracy" | "auditlog" | "logdata" | "maturity" | "noauditlog" | "rev" | "severity"
             | "status" | "ver" => {}
             _ => return Err(Problem::unsupported(&format!("the action {name} is not supported"))),

@@ -16,13 +16,12 @@ use super::{
 };
 use crate::target::format_target;
 
-/// The time for a variable whose name has macros, and for each byte of a macro's result, in
-/// nanoseconds.
+/// The cost per variable name with macros, and per byte of a macro's expansion, in nanoseconds.
 const VARIABLE_COST: usize = 250;
 const MACRO_BYTE_COST: usize = 2;
 
 impl Run<'_> {
-    /// Returns a variable that rules set, and the value from which they computed it.
+    /// Returns a TX variable, and the request value that it derives from.
     pub(super) fn variable(&mut self, id: TxId) -> (Content, Origin) {
         if let Some(known) = self.state.variables.get(id) {
             return known;
@@ -65,7 +64,7 @@ impl Run<'_> {
         self.state.variables.set(id, content, origin);
     }
 
-    /// Returns the changed content of a variable, and the value of the request that led to it.
+    /// Returns a variable's content after a change, and the request value that caused it.
     fn changed(&mut self, before: Content, change: &Change) -> (Content, Origin) {
         let origin = self.state.matches.last().map(|found| found.origin).unwrap_or_default();
         let content = match change {
@@ -84,7 +83,7 @@ impl Run<'_> {
         (content, origin)
     }
 
-    /// Sets `TX:0` to the part that matches, and the next numbers to the groups.
+    /// Sets `TX:0` to the whole match, and `TX:1` and later to the capture groups.
     pub(super) fn set_captures(&mut self, found: Match, groups: &[Option<Range<usize>>]) {
         let group = |index: usize| groups.get(index).cloned().flatten();
         for number in 0..CAPTURES as usize {
@@ -103,7 +102,7 @@ impl Run<'_> {
         let score = std::mem::take(&mut self.state.points);
         self.state.score = self.state.score.saturating_add(score);
         let rule = &self.step.rule;
-        // A refusal needs an explanation, also if its rules have `nolog`.
+        // A rule that denies or adds to the score is reported even with `nolog`.
         let is_reported = rule.is_logged || score > 0 || rule.decision == Decision::Deny;
         if !is_reported || self.state.findings.len() >= FINDINGS_MAX {
             return;
@@ -112,7 +111,7 @@ impl Run<'_> {
         let message = String::from_utf8_lossy(&start(&self.render(&rule.message))).into_owned();
         let (texts, found) = (&self.state.texts, self.state.matches.last());
         let origin = found.map(|found| found.origin).unwrap_or_default();
-        // A count without a name, as `&ARGS`, is about all values.
+        // A count without a selector, such as `&ARGS`, refers to all values.
         let target = match texts.bytes(origin.name) {
             b"" if origin.is_count => origin.variable.to_owned(),
             name => format_target(origin.variable, name),
@@ -129,7 +128,7 @@ impl Run<'_> {
         });
     }
 
-    /// Returns a text with the values of its macros.
+    /// Expands the macros in a template.
     pub(super) fn render<'t>(&mut self, template: &'t Template) -> Cow<'t, [u8]> {
         template.render(|target, output| {
             // Actions can't yield, and each can double a variable.

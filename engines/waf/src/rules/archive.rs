@@ -10,12 +10,12 @@ use super::problem::Problem;
 /// The maximum size of an archive, unpacked.
 pub const UNPACKED_MAX: u64 = 16 * 1024 * 1024;
 
-/// The files of a rule set, by their names without folders of the archive: `rules/sql.conf`.
+/// The files of a rule set, by their path relative to its root: `rules/sql.conf`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Files(BTreeMap<String, Vec<u8>>);
 
 impl Files {
-    /// Reads a release of CRS (`coreruleset-4.25.0.tar.gz`), or an archive with the same folders:
+    /// Reads a release of CRS (`coreruleset-4.25.0.tar.gz`), or an archive with the same layout:
     /// `crs-setup.conf` or `crs-setup.conf.example`, `plugins/*.conf`, `rules/*.conf`, and the
     /// files with phrases next to them (`*.data`). Other files are ignored.
     ///
@@ -59,8 +59,8 @@ impl Files {
         self.0.insert(name.into(), content.into());
     }
 
-    /// Returns the name that a file of a folder has in the rule set, or `None` if the rule set doesn't need
-    /// it. `path` can begin with other folders: `coreruleset-4.25.0/rules/sql.conf`.
+    /// Returns a file's name in the rule set, or `None` if the file is not needed. `path` may have
+    /// leading directories: `coreruleset-4.25.0/rules/sql.conf`.
     pub fn name_of(path: &str) -> Option<String> {
         let (folder, file) = path.rsplit_once('/').unwrap_or(("", path));
         let folder = folder.rsplit('/').next().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Limits the memory and time for reading and compiling a rule set. The size of its files is no such limit:
-//! a short rule can repeat a file of phrases, double a variable, or add targets to all other rules.
+//! Limits the memory and time for compiling a rule set. File size is no bound: a short rule can
+//! repeat a phrase file, double a variable, or add targets to all other rules.
 
 use std::cell::Cell;
 

@@ -55,7 +55,7 @@ impl ByteSet {
         if text.len() < 256 {
             text.iter().copied().for_each(insert);
         } else {
-            // Setting a flag doesn't wait for the byte before, as changing a word does.
+            // Flags avoid the data dependency between consecutive updates of one word.
             let mut flags = [false; 256];
             let mut set =
                 |byte: &u8| flags.get_mut(usize::from(*byte)).into_iter().for_each(|flag| *flag = true);
@@ -109,7 +109,7 @@ impl ByteSet {
     }
 }
 
-/// Returns the numbers of the bits that are set.
+/// Returns the positions of the set bits.
 #[inline]
 pub(super) fn bits(mut word: u64) -> impl Iterator<Item = u8> {
     std::iter::from_fn(move || {

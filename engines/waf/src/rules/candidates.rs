@@ -14,7 +14,7 @@ use super::{
 };
 use crate::work::Yielded;
 
-/// The time for looking at a variable, and for each byte of its name, in nanoseconds.
+/// The cost per variable, and per byte of its name, in nanoseconds.
 const VARIABLE_COST: usize = 60;
 const NAME_BYTE_COST: usize = 2;
 
@@ -29,8 +29,7 @@ pub(super) struct Candidate {
     pub origin: Origin,
 }
 
-/// The values of a target that rules have computed, or the number of its values. Collecting them
-/// can yield.
+/// A target's derived values: computed by rules, or a count. Collecting them can yield.
 #[derive(Debug, Default)]
 pub(super) struct Derived {
     candidates: SmallVec<[Candidate; 1]>,
@@ -67,8 +66,7 @@ impl Run<'_> {
         Some(Candidate { variable, name, text, list: Some(list), origin })
     }
 
-    /// Returns the values of a target that rules have computed, or the number of its values. If it
-    /// yields, call it again with the same `derived`.
+    /// Collects a target's derived values. After a yield, call it again with the same `derived`.
     pub(super) fn derive<'d>(
         &mut self,
         link: &Link,
@@ -104,7 +102,7 @@ impl Run<'_> {
         derived: &mut Derived,
     ) -> Result<(), Yielded> {
         let State { texts, values, .. } = &mut *self.state;
-        // The lists of a variable were added in this order, so the indexes rise.
+        // A variable's lists were added in this order, so the indexes are ascending.
         for range in lists.iter().map(|list| values.range(*list)) {
             for index in range.start.max(derived.next)..range.end {
                 texts.work.check().inspect_err(|_| derived.next = index)?;
@@ -183,7 +181,7 @@ impl Run<'_> {
     pub(super) fn is_excluded(&mut self, link: &Link, candidate: Candidate) -> bool {
         let rule = &self.step.rule;
         let Some(list) = candidate.list else {
-            // Rules have computed it from a value of the request.
+            // A derived value is excluded if the request value that it came from is.
             let Origin { variable, name, .. } = candidate.origin;
             let (name, work) = self.state.texts.bytes_and_work(name);
             let is_ignored = |exception: &Exception| {

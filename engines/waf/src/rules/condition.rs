@@ -5,17 +5,17 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 
 use super::{budget::Budget, bytes::ByteSet, operator::Operator, operator::TextTest};
 
-/// The maximum number of alternatives that are followed as whole texts.
+/// The maximum number of alternatives that are tracked as exact literals.
 const ALTERNATIVES_MAX: usize = 800;
-/// The maximum size of a class that is followed as alternatives.
+/// The maximum size of a character class that is expanded into alternatives.
 const CLASS_MAX: usize = 12;
 /// The maximum number of alternatives of an optional part, such as `(?:a|b)?`.
 const OPTIONAL_MAX: usize = 4;
-/// Shorter texts occur everywhere. Of them, one byte is checked.
+/// Shorter literals occur everywhere, so only one of their bytes is checked.
 const LITERAL_MIN: usize = 3;
-/// Conditions are worth checking if fewer than this many of a million typical texts satisfy them.
+/// A condition is useless if at least this many of a million typical values satisfy it.
 const USELESS_MIN: u32 = 700_000;
-/// A byte counts as rare (a "sign") if at most this many of a million typical texts contain it.
+/// A byte is rare if at most this many of a million typical values contain it.
 const SIGNS_MAX: u32 = 59_000;
 
 /// A necessary condition for a match. Literals are in lower case, and their case is ignored.
@@ -33,12 +33,11 @@ pub(super) enum Condition {
 /// The possible matches of a part of a pattern.
 #[derive(Clone)]
 enum Matches {
-    /// Each match equals a listed text, in lower case, or contains a byte of the set.
-    ///
-    /// Patterns against shell commands allow punctuation between any two letters, as in `w"h"o`. So
-    /// a match is `who`, or contains such punctuation.
+    /// Each match equals a listed lower-case literal, or contains a byte of the set. \n Patterns
+    /// against shell commands allow punctuation between any two letters, as in `w"h"o`. So a match
+    /// is `who`, or contains such punctuation.
     Texts(Vec<Vec<u8>>, ByteSet),
-    /// More than are worth listing. Each satisfies the condition.
+    /// Too many matches to list. Each satisfies the condition.
     Many(Condition),
 }
 
@@ -74,7 +73,7 @@ impl Condition {
         Matches::from_hir(pattern, budget).into_condition()
     }
 
-    /// Returns the condition for containing a text that is in lower case.
+    /// Returns the condition that a value contains this lower-case literal.
     fn from_text(text: Vec<u8>) -> Self {
         if text.len() >= LITERAL_MIN {
             return Self::Literal(text);
@@ -141,8 +140,7 @@ impl Condition {
         }
     }
 
-    /// Appends the literals and bytes of which one must occur, chosen so that typical texts have
-    /// none.
+    /// Appends the condition's key: rare literals and bytes, at least one of which must occur.
     pub(super) fn key<'a>(&'a self, literals: &mut Vec<&'a [u8]>, bytes: &mut ByteSet) {
         match self {
             Self::Always => *bytes = ByteSet::ALL,
@@ -238,7 +236,7 @@ impl Matches {
         Self::Many(Condition::any(conditions))
     }
 
-    /// Joins the texts of neighbours, since long literals are rare in typical values.
+    /// Concatenates adjacent literals, since long literals are rare in typical values.
     fn from_sequence(parts: &[Hir], budget: &Budget) -> Self {
         let mut conditions = Vec::new();
         let (mut joined, mut signs) = (vec![Vec::new()], ByteSet::EMPTY);

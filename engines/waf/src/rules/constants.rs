@@ -1,5 +1,5 @@
-//! Evaluates the rules whose result doesn't depend on the request. Most rules that only configure
-//! others disappear, and so do the rules that they switch off.
+//! Constant folding: evaluates the rules that don't depend on the request. This removes most rules
+//! that only configure others, and the rules that they disable.
 
 use std::borrow::Cow;
 
@@ -13,8 +13,8 @@ use super::{
     template::Template,
 };
 
-/// The maximum length of a value that is computed before any request. Rules can double a value
-/// again and again.
+/// The maximum length of a value computed at compile time. Rules can double a value again and
+/// again.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The cost of compiling a regex for a known value.
 const REGEX_COST: usize = 256 << 10;
@@ -33,11 +33,11 @@ pub(super) enum TxValue {
 /// The variables at one point of the program.
 #[derive(Debug)]
 pub(super) struct Constants {
-    /// Once it is used up, the results of all methods are incomplete.
+    /// Once this budget is exhausted, the results of all methods are incomplete.
     pub budget: Budget,
     names: Names,
     now: Vec<TxValue>,
-    /// The values with which each request begins.
+    /// The initial values for each request.
     initial: Vec<Option<Vec<u8>>>,
     /// Variables that rules can't change.
     pinned: Vec<bool>,
@@ -196,7 +196,7 @@ impl Constants {
                     self.set(id, TxValue::No);
                     return false;
                 };
-                // A request begins with the first value. Rules change it later, in their order.
+                // The first assignment becomes the initial value. Later ones run in rule order.
                 let is_first = before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);
                 match after {
                     TxValue::Value(value) if is_first => {

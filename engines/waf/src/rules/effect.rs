@@ -20,7 +20,7 @@ pub(super) enum Effect {
     Remove(RuleFilter),
     /// The rules ignore the targets for this request.
     Exclude(RuleFilter, Arc<[Target]>),
-    /// The request is not refused.
+    /// Detection only: the request is not blocked.
     OnlyDetect,
     /// No further rules are run.
     Stop,
@@ -75,7 +75,7 @@ impl RuleFilter {
 }
 
 impl Effect {
-    /// Returns the texts with macros.
+    /// Returns the templates in this effect.
     pub(super) fn templates(&self) -> impl Iterator<Item = &Template> {
         let (name, change) = match self {
             Self::Variable { name, change } => (Some(name), Some(change)),
@@ -118,7 +118,7 @@ impl Effect {
         let (filter, target) = value.split_once(';').unwrap_or((value, ""));
         let target = if target == "XML" { "XML:/*|XML://@*" } else { target };
         let exclude = |filter, names: &mut Names| {
-            // Some write `!ARGS:x`, as in other directives.
+            // Some rule sets write `!ARGS:x`, as in other directives.
             let (mut targets, excluded) = parse_targets(target, names)?;
             targets.extend(excluded);
             Ok(Some(Self::Exclude(filter, targets.into())))

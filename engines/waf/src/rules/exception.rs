@@ -24,7 +24,7 @@ impl Exception {
     ///
     /// # Errors
     ///
-    /// If the target is no value of a request.
+    /// If the target does not name a request value.
     pub fn for_rules(ids: &[u32], target: Option<&str>) -> Result<Self, Problem> {
         Self::new(RuleFilter::Ids(ids.iter().map(|id| *id..=*id).collect()), target)
     }
@@ -33,7 +33,7 @@ impl Exception {
     ///
     /// # Errors
     ///
-    /// If the target is no value of a request.
+    /// If the target does not name a request value.
     pub fn for_tag(tag: &str, target: Option<&str>) -> Result<Self, Problem> {
         Self::new(RuleFilter::Tag(tag.to_owned()), target)
     }
@@ -54,7 +54,7 @@ impl Exception {
         self.rules.is_match(rule)
     }
 
-    /// True if the exception is for the whole request.
+    /// True if the exception applies to the whole request.
     pub(super) fn is_for_all(&self) -> bool {
         self.target.is_none()
     }
@@ -63,8 +63,7 @@ impl Exception {
         self.target.as_ref().is_some_and(|target| target.excludes(list, name, work))
     }
 
-    /// True for an exception for `REQUEST_HEADERS:host` if `&REQUEST_HEADERS:Host` counts such
-    /// values.
+    /// True if this excludes a count, as `REQUEST_HEADERS:host` does `&REQUEST_HEADERS:Host`.
     pub(super) fn excludes_count(&self, counted: &Target, work: &mut Work) -> bool {
         let name = if let Selector::Name(name) = &counted.selector { name.as_slice() } else { b"" };
         counted.lists().iter().any(|list| self.excludes(*list, name, work))

@@ -1,4 +1,4 @@
-//! Finds the rules that can match a text, with one search for all of them.
+//! The prefilter: one literal search finds all rules that can match a value.
 
 use std::fmt;
 
@@ -16,15 +16,14 @@ use crate::work::{Work, Yielded};
 /// The maximum number of conditions of a program. Rules beyond are always run.
 pub(super) const CONDITIONS_MAX: usize = 64 * WORDS;
 const WORDS: usize = 8;
-/// The time for checking a part of a condition, and for recording a literal in a group, in
+/// The cost of checking a node of a condition, and of recording a literal in a group, in
 /// nanoseconds.
 const CHECK_COST: usize = 6;
 const GROUP_COST: usize = 2;
-/// The length from which a text is given directly to its rules, if at most this many can match its
-/// bytes.
+/// From this length on, a value skips the literal search if at most this many rules can match.
 const LONG_BYTES_MIN: usize = 4 << 10;
 const DIRECT_RULES_MAX: usize = 2;
-/// The number of parts from which alternatives are only checked if their key occurs.
+/// From this size on, alternatives are checked only if their key occurs.
 const GUARDED_SIZE_MIN: usize = 10;
 
 /// A set of conditions, with a bit for each.
@@ -89,11 +88,9 @@ enum Check {
     Any(Vec<Check>),
 }
 
-/// Checks all conditions of a program.
-///
-/// A group is a set of literals of which a condition needs any. The first [`CONDITIONS_MAX`] groups
-/// are the keys of the conditions: a condition is only checked if a literal or byte of its key
-/// occurs.
+/// Checks all conditions of a program. \n A group is a set of literals, any one of which suffices.
+/// The first [`CONDITIONS_MAX`] groups are the keys of the conditions: a condition is only checked
+/// if a literal or byte of its key occurs.
 pub(super) struct Filter {
     searcher: Literals,
     /// The groups of each literal.
@@ -114,7 +111,7 @@ pub(super) struct Filter {
 #[derive(Debug, Default)]
 pub(super) struct LiteralSearch {
     position: usize,
-    /// A bit for each group of which a literal was found. Empty if there is none.
+    /// A bitmap of the groups with a found literal. Empty if none was found.
     groups: Vec<u64>,
 }
 
@@ -136,7 +133,7 @@ impl LiteralSearch {
     }
 }
 
-/// Numbers the literals of conditions, and their groups.
+/// Assigns indexes to the literals of conditions, and to their groups.
 #[derive(Default)]
 struct Numbers<'a> {
     literals: Vec<&'a [u8]>,
@@ -220,8 +217,8 @@ impl Filter {
         candidates
     }
 
-    /// Returns the wanted conditions that a text may satisfy, judging by its bytes. Returns `None`
-    /// if it is worth searching its literals.
+    /// Returns the wanted conditions that a value may satisfy, judging only by its bytes. Returns
+    /// `None` if a literal search is worthwhile.
     pub(super) fn check_bytes(
         &self,
         len: usize,
@@ -230,7 +227,7 @@ impl Filter {
         work: &mut Work,
     ) -> Option<Bits> {
         if len >= LONG_BYTES_MIN {
-            // The search for literals takes as long as the searches of a few rules.
+            // The literal search takes as long as running a few rules.
             let possible = self.select(wanted, bytes, &|_| true, work);
             let mut with_literals = possible;
             with_literals.retain(&self.has_literal);
@@ -334,7 +331,7 @@ impl Check {
         Self::All(vec![Self::Occurs { bytes, group: Some(numbers.group(literals)) }, any])
     }
 
-    /// Returns about how long a check takes.
+    /// Estimates the cost of this check.
     fn size(&self) -> usize {
         match self {
             Self::Always | Self::Occurs { .. } => 1,

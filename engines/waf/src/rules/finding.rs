@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-/// The maximum number of findings that are kept for a request. All count for its score.
+/// The maximum number of findings stored per request. Further ones still add to the score.
 pub const FINDINGS_MAX: usize = 100;
-/// The maximum number of bytes that are kept of a value.
+/// The maximum size of a value excerpt in a finding, in bytes.
 pub const VALUE_MAX: usize = 200;
 
 /// A rule that matched a value.
@@ -21,7 +21,7 @@ pub struct Finding {
     pub matched: Vec<u8>,
     /// The points that the rule adds to the score of the request.
     pub score: i64,
-    /// The `msg` of the rule, with the values of its macros.
+    /// The rule's `msg`, with its macros expanded.
     pub message: String,
     /// True if the `msg` has macros.
     pub has_macros: bool,

@@ -29,13 +29,13 @@ pub struct Inspection {
 }
 
 impl Inspection {
-    /// Begins an inspection. The request is refused from the score `threshold` on.
+    /// Starts an inspection that denies the request once its score reaches `threshold`.
     pub fn new(program: Arc<Program>, exceptions: Arc<[Exception]>, threshold: i64) -> Self {
         let state = State::new(&program, threshold);
         Self { program, exceptions, state, threshold, next_step: 0, end: 0 }
     }
 
-    /// Allows a multiple of the usual work, which is enough for a body of 256 KiB.
+    /// Multiplies the default work limit, which is enough for a body of 256 KiB.
     pub fn with_work_factor(mut self, factor: usize) -> Self {
         self.state.texts.work.multiply_max(factor);
         self
@@ -52,13 +52,13 @@ impl Inspection {
         (self.next_step, self.end) = (steps.start, steps.end);
     }
 
-    /// Continues the phase, and returns after about this work, in nanoseconds. The part of the
-    /// request that the phase inspects must not change until the phase is done.
+    /// Continues the phase for about `work` nanoseconds. The part of the request that the phase
+    /// inspects must not change until the phase is done.
     pub fn advance(&mut self, request: &Request, scratch: &mut Scratch, work: usize) -> Progress {
         scratch.prepare(&self.program);
         let State { survey, values, texts, .. } = &mut self.state;
         texts.work.begin_turn(work);
-        // If adding yields, the loop below returns `More` or `TooMuch`.
+        // If adding values yields, the loop below returns early.
         if values.is_adding() && values.advance(request, texts).is_ok() {
             survey.prepare(values.len(), &self.program.filter);
         }
@@ -116,8 +116,8 @@ impl Inspection {
         self.state.texts.work.done()
     }
 
-    /// Returns the memory for the values and their transformations, in bytes. A long value is kept
-    /// in each form that a rule reads: with the Core Rule Set, up to about 45 times.
+    /// Returns the memory for the values and their transformations, in bytes. A long value is
+    /// cached in each form that a rule reads: up to about 45 copies with the Core Rule Set.
     pub fn memory(&self) -> usize {
         self.state.texts.memory()
     }

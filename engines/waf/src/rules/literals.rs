@@ -9,8 +9,8 @@ use aho_corasick::{Anchored, BuildError, automaton::Automaton, nfa::contiguous::
 use super::bytes::{ByteSet, bits};
 use crate::work::{Work, Yielded};
 
-/// The time for looking up an offset in each of the two tables, for entering the trie, and for a
-/// byte in the trie, in nanoseconds.
+/// The cost of a lookup in each of the two hash tables, of entering the trie, and per byte in the
+/// trie, in nanoseconds.
 const OFFSET_COST: usize = 1;
 const CANDIDATE_COST: usize = 6;
 const TRIE_COST: usize = 20;
@@ -30,7 +30,7 @@ const WINDOW: usize = size_of::<u64>();
 pub(super) struct Literals {
     /// Only its anchored searches are used.
     trie: NFA,
-    /// For the hash of three bytes, a bit for each fourth byte that can follow, by its lowest bits.
+    /// For each hash of three bytes, a bitmap of the possible fourth bytes, by their low bits.
     first: Box<[u8; TABLE_BYTES]>,
     /// A bit for the hash of each prefix with a length from [`PREFIXES`].
     second: Box<[u8; TABLE_BYTES]>,
@@ -154,7 +154,7 @@ impl Literals {
             let count = if self.trie.is_match(state) { self.trie.match_len(state) } else { 0 };
             for literal in (0..count).map(|index| self.trie.match_pattern(state, index)) {
                 work.add(STEP_COST);
-                // A state also lists the literals that only end here.
+                // A state also lists literals that are only suffixes of the path to it.
                 let found = Occurrence { literal: literal.as_usize(), start, end: start + len };
                 if self.trie.pattern_len(literal) == len && visit(found) {
                     return true;
@@ -172,8 +172,7 @@ fn padded<const LEN: usize>(text: &[u8]) -> [u8; LEN] {
     bytes
 }
 
-/// Returns bytes as a number that ignores case. Some punctuation collides too, which only costs
-/// time.
+/// Packs bytes into a case-folded integer. Some punctuation collides too, which only costs time.
 #[inline]
 fn window(bytes: &[u8; WINDOW]) -> u64 {
     u64::from_le_bytes(*bytes) | u64::from_le_bytes([0x20; WINDOW])

@@ -1,4 +1,4 @@
-//! The names of TX variables. Each has a number, so that a request needs no table of names.
+//! Interns TX variable names, so that a request needs no lookup by name.
 
 use ahash::AHashMap;
 
@@ -7,12 +7,12 @@ use super::problem::Problem;
 /// The maximum number of regular expressions that select names, as in `ARGS:/^a.b/`.
 const REGEXES_MAX: usize = 2_000;
 
-/// The number of a TX variable. `TX:0` to `TX:9` have the numbers 0 to 9.
+/// The id of a TX variable. `TX:0` to `TX:9` have the ids 0 to 9.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct TxId(u32);
 
 impl TxId {
-    /// Returns the variable for a part of the last match: 0 for the whole match, or the number of a group.
+    /// Returns the variable for a capture group. Group 0 is the whole match.
     pub(super) fn capture(group: usize) -> Option<Self> {
         u32::try_from(group).ok().filter(|group| *group < CAPTURES).map(Self)
     }
@@ -44,7 +44,7 @@ impl Default for Names {
 }
 
 impl Names {
-    /// Returns the number of a name, which gets one if it has none.
+    /// Interns a name, and returns its id.
     pub(super) fn id(&mut self, name: &[u8]) -> TxId {
         let name = name.to_ascii_lowercase().into_boxed_slice();
         if let Some(id) = self.ids.get(&name) {
@@ -65,7 +65,7 @@ impl Names {
         Ok(())
     }
 
-    /// Returns the number of a name in lower case.
+    /// Returns the id of a lower-case name.
     pub(super) fn find(&self, name: &[u8]) -> Option<TxId> {
         self.ids.get(name).copied()
     }

@@ -20,21 +20,21 @@ use crate::{
     work::{Work, Yielded},
 };
 
-/// The cost of the tables that each list of phrases has.
+/// The fixed cost of the tables for one phrase list.
 const PHRASES_COST: usize = 64 << 10;
 
 #[derive(Debug, Clone, Default)]
 pub(super) enum Operator {
     Regex(Arc<Pattern>),
     Phrases(Arc<Phrases>),
-    /// Compares texts.
+    /// Compares strings.
     Text(TextTest, Template),
     /// Compares numbers.
     Number(NumberTest, Template),
     ClientIn(Arc<[Network]>),
     Sql,
     Script,
-    /// Matches values with other bytes.
+    /// Matches values that contain a byte outside this set.
     OnlyBytes(ByteSet),
     UrlEncoding,
     Utf8,
@@ -56,7 +56,7 @@ pub(super) enum TextTest {
     Contains,
     StartsWith,
     EndsWith,
-    /// The value is a part of the parameter.
+    /// The value is a substring of the parameter.
     Within,
 }
 
@@ -127,7 +127,7 @@ impl Operator {
         })
     }
 
-    /// Returns the text with macros that values are compared with.
+    /// Returns the template that values are compared with.
     pub(super) fn parameter(&self) -> Option<&Template> {
         if let Self::Text(_, template) | Self::Number(_, template) = self { Some(template) } else { None }
     }
@@ -136,14 +136,14 @@ impl Operator {
         if let Self::Text(_, template) | Self::Number(_, template) = self { Some(template) } else { None }
     }
 
-    /// Compares a value, and returns the part that matches. [`Regex`](Self::Regex) never matches
-    /// here, since searching needs memory that a request brings along.
+    /// Compares a value, and returns the range of the match. [`Regex`](Self::Regex) never matches
+    /// here, since a regex search needs scratch memory.
     pub(super) fn find(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
         self.advance(value, parameter, &mut OperatorPosition::default(), &mut Work::unlimited())
             .unwrap_or_default()
     }
 
-    /// As [`find`](Self::find), but can yield. Call it again with the same value and position then.
+    /// Like [`find`](Self::find), but can yield. To resume, pass the same value and position.
     pub(super) fn advance(
         &self,
         value: &[u8],
@@ -214,7 +214,7 @@ impl NumberTest {
     }
 }
 
-/// Returns the number at the start of a text, or 0.
+/// Parses the leading integer of a string, or returns 0.
 pub(super) fn number(text: &[u8]) -> i64 {
     let text = text.trim_ascii_start();
     let (is_negative, digits) = match text {
@@ -250,7 +250,7 @@ fn parse_bytes(text: &str) -> Result<ByteSet, Problem> {
     })
 }
 
-/// A range of addresses: `10.0.0.0/8`.
+/// A CIDR range: `10.0.0.0/8`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Network {
     address: u128,
@@ -275,7 +275,7 @@ impl Network {
     }
 }
 
-/// Returns an address of either kind as a number.
+/// Converts an IPv4 or IPv6 address to an integer.
 fn wide(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),

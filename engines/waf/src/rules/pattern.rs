@@ -8,8 +8,7 @@ use regex_syntax::hir::Hir;
 use super::problem::Problem;
 use crate::target::REGEX_LEVELS_MAX;
 
-/// The maximum memory for a regex for names, and for one for values that are known before any
-/// request.
+/// The maximum memory of a regex for names, and of a regex for compile-time constants.
 const NAME_REGEX_BYTES_MAX: usize = 32 << 10;
 const VALUE_REGEX_BYTES_MAX: usize = 10 << 20;
 
@@ -29,7 +28,7 @@ impl Pattern {
         Ok(pattern)
     }
 
-    /// Returns the syntax tree. It is not kept, since it needs far more memory than the text.
+    /// Returns the syntax tree. It is not cached, since it is far larger than the pattern.
     pub(super) fn tree(&self) -> Result<Hir, Problem> {
         let mut parser = regex_syntax::ParserBuilder::new();
         let parser =
@@ -41,12 +40,12 @@ impl Pattern {
         })
     }
 
-    /// Returns a regex for values that are known before any request.
+    /// Returns a regex for matching compile-time constants.
     pub(super) fn for_values(&self) -> Result<regex::bytes::Regex, Problem> {
         self.regex(false, VALUE_REGEX_BYTES_MAX)
     }
 
-    /// Returns a regex for names, for which case is ignored.
+    /// Returns a case-insensitive regex for matching names.
     pub(super) fn for_names(&self) -> Result<regex::bytes::Regex, Problem> {
         self.regex(true, NAME_REGEX_BYTES_MAX)
     }
@@ -186,7 +185,7 @@ fn class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
                 }
             }
             b'-' if is_first || after_class || output.ends_with('-') => output.push_str("\\x2d"),
-            // Between two characters, it makes a range. The parser reads a last `-` as a character.
+            // Between two characters, `-` forms a range. The parser takes a trailing `-` literally.
             b'-' => output.push('-'),
             b'\\' if bytes.next_if_eq(&b'b').is_some() => output.push_str("\\x08"),
             b'\\' if bytes.next_if_eq(&b'h').is_some() => output.push_str(" \\t"),

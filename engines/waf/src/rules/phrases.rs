@@ -1,4 +1,4 @@
-//! Lists of phrases, of which one must occur in a value: `@pm`, `@pmFromFile`. Case is ignored.
+//! Phrase lists for `@pm` and `@pmFromFile`, which match if any phrase occurs, ignoring case.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ pub(super) struct Phrases {
 }
 
 impl Phrases {
-    /// Parses phrases between spaces. `|41 42|` stands for bytes.
+    /// Parses space-separated phrases. `|41 42|` stands for bytes in hexadecimal.
     pub(super) fn parse(text: &str) -> Result<Self, Problem> {
         let mut phrases = Vec::new();
         let mut phrase = Vec::new();
@@ -63,7 +63,7 @@ impl Phrases {
             true
         })?;
         let Some(mut first) = first else { return Ok(None) };
-        // Another phrase can be a part of this one.
+        // Another phrase may lie inside this one, and so end earlier.
         let (beginning, mut inside) = (value.get(..first.end - 1).unwrap_or_default(), first.start + 1);
         self.searcher.search(beginning, &mut inside, &mut Work::unlimited(), |found| {
             if found.end < first.end {

@@ -2,12 +2,12 @@
 
 use std::{fmt, sync::Arc};
 
-/// The line of a rule file. In a directive of several lines, it is the first.
+/// A line in a rule file. For a multi-line directive, its first line.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SourceLocation {
     /// The name of the file in the rule set: `rules/own.conf`.
     pub file: Arc<str>,
-    /// From 1 on.
+    /// The line number, starting at 1.
     pub line: u32,
 }
 
@@ -26,7 +26,7 @@ pub struct Problem {
     pub rule: Option<u32>,
     /// The error, and how to fix it.
     pub message: String,
-    /// True if the rule set works without the rule, and the rule is only not supported.
+    /// True if the rule is valid but unsupported, and the rule set works without it.
     pub is_unsupported: bool,
 }
 

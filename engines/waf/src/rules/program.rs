@@ -1,4 +1,4 @@
-//! Compiles a rule set for one level of paranoia.
+//! Compiles a rule set for one paranoia level.
 
 use std::{
     ops::Range,
@@ -25,11 +25,11 @@ use super::{
 /// How a rule set is used.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The level of paranoia, from 1 to 4. Higher levels have more rules.
+    /// The paranoia level, from 1 to 4. Higher levels have more rules.
     pub paranoia: u8,
     /// Rules for later phases are left out.
     pub last_phase: Phase,
-    /// Rules whose decision the gateway makes: it allows the methods that a route matches, and all media
+    /// Rules that the gateway replaces: it allows the methods that a route matches, and all media
     /// types.
     pub ignored_rules: Vec<u32>,
     /// TX variables that override the defaults of the rule set.
@@ -39,7 +39,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the settings for requests at a level of paranoia.
+    /// Returns the settings for inspecting requests at a paranoia level.
     pub fn new(paranoia: u8) -> Self {
         Self {
             paranoia,
@@ -54,20 +54,20 @@ impl Settings {
 /// Rules that are ready to run.
 #[derive(Debug)]
 pub struct Program {
-    /// Differs between all programs of the process.
+    /// An id that is unique within the process.
     pub(super) number: u64,
     /// In the order in which they run: by phase, and then as in the files.
     pub(super) steps: Vec<Step>,
     phases: [Range<usize>; Phase::ALL.len()],
     pub(super) paranoia: u8,
     pub(super) names: Names,
-    /// The TX variables with which each request begins.
+    /// The initial values of the TX variables.
     initial: Vec<Option<Vec<u8>>>,
     pub(super) threshold: Option<TxId>,
     /// The TX variables whose sum is the score.
     pub(super) scores: Vec<TxId>,
     pub(super) filter: Filter,
-    /// For each list of values, how rules with conditions read it.
+    /// For each value list, the prefilter conditions and transformations that apply.
     pub(super) readers: Vec<Readers>,
     skipped: Vec<Problem>,
 }
@@ -76,15 +76,15 @@ pub struct Program {
 #[derive(Debug)]
 pub(super) struct Step {
     pub rule: Rule,
-    /// The number of the condition for the first link, if it has one.
+    /// The index of the first link's prefilter condition, if it has one.
     pub bit: Option<usize>,
-    /// For each link.
+    /// The regex of each link.
     pub regexes: Vec<Option<Regex>>,
     /// The step to go to after a match, for `skipAfter`.
     pub next: Option<usize>,
 }
 
-/// The score from which rules of CRS refuse a request.
+/// The variable with the score at which CRS denies a request.
 const THRESHOLD: &str = "inbound_anomaly_score_threshold";
 const RESPONSE_THRESHOLD: &str = "outbound_anomaly_score_threshold";
 const PARANOIA: [&str; 4] =
@@ -135,7 +135,7 @@ impl Program {
         u32::try_from(number(text)).ok()
     }
 
-    /// Returns the value with which a TX variable begins.
+    /// Returns the initial value of a TX variable.
     pub(super) fn initial(&self, id: TxId) -> Option<&[u8]> {
         self.initial.get(id.index())?.as_deref()
     }
@@ -159,7 +159,7 @@ struct Compiler<'a> {
 
 impl Compiler<'_> {
     fn add_phase(&mut self, phase: Phase, rules: &RuleSet) {
-        // The marker up to which no rule runs, for any request.
+        // While set, all rules up to this marker are skipped for every request.
         let mut skip: Option<&str> = None;
         // The steps that skip rules for some requests, and their markers.
         let mut jumps: Vec<(usize, &str)> = Vec::new();
@@ -265,7 +265,7 @@ impl Compiler<'_> {
         if rule.links.is_empty() {
             rule.links.push(Link::default());
         }
-        // Most rules of CRS capture only for the log of ModSecurity.
+        // Most CRS rules capture groups only for ModSecurity's log.
         let needs_groups = self.shares_groups || rule.reads_groups();
         let regexes = rule.links.iter().map(|link| self.regex(link, needs_groups)).collect::<Result<_, _>>();
         let regexes = regexes.map_err(|problem| self.problems.push(problem.at(&rule.location)));
@@ -284,7 +284,7 @@ impl Compiler<'_> {
         };
         self.regexes += 1;
         let regex = Regex::new(&pattern.tree()?, detail, self.regexes - 1);
-        // A regex that is too large has taken the most time.
+        // A regex that exceeds the size limit is charged the maximum.
         self.constants.budget.spend(regex.as_ref().map_or(NFA_BYTES_MAX, Regex::bytes))?;
         regex.map(Some)
     }
@@ -341,8 +341,8 @@ enum Match {
     Sometimes,
 }
 
-/// True if only values that satisfy the condition of the operator can match. Values of other rules
-/// are not known before the rules run.
+/// True if the prefilter applies to this link. It can't apply to derived values, which are unknown
+/// before the rules run.
 fn is_filtered(link: &Link) -> bool {
     let is_known = |target: &Target| !target.is_count && matches!(target.source, Source::Request(_));
     !link.is_negated && !link.targets.is_empty() && link.targets.iter().all(is_known)

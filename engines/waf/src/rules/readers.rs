@@ -19,11 +19,11 @@ const READER_COST: usize = 16;
 pub(super) struct Readers {
     /// For values with names that rules mention, as in `REQUEST_HEADERS:Referer`.
     named: Vec<(Vec<u8>, Group)>,
-    /// For other values.
+    /// For values with any other name.
     others: Group,
 }
 
-/// The transformations for some values of a list.
+/// The transformation sequences for the values of a list that have the same readers.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub sequences: Vec<Sequence>,
@@ -34,15 +34,15 @@ pub(super) struct Group {
     pub conditions: Bits,
 }
 
-/// Some transformations, one after the other, and the conditions for their result.
+/// A sequence of transformations, and the conditions to check on its result.
 #[derive(Debug)]
 pub(super) struct Sequence {
     pub transforms: Vec<Transform>,
     pub transform_set: TransformSet,
     pub conditions: Bits,
-    /// The length of the shortest value whose result can match.
+    /// The minimum input length for a match.
     pub shortest: usize,
-    /// The length of the shortest result that can match.
+    /// The minimum length of the transformed value for a match.
     pub shortest_result: usize,
 }
 
@@ -56,8 +56,8 @@ struct Reader<'a> {
 }
 
 impl Readers {
-    /// Returns the readers of each list. `links` has the links with a condition, each with the
-    /// condition's number.
+    /// Returns the readers of each list. `links` has the prefiltered links, each with its condition
+    /// index.
     pub(super) fn for_lists<'a>(
         links: impl Iterator<Item = (&'a Link, usize)>,
         budget: &Budget,
@@ -115,7 +115,7 @@ impl Readers {
         })
     }
 
-    /// Returns the transformations for a value with this name, and the number of their group.
+    /// Returns the group for a value with this name, and the group's index.
     pub(super) fn group(&self, name: &[u8]) -> (usize, &Group) {
         let named = self.named.iter().enumerate().find(|(_, (known, _))| known.eq_ignore_ascii_case(name));
         named.map_or((self.named.len(), &self.others), |(number, (_, group))| (number, group))
@@ -138,7 +138,7 @@ impl Group {
 }
 
 impl Sequence {
-    /// Returns the length of the shortest value for a match after the transformations.
+    /// Returns the minimum input length that can match after the transformations.
     fn shortest(reader: &Reader<'_>) -> usize {
         let before = |len: usize, transform: &Transform| transform.shortest_input(len);
         reader.transforms.iter().rev().fold(reader.shortest, before)

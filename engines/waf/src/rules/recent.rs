@@ -6,12 +6,12 @@ use ahash::RandomState;
 use super::{filter::Bits, target::List};
 
 const SLOTS: usize = 1024;
-/// The maximum length of a value that is remembered, in bytes.
+/// The maximum length of a cached value, in bytes.
 const BYTES_MAX: usize = 256;
 /// The name prefixes of the headers whose values repeat and contain no secrets.
 const HEADERS: [&[u8]; 6] = [b"accept", b"content-type", b"host", b"origin", b"sec-ch-", b"user-agent"];
 
-/// The recent values of one thread or one request, for one program. A new value replaces the old
+/// A direct-mapped cache of one thread or one request, for one program. A new value evicts the old
 /// value in its slot.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
@@ -26,10 +26,10 @@ struct Entry {
     met: Bits,
 }
 
-/// A value, and the rules that read it.
+/// A cache key: a value, and the rules that read it.
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Key<'a> {
-    /// The number of the list, and of the group of its readers.
+    /// The indexes of the list and of its reader group.
     readers: (usize, usize),
     value: &'a [u8],
 }
@@ -41,7 +41,7 @@ impl<'a> Key<'a> {
     }
 }
 
-/// True for values that other requests have too, and that are no secrets.
+/// True for values that repeat across requests and contain no secrets.
 pub(super) fn is_shared(list: List, name: &[u8]) -> bool {
     match list {
         List::HeaderNames | List::CookieNames | List::QueryNames | List::BodyNames => true,

@@ -11,7 +11,7 @@ use super::{
     transform::{Transform, TransformSet},
 };
 
-/// The parts of a request, in the order in which they arrive. ModSecurity has numbers for them.
+/// The ModSecurity processing phases, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     /// The head of the request: `phase:1`.
@@ -44,7 +44,7 @@ pub(super) enum Decision {
 #[derive(Debug, Clone)]
 pub(super) struct Rule {
     pub location: SourceLocation,
-    /// 0 if it has none.
+    /// The rule id, or 0 if it has none.
     pub id: u32,
     pub phase: Phase,
     pub message: Template,
@@ -52,7 +52,7 @@ pub(super) struct Rule {
     pub is_logged: bool,
     pub decision: Decision,
     pub skip_after: Option<String>,
-    /// All must match. There is at least one.
+    /// The chained conditions, all of which must match. Never empty.
     pub links: Vec<Link>,
 }
 
@@ -68,9 +68,9 @@ pub(super) struct Link {
     /// Compares the value after each transformation.
     pub is_multi_match: bool,
     pub captures: bool,
-    /// These happen for each value that matches.
+    /// Applied for each matching value.
     pub effects: Vec<Effect>,
-    /// The first thing that is not supported.
+    /// The first unsupported feature in this link.
     pub unsupported: Option<Problem>,
 }
 

@@ -30,7 +30,7 @@ pub(super) enum Item {
     Marker(String),
 }
 
-/// An action `skip` whose rules have not all been read. It becomes `skipAfter` with a marker of its own.
+/// A pending `skip` action. It becomes `skipAfter` with a generated marker.
 struct Skip {
     phase: Phase,
     /// The number of rules of the phase that still come before the marker.
@@ -43,7 +43,7 @@ struct Parser {
     folder: String,
     budget: Budget,
     names: Names,
-    /// For each phase, the actions of rules that set none.
+    /// The default actions of each phase (`SecDefaultAction`).
     defaults: [Actions; Phase::ALL.len()],
     items: Vec<Item>,
     /// A rule whose last link ends with `chain`.
@@ -134,7 +134,7 @@ impl Parser {
             | "secruleupdatetargetbymsg" => {
                 return Err(Problem::new(format!("the directive {name} is not supported; remove it")));
             }
-            // Settings of ModSecurity, which the gateway replaces.
+            // ModSecurity engine settings, which the gateway ignores.
             name if name.starts_with("sec") => {}
             _ => return Err(Problem::new(format!("{name} is no directive of rules; remove it"))),
         }
@@ -218,7 +218,7 @@ impl Parser {
         Ok(())
     }
 
-    /// Removes and updates rules, for which the order of the directives doesn't matter.
+    /// Applies rule removals and updates, regardless of the order of their directives.
     fn finish(mut self) -> Result<RuleSet, Problem> {
         let filters = self.removed.iter().chain(self.updated.iter().map(|(filter, ..)| filter));
         let filters_size: usize = filters.map(RuleFilter::size).sum();

@@ -22,23 +22,23 @@ use super::{
 };
 use crate::work::{Work, Yielded};
 
-/// The time for looking at a value, and for comparing it, in nanoseconds.
+/// The cost of selecting a value, and of comparing it, in nanoseconds.
 const VALUE_COST: usize = 8;
 const COMPARISON_COST: usize = 50;
-/// The time for the effects of a match, and for comparing it with an earlier one, in nanoseconds.
+/// The cost of applying a match, and of comparing it with an earlier one, in nanoseconds.
 const MATCH_COST: usize = 250;
 const EARLIER_MATCH_COST: usize = 3;
-/// The length from which exceptions are looked at before a text is compared.
+/// From this length on, exceptions are checked before a value is compared.
 const LONG_BYTES_MIN: usize = 64;
 
-/// The value of a request that led to a match.
+/// The request value that led to a match.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Origin {
     /// Empty if the match depends on no value of the request.
     pub variable: &'static str,
     pub name: Span,
     pub value: Span,
-    /// True if the value is the number of values of the variable.
+    /// True if the value is a count, such as `&ARGS`.
     pub is_count: bool,
 }
 
@@ -95,15 +95,14 @@ struct Position {
     link: Option<usize>,
     /// True if a value has matched in the current link.
     has_match: bool,
-    /// The parameter of the operator. Like `derived`, it is kept because matches can change
-    /// variables.
+    /// The operator's parameter. Saved like `derived`, because matches can change variables.
     parameter: Option<Vec<u8>>,
     target: usize,
     list: usize,
     derived: Option<Box<Derived>>,
     value: usize,
-    /// The value, once its name was compared. Long names must not be compared again each time the
-    /// rule resumes.
+    /// The selected value. Saved so that a long name is not compared again each time the rule
+    /// resumes.
     candidate: Option<Candidate>,
     /// True if no exception excludes the value.
     is_included: bool,
@@ -113,12 +112,12 @@ struct Position {
     operator: OperatorPosition,
 }
 
-/// A link that runs.
+/// A running link.
 struct Comparison<'a> {
     /// The index of this link in its chain.
     number: usize,
     link: &'a Link,
-    /// The parameter of its operator, with the values of its macros.
+    /// The operator's parameter, with its macros expanded.
     parameter: Cow<'a, [u8]>,
 }
 
@@ -148,7 +147,7 @@ impl State {
     }
 }
 
-/// One rule that runs.
+/// The execution of one rule.
 pub(super) struct Run<'a> {
     pub state: &'a mut State,
     pub program: &'a Program,
@@ -227,7 +226,7 @@ impl Run<'_> {
         compared.inspect_err(|_| self.state.position.derived = Some(Box::new(derived)))
     }
 
-    /// Compares the values of a target that rules have computed, or the number of its values.
+    /// Compares a target's derived values: computed by rules, or a count.
     fn compare_derived(
         &mut self,
         comparison: &Comparison<'_>,
@@ -285,8 +284,8 @@ impl Run<'_> {
     /// them.
     fn compare(&mut self, comparison: &Comparison<'_>, candidate: Candidate) -> Result<(), Yielded> {
         let (link, mut text) = (comparison.link, candidate.text);
-        // A text can turn out to be unchanged just before the rule yields. The next value must
-        // still begin at 0.
+        // A transformation can prove to be a no-op just before a yield. The next value must still
+        // start at 0.
         let tested = take(&mut self.state.position.tested);
         if !self.state.texts.changed_by(text).intersects(link.transform_set) {
             return self.test(comparison, candidate, text);

@@ -1,12 +1,12 @@
-//! Memory for searches.
+//! Scratch memory for searches.
 
 use super::{program::Program, recent::Recent, search::Tables};
 
-/// Memory for searches. Keep one for each thread and program: sharing it between threads would need
-/// locks, and another program begins with empty memory.
+/// Scratch memory for searches. Keep one per thread and program: sharing it between threads would
+/// need locks, and switching programs clears it.
 #[derive(Debug, Default)]
 pub struct Scratch {
-    /// The number of the program that used it last.
+    /// The id of the program that used it last.
     program: u64,
     pub(super) tables: Tables,
     pub(super) recent: Recent,

@@ -1,9 +1,7 @@
-//! Searches by regular expressions that can yield after any byte, and that count their work (ADR
-//! 0070).
-//!
-//! A search has up to three stages. A [`Scan`] finds the end of the first match, a second one goes
-//! back to its start, and a [`GroupSearch`] finds its groups. The `regex` crate gives the same
-//! results.
+//! Regex searches that can yield after any byte, and that count their work (ADR 0070). \n A search
+//! has up to three stages. A forward [`Scan`] finds the end of the first match, a reverse scan
+//! finds its start, and a [`GroupSearch`] finds its capture groups. The results equal those of the
+//! `regex` crate.
 
 mod automaton;
 mod groups;
@@ -30,7 +28,7 @@ pub(super) const NFA_BYTES_MAX: usize = 10 << 20;
 /// The parts of a match that a rule needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Detail {
-    /// Only whether there is one. The range of the result has no meaning.
+    /// Only whether there is a match. The returned range is meaningless.
     Existence,
     Range,
     Groups,
@@ -52,7 +50,7 @@ pub(super) struct FirstMatch {
     pub groups: Groups,
 }
 
-/// A search that has begun. It can continue on another thread, with other [`Tables`].
+/// A search in progress. It can resume on another thread, with other [`Tables`].
 #[derive(Debug)]
 pub(super) enum Search {
     End(Scan),
@@ -135,7 +133,7 @@ impl Regex {
                     *search = Search::Groups(Box::new(groups));
                     continue;
                 }
-                // The match counts, but later links and rules would miss its groups.
+                // Later rules would miss the capture groups, so the inspection ends.
                 work.exhaust();
             }
             return Ok(Some(FirstMatch { range, groups: Groups::new() }));

@@ -14,17 +14,16 @@ use super::{
 };
 use crate::work::Yielded;
 
-/// The fixed time for a value, for a sequence of transformations, and for checking a text, in
-/// nanoseconds.
+/// The fixed cost per value, per transformation sequence, and per checked text, in nanoseconds.
 const VALUE_COST: usize = 120;
 const SEQUENCE_COST: usize = 6;
 const TEXT_COST: usize = 50;
-/// The length from which the transformations of a value are kept for the rules. Short values are
-/// many, and few of their transformations are needed again.
+/// From this length on, a value's transformations are cached for the rules. Short values are
+/// numerous, and few of their transformations are needed again.
 const KEPT_BYTES_MIN: usize = 256;
 /// A request with at least this many values gets its own cache.
 const CACHED_VALUES_MIN: usize = 256;
-/// The number of values that share a word.
+/// The number of values per bitmap word.
 const WORD_VALUES: usize = u64::BITS as usize;
 
 /// The conditions that the values of a request satisfy.
@@ -39,12 +38,12 @@ pub(super) struct Survey {
     words: Vec<u64>,
     /// The conditions that some value satisfies.
     all: Bits,
-    /// The recent values that the cache of the thread must not keep.
+    /// A per-request cache, for values that must not enter the thread's cache.
     recent: Option<Recent>,
     current: ValueSurvey,
 }
 
-/// The progress with one value.
+/// The progress of surveying one value.
 #[derive(Debug, Default)]
 struct ValueSurvey {
     /// The text of the value, once the survey has begun.
@@ -74,7 +73,7 @@ impl Survey {
         if values >= CACHED_VALUES_MIN {
             self.recent.get_or_insert_default();
         }
-        // If a value has yielded, the new texts are behind its transformations.
+        // New texts follow a suspended value's transformations, so those can't be dropped.
         self.current.mark = None;
     }
 
@@ -172,7 +171,7 @@ impl ValueSurvey {
             }
             self.met.add(&met);
             self.unchecked.pop();
-            // Continue with a text that has the same letters, so that it can reuse the search.
+            // Prefers a text that differs only in case, which can reuse the literal search.
             if let Some(at) =
                 self.unchecked.iter().position(|(other, _)| texts.same_letters(*other) == letters)
             {
@@ -194,7 +193,7 @@ impl ValueSurvey {
             self.want(value, &group.conditions);
         }
         let (len, changed_by) = (texts.span(value).len(), texts.changed_by(value));
-        // Neighbours often have the same result, so its conditions are collected here.
+        // Adjacent sequences often give the same result, so their conditions are merged here.
         let mut last = (value, Bits::default());
         for (index, sequence) in group.sequences.iter().enumerate().skip(self.next_sequence) {
             if len < sequence.shortest {
@@ -236,7 +235,7 @@ impl ValueSurvey {
         if let (Some(mark), Some(text)) = (self.mark.take(), self.text.take()) {
             texts.drop_since(mark, text);
         }
-        // The cache of another thread can end a value that has yielded.
+        // After a yield, another thread's cache may have answered for this value.
         texts.abandon();
         self.unchecked.clear();
         (self.next_sequence, self.searched, self.met) = (0, None, Bits::default());

@@ -58,7 +58,7 @@ pub(super) fn directives(file: &str, text: &str, budget: &Budget) -> Result<Vec<
     if problems.is_empty() { Ok(directives) } else { Err(problems) }
 }
 
-/// Splits a line at spaces. A word in quotes may contain spaces, and the quote after a `\`.
+/// Splits a line at spaces. A quoted word may contain spaces and backslash-escaped quotes.
 fn split(text: &str) -> Result<Vec<String>, Problem> {
     if text.len() > DIRECTIVE_BYTES_MAX {
         return Err(Problem::new("the directive is longer than 128 KiB; split it into several rules"));

@@ -11,10 +11,10 @@ use crate::work::Work;
 const NAME_COST: usize = 4;
 const SEARCH_COST: usize = 3;
 const REWRITING_COST: usize = 8;
-/// The maximum length of a name that is also compared in the form of other engines, in bytes.
+/// The maximum length of a name that is also compared in its `array_0` form, in bytes.
 const REWRITTEN_BYTES_MAX: usize = 4 << 10;
 
-/// A list of values of a request. Some variables of rules are several lists.
+/// A list of request values. Some rule variables span several lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub(super) enum List {
@@ -59,7 +59,7 @@ impl List {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Request(&'static [List]),
-    /// The variables that rules set.
+    /// The TX variables, which rules set.
     Tx,
     /// The value that matched last, or the values that matched in this chain.
     Matched {
@@ -117,7 +117,7 @@ pub(super) fn lists_of(variable: &str) -> &'static [List] {
     if let Some((_, Source::Request(lists))) = known { lists } else { &[] }
 }
 
-/// Which values of a variable are meant.
+/// Selects values of a variable.
 #[derive(Debug, Clone)]
 pub(super) enum Selector {
     All,
@@ -125,11 +125,11 @@ pub(super) enum Selector {
     Name(Vec<u8>),
     /// Values whose names match.
     Pattern(Box<NamePattern>),
-    /// A variable that rules set.
+    /// A TX variable.
     Tx(TxId),
 }
 
-/// A variable of a rule, with a selector. `&` before a variable asks for the number of its values.
+/// A rule variable with a selector. A leading `&` selects the number of values instead.
 #[derive(Debug, Clone)]
 pub(super) struct Target {
     pub variable: &'static str,
@@ -178,8 +178,8 @@ impl Target {
         self.selects(name)
     }
 
-    /// True if this target excludes a value of the request. Elements of JSON lists may have the
-    /// names of other engines: `json.items.array_0` for `json.items.0`.
+    /// True if this target excludes a request value. JSON array elements may also be named as in
+    /// other engines: `json.items.array_0` for `json.items.0`.
     pub(super) fn excludes(&self, list: List, name: &[u8], work: &mut Work) -> bool {
         if !self.lists().contains(&list) {
             return false;
@@ -187,7 +187,7 @@ impl Target {
         if self.selects_counting(name, work) {
             return true;
         }
-        // The other form of a name is longer.
+        // The `array_0` form of a name is longer.
         let is_too_long = name.len() > REWRITTEN_BYTES_MAX
             || matches!(&self.selector, Selector::Name(wanted) if wanted.len() <= name.len());
         if is_too_long || !name.starts_with(b"json.") {
@@ -252,7 +252,7 @@ fn end_of_target(text: &str) -> usize {
     let (first, colon) = (separator(0), text.find(':').unwrap_or(text.len()));
     let selector = text.get(colon + 1..).unwrap_or_default();
     match selector.chars().next() {
-        // `XML:/*` is no pattern.
+        // The slash in `XML:/*` does not start a regex.
         Some(quote @ ('\'' | '/'))
             if colon < first && !text.trim_start_matches(['!', '&']).starts_with("XML") =>
         {

@@ -1,4 +1,4 @@
-//! Texts with macros: `.%{request_headers.host}`.
+//! Strings with macros: `.%{request_headers.host}`.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ pub(super) enum Part {
     Value(Box<Target>),
 }
 
-/// A text with macros.
+/// A string with macros.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Template(Vec<Part>);
 
@@ -32,7 +32,7 @@ impl Template {
         Ok(template)
     }
 
-    /// Joins texts, and removes empty ones.
+    /// Merges adjacent literal parts, and removes empty ones.
     fn join(&mut self) {
         let mut parts: Vec<Part> = Vec::with_capacity(self.0.len());
         for part in self.0.drain(..) {
@@ -64,7 +64,7 @@ impl Template {
         self.0.iter().filter_map(|part| if let Part::Value(target) = part { Some(&**target) } else { None })
     }
 
-    /// Replaces macros with known values by texts.
+    /// Replaces macros whose values are known with literals.
     pub(super) fn fold(&mut self, known: impl Fn(&Target) -> Option<Vec<u8>>) {
         for part in &mut self.0 {
             if let Part::Value(target) = part

@@ -1,5 +1,5 @@
-//! The texts of one request: its values, and their transformations. A transformation is remembered
-//! for the next rule that needs it.
+//! The string arena of one request: its values, and their transformations. Each transformation is
+//! cached for the next rule that needs it.
 
 use std::{ops::Range, sync::Arc};
 
@@ -13,19 +13,19 @@ use crate::{
     work::{Work, Yielded},
 };
 
-/// The time for storing a text, and for each of its bytes, in nanoseconds.
+/// The cost of storing a text, and per byte, in nanoseconds.
 const STORING_COST: usize = 40;
 const BYTE_COST: usize = 1;
-/// The least time for a text, including the rule that reads it.
+/// The minimum cost of a text, including the rule that reads it.
 const TEXT_COST_MIN: usize = 90;
 /// The maximum number of bytes of a text that are stored without yielding.
 pub(super) const STORED_BYTES_MAX: usize = 8 << 10;
-/// The time for adding a [`ValueContent::Short`], in nanoseconds.
+/// The cost of adding a [`ValueContent::Short`], in nanoseconds.
 const SHORT_COST: usize = 20;
-/// The offset from which a [`Span`] is in the arguments of the body.
+/// A [`Span`] from this offset on refers to the shared buffer of body arguments.
 const ARGUMENTS_START: usize = 1 << 31;
 
-/// A part of the memory of [`Texts`].
+/// A byte range in [`Texts`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Span {
     start: u32,
@@ -43,7 +43,7 @@ impl Span {
     }
 }
 
-/// The number of a text.
+/// The id of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TextId(u32);
 
@@ -63,13 +63,13 @@ pub(super) enum ValueContent {
 struct Text {
     span: Span,
     bytes: ByteSet,
-    /// A text that differs at most in the case of its letters, and so has the same literals.
+    /// A text that differs at most in case, and so contains the same literals.
     same_letters: TextId,
     /// The transformations that may change it.
     changed_by: TransformSet,
     /// The index of the latest computed transformation in [`Texts::results`].
     latest_result: Option<u32>,
-    /// The index of its conditions in [`Texts::conditions`], if they were checked and kept.
+    /// The index of its conditions in [`Texts::conditions`], if they are cached.
     conditions: Option<u32>,
 }
 
@@ -78,11 +78,11 @@ struct Text {
 struct Transformed {
     transform: Transform,
     text: TextId,
-    /// The index of the result before, of the same text.
+    /// The index of the previous result for the same text.
     earlier: Option<u32>,
 }
 
-/// The sizes of [`Texts`] at some time.
+/// A checkpoint of [`Texts`], for dropping everything added later.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Mark {
     bytes: usize,
@@ -179,7 +179,7 @@ impl Texts {
         self.buffer.get(span)
     }
 
-    /// Returns a text, and the counter for the work on it.
+    /// Returns a text together with the work counter.
     pub(super) fn bytes_and_work(&mut self, span: Span) -> (&[u8], &mut Work) {
         (self.buffer.get(span), &mut self.work)
     }
@@ -207,7 +207,7 @@ impl Texts {
         Ok(self.push(span, bytes))
     }
 
-    /// Forgets a transformation or text that has yielded.
+    /// Discards a suspended transformation or insertion.
     pub(super) fn abandon(&mut self) {
         (self.suspended_transform, self.suspended_insert) = (None, None);
     }
@@ -225,7 +225,7 @@ impl Texts {
         ValueContent::Short { start: span.start, len }
     }
 
-    /// Returns the text of a value. A short value gets a new one, which the caller should drop.
+    /// Returns a value's text. A short value gets a temporary one, which the caller should drop.
     pub(super) fn open(&mut self, value: ValueContent) -> TextId {
         match value {
             ValueContent::Text(id) => id,
@@ -263,7 +263,7 @@ impl Texts {
         self.texts.get(id.0 as usize).map_or(ByteSet::EMPTY, |text| text.bytes)
     }
 
-    /// Returns the first text that differs from this one at most in the case of its letters.
+    /// Returns the first text that differs from this one at most in case.
     pub(super) fn same_letters(&self, id: TextId) -> TextId {
         self.texts.get(id.0 as usize).map_or(id, |text| text.same_letters)
     }
@@ -289,7 +289,7 @@ impl Texts {
         self.compute(id, transform)
     }
 
-    /// Applies a transformation, and remembers the result.
+    /// Applies a transformation, and caches the result.
     #[inline(never)]
     fn compute(&mut self, id: TextId, transform: Transform) -> Result<TextId, Yielded> {
         let Some(text) = self.texts.get_mut(id.0 as usize) else { return Ok(id) };
@@ -344,7 +344,7 @@ impl Texts {
         Ok(id)
     }
 
-    /// Returns the transformations that are not known to leave a text unchanged.
+    /// Returns the transformations that may change a text.
     #[inline]
     pub(super) fn changed_by(&self, id: TextId) -> TransformSet {
         self.texts.get(id.0 as usize).map(|text| text.changed_by).unwrap_or_default()
@@ -359,8 +359,7 @@ impl Texts {
         Mark { bytes: self.buffer.own.len(), texts: self.texts.len(), results: self.results.len() }
     }
 
-    /// Drops all that was added since the mark. That must be the transformations of this text, and
-    /// perhaps the text itself.
+    /// Rolls back to a mark. Only this text and its transformations may have been added since then.
     pub(super) fn drop_since(&mut self, mark: Mark, id: TextId) {
         self.buffer.own.truncate(mark.bytes);
         self.texts.truncate(mark.texts);
@@ -368,7 +367,7 @@ impl Texts {
         self.texts.get_mut(id.0 as usize).into_iter().for_each(|text| text.latest_result = None);
     }
 
-    /// Keeps the conditions that a text satisfies.
+    /// Caches the conditions that a text satisfies.
     pub(super) fn set_conditions(&mut self, id: TextId, met: Bits) {
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
             text.conditions = Some(index(self.conditions.len()));
@@ -384,7 +383,7 @@ impl Texts {
     }
 }
 
-/// Converts an index. The limit for work ends a request long before an index is too large.
+/// Converts an index to `u32`. The work limit ends a request long before this overflows.
 fn index(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -44,8 +44,7 @@ macro_rules! transforms {
                 }
             }
 
-            /// For each transformation, the bytes of which one must occur in a value that it
-            /// changes.
+            /// The trigger bytes of each transformation. A value without any of them is unchanged.
             const TRIGGERS: [ByteSet; Self::COUNT] = [$($triggers),*];
 
             /// Returns the function that transforms a chunk of a value.
@@ -103,8 +102,8 @@ impl Transform {
         conversion::run(self.convert(), value)
     }
 
-    /// False if the transformation leaves a value unchanged, although one of its triggers occurs.
-    /// `bytes` are the bytes of the value.
+    /// False if the transformation is a no-op for a value, although a trigger byte occurs. `bytes`
+    /// is the set of bytes in the value.
     pub(super) fn may_change(self, value: &[u8], bytes: ByteSet) -> bool {
         let has = |signs: &[u8]| bytes.intersects(ByteSet::from_const(signs));
         match self {
@@ -141,7 +140,7 @@ impl Transform {
         FIXED_COST + value.len() * byte_cost + count * SIGN_COST
     }
 
-    /// Returns the length of the shortest value whose result can have a length.
+    /// Returns the minimum input length that can produce `output` bytes.
     pub(super) fn shortest_input(self, output: usize) -> usize {
         match self {
             Self::Base64Decode | Self::Base64DecodeExt => output * 4 / 3,
@@ -159,7 +158,7 @@ fn append_whole(value: &[u8], result: &[u8], output: &mut Vec<u8>) -> usize {
     value.len()
 }
 
-/// Replaces each byte of a chunk by some bytes.
+/// Replaces each byte of a chunk with a byte sequence.
 #[inline]
 fn map<R: IntoIterator<Item = u8>>(
     value: &[u8],

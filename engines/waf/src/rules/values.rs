@@ -15,13 +15,12 @@ use crate::{
     work::{Work, Yielded},
 };
 
-/// The time for a segment that is not added, and for each byte of a name that is shortened, in
-/// nanoseconds.
+/// The cost per skipped segment, and per byte of a shortened name, in nanoseconds.
 const SEGMENT_COST: usize = 20;
 const NAME_BYTE_COST: usize = 4;
 /// The maximum length of a name whose indexes are removed, in bytes.
 const SHORTENED_BYTES_MAX: usize = 16 << 10;
-/// The number of values from which further short ones are stored compactly.
+/// Beyond this many values, short ones are stored compactly.
 const COMPACT_VALUES_MIN: usize = 512;
 
 /// The lists that the phases add. Names come after their values, and segments after their path.
@@ -52,15 +51,14 @@ pub(super) struct Value {
 pub(super) struct Values {
     values: Vec<Value>,
     lists: [Range<u32>; List::COUNT],
-    /// The lists of the phase that are not complete.
+    /// The lists of the phase that are not fully added yet.
     missing: &'static [List],
-    /// The index of the first value of the first missing list.
+    /// The index of the first value in the current list.
     start: u32,
-    /// The number of items of that list that were read. For segments, it is a number of bytes.
+    /// The number of items read from the current list. For segments, a number of bytes.
     read: usize,
     short_names: ShortNames,
-    /// The indexes of the values that are short names, by their hash. If a key is taken, a name has
-    /// the next free one.
+    /// Maps the hash of each shortened name to its value index. Collisions use the next free key.
     known_names: AHashMap<u32, u32>,
 }
 
@@ -95,7 +93,7 @@ impl Values {
         }
     }
 
-    /// True if values of the phase are missing.
+    /// True while values of the phase remain to be added.
     pub(super) fn is_adding(&self) -> bool {
         !self.missing.is_empty()
     }
@@ -136,7 +134,7 @@ impl Values {
             List::QueryArguments => adder.add_fields(&request.query),
             List::QueryNames => adder.add_names(List::QueryArguments),
             List::BodyArguments => {
-                // Arguments have a value for their name, too.
+                // Each argument adds two values: its name and its value.
                 let count = 2 * body.arguments.len()
                     + body.part_headers.len()
                     + body.xml_texts.len()
@@ -158,7 +156,7 @@ impl Values {
             List::PartHeaders => adder.add_each(|index| body.part_headers.get(index)),
             List::XmlTexts => adder.add_all(&body.xml_texts, |text| (b"", text)),
             List::XmlAttributes => adder.add_all(&body.xml_attributes, |text| (b"", text)),
-            // As in ModSecurity 2, bodies that were taken apart are not inspected again as a whole.
+            // As in ModSecurity 2, a parsed body is not inspected again as raw bytes.
             List::Body if body.raw.is_empty() || !matches!(body.syntax, Syntax::None | Syntax::Form) => {
                 Ok(())
             }
@@ -284,9 +282,8 @@ impl Adder<'_> {
         Ok(())
     }
 
-    /// Adds the last segment of the path. Since many applications have values in their paths, it
-    /// also adds the segments before that could be an attack, which ModSecurity does not inspect by
-    /// themselves.
+    /// Adds the last path segment. Many applications have parameters in their paths, so unlike
+    /// ModSecurity, this also adds earlier segments that could be an attack.
     fn add_segments(&mut self) -> Result<(), Yielded> {
         let is_usual =
             |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~:@,+".contains(byte) || *byte >= 0x80;
@@ -308,7 +305,7 @@ impl Adder<'_> {
     }
 }
 
-/// Returns the name that rules have for the syntax of a body. The body may not have been read yet.
+/// Returns ModSecurity's name for the body processor. The body may not have been read yet.
 fn syntax_name(request: &Request) -> &'static str {
     let has_type = request.headers.iter().any(|header| header.name == b"content-type");
     let syntax = match request.body.syntax {
@@ -324,10 +321,8 @@ fn syntax_name(request: &Request) -> &'static str {
     }
 }
 
-/// Removes the indexes from the names of a JSON document: `json.users.7.roles.0` becomes
-/// `json.users.roles`.
-///
-/// Each name begins like the one before, so the names can be a hundred times as long as the
+/// Removes the indexes from JSON argument names: `json.users.7.roles.0` becomes `json.users.roles`.
+/// \n Consecutive names share prefixes, so all names together can be a hundred times as long as the
 /// document. Only the parts that differ are split again.
 #[derive(Debug, Default)]
 struct ShortNames {
@@ -343,7 +338,7 @@ impl ShortNames {
         if !name.starts_with(b"json.") || name.len() > SHORTENED_BYTES_MAX {
             return None;
         }
-        // A part is the same if the dot after it is, too.
+        // A part is shared only if the dot after it is shared too.
         let same = self.ends.partition_point(|(end, _)| {
             name.get(..=*end).is_some_and(|start| self.previous.starts_with(start))
         });

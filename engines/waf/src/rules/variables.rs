@@ -20,9 +20,9 @@ pub(super) enum Content {
 /// The variables that rules have changed. All others have their initial value.
 #[derive(Debug, Default)]
 pub(super) struct Variables {
-    /// By number. `None` for a variable that no rule has changed.
+    /// Indexed by id. `None` for a variable that no rule has changed.
     fixed: Vec<Option<(Content, Origin)>>,
-    /// The variables whose names rules build while they run, in the order of their first change.
+    /// The variables whose names are built at run time, in the order of their first change.
     others: Vec<(Box<[u8]>, Content, Origin)>,
     indexes: AHashMap<Box<[u8]>, usize>,
 }
@@ -75,7 +75,7 @@ impl Variables {
 }
 
 impl Content {
-    /// Returns the number that a text begins with.
+    /// Returns the content as a number. For a string, parses its leading integer.
     pub(super) fn number(self, texts: &Texts) -> i64 {
         match self {
             Self::Absent => 0,

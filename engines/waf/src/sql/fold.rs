@@ -1,7 +1,6 @@
-//! Reduces the tokens of a value to the few that show an attack.
-//!
-//! `1 + 2 * 3` is a number, and `a, b, c` a name: padding that an attacker can repeat must not hide
-//! the rest. The rules come from libinjection, since its fingerprints only fit them.
+//! Folds the tokens of a value into the few that form its fingerprint. \n `1 + 2 * 3` folds to a
+//! number, and `a, b, c` to a name: padding that an attacker can repeat must not hide the rest. The
+//! rules come from libinjection, since its fingerprints depend on them.
 
 use super::{
     lexer::{Context, Lexer},
@@ -10,12 +9,11 @@ use super::{
 };
 use crate::work::{Work, Yielded};
 
-/// The time for reading a token, for each of its bytes, and for each dot in a word, at which a
-/// keyword may end. In nanoseconds.
+/// The cost per token, per byte, and per dot in a word (where a keyword may end), in nanoseconds.
 const TOKEN_COST: usize = 35;
 const BYTE_COST: usize = 3;
 const DOT_COST: usize = 20;
-/// The time for trying the rules for a pair or a triple.
+/// The cost of trying the folding rules on a pair or a triple.
 const RULES_COST: usize = 20;
 /// The maximum number of tokens of a fingerprint.
 pub(super) const TOKENS_MAX: usize = 5;
@@ -35,13 +33,13 @@ const FUNCTIONS: [&str; 11] = [
     "localtimestamp",
 ];
 
-/// The reduced tokens of a value.
+/// The folded tokens of a value.
 #[derive(Debug)]
 pub(super) struct Folded<'a> {
     pub(super) tokens: &'a [Token<'a>],
-    /// The number of tokens before they were reduced.
+    /// The number of tokens before folding.
     pub(super) count: usize,
-    /// True if MySQL would find other comments than other databases.
+    /// True if MySQL would see different comments than other databases.
     pub(super) depends_on_database: bool,
 }
 
@@ -52,14 +50,14 @@ enum Next {
     Again,
     /// No rule applies.
     Continue,
-    /// The value can't be read in one way.
+    /// The value is ambiguous: stop folding.
     Stop,
 }
 
-/// The part of the reduction that comes next.
+/// The next stage of folding.
 #[derive(Debug, Clone, Copy)]
 enum Stage {
-    /// Skips the tokens that mean nothing at the beginning.
+    /// Skips insignificant leading tokens.
     Beginning,
     /// Decides whether to go on.
     Round,
@@ -75,7 +73,7 @@ pub(super) struct Fold<'a> {
     tokens: [Token<'a>; TOKENS_MAX + 3],
     /// The number of tokens in `tokens`.
     len: usize,
-    /// The number of tokens at the beginning that no rule can reduce any more.
+    /// The number of leading tokens that no rule can fold further.
     done: usize,
     /// The last comment, if no other token follows.
     comment: Option<Token<'a>>,
@@ -115,7 +113,7 @@ impl<'a> Fold<'a> {
         SuspendedFold { fold: self.with_memory(&[], std::iter::empty()), texts }
     }
 
-    /// Returns the same state, with the value and the texts of the tokens from other memory.
+    /// Returns the same state, borrowing the value and the token texts from other buffers.
     fn with_memory<'b>(&self, value: &'b [u8], mut texts: impl Iterator<Item = &'b [u8]>) -> Fold<'b> {
         let mut moved = |token: Token<'_>| token.with_text(texts.next().unwrap_or_default());
         let (tokens, comment) = (self.tokens.map(&mut moved), self.comment.map(&mut moved));
@@ -127,7 +125,7 @@ impl<'a> Fold<'a> {
     pub(super) fn advance(&mut self, work: &mut Work) -> Result<(), Yielded> {
         self.run(work)?;
         self.len = self.len.min(TOKENS_MAX);
-        // PHP applications often have a backtick at the end, which begins nothing.
+        // PHP applications often have a trailing backtick, which opens no name.
         if let Some([_, _, .., last]) = self.tokens.get_mut(..self.len)
             && (last.kind, last.opening, last.closing, last.text()) == (Kind::Word, b'`', 0, b"")
         {
@@ -202,7 +200,7 @@ impl<'a> Fold<'a> {
         token
     }
 
-    /// Reads tokens until this number can be reduced. Returns `false` if there are too few.
+    /// Reads tokens until `wanted` of them are ready to fold. Returns `false` if there are too few.
     fn fetch(&mut self, wanted: usize, work: &mut Work) -> Result<bool, Yielded> {
         while !self.is_at_end && self.len <= TOKENS_MAX && self.len < self.done + wanted {
             work.check()?;
@@ -350,7 +348,7 @@ impl<'a> Fold<'a> {
         use Kind::{Function, Keyword, Logic, Operator, Statement, Transact, Type, Union, Word};
         let is_joined =
             |kind| matches!(kind, Keyword | Word | Operator | Union | Function | Statement | Transact | Type);
-        // No phrase has symbols.
+        // No keyword phrase contains symbols.
         let is_word = |token: &Token<'_>| token.first().is_ascii_alphanumeric();
         if !is_joined(left.kind)
             || !(is_joined(right.kind) || right.kind == Logic)

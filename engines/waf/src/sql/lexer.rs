@@ -11,7 +11,7 @@ use crate::byte_table::byte_table;
 /// The quoting context of a value in a statement, and the SQL dialect.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Context {
-    /// The quote before the value. 0 if there is none.
+    /// The opening quote that is assumed before the value, or 0 for none.
     pub(super) quote: u8,
     /// True for MySQL, where `#` begins a comment, and `--` only before a space.
     pub(super) is_mysql: bool,
@@ -23,7 +23,7 @@ pub(super) struct Lexer<'a> {
     value: &'a [u8],
     context: Context,
     at: usize,
-    /// True if MySQL would find other comments than other databases.
+    /// True if MySQL would see different comments than other databases.
     pub(super) depends_on_database: bool,
     /// The number of tokens.
     pub(super) count: usize,
@@ -63,7 +63,7 @@ impl<'a> Lexer<'a> {
         Some(token)
     }
 
-    /// Returns the token that begins here with this byte, and where the next one begins.
+    /// Reads the token that starts with `first`. Also returns the offset after it.
     fn token(&mut self, first: u8) -> (Token<'a>, usize) {
         let at = self.at;
         match first {
@@ -87,7 +87,7 @@ impl<'a> Lexer<'a> {
             b'@' => self.variable(),
             b'$' => self.dollar(),
             b'[' => {
-                // A name, in SQL Server.
+                // A bracketed identifier in SQL Server.
                 let len = memchr(b']', self.rest(at)).map_or(self.value.len() - at, |end| end + 1);
                 self.take(Kind::Word, len)
             }
@@ -145,7 +145,7 @@ impl<'a> Lexer<'a> {
         (token, next)
     }
 
-    /// Text that ends with this quote, unless the quote is doubled or has a backslash before.
+    /// Reads a string literal up to `quote`. A doubled or backslash-escaped quote doesn't end it.
     fn quoted(&self, start: usize, quote: u8, opening: u8) -> (Token<'a>, usize) {
         let mut at = start;
         while let Some(byte) = self.byte(at) {
@@ -169,7 +169,7 @@ impl<'a> Lexer<'a> {
         (token, next)
     }
 
-    /// Text in quotes of Oracle: `q'[text]'`.
+    /// Reads an Oracle quoted literal: `q'[text]'`.
     fn oracle_text(&self, delimiter_at: usize, delimiter: u8) -> (Token<'a>, usize) {
         if !(33..=127).contains(&delimiter) {
             return self.word();
@@ -184,7 +184,7 @@ impl<'a> Lexer<'a> {
         self.delimited(delimiter_at + 1, &[closing, b'\''], b'q')
     }
 
-    /// Text that ends before this delimiter.
+    /// Reads a string literal up to this delimiter.
     fn delimited(&self, start: usize, delimiter: &[u8], mark: u8) -> (Token<'a>, usize) {
         let (end, closing, next) = match memmem::find(self.rest(start), delimiter) {
             Some(found) => (start + found, mark, start + found + delimiter.len()),
@@ -266,7 +266,7 @@ impl<'a> Lexer<'a> {
                 kind = Kind::Word;
             }
         }
-        // The suffixes of Oracle: `1.5f`. But `1from` is a number and a word.
+        // Oracle's float suffixes: `1.5f`. But `1from` is a number and a word.
         if let Some(b'd' | b'D' | b'f' | b'F') = self.byte(end)
             && self.byte(end + 1).is_none_or(|next| is_space(next) || matches!(next, b';' | b'u' | b'U'))
         {

@@ -42,7 +42,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Returns the kind for a letter of the table of words.
+    /// Returns the kind for a letter in the keyword table.
     pub(super) fn from_letter(letter: u8) -> Self {
         match letter {
             b'k' => Self::Keyword,
@@ -62,7 +62,7 @@ impl Kind {
     }
 }
 
-/// The maximum length of a text that a token keeps.
+/// The maximum length of the text stored in a token.
 pub(super) const TEXT_MAX: usize = 31;
 
 /// A token of a value. It is small, since folding moves tokens often.
@@ -72,9 +72,9 @@ pub(super) struct Token<'a> {
     /// The offsets of the token in the value.
     pub(super) start: usize,
     pub(super) end: usize,
-    /// The quote before a text. 0 if the value begins within the text.
+    /// The opening quote of a string literal, or 0 if the value starts inside the literal.
     pub(super) opening: u8,
-    /// The quote after a text. 0 if the value ends within the text.
+    /// The closing quote of a string literal, or 0 if the literal is unterminated.
     pub(super) closing: u8,
     /// The first bytes of the text.
     text: &'a [u8],
@@ -87,12 +87,12 @@ impl<'a> Token<'a> {
         Self { kind, start, end, opening: 0, closing: 0, text }
     }
 
-    /// Sets the quotes around the text. 0 stands for a missing one.
+    /// Sets the opening and closing quotes. 0 means that a quote is missing.
     pub(super) fn with_quotes(self, opening: u8, closing: u8) -> Self {
         Self { opening, closing, ..self }
     }
 
-    /// Returns the same token, with its text from other memory.
+    /// Returns the same token, borrowing its text from another buffer.
     pub(super) fn with_text(self, text: &[u8]) -> Token<'_> {
         let Self { kind, start, end, opening, closing, .. } = self;
         Token { kind, start, end, opening, closing, text }
@@ -130,7 +130,7 @@ impl<'a> Token<'a> {
         self.kind == Kind::Operator && matches!(self.text(), b"*" | b"/" | b"-" | b"+" | b"%")
     }
 
-    /// Makes this token the phrase that it forms with the next one.
+    /// Merges this token with the next one into a phrase, such as `UNION ALL`.
     pub(super) fn join(&mut self, next: &Self, phrase: &'static [u8], kind: Kind) {
         self.kind = kind;
         self.end = next.end;

@@ -15,8 +15,8 @@ const FINGERPRINT: u8 = b'F';
 static WORDS: LazyLock<HashMap<&'static [u8], u8, ahash::RandomState>> =
     LazyLock::new(|| SQL_KEYWORDS.iter().map(|word| (word.word.as_bytes(), word.token_type)).collect());
 
-/// For each first byte in upper case, a bit for each length of a word. Most words of other texts have
-/// none, and need no search.
+/// For each upper-case first byte, a bitmap of keyword lengths. It rules out most other words
+/// without a search.
 static LENGTHS: LazyLock<[u32; 256]> = LazyLock::new(|| {
     let mut lengths = [0; 256];
     for word in SQL_KEYWORDS {
@@ -47,13 +47,13 @@ pub(super) fn phrase(left: &[u8], right: &[u8]) -> Option<(&'static [u8], Kind)>
     (*letter != FINGERPRINT).then(|| (*phrase, Kind::from_letter(*letter)))
 }
 
-/// True if a word with the same prefix has this length.
+/// True if a keyword with the same first byte has this length.
 fn has_length(word: &[u8], len: usize) -> bool {
     let lengths = word.first().and_then(|first| LENGTHS.get(usize::from(first.to_ascii_uppercase())));
     lengths.is_some_and(|lengths| lengths & (1 << (len % 32)) != 0)
 }
 
-/// True if texts with these kinds of tokens are attacks.
+/// True if the fingerprint belongs to a known attack.
 pub(super) fn is_attack(fingerprint: &[u8]) -> bool {
     let mut key = [b'0'; 6];
     for (to, from) in key.iter_mut().skip(1).zip(fingerprint) {

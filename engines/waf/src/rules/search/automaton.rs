@@ -10,7 +10,7 @@ use crate::rules::{bytes::ByteSet, pattern::is_word};
 /// The class of the byte before a position, for `^`, `$` and `\b`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PreviousByte {
-    /// The text begins here.
+    /// The start of the text.
     Nothing,
     Word,
     LineBreak,
@@ -34,7 +34,7 @@ impl PreviousByte {
 #[derive(Debug)]
 pub(super) struct Automaton {
     pub nfa: NFA,
-    /// The number of its table.
+    /// The index of its DFA table.
     pub number: usize,
     /// The class of each byte.
     pub classes: [u8; 256],
@@ -43,15 +43,15 @@ pub(super) struct Automaton {
     pub is_anchored: bool,
 }
 
-/// Memory for steps. After a step, it has the states that were reached.
+/// Scratch memory for NFA steps. After a step, it holds the reached states.
 #[derive(Debug, Default)]
 pub(super) struct Step {
-    /// In the order in which the pattern prefers them.
+    /// In priority order.
     pub reached: Vec<u32>,
     /// The number of states that the step has looked at.
     pub visits: usize,
     stack: Vec<StateID>,
-    /// For each state, the numbers of the last steps that visited it and that reached it.
+    /// For each state, the last step that visited it, and the last step that reached it.
     marks: Vec<(u64, u64)>,
     number: u64,
 }
@@ -70,7 +70,7 @@ impl Automaton {
         automaton
     }
 
-    /// Finds the classes of bytes. The NFA's own classes are ranges, so `a` and `A` would never share one.
+    /// Computes byte classes. The NFA's own are ranges, so `a` and `A` would never share one.
     fn find_classes(&self) -> Vec<ByteSet> {
         let kind = |kind| {
             (0..=u8::MAX).filter(|byte| self.before(*byte) == kind).fold(ByteSet::EMPTY, ByteSet::with)
@@ -94,7 +94,7 @@ impl Automaton {
         self.classes.get(usize::from(byte)).map_or(0, |class| usize::from(*class))
     }
 
-    /// Returns the kind of a byte, as far as this automaton cares.
+    /// Classifies a previous byte for this automaton's look-around assertions.
     pub(super) fn before(&self, byte: u8) -> PreviousByte {
         let looks = self.nfa.look_set_any();
         if looks.contains_word() && is_word(byte) {
@@ -106,8 +106,8 @@ impl Automaton {
         }
     }
 
-    /// Follows some states over the next byte, which is `None` at the end of the text. Returns true if a match
-    /// ends before this byte.
+    /// Advances a set of states by one byte, which is `None` at the end of the text. Returns true
+    /// if a match ends before this byte.
     pub(super) fn step(
         &self,
         states: &[u32],
@@ -127,7 +127,7 @@ impl Automaton {
                 State::BinaryUnion { alt1, alt2 } => step.stack.extend([*alt2, *alt1]),
                 State::Capture { next, .. } => step.stack.push(*next),
                 State::Look { look, next } if self.holds(*look, before, byte) => step.stack.push(*next),
-                // The pattern prefers this match to matches of the remaining states.
+                // This match has priority over the remaining states.
                 State::Match { .. } if !self.nfa.is_reverse() => return true,
                 State::Match { .. } => is_match = true,
                 state => byte.and_then(|byte| follow(state, byte)).into_iter().for_each(|next| {

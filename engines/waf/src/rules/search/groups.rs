@@ -13,11 +13,11 @@ use super::{FirstMatch, automaton::follow};
 use crate::rules::names::CAPTURES;
 use crate::work::{Work, Yielded};
 
-/// The maximum length of a match in which groups are searched, in bytes.
+/// The maximum length of a match whose capture groups are searched, in bytes.
 const BYTES_MAX: usize = 16 << 10;
-/// The maximum number of pairs of a state and a position. Each needs a bit.
+/// The maximum number of (state, position) pairs. Each needs a bit.
 const PAIRS_MAX: usize = 32 << 20;
-/// The time for trying a pair, in nanoseconds.
+/// The cost of trying a pair, in nanoseconds.
 const PAIR_COST: usize = 10;
 
 /// The ranges of the groups of a match, from `TX:1` on.
@@ -26,9 +26,9 @@ pub(in crate::rules) type Groups = SmallVec<[Option<Range<usize>>; 4]>;
 #[derive(Debug)]
 pub(in crate::rules) struct GroupSearch {
     range: Range<usize>,
-    /// The last task is the next one.
+    /// The backtracking stack.
     tasks: Vec<Task>,
-    /// A bit for each pair of a state and a position.
+    /// A bitmap of the visited (state, position) pairs.
     tried: Vec<u64>,
     /// The start and the end of each group.
     slots: [Option<usize>; 2 * CAPTURES as usize],

@@ -6,18 +6,17 @@ use super::{
 };
 use crate::work::{Work, Yielded};
 
-/// The time for a byte whose transition is known, in nanoseconds.
+/// The cost per byte with a cached transition, in nanoseconds.
 const BYTE_COST: usize = 2;
-/// The time for a transition that leads to a result.
+/// The cost of a transition that stops the fast loop.
 const STOP_COST: usize = 10;
-/// The number of parts of a text that are followed at the same time, and the limits for their
-/// length.
+/// The number of lanes (slices of the text that are scanned at once), and their length limits.
 const LANES: usize = 4;
 const LANE_BYTES_MIN: usize = 48;
 const LANE_BYTES_MAX: usize = 512;
 /// The number of bytes before a lane from which its first state is guessed.
 const GUESSING_BYTES: usize = 12;
-/// The number of bytes that a walk follows before it uses lanes, which are wasted if it stops soon.
+/// The bytes that a walk scans before it uses lanes, which are wasted if it stops early.
 const FIRST_BYTES: usize = 32;
 /// Texts below this length are first tried with [`is_known_mismatch`].
 const SHORT_BYTES_MAX: usize = 128;
@@ -30,7 +29,7 @@ pub(in crate::rules) struct Scan {
     end: Option<usize>,
     /// True if any match will do.
     takes_first: bool,
-    /// The key of the state in which it has yielded.
+    /// The key of the DFA state in which the scan yielded.
     suspended: Option<Vec<u32>>,
 }
 
@@ -100,8 +99,8 @@ impl Scan {
     }
 }
 
-/// True if a text is short, and known transitions show that it has no match. This is the usual
-/// case, and needs less preparation than a [`Scan`].
+/// True if cached transitions show that a short text has no match. This is the usual case, and
+/// needs less setup than a [`Scan`].
 #[inline]
 pub(super) fn is_known_mismatch(
     automaton: &Automaton,
@@ -126,14 +125,14 @@ pub(super) fn is_known_mismatch(
     next(state, automaton.class_count) == ENDS
 }
 
-/// Follows transitions while they are known and lead to no result.
+/// The fast loop: follows cached transitions until one is unknown or yields a result.
 struct Walk<'a> {
     automaton: &'a Automaton,
     transitions: &'a [u32],
     state: u32,
-    /// The number of bytes that were followed.
+    /// The number of bytes scanned.
     read: usize,
-    /// The number of steps that this has taken. A step in all lanes counts as one and a half.
+    /// The number of steps taken. A step in all lanes counts as one and a half.
     steps: usize,
 }
 
@@ -191,11 +190,10 @@ impl Walk<'_> {
         (states, len)
     }
 
-    /// Follows four parts of a block at the same time. That is about twice as fast, since a step
-    /// mostly waits for the step before.
-    ///
-    /// The first state of a later part is a guess. Most automata forget all but the last few bytes,
-    /// so it is usually right. If not, the part is followed again.
+    /// Scans four slices of a block at once. That is about twice as fast, since a single scan
+    /// mostly waits for its previous load. \n The start state of a later slice is a guess. Most
+    /// automata depend only on the last few bytes, so the guess is usually right. If not, the slice
+    /// is scanned again.
     fn follow_lanes(&mut self, block: &[u8], len: usize) -> bool {
         let lanes: [&[u8]; LANES] =
             std::array::from_fn(|lane| block.get(lane * len..(lane + 1) * len).unwrap_or_default());
@@ -203,7 +201,7 @@ impl Walk<'_> {
         let mut guesses = [self.state; LANES];
         for ((a, b), c) in a.iter().zip(b).zip(c).skip(len - GUESSING_BYTES) {
             for (state, byte) in guesses.iter_mut().skip(1).zip([a, b, c]) {
-                // The real text never takes some of these transitions, so they are unknown.
+                // A guessed path can hit transitions that are not cached.
                 let next = self.next(*state, *byte);
                 *state = if next < ENDS { next } else { *state };
             }

@@ -1,7 +1,5 @@
-//! Deterministic automata that are built while texts are searched (lazy DFAs).
-//!
-//! A state of a table stands for a list of states of the NFA. A transition is computed when a text
-//! first needs it.
+//! Lazy DFAs: deterministic automata that are built during the search. \n A DFA state stands for a
+//! list of NFA states. A transition is computed when it is first needed.
 
 use ahash::{AHashMap, RandomState};
 
@@ -10,22 +8,22 @@ use crate::work::Work;
 
 /// The maximum memory for all tables of a thread, in bytes. A table can exceed it by growing once.
 const BYTES_MAX: usize = 4 << 20;
-/// The time for computing a transition, for each state of the NFA that this looks at, and for
-/// storing a new state, in nanoseconds.
+/// The cost of computing a transition, of each NFA state that it visits, and of storing a new
+/// state, in nanoseconds.
 const TRANSITION_COST: usize = 120;
 const VISIT_COST: usize = 8;
 const STATE_COST: usize = 150;
 
-/// In a transition: a match ends before the byte.
+/// A transition flag: a match ends before the byte.
 pub(super) const MATCHES: u32 = 1 << 31;
-/// In a transition: no further match is possible.
+/// A transition flag: no further match is possible.
 pub(super) const ENDS: u32 = 1 << 30;
 /// A transition that was not computed yet.
 pub(super) const UNKNOWN: u32 = u32::MAX;
-/// In the first word of a key: further matches may begin. The lower bits are a [`PreviousByte`].
+/// A flag in a key's first word: new matches may begin. The lower bits are a [`PreviousByte`].
 const MAY_BEGIN: u32 = 4;
 
-/// The tables of one thread.
+/// The lazy DFA cache of one thread.
 #[derive(Debug, Default)]
 pub(in crate::rules) struct Tables {
     tables: Vec<Table>,
@@ -35,18 +33,16 @@ pub(in crate::rules) struct Tables {
     hasher: RandomState,
 }
 
-/// The known states of one automaton.
+/// The cached DFA states of one automaton.
 #[derive(Debug, Default)]
 struct Table {
-    /// For each state: its transitions for all classes of bytes and for the end of the text, the
-    /// length of its key, and the key. The number of a state is the index of its first word.
-    ///
-    /// A key has a word with flags, and then the states of the NFA. It means the same in all tables
-    /// of an automaton.
+    /// For each state: its transitions for all byte classes and for the end of the text, the length
+    /// of its key, and the key. A state's id is the index of its first word. \n A key is a flags
+    /// word followed by the NFA states. It is valid in all tables of the same automaton.
     words: Vec<u32>,
     /// The states by the hashes of their keys.
     states: AHashMap<u64, u32>,
-    /// The states in which scans begin, for each [`PreviousByte`].
+    /// The start state for each [`PreviousByte`].
     first: [Option<u32>; PreviousByte::ALL.len()],
 }
 
@@ -67,7 +63,7 @@ impl Tables {
         self.tables.iter().map(Table::bytes).sum()
     }
 
-    /// Returns the transitions of all states. The index of one is the sum of a state and a class.
+    /// Returns the transition table, indexed by state id plus byte class.
     #[inline]
     pub(super) fn transitions(&self, automaton: &Automaton) -> &[u32] {
         self.tables.get(automaton.number).map(|table| table.words.as_slice()).unwrap_or_default()
@@ -77,13 +73,13 @@ impl Tables {
         self.tables.get(automaton.number).map(|table| table.key(automaton, state)).unwrap_or_default()
     }
 
-    /// Returns the state in which a scan begins, if the table has it.
+    /// Returns the start state, if it is cached.
     #[inline]
     pub(super) fn known_first(&self, automaton: &Automaton, before: PreviousByte) -> Option<u32> {
         *self.tables.get(automaton.number)?.first.get(before as usize)?
     }
 
-    /// Returns the state in which a scan begins.
+    /// Returns the start state.
     pub(super) fn first(&mut self, automaton: &Automaton, before: PreviousByte, work: &mut Work) -> u32 {
         self.known_first(automaton, before).unwrap_or_else(|| {
             let key: &[u32] = if automaton.is_anchored {
@@ -119,8 +115,8 @@ impl Tables {
         state
     }
 
-    /// Computes the transition of a state for a byte, or for the end of the text. Other numbers of
-    /// states are no longer valid afterwards.
+    /// Computes a state's transition for a byte, or for the end of the text. This invalidates all
+    /// other state ids.
     #[cold]
     pub(super) fn compute(
         &mut self,
@@ -156,8 +152,8 @@ impl Tables {
         let flags = key.first().copied().unwrap_or_default();
         let before =
             PreviousByte::ALL.get((flags % MAY_BEGIN) as usize).copied().unwrap_or(PreviousByte::Other);
-        // The matches that begin at this byte are the same for all states, and are most of the
-        // work. So they are taken from the state without any begun match.
+        // Matches that start at this byte are the same for all states, and are most of the work. So
+        // they are reused from the state that has no partial match.
         let beginning = (flags & MAY_BEGIN != 0 && key.len() > 1).then(|| {
             let first = self.first(automaton, before, work);
             self.transition(automaton, first, byte, work)

@@ -31,15 +31,15 @@ pub(super) fn replace(
     at.max(chunk.end)
 }
 
-/// Copies a text up to the byte `sign`, and returns the text after that byte. Copies the whole text
-/// if the byte is missing.
+/// Copies up to the byte `sign`, and returns the text after it. Copies everything if the byte does
+/// not occur.
 #[inline]
 pub(super) fn copy_until<'t>(sign: u8, text: &'t [u8], output: &mut Vec<u8>) -> Option<&'t [u8]> {
     // If escapes are close together, calling `memchr` and `memcpy` would take most of the time.
     let mut rest = text;
     if let Some((block, after)) = text.split_first_chunk::<8>() {
         let differences = u64::from_le_bytes(*block) ^ u64::from_le_bytes([sign; 8]);
-        // The lowest bit is in the first byte that is zero.
+        // The lowest set bit marks the first zero byte.
         let zeros = differences.wrapping_sub(0x0101_0101_0101_0101) & !differences & 0x8080_8080_8080_8080;
         let len = zeros.trailing_zeros() as usize / 8;
         output.extend(block);
@@ -72,8 +72,8 @@ pub(super) fn two_digits(text: &[u8]) -> Option<u8> {
     Some(digit(text.first())? << 4 | digit(text.get(1))?)
 }
 
-/// Returns the byte for the four digits of a code point at the start of a text. Letters of full
-/// width (U+FF01 to U+FF5E) become ASCII, and of others only the low byte is left.
+/// Decodes a leading four-digit hexadecimal code point to one byte. Fullwidth forms (U+FF01 to
+/// U+FF5E) become ASCII, and other characters are truncated to their low byte.
 pub(super) fn four_digits(text: &[u8]) -> Option<u8> {
     let (high, low) = (two_digits(text)?, two_digits(text.get(2..)?)?);
     Some(narrow(high, low))
@@ -83,7 +83,7 @@ pub(super) fn narrow(high: u8, low: u8) -> u8 {
     if high == 0xff && (1..0x5f).contains(&low) { low + 0x20 } else { low }
 }
 
-/// Decodes `%2f`, `+`, and with `UNICODE` also `%u002f`. Leaves wrong escapes unchanged.
+/// Decodes `%2f`, `+`, and with `UNICODE` also `%u002f`. Leaves invalid escapes unchanged.
 pub(super) fn url<const UNICODE: bool>(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let with_last_escape = slice(value, chunk.start..value.len().min(chunk.end + "u002f".len()));
     let spaced: Vec<u8> =
@@ -127,7 +127,7 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
         [b'#', b'x' | b'X', ..] => (2, 16),
         [b'#', ..] => (1, 10),
         _ => {
-            // One letter more than the longest name has.
+            // One byte more than the longest entity name.
             let len = text.iter().take(5).take_while(|byte| byte.is_ascii_alphanumeric()).count();
             let name = text.get(..len)?;
             let known = [(&b"quot"[..], b'"'), (b"amp", b'&'), (b"lt", b'<'), (b"gt", b'>'), (b"nbsp", 0xa0)];
@@ -158,7 +158,7 @@ fn push_escape(character: char, output: &mut Vec<u8>) {
     }
 }
 
-/// Replaces characters that are not ASCII by `%u00e9`. Leaves wrong UTF-8 unchanged.
+/// Replaces non-ASCII characters with escapes such as `%u00e9`. Leaves invalid UTF-8 unchanged.
 pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let after = value.get(chunk.end..).unwrap_or_default();
     let end = chunk.end + after.iter().take(3).take_while(|byte| matches!(byte, 0x80..0xc0)).count();
@@ -194,7 +194,7 @@ fn round_up<'v>(value: &'v [u8], chunk: &Range<usize>, unit: usize) -> &'v [u8] 
     slice(value, chunk.start..value.len().min(chunk.start + chunk.len().next_multiple_of(unit)))
 }
 
-/// Decodes base64 up to the first other character.
+/// Decodes base64 up to the first invalid character.
 pub(super) fn base64(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let text = round_up(value, &chunk, 4);
     let digits = text.split(|byte| !is_base64(byte)).next().unwrap_or_default();
@@ -202,7 +202,7 @@ pub(super) fn base64(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
     if digits.len() < text.len() { value.len() } else { chunk.start + text.len() }
 }
 
-/// Decodes base64, and skips other characters.
+/// Decodes base64, skipping invalid characters.
 pub(super) fn base64_among_others(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let mut digits: Vec<u8> = slice(value, chunk.clone()).iter().copied().filter(is_base64).collect();
     let mut rest = value.get(chunk.end..).unwrap_or_default().iter();
@@ -212,7 +212,7 @@ pub(super) fn base64_among_others(value: &[u8], chunk: Range<usize>, output: &mu
 }
 
 fn append_base64(digits: &[u8], output: &mut Vec<u8>) {
-    // A single digit at the end is no byte. Without it, decoding can't fail.
+    // A single trailing digit encodes no byte. Without it, decoding can't fail.
     let len = digits.len() - usize::from(digits.len() % 4 == 1);
     let _ = BASE64.decode_vec(slice(digits, 0..len), output);
 }
@@ -241,7 +241,7 @@ fn to_digits(byte: u8) -> [u8; 2] {
         .map(|digit| b"0123456789abcdef".get(usize::from(digit)).copied().unwrap_or_default())
 }
 
-/// Decodes `0x414243`, as SQL writes texts.
+/// Decodes SQL hexadecimal literals such as `0x414243`.
 pub(super) fn sql_hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(value, chunk, |first, after| match (first, after) {
         (b'0', [b'x' | b'X', digits @ ..]) if two_digits(digits).is_some() => {

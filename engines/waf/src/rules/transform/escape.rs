@@ -18,7 +18,7 @@ fn letter(byte: u8) -> Option<u8> {
     })
 }
 
-/// Returns the byte for up to three octal digits, and their number.
+/// Decodes up to three octal digits. Returns the byte and the digit count.
 fn octal(text: &[u8], fits: bool) -> Option<(u8, usize)> {
     let digits = text.iter().take(3).take_while(|byte| matches!(byte, b'0'..=b'7')).count();
     let digits = if fits && digits == 3 && text.first() > Some(&b'3') { 2 } else { digits };

@@ -1,4 +1,4 @@
-//! White space, comments, commands of shells, and paths.
+//! Transformations of white space, comments, shell commands and paths.
 
 use std::ops::Range;
 
@@ -33,8 +33,8 @@ pub(super) fn remove_spaces(value: &[u8], chunk: Range<usize>, output: &mut Vec<
     keep_changed(value, chunk, output, |byte| (byte, !is_space(byte)))
 }
 
-/// Changes each byte, and keeps it if `change` returns true. It doesn't branch on that, since the
-/// processor can't predict where the spaces of a text are.
+/// Maps each byte, and keeps it if `change` returns true. This is branchless, since the CPU can't
+/// predict where spaces occur.
 fn keep_changed(
     value: &[u8],
     chunk: Range<usize>,
@@ -59,7 +59,7 @@ pub(super) fn replace_nulls(value: &[u8], chunk: Range<usize>, output: &mut Vec<
     map(value, chunk, output, |byte| [if byte == 0 { b' ' } else { byte }])
 }
 
-/// Replaces white space by one space.
+/// Collapses each run of white space into one space.
 pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let mut after_space = output.ends_with(b" ");
     keep_changed(value, chunk, output, |byte| {
@@ -69,7 +69,7 @@ pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Ve
     })
 }
 
-/// Replaces comments, as in `a/**/b`, by a space. A comment may lack its end.
+/// Replaces each comment, as in `a/**/b`, with a space. A comment may be unterminated.
 pub(super) fn replace_comments(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     replace(b'/', value, chunk, output, |text| match text.strip_prefix(b"*") {
         Some(comment) => (Some(b' '), text.len() - after_end(comment, b"*/").len()),
@@ -87,7 +87,7 @@ pub(super) fn remove_comments(value: &[u8], chunk: Range<usize>, output: &mut Ve
     for_each_token(value, chunk, |first, after| match (first, after) {
         (b'/', [b'*', ..]) => after_end(after, b"*/"),
         (b'<', [b'!', b'-', b'-', ..]) => after_end(after, b"-->"),
-        // A comment up to the end of the line, which ends the value.
+        // A line comment removes the rest of the value.
         (b'-', [b'-', ..]) | (b'#', _) => b"",
         _ => {
             output.push(first);
