@@ -1,4 +1,4 @@
-//! Finds expressions that fail if a value is absent, before that happens.
+//! Static analysis that finds expressions that would fail on an absent value.
 
 use crate::{
     Name,
@@ -32,7 +32,7 @@ pub struct AbsenceEffect {
 /// Functions that accept null.
 const ACCEPT_NULL: [&str; 5] = ["dyn", "optional.of", "optional.ofNonZeroValue", "toJson", "type"];
 
-/// The static knowledge about a value.
+/// What is statically known about a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
     Value,
@@ -67,7 +67,7 @@ struct Check<'c> {
     variables: Vec<Presence>,
     /// True if an earlier part has tested for the presence of a value.
     asks: bool,
-    /// True in code that only runs after such a test. Its author has thought of absent values.
+    /// True in code that is guarded by such a test, and so is assumed to handle absent values.
     knows: bool,
 }
 
@@ -171,7 +171,7 @@ impl Check<'_> {
         if self.value(code)? == Presence::Null { Err(Fails) } else { Ok(Presence::Value) }
     }
 
-    /// Checks the operand of `has` or `.?`, which may be missing. Returns true if it is.
+    /// Checks the operand of `has` or `.?`. Returns true if the operand is missing.
     fn ask(&mut self, member: &Code) -> Result<bool, Fails> {
         match member {
             Code::Fact(index, _) => Ok(self.absence(*index).is_some()),
@@ -197,7 +197,7 @@ impl Check<'_> {
         checked.map(|_| asks)
     }
 
-    /// Checks code that runs after a condition, which may have asked for absent values.
+    /// Checks code that is guarded by a condition, which may be a presence test.
     fn check_guarded(&mut self, asks: bool, code: &Code) -> Result<Presence, Fails> {
         let before = self.knows;
         self.knows |= asks;
@@ -206,8 +206,8 @@ impl Check<'_> {
         found
     }
 
-    /// Checks the parts of `&&` or `||`. A part that fails does not count if another one decides, so
-    /// their order has no meaning.
+    /// Checks the operands of `&&` or `||`. A failing operand is ignored if another one decides the
+    /// result, so their order does not matter.
     fn decide(&mut self, parts: &[Code]) -> Result<Presence, Fails> {
         let (mut asks, mut fails) = (false, false);
         for part in parts {

@@ -4,7 +4,7 @@ use regex::Regex;
 
 use crate::{Value, failure::Span, function::Function, syntax::Relation, value::Operation};
 
-/// A part of a compiled expression. Each span is the text that an error quotes.
+/// A node of a compiled expression. Its span is the source text that errors quote.
 #[derive(Debug)]
 pub(crate) enum Code {
     Constant(Value),
@@ -32,7 +32,7 @@ pub(crate) enum Code {
     /// Keys, values, and whether they are optional.
     Object(Box<[(Code, Code, bool)]>, Span),
     Call(&'static Function, Box<[Code]>, Span),
-    /// A text, the regular expression, and the ticks that 16 bytes take.
+    /// The input string, the regex, and its cost in ticks per 16 bytes.
     Matches(Box<(Code, Regex, u64)>, Span),
     Loop(Box<Loop>),
     /// `cel.bind(name, value, result)`

@@ -25,7 +25,7 @@ pub(crate) enum Embedding {
     Braces,
 }
 
-/// Compiles the syntax tree of a text. Returns the code and the names that it reads.
+/// Compiles a syntax tree. Returns the code and the names that it reads.
 pub(crate) fn compile(
     tree: &Tree,
     text: &str,
@@ -50,9 +50,9 @@ struct Compiler<'c> {
     scope: &'c Scope,
     /// The names that the expression reads.
     names: Vec<Name>,
-    /// The variables of the loops around the current part.
+    /// The variables of the enclosing loops.
     variables: Vec<&'c str>,
-    /// The number of loops around the current part.
+    /// The number of enclosing loops.
     loops: usize,
     errors: Vec<SourceError>,
 }
@@ -144,7 +144,7 @@ impl<'c> Compiler<'c> {
         }
     }
 
-    /// Compiles the key of a member. A name without quotes is a frequent error.
+    /// Compiles a member key. Users often forget its quotes.
     fn key(&mut self, tree: &'c Tree) -> Code {
         if let Form::Name(name) = &tree.form
             && !self.variables.contains(&name.as_str())

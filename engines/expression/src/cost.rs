@@ -71,7 +71,7 @@ const TICKS_BETWEEN_CHECKS: u64 = 40_000;
 const BYTES_BETWEEN_CHECKS: usize = 64 << 10;
 
 impl<'f> Cost<'f> {
-    /// Does work within a limit.
+    /// Runs a closure under a cost limit.
     pub(crate) fn limit<T>(
         mut limit: impl CostLimit,
         supervisor: &'f dyn Supervisor,
@@ -89,12 +89,12 @@ impl<'f> Cost<'f> {
         Self { ticks, rest: all - ticks, unreserved_bytes: 0, supervisor: Some(supervisor) }
     }
 
-    /// Returns a cost without a limit, for callers that have checked the size of the values.
+    /// Returns an unlimited budget, for callers that have already checked the input size.
     pub(crate) fn unlimited() -> Self {
         Self { ticks: u64::MAX, rest: 0, unreserved_bytes: 0, supervisor: None }
     }
 
-    /// Counts this number of ticks. Fails if fewer of them remain. Call this before the work.
+    /// Charges ticks, and fails if too few remain. Call this before the work.
     #[inline]
     pub(crate) fn spend(&mut self, ticks: u64) -> Result<(), Failure> {
         match self.ticks.checked_sub(ticks) {
@@ -106,7 +106,7 @@ impl<'f> Cost<'f> {
         }
     }
 
-    /// Asks whether the run is cancelled, and continues with the next part of its cost.
+    /// Checks for cancellation, and takes the next slice of the budget.
     #[cold]
     fn continue_with(&mut self, ticks: u64) -> Result<(), Failure> {
         let remaining = self.ticks.saturating_add(self.rest).checked_sub(ticks);
@@ -120,10 +120,10 @@ impl<'f> Cost<'f> {
         Ok(())
     }
 
-    /// Counts bytes that a result needs: one unit for 64 bytes.
+    /// Charges the memory of a result: one unit per 64 bytes.
     #[inline]
     pub(crate) fn spend_memory(&mut self, bytes: usize) -> Result<(), Failure> {
-        // A list or text that grows is copied, so it needs twice its size.
+        // A list or string that grows is copied, so it needs twice its size.
         self.unreserved_bytes = self.unreserved_bytes.saturating_add(bytes);
         self.spend_fixed_memory(bytes)
     }
@@ -146,13 +146,13 @@ impl<'f> Cost<'f> {
         Err(Failure::cost())
     }
 
-    /// Counts bytes that are compared or searched: one unit for 256 bytes.
+    /// Charges for comparing or searching bytes: one unit per 256 bytes.
     #[inline]
     pub(crate) fn spend_reading(&mut self, bytes: usize) -> Result<(), Failure> {
         self.spend(bytes as u64 / 32)
     }
 
-    /// Counts members or elements that are searched: one unit for 32 of them.
+    /// Charges for searching members or elements: one unit per 32 of them.
     #[inline]
     pub(crate) fn spend_search(&mut self, count: usize) -> Result<(), Failure> {
         self.spend(count as u64 / 4)

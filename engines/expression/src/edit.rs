@@ -24,7 +24,7 @@ pub struct Edit {
     renamed: Vec<(Vec<Step>, Box<str>)>,
     set: Vec<(Vec<Step>, Program)>,
     names: Vec<Name>,
-    /// The names of all members that are changed, by the path of their object.
+    /// The names of all edited members, by the path of their parent object.
     edited: BTreeMap<Vec<Step>, Vec<Box<str>>>,
 }
 
@@ -149,7 +149,7 @@ impl Edit {
             draft.set(path, &value, cost)?;
         }
         if !self.renamed.is_empty() || self.set.len() > 1 {
-            // An object of the client may have moved to the path of another change.
+            // A rename may have moved a client's object onto the path of another edit.
             remove_lookalikes(&mut draft, cost)?;
         }
         let mut json = Vec::with_capacity(document.view().map_or(0, |view| view.raw().len()) + 64);

@@ -37,12 +37,12 @@ pub struct Failure(Box<Detail>);
 struct Detail {
     reason: Reason,
     message: String,
-    /// The part of the expression that failed, until `locate` has quoted it.
+    /// The span that failed. Set until `locate` quotes it.
     at: Option<Span>,
     names: Vec<Name>,
 }
 
-/// A part of an expression: the positions of its first byte, and of the byte after it.
+/// A byte range in the source of an expression. The end is exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) start: u16,
@@ -63,7 +63,7 @@ impl Failure {
         Self::new(Reason::Invalid, message.into())
     }
 
-    /// Returns a failure for the part of the expression that `at` will add.
+    /// Returns a missing-value failure. The caller adds the span with `at`.
     #[cold]
     pub(crate) fn missing() -> Self {
         Self::new(Reason::Missing, "is missing".to_owned())
@@ -80,7 +80,7 @@ impl Failure {
         Self::new(Reason::Cancelled, "nobody needs the result of the expression any more".to_owned())
     }
 
-    /// Returns true if the whole run must end, even if other parts of the expression could decide.
+    /// True if the failure aborts the whole run, even if another operand could decide the result.
     pub(crate) fn ends_run(&self) -> bool {
         matches!(self.0.reason, Reason::Cost | Reason::Cancelled)
     }
@@ -90,13 +90,13 @@ impl Failure {
         self.0.reason
     }
 
-    /// Returns the names of the scope whose values can have caused the failure: the name of a
-    /// missing value, or else all names that the expression reads.
+    /// Returns the scope names that may have caused the failure: the name of the missing value, or
+    /// else all names that the expression reads.
     pub fn names(&self) -> &[Name] {
         &self.0.names
     }
 
-    /// Records the names whose values can have caused the failure, unless they are known.
+    /// Records the names that may have caused the failure, unless already set.
     #[cold]
     #[must_use]
     pub fn with_names(mut self, names: &[Name]) -> Self {
@@ -106,14 +106,14 @@ impl Failure {
         self
     }
 
-    /// Records the part of the expression that failed, unless a smaller part is known.
+    /// Records the span that failed, unless an inner span is already set.
     #[cold]
     pub(crate) fn at(mut self, span: Span) -> Self {
         self.0.at.get_or_insert(span);
         self
     }
 
-    /// Quotes the part that failed from the text of the expression.
+    /// Quotes the failed span from the expression's source.
     #[cold]
     pub(crate) fn locate(mut self, text: &str) -> Self {
         let Some(span) = self.0.at.take() else { return self };

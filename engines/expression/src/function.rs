@@ -19,15 +19,15 @@ use crate::{
     value::{Elements, Number},
 };
 
-/// A function. It adds to the cost before it does any long work.
+/// A built-in function. It must charge its cost before any long work.
 #[derive(Debug)]
 pub(crate) struct Function {
     /// The name, with its namespace: `size`, `math.ceil`.
     pub(crate) name: &'static str,
     style: Style,
-    /// The minimum and maximum number of arguments, without the value before the dot.
+    /// The minimum and maximum number of arguments, not counting the receiver.
     pub(crate) counts: (usize, usize),
-    /// The value before the dot is the first argument.
+    /// The implementation. A method gets its receiver as the first argument.
     pub(crate) run: Run,
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn global(name: &str) -> Option<&'static Function> {
     all().find(|function| function.style == Style::Global && function.name == name)
 }
 
-/// Returns true for the first part of names such as `math.ceil`.
+/// True for a function namespace, such as `math` in `math.ceil`.
 pub(crate) fn is_space(name: &str) -> bool {
     matches!(name, "cel" | "lists" | "math" | "optional" | "strings")
 }
@@ -86,7 +86,7 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     all().map(|function| function.name)
 }
 
-/// Returns the failure of a function that got another type than it needs.
+/// Returns the failure for an argument of the wrong type.
 #[cold]
 fn wrong_type(value: &Value, needed: &str) -> Failure {
     Failure::invalid(format!("expected {needed}, not {}", value.describe()))
@@ -109,7 +109,7 @@ fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
     number(value, cost)?.to_int().ok_or_else(|| Failure::invalid("expected an integer"))
 }
 
-/// Returns a position in a text or list, which may be its length.
+/// Reads an index into a string or list. The index may equal the length.
 fn position(value: &Value, length: usize, cost: &mut Cost<'_>) -> Result<usize, Failure> {
     let position = usize::try_from(to_integer(value, cost)?).ok().filter(|position| *position <= length);
     position.ok_or_else(|| Failure::invalid("a position is outside the text or list"))

@@ -9,11 +9,11 @@ pub(crate) use text::{RawText, decode, text_size, write_text};
 
 use crate::JSON_LEVELS_MAX;
 
-/// Why bytes are not a JSON document. It never contains parts of the document.
+/// A JSON syntax error. It never contains parts of the document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{message} at byte {offset}")]
 pub struct InvalidJson {
-    /// The position of the first wrong byte.
+    /// The offset of the first invalid byte.
     pub offset: usize,
     /// The error message.
     pub message: &'static str,
@@ -34,7 +34,7 @@ pub(crate) struct Token {
     pub(crate) info: u32,
 }
 
-/// The bit in [`Token::info`] of texts with escapes.
+/// The flag in [`Token::info`] for strings that contain escapes.
 pub(crate) const ESCAPED: u32 = 1 << 31;
 
 /// Returns an upper bound for the number of tokens in a document. A comma, a colon or a closing
@@ -69,18 +69,18 @@ struct Scanner<'j> {
     json: &'j [u8],
     at: usize,
     tokens: Vec<Token>,
-    /// The tokens of all lists and objects that have not ended.
+    /// The start tokens of the lists and objects that are still open.
     open: Vec<usize>,
 }
 
 impl Scanner<'_> {
     fn document(&mut self) -> Result<(), InvalidJson> {
         loop {
-            // Here a value must follow. A list or object continues with its first value.
+            // A value must follow. After `[` or `{`, the loop continues with the first value.
             if !self.value()? {
                 continue;
             }
-            // A value has ended. It may have been the last one of several lists and objects.
+            // A value has ended. Closes any lists and objects that end here too.
             loop {
                 let byte = self.skip_space();
                 let Some(&open) = self.open.last() else {
@@ -261,7 +261,7 @@ pub(crate) fn position(position: usize) -> u32 {
     u32::try_from(position).unwrap_or(u32::MAX)
 }
 
-/// For each byte: true if it stands for itself in a text.
+/// For each byte: true if it needs no special handling in a JSON string.
 static IS_PLAIN: [bool; 256] = {
     let mut plain = [true; 256];
     let mut byte = 0;

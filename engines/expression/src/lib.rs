@@ -60,14 +60,14 @@ pub use spelling::Spelling;
 pub use template::Template;
 pub use value::Value;
 
-/// The maximum length of a text of an expression, in bytes.
+/// The maximum length of an expression's source, in bytes.
 pub const TEXT_MAX: usize = 4 * 1024;
-/// The maximum number of levels of nested expressions. Chains such as `a && b && c` count as one
-/// level. In `a.b.c`, each member is a level.
+/// The maximum nesting depth of an expression. Chains such as `a && b && c` count as one level. In
+/// `a.b.c`, each member is a level.
 pub const LEVELS_MAX: usize = 64;
 /// The maximum number of nested loops, such as `map` within `filter`.
 pub const LOOPS_MAX: usize = 3;
-/// The maximum number of levels of nested lists and objects in a JSON document.
+/// The maximum nesting depth of a JSON document.
 pub const JSON_LEVELS_MAX: usize = 128;
 /// The usual `cost_max` on a thread that serves requests: about 4 ms.
 pub const COST_ON_WORKER: u64 = 20_000;

@@ -138,7 +138,7 @@ impl Program {
     }
 }
 
-/// Adds a hint to the error for a text that is not an expression.
+/// Adds a hint to a syntax error.
 fn explain(error: SourceError, text: &str, scope: &Scope) -> SourceError {
     let trimmed = text.trim();
     let inner = trimmed.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));

@@ -50,7 +50,7 @@ impl Run<'_, '_> {
             Code::Fact(index, at) => self.fact(*index)?.ok_or_else(|| self.missing(code, *at)),
             Code::Entry(_, _, at) => self.find(code)?.ok_or_else(|| self.missing(code, *at)),
             Code::Member(of, name, at) => {
-                // The most frequent form in loops: a member of the element.
+                // Fast path for the most common form in loops: a member of the loop variable.
                 if let Code::Variable(index) = **of
                     && let (Some(found), ticks) = self.variables[index].find(RawText::plain(name.as_bytes()))
                 {
@@ -141,8 +141,8 @@ impl Run<'_, '_> {
         })
     }
 
-    /// Evaluates `&&` (decided by false) or `||` (decided by true). As in all implementations of
-    /// CEL, a failure counts only if no other part decides.
+    /// Evaluates `&&` (short-circuits on false) or `||` (on true). As in all CEL implementations, a
+    /// failure is ignored if another operand decides the result.
     fn decide(&mut self, parts: &[Code], decisive: bool, at: Span) -> Result<Value, Failure> {
         let mut failure = None;
         for part in parts {
@@ -166,7 +166,7 @@ impl Run<'_, '_> {
         self.select(of, key)
     }
 
-    /// Returns the failure of code whose value is missing, with the name to which the value belongs.
+    /// Returns the failure for a missing value, with the scope name that it belongs to.
     #[cold]
     fn missing(&self, code: &Code, at: Span) -> Failure {
         let mut root = code;
@@ -201,7 +201,7 @@ impl Run<'_, '_> {
         }
         let found = elements.nth(index);
         let searched = if found.is_some() { index } else { of.list().map_or(0, |elements| elements.size()) };
-        // Each element that is skipped can be in another part of memory.
+        // Each skipped element can cause a cache miss.
         self.cost.spend(searched as u64)?;
         Ok(found)
     }
@@ -211,7 +211,7 @@ impl Run<'_, '_> {
         self.count_new(value)
     }
 
-    /// Counts the memory of a value that was made just now, such as the path of the request.
+    /// Charges the memory of a newly allocated value, such as the request path.
     fn count_new(&mut self, value: Option<Value>) -> Result<Option<Value>, Failure> {
         match value.as_ref().map(|value| &value.0) {
             Some(Kind::Long(text)) if Arc::strong_count(text) == 1 => self.cost.spend_memory(text.len())?,
@@ -288,7 +288,7 @@ impl Run<'_, '_> {
             if !key.is_key(self.cost)? {
                 return Err(Failure::invalid("the name of a member must be a text").at(at));
             }
-            // The compiler has compared fixed keys with each other.
+            // The compiler has already checked constant keys for duplicates.
             for (other, _) in values.iter().filter(|_| !is_fixed) {
                 self.cost.spend(1)?;
                 if other.equals(&key, self.cost)? {

@@ -56,8 +56,8 @@ impl Scope {
         self.with(name, false)
     }
 
-    /// Adds a name that has no value itself, but is asked for one entry at a time, such as
-    /// `request.headers` for `request.headers['accept']`. See [`Facts::entry`](crate::Facts::entry).
+    /// Adds a name whose entries are fetched one at a time, such as `request.headers` for
+    /// `request.headers['accept']`. See [`Facts::entry`](crate::Facts::entry).
     #[must_use]
     pub fn lookup(self, name: &str) -> Self {
         self.with(name, true)

@@ -1,4 +1,4 @@
-//! Spellings of names: which members, parameters and elements a target can take for each other.
+//! Variant spellings: the member, parameter and element names that a target could confuse.
 
 /// The rules by which targets compare names.
 ///
@@ -17,8 +17,8 @@ pub enum Spelling {
 }
 
 impl Spelling {
-    /// True if some targets take the name that a client has `sent` for `name`. The time is linear in
-    /// the length of both.
+    /// True if some targets treat the client's name `sent` as `name`. Takes time linear in the
+    /// length of both.
     pub fn matches(self, sent: &str, name: &str) -> bool {
         let is_separator = |character: char| match character {
             '_' | '-' => true,
@@ -40,7 +40,7 @@ impl Spelling {
             is_inner |= !is_separator(wanted);
         }
         match rest.chars().next() {
-            // Some readers drop half of a surrogate pair, which has become U+FFFD here.
+            // Some parsers drop a lone surrogate, which is U+FFFD here.
             None | Some('\0' | char::REPLACEMENT_CHARACTER) => true,
             Some('[' | ']') if self == Self::Parameter => true,
             Some(_) => sent.chars().map(fold).eq(name.chars().map(fold)),
@@ -57,7 +57,7 @@ impl Spelling {
     }
 }
 
-/// Returns the same character for all cases of a letter, such as `k`, `K` and the Kelvin sign.
+/// Case-folds a letter, so that `k`, `K` and the Kelvin sign are equal.
 fn fold(character: char) -> char {
     if character.is_ascii() {
         return character.to_ascii_lowercase();

@@ -12,7 +12,7 @@ use crate::{Problem, Value, failure::Span, value::Operation};
 /// An error at a position in the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SourceError {
-    /// The position of the first wrong byte.
+    /// The offset of the first invalid byte.
     pub(crate) offset: usize,
     pub(crate) message: String,
 }
@@ -34,7 +34,7 @@ impl SourceError {
 pub(crate) struct Tree {
     pub(crate) at: Span,
     pub(crate) form: Form,
-    /// The number of levels of this tree.
+    /// The depth of this tree.
     levels: usize,
 }
 

@@ -180,8 +180,8 @@ impl Template {
         }
     }
 
-    /// Returns the text, and reports the range of each value in it. `push` appends a value. `part`
-    /// can replace values by parts of a path, which are not reported.
+    /// Renders the template, and reports the range of each value. `push` appends a value. `part`
+    /// can substitute a path fragment for a value, whose range is not reported.
     fn fill<'t>(
         &'t self,
         facts: &dyn Facts,

@@ -27,15 +27,14 @@ use crate::{
     json::{Document, RawText, Token, View, count_tokens},
 };
 
-/// A value: null, a boolean, a number, a text, a list or an object. Cloning is cheap.
+/// A value: null, a boolean, a number, a string, a list or an object. Cloning is cheap.
 #[derive(Debug, Clone)]
 pub struct Value(pub(crate) Kind);
 
-/// The forms of a value in memory. A text, a number, a list and an object have two forms: one from
-/// a JSON document, and one from an expression.
-///
-/// All fields are aligned to 4 bytes. With smaller ones, the compiler copies values in pieces that
-/// overlap, which makes expressions a quarter slower.
+/// The in-memory representation of a value. Strings, numbers, lists and objects each have two
+/// variants: borrowed from a JSON document, or built by an expression. \n All fields are aligned to
+/// 4 bytes. With smaller alignment, the compiler copies values in overlapping pieces, which makes
+/// expressions a quarter slower.
 #[derive(Debug, Clone)]
 pub(crate) enum Kind {
     Null,
@@ -48,9 +47,9 @@ pub(crate) enum Kind {
     Long(Arc<String>),
     Bytes(Arc<Vec<u8>>),
     List(Arc<Vec<Value>>),
-    /// Members in their order. Keys are texts, numbers or booleans, and occur once.
+    /// Members in their order. Keys are strings, numbers or booleans, and occur once.
     Object(Arc<Vec<(Value, Value)>>),
-    /// A text, number, list or object in a JSON document, by the index of its token.
+    /// A string, number, list or object in a JSON document, by the index of its token.
     Json(u32, Arc<Document>),
     Optional(Option<Arc<Value>>),
     Type(Type),
@@ -89,7 +88,7 @@ impl Value {
         Self::from_members(members.collect())
     }
 
-    /// Returns an object. Keys must be texts, numbers or booleans, and occur once.
+    /// Returns an object. Keys must be strings, numbers or booleans, and occur once.
     pub(crate) fn from_members(members: Vec<(Value, Value)>) -> Self {
         Self(Kind::Object(Arc::new(members)))
     }
@@ -124,7 +123,7 @@ impl Value {
         self.number().map(Number::to_double)
     }
 
-    /// Returns a text, or `None` for other types.
+    /// Returns a string, or `None` for other types.
     pub fn as_text(&self) -> Option<Cow<'_, str>> {
         match &self.0 {
             Kind::Short(text) => Some(Cow::Borrowed(text.as_str())),
@@ -133,8 +132,8 @@ impl Value {
         }
     }
 
-    /// Returns the text of a text, a number or a boolean, or `None` for other types. Numbers of a
-    /// JSON document have the form that they have there.
+    /// Formats a string, number or boolean as text. Returns `None` for other types. Numbers from a
+    /// JSON document keep their original spelling.
     pub fn to_text(&self) -> Option<Cow<'_, str>> {
         if let Some(value) = self.as_bool() {
             return Some(Cow::Borrowed(if value { "true" } else { "false" }));
@@ -158,8 +157,8 @@ impl Value {
         self.list()
     }
 
-    /// Iterates over the names and values of an object in their order. Names are texts, numbers or
-    /// booleans. Returns `None` for other types.
+    /// Iterates over the names and values of an object in their order. Names are strings, numbers
+    /// or booleans. Returns `None` for other types.
     pub fn iter_members(&self) -> Option<impl Iterator<Item = (Value, Value)> + '_> {
         self.object_members()
     }
@@ -171,8 +170,8 @@ impl Value {
         (elements.len() <= max).then_some(elements)
     }
 
-    /// Returns a member of an object, or `None` if it is missing or this is no object. If the name
-    /// occurs more than once, this is the last one.
+    /// Returns an object's member, or `None` if it is missing or this is not an object. The last
+    /// duplicate wins.
     pub fn member(&self, name: &str) -> Option<Value> {
         self.find(RawText::plain(name.as_bytes())).0
     }
@@ -183,7 +182,7 @@ impl Value {
         self.object_members().map(|members| members.map(|(key, value)| (name(key), value)).collect())
     }
 
-    /// Returns the type in expressions.
+    /// Returns the value's type in the expression language.
     pub(crate) fn type_of(&self) -> Type {
         match &self.0 {
             Kind::Null => Type::Null,
@@ -201,7 +200,7 @@ impl Value {
                 b'"' => Type::String,
                 b'[' => Type::List,
                 b'{' => Type::Map,
-                // Longer numbers have no form with 64 bits.
+                // A longer number can't be a 64-bit integer.
                 _ if View::new(document, *index).raw().len() > 20 => Type::Double,
                 _ => self.number().map_or(Type::Double, |number| Self::from(number).type_of()),
             },
@@ -213,7 +212,7 @@ impl Value {
         self.type_of().description()
     }
 
-    /// Returns a number, or `None` for other types. Runs use `read_number`, which counts the time.
+    /// Returns a number, or `None` for other types. Runs use `read_number`, which charges the cost.
     #[inline]
     fn number(&self) -> Option<Number> {
         match &self.0 {
@@ -224,7 +223,7 @@ impl Value {
         }
     }
 
-    /// Returns an optional value, which is not a value of JSON.
+    /// Returns a CEL optional, which has no JSON equivalent.
     pub(crate) fn optional(value: Option<Value>) -> Self {
         Self(Kind::Optional(value.map(Arc::new)))
     }

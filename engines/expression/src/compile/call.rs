@@ -18,8 +18,7 @@ const REGEX_SIZE_MAX: usize = 1 << 20;
 /// each level.
 const REGEX_LEVELS_MAX: u32 = 64;
 
-/// The macros with a target, the smallest and largest number of their arguments, and whether two
-/// variables are required.
+/// The loop macros, with their minimum and maximum argument counts.
 const LOOPS: [(&str, LoopKind, usize, usize); 10] = [
     ("all", LoopKind::All, 2, 3),
     ("exists", LoopKind::Exists, 2, 3),
@@ -137,7 +136,7 @@ impl<'c> Compiler<'c> {
         self.report_error(at, "`has` needs a member, such as has(body.note)")
     }
 
-    /// Compiles `text.matches('regex')`. The regex must be fixed, so that it is compiled only once.
+    /// Compiles `text.matches('regex')`. The regex must be a literal, so it is compiled only once.
     fn matches(&mut self, target: &'c Tree, arguments: &'c [Tree], at: Span) -> Code {
         let target = self.code(target);
         let pattern = match arguments {

@@ -1,4 +1,4 @@
-//! Hints for unknown names. Most of them are texts without quotes, or names with a hyphen.
+//! Hints for unknown names. Most are unquoted strings, or names with a hyphen.
 
 use super::{Compiler, Embedding};
 use crate::{Name, failure::Span, suggest::nearest};
@@ -10,7 +10,7 @@ impl Compiler<'_> {
         let after = &self.text[at.end.into()..];
         let start = before.trim_end_matches(is_in_word).len();
         let end = self.text.len() - after.trim_start_matches(is_in_word).len();
-        // All of `first-name`, which is a subtraction for the parser.
+        // The whole word, such as `first-name`, which the parser reads as a subtraction.
         let word = &self.text[start..end];
         if let Some(object) = before[..start].strip_suffix('.')
             && word.contains('-')
@@ -61,8 +61,7 @@ fn is_in_word(character: char) -> bool {
     character.is_alphanumeric() || matches!(character, '_' | '-')
 }
 
-/// Returns true for an expression that is probably a text whose quotes are missing, as `blue pen` and
-/// `application/json`.
+/// True if an expression looks like an unquoted string, such as `blue pen` or `application/json`.
 pub(crate) fn is_words(text: &str) -> bool {
     text.starts_with(char::is_alphabetic)
         && text
@@ -70,7 +69,7 @@ pub(crate) fn is_words(text: &str) -> bool {
             .all(|own| is_in_word(own) || matches!(own, ' ' | '.' | '/' | ':' | ',' | ';' | '+' | '@' | '!'))
 }
 
-/// Says how to write a text. YAML removes the outer quotes.
+/// Returns a hint on how to quote a string. YAML strips the outer quotes.
 pub(crate) fn quotes_for(text: &str) -> String {
     format!("a text needs two pairs of quotes in YAML: \"'{text}'\"")
 }

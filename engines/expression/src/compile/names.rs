@@ -13,9 +13,9 @@ use crate::{
 /// The result of resolving a name or member.
 enum Meaning {
     Value(Code),
-    /// A name that is asked for one entry at a time, by its index in the scope.
+    /// A lookup name, whose entries are fetched one at a time, by its index in the scope.
     Lookup(usize),
-    /// The first part of longer names, such as `request`.
+    /// A prefix of dotted names, such as `request`.
     Group(String),
 }
 
@@ -126,7 +126,7 @@ impl<'c> Compiler<'c> {
         Meaning::Value(self.report_error(at, format!("`{group}` has no member `{name}`; {hint}")))
     }
 
-    /// Returns the meaning of a full name or of the first parts of names.
+    /// Resolves a full name, or a prefix of dotted names.
     fn resolve_name(&mut self, full: &str, at: Span) -> Option<Meaning> {
         let names = self.scope.names();
         if let Some(name) = names.iter().find(|name| name.as_str() == full) {

@@ -5,16 +5,15 @@ use regex_syntax::hir::{Hir, HirKind};
 /// Up to this number of choices, the automaton of a regular expression is small.
 const FEW_CHOICES: u64 = 8;
 
-/// Returns how long it takes to search 16 bytes, in ticks. Most patterns need a nanosecond for a byte.
-/// A pattern such as `a.{200}b`, which must follow many possible matches at once, needs up to 10 ns for
-/// each of them.
+/// Estimates the ticks to search 16 bytes. Most patterns need 1 ns per byte. A pattern such as
+/// `a.{200}b`, which tracks many partial matches at once, needs up to 10 ns per partial match.
 pub(super) fn ticks_for_16_bytes(pattern: &str) -> u64 {
     let choices = regex_syntax::parse(pattern).map_or(u64::MAX, |hir| choices(&hir));
     if choices <= FEW_CHOICES { 4 } else { choices.saturating_mul(10) }
 }
 
-/// Returns the number of points at which a text can match in several ways. A repetition counts as
-/// often as it can repeat.
+/// Counts the points at which the pattern branches. A repetition counts once per possible
+/// iteration.
 fn choices(hir: &Hir) -> u64 {
     let sum = |parts: &[Hir]| parts.iter().map(choices).fold(0, u64::saturating_add);
     match hir.kind() {

@@ -1,4 +1,4 @@
-//! A document that is being changed. Only the lists and objects on the way to a change are opened.
+//! A document being edited. Only the lists and objects on the path to an edit are expanded.
 
 mod lookalikes;
 
@@ -9,7 +9,7 @@ use crate::{
     json::{RawText, View, position, write_text},
 };
 
-/// The maximum number of entries of a list that the allocator keeps in a pool.
+/// The longest list whose memory the allocator pools and reuses, in entries.
 const SHORT_LIST_MAX: usize = 1_000;
 
 /// A document with changes.
@@ -27,7 +27,7 @@ struct Container<'d> {
     /// The first byte: `[` or `{`.
     start: u8,
     entries: Vec<Entry<'d>>,
-    /// The white space before the last byte.
+    /// The white space before the closing bracket.
     space: &'d [u8],
 }
 
@@ -93,11 +93,11 @@ impl<'d> Draft<'d> {
     }
 }
 
-/// Changes the members of an object that have a name.
+/// A callback that edits the members with a given name in an object.
 type Change<'c, 'd> = dyn FnMut(&mut Container<'d>, &str, &mut Cost<'_>) -> Result<(), Failure> + 'c;
 
 impl<'d> Part<'d> {
-    /// Changes all objects that the path leads to. Its last step is a name in them.
+    /// Applies a change to each object that the path leads to. The last step is the member name.
     fn visit(
         &mut self,
         path: &[Step],
@@ -252,10 +252,10 @@ impl<'d> Container<'d> {
         Ok(Some(Self { start, entries, space: &[] }))
     }
 
-    /// Adds a member at the end, with the white space of the first one.
+    /// Appends a member, indented like the first one.
     fn add(&mut self, name: &str, value: Part<'d>, cost: &mut Cost<'_>) -> Result<(), Failure> {
         let entry = Entry::new(name, value, self.entries.first());
-        // The memory of a short list is used again after its copy.
+        // The allocator reuses the old buffer of a short list, so that copy is free.
         let copied = if self.entries.len() > SHORT_LIST_MAX { self.entries.len() } else { 0 };
         cost.spend_fixed_memory((copied + 1) * size_of::<Entry<'_>>())?;
         cost.spend_memory(name.len() + entry.before.len())?;
@@ -266,7 +266,7 @@ impl<'d> Container<'d> {
 }
 
 impl<'d> Entry<'d> {
-    /// Returns a new member with the white space of another one.
+    /// Returns a new member, indented like `like`.
     fn new(name: &str, value: Part<'d>, like: Option<&Self>) -> Self {
         let (before, range) = like.map_or((&b":"[..], (0, 0)), |other| (other.before, other.name));
         Self { before, name: range, new_name: Some(name.into()), value }
@@ -278,7 +278,7 @@ impl<'d> Entry<'d> {
         }
         let own = &self.before[self.name.0 as usize..self.name.1 as usize];
         let inner = own.get(1..own.len().saturating_sub(1)).unwrap_or_default();
-        // Long names are not searched for escapes if they can't be equal anyway.
+        // Skips scanning a long name for escapes if the lengths rule out a match.
         let name = RawText::plain(name.as_bytes());
         RawText::json(inner, true).work_to_equal(name) > 0
             && RawText::json(inner, inner.contains(&b'\\')).equals(name)

@@ -53,7 +53,7 @@ fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     match values[0].read_text(cost)? {
         Some(text) => {
             cost.spend_memory(text.len())?;
-            // A few numbers with more digits need very long calculations.
+            // Some numbers with more than 19 digits are very slow to parse.
             cost.spend(if text.len() > 19 { 1_000 } else { 0 })?;
             text.parse::<f64>().map(Value::from).map_err(|_| not_a("a number"))
         }

@@ -108,11 +108,11 @@ fn format_as_string(value: &Value, cost: &mut Cost<'_>) -> Result<String, Failur
     })
 }
 
-/// Returns about how long it takes to write a double with this number of digits after the point. Each
-/// digit of a very large or very small double needs a calculation with up to 1,100 bits.
+/// Estimates the ticks to format a double with this precision. Each digit of a very large or very
+/// small double needs arithmetic with up to 1,100 bits.
 fn ticks_to_format(value: f64, precision: usize) -> u64 {
     let bits = (value.to_bits() >> 52 & 0x7ff).abs_diff(1023);
-    // Ten bits are three digits.
+    // Ten bits are about three decimal digits.
     let digits = precision as u64 + bits * 3 / 10;
     8 + digits * (bits / 32 + 1) / 6
 }

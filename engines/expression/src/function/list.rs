@@ -69,7 +69,7 @@ fn range(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     Ok((0..end).collect())
 }
 
-/// Reverses a list or a text.
+/// Reverses a list or a string.
 fn reverse(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     if let Some(text) = values[0].read_text(cost)? {
         cost.spend_memory(text.len())?;
@@ -97,7 +97,7 @@ fn sort(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     sort_by_keys(&elements.into_iter().map(|element| (element.clone(), element)).collect::<Vec<_>>(), cost)
 }
 
-/// Returns the values in the order of their keys, which must all be numbers, texts or booleans.
+/// Returns the values in the order of their keys, which must all be numbers, strings or booleans.
 pub(crate) fn sort_by_keys(pairs: &[(Value, Value)], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     cost.spend_memory(pairs.len() * size_of::<(Sortable<'_>, &Value)>())?;
     let mut sorted: Vec<(Sortable<'_>, &Value)> = Vec::with_capacity(pairs.len());
@@ -112,8 +112,8 @@ pub(crate) fn sort_by_keys(pairs: &[(Value, Value)], cost: &mut Cost<'_>) -> Res
         bytes = bytes.saturating_add(key.work_to_order(&key));
         sorted.push((key, value));
     }
-    // All comparisons are paid for before the first one, because none of them may fail. Each round
-    // compares each key about once.
+    // Charges all comparisons up front, because the comparator can't fail. Each round compares each
+    // key about once.
     let rounds = u64::from(pairs.len().max(1).ilog2()) + 1;
     cost.spend(rounds.saturating_mul(2 * pairs.len() as u64 + bytes as u64 / 16))?;
     sorted.sort_by(|(a, _), (b, _)| a.total_order(b));

@@ -27,7 +27,7 @@ fn value(values: &[Value], _: &mut Cost<'_>) -> Result<Value, Failure> {
     inner(&values[0])?.cloned().ok_or_else(Failure::missing)
 }
 
-/// Returns true for null, false, 0, and empty texts, lists and objects.
+/// Returns true for null, false, 0, and empty strings, lists and objects.
 fn is_empty(value: &Value, cost: &mut Cost<'_>) -> Result<bool, Failure> {
     if let Some(number) = value.read_number(cost)? {
         return Ok(number.to_double() == 0.0);

@@ -1,4 +1,4 @@
-//! Functions for texts. Positions count characters, not bytes.
+//! Functions for strings. Positions count characters, not bytes.
 
 use std::borrow::Cow;
 
@@ -34,7 +34,7 @@ fn change(values: &[Value], cost: &mut Cost<'_>, change: fn(&str) -> String) -> 
     Ok(change(&own).into())
 }
 
-/// Returns a text to search for. The search begins by examining it.
+/// Reads a search string, and charges for preprocessing it.
 fn pattern<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, Failure> {
     let pattern = text(value, cost)?;
     cost.spend(pattern.len() as u64 / 4)?;
@@ -57,7 +57,7 @@ fn char_at(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     Ok(rest.chars().next().map(String::from).unwrap_or_default().into())
 }
 
-/// Returns the position of a text in another one, or -1.
+/// Returns the position of a substring, or -1.
 fn index_of(values: &[Value], cost: &mut Cost<'_>, is_last: bool) -> Result<Value, Failure> {
     let (own, part) = (text(&values[0], cost)?, pattern(&values[1], cost)?);
     cost.spend_reading(own.len() * 8)?;
@@ -92,7 +92,7 @@ fn join(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     Ok(joined.into())
 }
 
-/// Returns a limit in an argument. A negative one means no limit.
+/// Reads a limit argument. A negative value means no limit.
 fn limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, Failure> {
     Ok(usize::try_from(value.map_or(Ok(-1), |limit| to_integer(limit, cost))?).unwrap_or(usize::MAX))
 }
@@ -145,7 +145,7 @@ fn substring(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     Ok(part.into())
 }
 
-/// Puts a text into double quotes, with escapes as in expressions.
+/// Puts a string into double quotes, with escapes as in expressions.
 fn quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for character in text.chars() {

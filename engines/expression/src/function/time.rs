@@ -27,7 +27,7 @@ fn format_time(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> 
     if format.len() > FORMAT_MAX {
         return Err(Failure::invalid("the format is longer than 256 bytes"));
     }
-    // Four bytes such as `%99Y` can write up to 255.
+    // A four-byte specifier such as `%99Y` can expand to 255 bytes.
     cost.spend_memory(format.len() * 64)?;
     let formatted = strtime::format(format.as_bytes(), &time.to_zoned(zone));
     formatted.map(Value::from).map_err(|_| Failure::invalid("invalid format; write one such as %Y-%m-%d"))

@@ -86,13 +86,13 @@ impl<'d> View<'d> {
         &self.document.json
     }
 
-    /// Returns a text before its escapes are decoded, or `None` for other types.
+    /// Returns a string before its escapes are decoded, or `None` for other types.
     #[inline]
     pub(crate) fn raw_text(self) -> Option<RawText<'d>> {
         (self.first_byte() == b'"').then(|| self.inner())
     }
 
-    /// Returns the inside of a text. The result is wrong for other types.
+    /// Returns a string's content without the quotes. The value must be a string.
     #[inline]
     fn inner(self) -> RawText<'d> {
         let token = self.token();
@@ -107,7 +107,7 @@ impl<'d> View<'d> {
         self.document.json.len() + self.document.tokens.capacity() * size_of::<Token>()
     }
 
-    /// Returns the value of a text. The result is wrong for other types.
+    /// Returns the decoded string. The value must be a string.
     pub(crate) fn text(self) -> Cow<'d, str> {
         let raw = self.raw();
         // The scanner has checked the encoding and the quotes.
@@ -115,7 +115,7 @@ impl<'d> View<'d> {
         if self.token().info & ESCAPED == 0 { Cow::Borrowed(inner) } else { decode(inner).into() }
     }
 
-    /// Returns the elements of a list, or the names and values of an object in turn.
+    /// Returns the elements of a list, or the alternating names and values of an object.
     #[inline]
     pub(crate) fn children(self) -> Children<'d> {
         Children { next: Self { index: self.index + 1, ..self }, end: self.token().info.saturating_sub(1) }
@@ -130,7 +130,7 @@ impl<'d> View<'d> {
         while let Some(key) = children.next() {
             let value = children.next();
             count += 1;
-            // Most names have another length, which the token shows.
+            // Most names differ in length, which the token stores.
             let info = key.token().info;
             if info != quoted_size && info & ESCAPED == 0 && !name.has_escapes() {
                 continue;
@@ -147,7 +147,7 @@ impl<'d> View<'d> {
     }
 }
 
-/// The elements of a list, or the names and values of an object in turn.
+/// The elements of a list, or the alternating names and values of an object.
 #[derive(Clone)]
 pub(crate) struct Children<'d> {
     next: View<'d>,

@@ -1,10 +1,10 @@
-//! Texts in JSON: decodes and writes escapes.
+//! Decodes and writes escapes in JSON strings.
 
 use std::cmp::Ordering;
 
 use super::IS_PLAIN;
 
-/// A text before its escapes are decoded. Comparing two of them stops at the first difference.
+/// A string with undecoded escapes. Comparisons stop at the first difference.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RawText<'t> {
     bytes: &'t [u8],
@@ -15,19 +15,19 @@ pub(crate) struct RawText<'t> {
 const ESCAPE_MAX: usize = 6;
 
 impl<'t> RawText<'t> {
-    /// Returns a text without escapes.
+    /// Returns a string without escapes.
     #[inline]
     pub(crate) fn plain(text: &'t [u8]) -> Self {
         Self { bytes: text, has_escapes: false }
     }
 
-    /// Returns the inside of a JSON text, and whether it can have escapes.
+    /// Wraps the content of a JSON string, without its quotes.
     #[inline]
     pub(crate) fn json(inner: &'t [u8], has_escapes: bool) -> Self {
         Self { bytes: inner, has_escapes }
     }
 
-    /// Returns the number of bytes before decoding, which is at least the number after it.
+    /// Returns the encoded length in bytes, an upper bound for the decoded length.
     pub(crate) fn size(self) -> usize {
         self.bytes.len()
     }
@@ -36,20 +36,20 @@ impl<'t> RawText<'t> {
         self.has_escapes
     }
 
-    /// Returns false if the lengths already show that the texts differ.
+    /// Returns false if the lengths already show that the strings differ.
     #[inline]
     pub(super) fn can_equal(self, other: Self) -> bool {
         let (own, others) = (self.bytes.len(), other.bytes.len());
         if !self.has_escapes && !other.has_escapes {
             return own == others;
         }
-        // Only a text with escapes can be longer than the other one.
+        // Only a string with escapes can be longer than the other one.
         (own <= others || self.has_escapes && own / ESCAPE_MAX <= others)
             && (others <= own || other.has_escapes && others / ESCAPE_MAX <= own)
     }
 
-    /// Returns how many bytes `==` reads at most. A byte of a text with escapes counts several times,
-    /// because it takes that much longer.
+    /// Returns an upper bound for the bytes that `==` reads. Bytes of a string with escapes are
+    /// weighted higher, because they are slower to compare.
     #[inline]
     pub(crate) fn work_to_equal(self, other: Self) -> usize {
         if self.can_equal(other) { self.work_to_order(other) } else { 0 }
@@ -70,7 +70,7 @@ impl<'t> RawText<'t> {
         self.can_equal(other) && self.decoded().eq(other.decoded())
     }
 
-    /// Orders texts by their code points, which is also the order of their bytes in UTF-8.
+    /// Orders strings by their code points, which is also the order of their bytes in UTF-8.
     pub(crate) fn order(self, other: Self) -> Ordering {
         if !self.has_escapes && !other.has_escapes {
             return self.bytes.cmp(other.bytes);
@@ -83,11 +83,11 @@ impl<'t> RawText<'t> {
     }
 }
 
-/// The bytes of a text after decoding.
+/// The bytes of a string after decoding.
 struct Decoded<'t> {
     rest: &'t [u8],
     has_escapes: bool,
-    /// The last decoded escape, and the part of it that is still to come.
+    /// The last decoded escape, and its bytes that are not yet returned.
     character: [u8; 4],
     next: usize,
     end: usize,
@@ -111,7 +111,7 @@ impl Iterator for Decoded<'_> {
     }
 }
 
-/// Decodes the inside of a JSON text. Halves of surrogate pairs become U+FFFD.
+/// Decodes the content of a JSON string. Lone surrogates become U+FFFD.
 pub(crate) fn decode(inner: &str) -> String {
     let mut text = Vec::with_capacity(inner.len());
     let mut rest = inner.as_bytes();
@@ -158,12 +158,12 @@ fn code_point(rest: &mut &[u8]) -> char {
     char::from_u32(first).unwrap_or(char::REPLACEMENT_CHARACTER)
 }
 
-/// Appends a text to a JSON document, in quotes and with the escapes that it needs.
+/// Appends a string to a JSON document, in quotes and with the escapes that it needs.
 pub fn write_json_text(text: &str, json: &mut Vec<u8>) {
     write_text(text.as_bytes(), json);
 }
 
-/// Appends a text, which must be UTF-8, in quotes. Escapes only what RFC 8259 requires.
+/// Appends a string, which must be UTF-8, in quotes. Escapes only what RFC 8259 requires.
 pub(crate) fn write_text(text: &[u8], json: &mut Vec<u8>) {
     json.push(b'"');
     let mut rest = text;

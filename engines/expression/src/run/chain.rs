@@ -10,10 +10,10 @@ use crate::{
     value::{Kind, Operation},
 };
 
-/// The result of the first part of a chain.
+/// The accumulated result of a chain.
 enum Sum {
     Value(Value),
-    /// A text that grows, so that a chain of texts copies each of them only once.
+    /// A string buffer, so that concatenation copies each operand only once.
     Text(String),
 }
 

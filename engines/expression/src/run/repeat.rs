@@ -52,18 +52,18 @@ struct Results {
     members: Vec<(Value, Value)>,
     /// The names of the members that `transformMapEntry` has made.
     names: Index,
-    /// How often the result was true.
+    /// The number of true results.
     count: usize,
-    /// The first failure of `all` or `exists`, which counts only if no element decides.
+    /// The first failure in `all` or `exists`. It is ignored if an element decides the result.
     failure: Option<Failure>,
 }
 
-/// Handles one element of a loop. A boolean decides the whole loop.
+/// Handles one element of a loop. Returning a boolean ends the loop with that result.
 type Each<'e, 'r, 'f> = dyn FnMut(&mut Run<'r, 'f>, Value) -> Result<Option<bool>, Failure> + 'e;
 
 impl<'r, 'f> Run<'r, 'f> {
-    /// Calls `each` for each element for which the condition of the loop is true, with the value of
-    /// the first variable. Stops at the first result.
+    /// Calls `each` with the first variable's value for every element that passes the loop's
+    /// condition. Stops as soon as `each` returns a boolean.
     pub(super) fn for_each(
         &mut self,
         repeat: &Loop,

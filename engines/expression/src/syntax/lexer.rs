@@ -19,7 +19,7 @@ pub(super) enum Kind<'t> {
     Quoted(&'t str),
     /// An integer without its sign.
     Whole(u64),
-    /// A decimal number, an unsigned number, a text, or bytes.
+    /// A decimal number, an unsigned number, a string, or bytes.
     Literal(Value),
     Symbol(&'static str),
 }
@@ -156,7 +156,7 @@ impl<'t> Lexer<'t> {
     }
 }
 
-/// Returns the length of the name at the start of a text, or 0.
+/// Returns the length of the identifier at the start of `text`, or 0.
 fn name_length(text: &str) -> usize {
     if text.starts_with(|first: char| first.is_ascii_digit()) {
         // Only after a number: `12ab` is not a number followed by a name.

@@ -1,4 +1,4 @@
-//! Texts and bytes in quotes.
+//! String and bytes literals.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use crate::{Value, value::Kind};
 /// An error: its position and message.
 type Wrong = (usize, &'static str);
 
-/// Reads the text or bytes in quotes at the start of `text`, such as `'a'`, `r"\d"` or
-/// `b'''…'''`. Returns its value and length, or `None` if something else stands there.
+/// Parses the string or bytes literal at the start of `text`, such as `'a'`, `r"\d"` or `b'''…'''`.
+/// Returns its value and length, or `None` if there is no such literal.
 pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, Wrong> {
     let prefix = text.bytes().take(2).take_while(|byte| matches!(byte, b'r' | b'R' | b'b' | b'B')).count();
     let is_raw = text[..prefix].contains(['r', 'R']);

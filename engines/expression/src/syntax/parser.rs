@@ -27,7 +27,7 @@ struct Parser<'t> {
     token: Token<'t>,
     /// The end of the token before `token`.
     last_end: usize,
-    /// The number of expressions that have begun and not ended.
+    /// The current nesting depth.
     levels: usize,
 }
 
@@ -73,7 +73,7 @@ impl<'t> Parser<'t> {
         Ok(std::mem::replace(&mut self.token, next))
     }
 
-    /// Skips a symbol. Returns false if something else stands here.
+    /// Consumes a symbol. Returns `false` if the next token is something else.
     fn skip(&mut self, symbol: &'static str) -> Result<bool, SourceError> {
         let is_here = self.token.kind == Kind::Symbol(symbol);
         if is_here {
@@ -97,8 +97,8 @@ impl<'t> Parser<'t> {
         SourceError::new(self.token.start, format!("expected {expected}, not {found}"))
     }
 
-    /// Returns a tree that begins at `start`, ends before the current token, and has `below` levels
-    /// within it.
+    /// Returns a node that spans from `start` to the previous token. `below` is the depth of its
+    /// children.
     fn tree(&self, start: usize, below: usize, form: Form) -> Result<Tree, SourceError> {
         if below >= LEVELS_MAX {
             return Err(too_deep(start));
@@ -273,7 +273,7 @@ impl<'t> Parser<'t> {
         Ok((0, Form::Literal(literal)))
     }
 
-    /// Parses the rest of the arguments of a call, and returns their levels.
+    /// Parses the remaining arguments of a call. Also returns their depth.
     fn arguments(&mut self) -> Result<(Vec<Tree>, usize), SourceError> {
         let mut arguments = Vec::new();
         let mut levels = 0;

@@ -1,4 +1,4 @@
-//! Makes objects from the members of others.
+//! Builds objects by filtering and merging members.
 
 use super::{Index, Value};
 use crate::{Failure, cost::Cost};
@@ -50,7 +50,7 @@ impl Value {
         let (Some(own), Some(others)) = (self.object_members(), other.object_members()) else {
             return Ok(None);
         };
-        // The new values by the position of their names in the index, until they are used.
+        // The replacement values, by the index of their name. Each is taken when used.
         let (mut names, mut values) = (Index::default(), Vec::new());
         for (key, value) in others {
             match names.find(&key, cost)? {
@@ -65,7 +65,7 @@ impl Value {
         for (key, value) in own {
             cost.spend_memory(MEMBER_SIZE)?;
             match names.find(&key, cost)? {
-                // A document can have further members with the same name. They are left out.
+                // A document can have duplicate members. Later ones are dropped.
                 Some(position) => merged.extend(values[position].take().map(|value| (key, value))),
                 None => merged.push((key, value)),
             }

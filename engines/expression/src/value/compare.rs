@@ -6,8 +6,8 @@ use super::{Kind, Number, Value};
 use crate::{Failure, cost::Cost, json::RawText};
 
 impl PartialEq for Value {
-    /// Compares two values as `==` in an expression does: by the values of numbers, and without the
-    /// order of members.
+    /// Compares like `==` in an expression: numbers by value, and objects regardless of member
+    /// order.
     fn eq(&self, other: &Self) -> bool {
         self.equals(other, &mut Cost::unlimited()).unwrap_or(false)
     }
@@ -84,7 +84,7 @@ impl Value {
         Ok(true)
     }
 
-    /// Returns the member of an object with this key, which is a text, number or boolean.
+    /// Returns the member of an object with this key, which is a string, number or boolean.
     pub(crate) fn entry(&self, key: &Self, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
         if let Some(name) = key.raw_text() {
             let (found, ticks) = self.find(name);
@@ -101,7 +101,7 @@ impl Value {
         Ok(None)
     }
 
-    /// Reads a value that can be ordered. `None`: it is another type.
+    /// Reads a value for ordering. Returns `None` if its type has no order.
     pub(crate) fn sortable(&self, cost: &mut Cost<'_>) -> Result<Option<Sortable<'_>>, Failure> {
         if let Some(number) = self.read_number(cost)? {
             return Ok(Some(Sortable::Number(number)));
@@ -128,7 +128,7 @@ pub(crate) enum Sortable<'v> {
 }
 
 impl Sortable<'_> {
-    /// Returns true if both values are numbers, texts, bytes or booleans.
+    /// Returns true if both values are numbers, strings, bytes or booleans.
     pub(crate) fn is_comparable(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }

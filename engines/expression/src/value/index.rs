@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use super::Value;
 use crate::{Failure, cost::Cost};
 
-/// A growing list in which equal values are found without comparing each with each.
+/// A list of values with a hash index, for fast lookup of equal values.
 #[derive(Default)]
 pub(crate) struct Index {
     values: Vec<Value>,
@@ -19,7 +19,7 @@ pub(crate) struct Index {
     state: RandomState,
 }
 
-/// Up to this number, comparing all values is faster than a hash.
+/// Up to this many values, a linear search is faster than hashing.
 const FEW: usize = 8;
 
 impl Index {
@@ -65,7 +65,7 @@ impl Index {
         self.values
     }
 
-    /// Returns the same hash for equal values.
+    /// Hashes a value. Equal values have equal hashes.
     fn hash(&self, value: &Value, cost: &mut Cost<'_>) -> Result<u64, Failure> {
         cost.spend(2)?;
         if let Some(text) = value.read_text(cost)? {

@@ -1,4 +1,4 @@
-//! Elements of lists and members of objects, whatever their form in memory.
+//! Iterates over list elements and object members, in either representation.
 
 use std::slice;
 
@@ -122,7 +122,7 @@ impl Value {
     }
 }
 
-/// Returns the time to search this many members, of which this many bytes were compared.
+/// Returns the ticks for searching `count` members, comparing `compared` bytes.
 #[inline]
 fn search_ticks(count: usize, compared: usize) -> u64 {
     count as u64 / 4 + compared as u64 / 32

@@ -23,7 +23,7 @@ pub(crate) enum Operation {
 
 const OVERFLOW: &str = "the result is too large or too small";
 
-/// The maximum number of characters of an integer with 64 bits.
+/// The maximum length of a 64-bit integer, in characters.
 const DIGITS_MAX: usize = 20;
 
 impl Number {
@@ -42,8 +42,8 @@ impl Number {
         Self::Double(if raw.len() == DIGITS_MAX { read_long(raw) } else { text.parse().unwrap_or(f64::NAN) })
     }
 
-    /// Returns about how long it takes to write a double. The shortest digits of a few very large and
-    /// very small ones need long calculations.
+    /// Estimates the ticks to format a double. Finding the shortest digits is slow for some very
+    /// large and very small values.
     pub(crate) fn ticks_to_write(value: f64) -> u64 {
         16 + (value.to_bits() >> 52 & 0x7ff).abs_diff(1023) / 8
     }
@@ -58,7 +58,7 @@ impl Number {
         }
     }
 
-    /// Returns an integer that fits, or `None`. Doubles must have no fraction.
+    /// Converts to `i64`. Returns `None` if the number is out of range or has a fraction.
     pub(crate) fn to_int(self) -> Option<i64> {
         match self {
             Self::Int(value) => Some(value),
@@ -159,8 +159,8 @@ impl Number {
     }
 }
 
-/// Reads a number with many digits. Only its first 19 digits count: a few numbers with more of them
-/// would take 500 times as long, and the result differs at most in the last bit.
+/// Parses a long number from its first 19 digits. With all digits, some numbers would take 500
+/// times as long, and the result differs at most in the last bit.
 fn read_long(raw: &[u8]) -> f64 {
     let (digits, exponent) = match raw.iter().position(|byte| matches!(byte, b'e' | b'E')) {
         Some(at) => (&raw[..at], std::str::from_utf8(&raw[at + 1..]).unwrap_or_default()),
@@ -174,7 +174,7 @@ fn read_long(raw: &[u8]) -> f64 {
             b'.' => is_fraction = true,
             b'0'..=b'9' if count < 19 => {
                 first_digits = first_digits * 10 + u64::from(byte - b'0');
-                // Zeros at the start are no digits of the number.
+                // Leading zeros are not significant digits.
                 count += i32::from(first_digits > 0);
                 exponent -= i64::from(is_fraction);
             }
@@ -186,7 +186,7 @@ fn read_long(raw: &[u8]) -> f64 {
     if raw.starts_with(b"-") { -size } else { size }
 }
 
-/// Returns the shortest text that is read as the same number. Integers have no fraction: `3`.
+/// Returns the shortest text that round-trips. Whole numbers have no fraction: `3`.
 fn double_text(value: f64) -> String {
     let size = value.abs();
     if value.is_infinite() {

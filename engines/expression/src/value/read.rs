@@ -1,4 +1,4 @@
-//! Reads texts and numbers during a run. Clients control their length, so every function charges
+//! Reads strings and numbers during a run. Clients control their length, so every function charges
 //! its cost before it reads.
 
 use std::borrow::Cow;
@@ -10,8 +10,7 @@ use crate::{Failure, cost::Cost, json::RawText};
 const SHORT_NUMBER: usize = 19;
 
 impl Value {
-    /// Returns a text before its escapes are decoded, or `None` for other types. This takes the same
-    /// time for all texts.
+    /// Returns a string with undecoded escapes, or `None` for other types. Takes constant time.
     #[inline]
     pub(crate) fn raw_text(&self) -> Option<RawText<'_>> {
         match &self.0 {
@@ -21,7 +20,7 @@ impl Value {
         }
     }
 
-    /// Returns a text, or `None` for other types.
+    /// Returns a string, or `None` for other types.
     pub(crate) fn read_text(&self, cost: &mut Cost<'_>) -> Result<Option<Cow<'_, str>>, Failure> {
         if let Some(raw) = self.view().and_then(|view| view.raw_text()) {
             if raw.has_escapes() {
@@ -48,7 +47,7 @@ impl Value {
         Ok(self.number())
     }
 
-    /// Returns the text of a text, a number or a boolean, as [`to_text`](Self::to_text) does.
+    /// Formats a string, number or boolean, as [`to_text`](Self::to_text) does.
     pub(crate) fn read_plain(&self, cost: &mut Cost<'_>) -> Result<Option<Cow<'_, str>>, Failure> {
         if let Some(text) = self.read_text(cost)? {
             return Ok(Some(text));

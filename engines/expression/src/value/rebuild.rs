@@ -1,12 +1,12 @@
-//! Writes objects of large documents with other members. The result needs no more memory than its
-//! text, while new lists and objects in memory can need twenty times as much.
+//! Writes modified objects of large documents directly as JSON. The result needs only the memory of
+//! its text, while building lists and objects can need twenty times as much.
 
 use super::{Kind, Value};
 use crate::json::{RawText, View};
 
 impl Value {
-    /// Returns the value as JSON, but an object with only these members. Of a list, this holds for
-    /// each of its elements.
+    /// Returns the value as JSON, keeping only these members of an object. For a list, this applies
+    /// to each element.
     pub fn pick_json(&self, names: &[impl AsRef<str>]) -> Vec<u8> {
         let mut json = Vec::new();
         let Some(elements) = self.list() else {
@@ -35,7 +35,7 @@ impl Value {
         json.push(b'}');
     }
 
-    /// Appends an object as JSON, with another value of one member. Returns false for other types,
+    /// Appends an object as JSON, with one member set to `value`. For other types, returns `false`
     /// and appends nothing.
     pub fn write_with_member(&self, name: &str, value: &Self, json: &mut Vec<u8>) -> bool {
         let Some(members) = self.object_members() else { return false };

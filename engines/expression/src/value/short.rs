@@ -1,9 +1,9 @@
-//! Short texts without a heap allocation.
+//! Short strings, stored inline.
 
-/// The maximum length of a text that fits, in bytes.
+/// The maximum length of a string that fits, in bytes.
 const LENGTH_MAX: usize = 11;
 
-/// A text of up to 11 bytes.
+/// A string of up to 11 bytes.
 #[derive(Debug, Clone, Copy)]
 #[repr(align(4))]
 pub(crate) struct Short {

@@ -57,8 +57,8 @@ impl Value {
         json
     }
 
-    /// Returns how many bytes the value has at most as JSON, without writing it. A value can contain
-    /// the same large part many times.
+    /// Returns an upper bound for the value's size as JSON, without writing it. A value can
+    /// reference the same large part many times.
     pub(crate) fn measure(&self, cost: &mut Cost<'_>) -> Result<usize, Failure> {
         cost.spend(1)?;
         Ok(match &self.0 {
@@ -77,7 +77,7 @@ impl Value {
             Kind::Type(own) => own.name().len() + 2,
             Kind::Bytes(bytes) => {
                 cost.spend_reading(bytes.len())?;
-                // Bytes that are not UTF-8 become U+FFFD, which has three.
+                // An invalid UTF-8 byte becomes U+FFFD, which takes three bytes.
                 text_size(bytes).saturating_add(bytes.len().saturating_mul(2))
             }
             Kind::Json(index, document) => View::new(document, *index).raw().len(),
@@ -101,7 +101,7 @@ impl Value {
         })
     }
 
-    /// Appends the name of a member. Numbers and booleans become texts.
+    /// Appends the name of a member. Numbers and booleans become strings.
     pub(crate) fn write_name(&self, json: &mut Vec<u8>) {
         if self.raw_text().is_some() {
             self.write_json(json);

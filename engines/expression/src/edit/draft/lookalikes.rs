@@ -12,8 +12,8 @@ struct Edited<'e> {
 }
 
 impl Draft<'_> {
-    /// Removes the other spellings of `names` from the objects at a path. Also removes all spellings
-    /// from the objects that only some targets find at this path.
+    /// Removes variant spellings of `names` from the objects at a path. From objects that only some
+    /// targets resolve this path to, it removes the exact names too.
     pub(in crate::edit) fn remove_lookalikes(
         &mut self,
         path: &[Step],
@@ -26,7 +26,7 @@ impl Draft<'_> {
 }
 
 impl Edited<'_> {
-    /// Follows the rest of a path. `is_exact` is true as long as the edit itself takes the same way.
+    /// Follows the rest of a path. `is_exact` is true while the edit itself takes this branch.
     fn clean(
         &self,
         part: &mut Part<'_>,
@@ -49,7 +49,7 @@ impl Edited<'_> {
                     self.clean(part, rest, false, cost)?;
                 }
             }
-            // A repeated element of XML is a list here, and one object for a target.
+            // A repeated XML element is a list here, but a target may read it as one object.
             _ if is_list => {
                 for entry in entries {
                     self.clean(&mut entry.value, path, false, cost)?;
@@ -78,7 +78,7 @@ impl Edited<'_> {
     }
 }
 
-/// Returns the ticks for comparing the names of members with one name.
+/// Returns the cost in ticks of comparing all member names with one name.
 fn work(entries: &[Entry<'_>]) -> u64 {
     let bytes = |entry: &Entry<'_>| {
         entry.new_name.as_ref().map_or((entry.name.1 - entry.name.0) as usize, |name| name.len())
