@@ -10,8 +10,8 @@ use crate::{
     shape::{Scalar, Shape},
 };
 
-/// The rules by which a form becomes JSON. A field that occurs once becomes a text. A
-/// repeated field becomes a list: `a=1&b=2&b=3` becomes `{"a": "1", "b": ["2", "3"]}`.
+/// The rules by which a form becomes JSON. A field that occurs once becomes a string. A repeated
+/// field becomes a list: `a=1&b=2&b=3` becomes `{"a": "1", "b": ["2", "3"]}`.
 #[derive(Debug, Clone, Default)]
 pub struct Form {
     shape: Shape,
@@ -20,13 +20,13 @@ pub struct Form {
 /// Why a value can't be a form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
-    /// The value is no object.
+    /// The value is not an object.
     #[error("only an object can become a form")]
     NoObject,
     /// A field has an object, or a list with other lists or objects.
     #[error("a form can't have objects in its fields")]
     Nested,
-    /// The form would have more bytes than allowed.
+    /// The form would exceed the size limit.
     #[error("{}", TooLarge)]
     TooLarge,
 }
@@ -65,13 +65,13 @@ impl Form {
         let bytes = |byte: &u8| match byte {
             b'&' => NAME_BYTES,
             b' '..=b'~' => 4,
-            // JSON has 6 bytes for a control character, and its list is copied while it grows.
+            // JSON escapes a control character as 6 bytes, and growing the buffer doubles that.
             _ => 12,
         };
         form.iter().map(bytes).sum()
     }
 
-    /// Returns a form as JSON. Any bytes are a form. Invalid UTF-8 becomes U+FFFD.
+    /// Converts a form to JSON. This never fails: invalid UTF-8 becomes U+FFFD.
     pub fn read(&self, form: &[u8]) -> Vec<u8> {
         let mut members = Members::new();
         for (name, value) in form_urlencoded::parse(form) {

@@ -30,7 +30,7 @@ mod xml;
 pub use form::{Form, FormError};
 pub use xml::{Envelope, Fault, InvalidXml, SoapVersion, Xml, declared_encoding};
 
-/// The written document would have more bytes than allowed.
+/// The output would exceed the size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the converted document is too large")]
 pub struct TooLarge;

@@ -11,7 +11,7 @@ use crate::shape::Shape;
 #[derive(Debug)]
 pub(crate) struct Members<'a, V> {
     groups: Vec<(Cow<'a, str>, SmallVec<[V; 1]>)>,
-    /// The indexes of the groups. It is empty while there are few.
+    /// The group index by name. Empty while there are few groups.
     indexes: HashMap<Cow<'a, str>, usize>,
 }
 
@@ -20,7 +20,7 @@ pub(crate) struct Members<'a, V> {
 pub(crate) const NAME_BYTES: usize = 256;
 pub(crate) const VALUE_BYTES: usize = 64;
 
-/// Up to this number of names, comparing all of them is faster than a hash.
+/// Up to this many names, a linear search is faster than hashing.
 const FEW: usize = 8;
 
 impl<'a, V> Members<'a, V> {
@@ -44,7 +44,7 @@ impl<'a, V> Members<'a, V> {
     }
 
     fn find(&self, name: &str) -> Option<usize> {
-        // The elements of a list follow each other.
+        // Fast path: values with the same name are usually adjacent.
         let last = self.groups.len().checked_sub(1)?;
         if self.groups[last].0 == name {
             return Some(last);
@@ -60,7 +60,7 @@ impl<'a, V> Members<'a, V> {
         self.groups.into_iter()
     }
 
-    /// Appends a JSON object. `write` appends a value, and learns whether it is in a list.
+    /// Appends a JSON object. `write` appends one value, and is told whether that is in a list.
     pub(crate) fn write<E>(
         self,
         shape: &Shape,

@@ -1,4 +1,4 @@
-//! Names the values that are lists, numbers or booleans. All other values are texts.
+//! Names the values that are lists, numbers or booleans. All other values are strings.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ pub(crate) struct Shape {
     members: BTreeMap<Box<str>, Shape>,
 }
 
-/// The JSON type of a text.
+/// The JSON type of a string.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Scalar {
     #[default]
@@ -30,8 +30,8 @@ impl Shape {
         self.members.get(name).unwrap_or(&PLAIN)
     }
 
-    /// Returns the shape of the value at a path such as `items.price`, to change it. `items[].price`
-    /// means the same.
+    /// Returns the mutable shape at a path such as `items.price`, which is equivalent to
+    /// `items[].price`.
     pub(crate) fn at(&mut self, path: &str) -> Result<&mut Self, Problem> {
         let mut shape = self;
         for step in parse_path(path)? {
@@ -55,8 +55,8 @@ impl Shape {
 }
 
 impl Scalar {
-    /// Appends a text as a value of this type. A text that has another type stays a text, so that the
-    /// service can refuse it.
+    /// Appends a string as a value of this type. If it doesn't parse, it stays a string, so that
+    /// the service can reject it.
     pub(crate) fn write(self, text: &str, json: &mut Vec<u8>) {
         let trimmed = text.trim_ascii();
         match (self, trimmed) {

@@ -23,7 +23,7 @@ const XML: &str = "http://www.w3.org/XML/1998/namespace";
 /// The namespace of namespace declarations, which documents can't use otherwise.
 const XMLNS: &str = "http://www.w3.org/2000/xmlns/";
 
-/// The maximum number of levels of elements.
+/// The maximum nesting depth of elements.
 const LEVELS_MAX: usize = expression::JSON_LEVELS_MAX;
 
 /// The rules by which XML becomes JSON, and JSON becomes XML.

@@ -1,4 +1,4 @@
-//! The character encoding that a document names itself.
+//! The character encoding in the XML declaration.
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
@@ -19,7 +19,7 @@ pub fn declared_encoding(xml: &[u8]) -> Result<Option<&'static Encoding>, super:
     };
     let Some(label) = pseudo_attribute(declaration, b"encoding") else { return Ok(None) };
     match Encoding::for_label(label) {
-        // The declaration was read as ASCII, so it is wrong. Many .NET programs write it for UTF-8.
+        // A declaration that reads as ASCII can't be UTF-16. Many .NET programs mislabel UTF-8 so.
         Some(encoding) if encoding == UTF_16LE || encoding == UTF_16BE => Ok(Some(UTF_8)),
         Some(encoding) => Ok(Some(encoding)),
         None => Err(super::InvalidXml::new("its encoding is unknown")),

@@ -4,7 +4,7 @@ use std::fmt;
 
 use roxmltree::{Error, TextPos};
 
-/// Why bytes are not an XML document that can be converted. It never contains parts of the document.
+/// Why an XML document can't be converted. It never contains parts of the document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InvalidXml {
     /// The error message.

@@ -21,7 +21,7 @@ const NODE_BYTES: usize = 56;
 /// An element whose end tag is still to come.
 #[derive(Default)]
 struct Open<'x> {
-    /// The number of declarations that count within it.
+    /// The number of namespace declarations in scope.
     namespaces: usize,
     /// The name of its last child.
     child: &'x [u8],
@@ -37,14 +37,14 @@ impl<'x> Open<'x> {
         self.child = name;
     }
 
-    /// Counts the memory of a child that has ended.
+    /// Adds the memory of a closed child element.
     fn close_child(&mut self, child: &Self) {
         self.inner_bytes = self.inner_bytes.max(child.bytes + child.inner_bytes);
     }
 }
 
-/// Checks the elements of a document, and returns the memory for its tree and its conversion, in bytes.
-/// The result only counts for the part before the first error in its syntax, which `roxmltree` finds.
+/// Checks a document against the limits, and returns the memory for its tree and its conversion, in
+/// bytes. This covers only the part before the first syntax error, which `roxmltree` reports.
 pub(super) fn check(xml: &[u8]) -> Result<usize, InvalidXml> {
     let (mut current, mut outer) = (Open::default(), Vec::<Open<'_>>::new());
     let (mut at, mut copies, mut markups, mut nodes, mut attributes) = (0, 0, 0, 0, 0);

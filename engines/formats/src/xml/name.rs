@@ -1,4 +1,4 @@
-//! Names of elements and attributes. JSON allows any text as the name of a member, XML does not.
+//! Element and attribute names. JSON allows any string as a member name, but XML does not.
 
 use std::borrow::Cow;
 
@@ -27,7 +27,7 @@ pub(super) fn is_valid(name: &str) -> bool {
     name.starts_with(is_start) && name.chars().all(is_inner)
 }
 
-/// Returns the character of an escape such as `_x0020_` at the beginning of a text, and its length.
+/// Decodes a leading escape such as `_x0020_`. Returns its character and length.
 fn escape(text: &str) -> Option<(char, usize)> {
     let rest = text.strip_prefix("_x")?;
     let length = rest.find('_').filter(|length| matches!(length, 4 | 8))?;
@@ -36,7 +36,7 @@ fn escape(text: &str) -> Option<(char, usize)> {
     Some((char::from_u32(code)?, length + 3))
 }
 
-/// Returns the name of a member for a name in a document.
+/// Decodes an XML name to a JSON member name.
 pub(super) fn decode(name: &str) -> Cow<'_, str> {
     // Most names have no underscore.
     let Some(first) = memchr(b'_', name.as_bytes()) else { return Cow::Borrowed(name) };
@@ -51,7 +51,7 @@ pub(super) fn decode(name: &str) -> Cow<'_, str> {
     Cow::Owned(decoded)
 }
 
-/// Appends the name of a member. Characters that names can't have are escaped.
+/// Appends a member name as an XML name, escaping invalid characters.
 fn encode(name: &str, xml: &mut Vec<u8>) {
     if name.is_empty() {
         xml.push(b'_');
@@ -77,7 +77,7 @@ impl Xml {
         if prefix.is_empty() { local } else { Cow::Owned(format!("{prefix}:{local}")) }
     }
 
-    /// Appends the name of an element or attribute for a member. Only a known prefix is one.
+    /// Appends the XML name for a member. Only configured prefixes count as namespace prefixes.
     pub(super) fn write_name(&self, name: &str, xml: &mut Vec<u8>) {
         match name.split_once(':') {
             Some((prefix, local)) if !prefix.is_empty() && self.has_prefix(prefix) => {

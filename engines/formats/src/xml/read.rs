@@ -53,7 +53,7 @@ impl Xml {
     ///
     /// # Errors
     ///
-    /// The same as of [`read`](Self::read).
+    /// As for [`read`](Self::read).
     pub fn read_named(&self, xml: &[u8]) -> Result<(String, Vec<u8>), InvalidXml> {
         let document = parse(xml)?;
         let root = document.root_element();
@@ -112,7 +112,7 @@ impl Converter<'_> {
         Ok(())
     }
 
-    /// Counts lists and objects that begin.
+    /// Increases the nesting depth, and fails above the limit.
     fn open(&mut self, levels: usize) -> Result<(), InvalidXml> {
         self.levels += levels;
         if self.levels > JSON_LEVELS_MAX {
@@ -124,7 +124,7 @@ impl Converter<'_> {
     fn content<'x>(&self, element: Node<'x, 'x>) -> Content<'x> {
         let has_elements = element.first_element_child().is_some();
         let mut text = text(element, has_elements);
-        // Types and locations of schemas say nothing about the content.
+        // `xsi` attributes, such as types and schema locations, are not content.
         let is_kept = |namespace: Option<&str>| namespace != Some(XSI) || self.xml.has_prefix("xsi");
         let mut attributes =
             element.attributes().filter(|attribute| is_kept(attribute.namespace())).peekable();
@@ -159,7 +159,7 @@ fn text<'x>(element: Node<'x, 'x>, has_elements: bool) -> Cow<'x, str> {
     }
 }
 
-/// True for a text. White space between elements does not count.
+/// True for a text node, except white space between elements.
 fn is_text(node: Node<'_, '_>, has_elements: bool) -> bool {
     let is_space = |byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r');
     node.is_text() && !(has_elements && node.text().unwrap_or_default().bytes().all(is_space))

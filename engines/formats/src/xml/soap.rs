@@ -29,9 +29,9 @@ pub enum Envelope {
 pub struct Fault {
     /// True if the request is wrong. Otherwise, the service has failed.
     pub blames_client: bool,
-    /// The code without its prefix, such as `Client`, or an own code of the service.
+    /// The code without its prefix, such as `Client`, or a service-specific code.
     pub code: String,
-    /// The description for people.
+    /// The human-readable description.
     pub reason: String,
     /// The details as JSON, if there are any.
     pub detail: Option<Vec<u8>>,

@@ -9,7 +9,7 @@ use crate::{TooLarge, members::Members};
 
 const DECLARATION: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>";
 
-/// The name of the elements of a list that has no name itself, such as a list in a list.
+/// The element name for the items of an unnamed list, such as a nested list.
 const ITEM: &str = "item";
 
 impl Xml {
@@ -26,7 +26,7 @@ impl Xml {
     ///
     /// # Errors
     ///
-    /// The same as of [`write`](Self::write).
+    /// As for [`write`](Self::write).
     pub fn write_named(&self, root: &str, value: &Value, bytes_max: usize) -> Result<Vec<u8>, TooLarge> {
         let mut writer = Writer::new(self, bytes_max);
         writer.write_element(root, value)?;
@@ -99,7 +99,7 @@ impl<'w> Writer<'w> {
             }
         }
         for (name, mut values) in attributes.into_groups() {
-            // JSON can have a member twice, of which the last one counts.
+            // If a JSON member is repeated, the last one wins.
             let Some(value) = values.pop() else { continue };
             self.push(" ");
             self.xml.write_name(&name, &mut self.bytes);
@@ -112,7 +112,7 @@ impl<'w> Writer<'w> {
 
     /// Appends the content of an element.
     pub(super) fn write_content(&mut self, value: &Value) -> Result<(), TooLarge> {
-        // Names of lists are written for each element, so a short document can become a long one.
+        // A list's name is repeated for each element, so a short input can expand greatly.
         if self.bytes.len() > self.bytes_max {
             return Err(TooLarge);
         }
