@@ -21,7 +21,7 @@ pub struct Address<'s> {
     pub paths: String,
 }
 
-/// A path of a method.
+/// A compiled HTTP binding of a gRPC method.
 #[derive(Debug)]
 pub(crate) struct Binding {
     pub(crate) method: MethodDescriptor,
@@ -50,14 +50,14 @@ impl Binding {
         &self.types.messages[self.output]
     }
 
-    /// True if a message, or its field with the index `part`, is one `google.api.HttpBody`.
+    /// True if a message, or its field with index `part`, is a single `google.api.HttpBody`.
     pub(crate) fn is_http_body(&self, message: &Message, part: Option<usize>) -> bool {
         let Some(field) = part.map(|index| &message.fields[index]) else { return message.is_http_body() };
         field.shape == Shape::Single && self.types.of_field(field).is_some_and(Message::is_http_body)
     }
 }
 
-/// The part of the message that the body of a request contains.
+/// The part of the message that the request body maps to.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Body {
     None,
@@ -76,7 +76,7 @@ pub(crate) struct Rule {
 }
 
 impl Rule {
-    /// Returns the rules of a method. A method without any gets the path that gRPC uses.
+    /// Returns the HTTP rules of a method. A method without rules gets its gRPC path.
     pub(crate) fn of_method(method: &MethodDescriptor) -> Vec<Self> {
         let options = method.options();
         let extension = method.parent_pool().get_extension_by_name("google.api.http");

@@ -18,7 +18,7 @@ pub struct Budget<'b> {
     pub work: usize,
     /// The maximum size of the result, in bytes.
     pub bytes: usize,
-    /// Gets the number of bytes before they are allocated, and 0 at short intervals. Returns false to
+    /// Called with the size before each allocation, and periodically with 0. Returns `false` to
     /// stop the conversion.
     pub meter: &'b mut dyn FnMut(usize) -> bool,
 }
@@ -40,7 +40,7 @@ pub enum Exceeded {
     Meter,
 }
 
-/// The result of a conversion so far.
+/// The output buffer of a conversion.
 pub(crate) struct Output<'b> {
     bytes: Vec<u8>,
     budget: Budget<'b>,
@@ -83,7 +83,7 @@ impl<'b> Output<'b> {
         Ok(())
     }
 
-    /// Appends a number or a text as JSON.
+    /// Appends a number or a string as JSON.
     pub(crate) fn push_json(&mut self, value: impl Serialize) -> Result<(), Exceeded> {
         let written = serde_json::to_writer(Writer(self), &value);
         written.map_err(|error| io::Error::from(error).downcast().unwrap_or(Exceeded::Size))

@@ -24,7 +24,7 @@ pub struct Call {
 pub struct Options {
     /// How unknown query parameters are handled.
     pub unknown_query: UnknownQuery,
-    /// True if fields have only their names in JSON, and not also their names in the `.proto` file.
+    /// True if only the JSON names of fields are accepted, and not their `.proto` names.
     pub has_strict_names: bool,
 }
 
@@ -50,7 +50,7 @@ impl Call {
         &self.binding.path
     }
 
-    /// True if the response has any number of messages.
+    /// True for a server-streaming method.
     pub fn streams_reply(&self) -> bool {
         self.binding.method.is_server_streaming()
     }
@@ -115,7 +115,7 @@ impl Call {
         for ((path, variable), value) in variables.zip(&self.values) {
             parameters.add(path, false, value.clone(), &format!("`{}` in the path", variable.field))?;
         }
-        // A name of two bytes can add a message.
+        // Each two bytes of a dotted name can add a nested message.
         output.spend(query.len().saturating_mul(VALUE_WORK))?;
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             let subject = format!("The query parameter `{}`", shorten(&name));

@@ -2,7 +2,7 @@
 
 use crate::budget::Exceeded;
 
-/// Why a request can't be converted. It is displayed as a sentence for the client.
+/// Why a request can't be transcoded. Displays as a message for the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {
     /// The request doesn't fit its method.
@@ -19,13 +19,13 @@ pub enum InvalidReply {
     /// The bytes are not gRPC messages, or the messages are compressed.
     #[error("the response is not gRPC, or is compressed")]
     Frame,
-    /// A message has more bytes than allowed.
+    /// A message exceeds the size limit.
     #[error("a message of the response is too large")]
     TooLarge,
     /// A message doesn't fit its type in the schema.
     #[error("a message of the response doesn't fit the schema")]
     Message,
-    /// The response has no message, or more than one although it is not a stream.
+    /// A unary response has no message, or more than one.
     #[error("the response has the wrong number of messages")]
     Count,
     /// The conversion of a message has reached a limit.

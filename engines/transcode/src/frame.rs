@@ -7,7 +7,7 @@ use crate::{
     budget::{Exceeded, Output},
 };
 
-/// The length of the flag and of the length.
+/// The size of the frame header: the compression flag and the length.
 const HEAD: usize = 5;
 
 /// Turns all bytes from `start` on into a frame.
@@ -33,7 +33,7 @@ impl Frames {
         self.pending.extend_from_slice(bytes);
     }
 
-    /// Returns the next complete message. It stays the next one until it is removed.
+    /// Returns the next complete message without removing it.
     pub(crate) fn peek(&self) -> Result<Option<&[u8]>, InvalidReply> {
         let Some((head, _)) = self.pending.split_first_chunk::<HEAD>() else { return Ok(None) };
         let [flag, length @ ..] = *head;
@@ -51,12 +51,12 @@ impl Frames {
     pub(crate) fn remove(&mut self, length: usize) {
         self.pending.advance(HEAD + length);
         if self.pending.is_empty() {
-            // A stream that waits must not keep the memory of its largest message.
+            // An idle stream must not hold on to the buffer of its largest message.
             self.pending = BytesMut::new();
         }
     }
 
-    /// Returns the beginning of the next message.
+    /// Returns the bytes of the next message that have arrived so far.
     pub(crate) fn beginning(&self) -> &[u8] {
         self.pending.get(HEAD..).unwrap_or_default()
     }

@@ -37,7 +37,7 @@ pub(crate) enum Source<'s, 'j> {
     },
 }
 
-/// The indexes of the fields of a message that the request has named, each with whether it has a value.
+/// The fields that the request has named in a message: each index, and whether it has a value.
 type SeenFields = Vec<(usize, bool)>;
 
 /// Converts the messages of one request.
@@ -107,7 +107,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         }
     }
 
-    /// Appends the members of an object that has begun. With `has_type`, it skips the type of an `Any`.
+    /// Appends the members of an opened object. With `has_type`, skips the `@type` of an `Any`.
     fn members(
         &mut self,
         message: &Message,
@@ -175,7 +175,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         }
     }
 
-    /// Records that the request names a field. Refuses a second value for the field or for its `oneof`.
+    /// Marks a field as seen. Rejects a second value for the field or its `oneof`.
     fn mark_seen(
         &mut self,
         message: &Message,
@@ -214,7 +214,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         Ok(())
     }
 
-    /// Appends a field that only the path or the query has.
+    /// Appends a field that is set only by the path or the query.
     fn parameter(&mut self, field: &Field, own: &Parameters) -> Result {
         let json = &mut Tokens::default();
         let written = match (&*own.texts, self.types.of_field(field)) {
@@ -286,8 +286,8 @@ impl<'e, 'b> Encoder<'e, 'b> {
         Ok(packed_start.map_or(Ok(()), |start| wire::insert_length(self.output, start))?)
     }
 
-    /// Appends the entries of a map whose object has begun. If a key is repeated, the service takes its
-    /// last value, as JSON readers do.
+    /// Appends map entries from an opened object. For a repeated key, the service takes the last
+    /// value, as JSON parsers do.
     fn map(&mut self, field: &Field, json: &mut Tokens<'_>) -> Result {
         let fields = self.types.of_field(field).and_then(|entry| entry.field(1).zip(entry.field(2)));
         let (key, value) = fields.ok_or_else(|| Violation::new("is not a valid map in the schema"))?;

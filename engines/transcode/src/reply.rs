@@ -11,9 +11,9 @@ use crate::{
     wire,
 };
 
-/// [`Reply::convert`] begins no further message after this number of bytes.
+/// [`Reply::convert`] starts no further message once its output has this many bytes.
 const PART_BYTES: usize = 32 << 10;
-/// The type of a `google.api.HttpBody` that names none.
+/// The default content type of a `google.api.HttpBody`.
 const UNKNOWN_TYPE: &str = "application/octet-stream";
 
 /// The form of a stream of messages.
@@ -36,7 +36,7 @@ pub struct Reply {
     frames: Frames,
     /// The number of converted messages.
     count: u64,
-    /// The type of a `google.api.HttpBody`.
+    /// The content type of a `google.api.HttpBody`.
     content_type: Option<String>,
 }
 
@@ -154,7 +154,7 @@ impl Reply {
         self.binding.is_http_body(self.binding.output(), self.binding.reply)
     }
 
-    /// Returns the type of a `google.api.HttpBody` that begins with it. The message may be incomplete.
+    /// Returns the content type at the start of a `google.api.HttpBody`, which may be incomplete.
     fn pending_content_type(&self) -> Option<&str> {
         let first = wire::read(&mut self.frames.beginning())?;
         std::str::from_utf8(first.bytes).ok().filter(|_| first.number == 1 && self.binding.reply.is_none())

@@ -52,7 +52,7 @@ pub struct Schema {
 pub enum Match<'s> {
     /// A gRPC method is offered at the path.
     Call(Call),
-    /// The path has only these other HTTP methods.
+    /// The path exists, but only with these other HTTP methods.
     OtherMethods(Vec<&'s str>),
     /// The schema lacks the path.
     None,
@@ -94,13 +94,13 @@ impl Schema {
         compiler.include_imports(true);
         // Errors of any service can have these types.
         names.extend(["google/rpc/status.proto", "google/rpc/error_details.proto"].map(str::to_owned));
-        // Only this form of an error has the file, the line and the column.
+        // Only the `Debug` format has the file, line and column.
         let problems = names.iter().filter_map(|name| Some(format!("{:?}", compiler.open_file(name).err()?)));
         let problems: Vec<String> = problems.take(PROBLEMS_MAX).collect();
         if !problems.is_empty() {
             return Err(problems);
         }
-        // A pool that was not read from bytes lacks the options of `google.api.http`.
+        // Re-decodes the pool, because it otherwise lacks the `google.api.http` options.
         DescriptorPool::decode(&*compiler.encode_file_descriptor_set())
             .map_err(|error| vec![format!("{error:?}")])
     }

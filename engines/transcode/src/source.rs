@@ -1,7 +1,6 @@
-//! Parses `.proto` files within limits.
-//!
-//! The compiler recurses over brackets, names of options and imports, and some of its work is quadratic
-//! or exponential. So these limits are checked before it runs, and they are far below any stack.
+//! Parses `.proto` files within limits. \n The compiler recurses over brackets, option names and
+//! imports, and some of its work is quadratic or exponential. So these limits, far too low for a
+//! stack overflow, are checked before it runs.
 
 use std::collections::HashMap;
 
@@ -46,7 +45,7 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
         }
         let file = scanned
             .map_err(|problem| format!("{name}:{}: {problem}", scanner.line()))
-            // Only this form has the file, the line and the column.
+            // Only the `Debug` format has the file, line and column.
             .and_then(|text| File::from_source(name, &text).map_err(|error| format!("{error:?}")));
         match file {
             Ok(file) if longest_name(file.file_descriptor_proto()) > NAME_BYTES_MAX => {
@@ -63,7 +62,7 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
 /// Checks the limits of one file.
 struct Scanner<'s> {
     source: &'s str,
-    /// The offset of the present token.
+    /// The offset of the current token.
     offset: usize,
     tokens: usize,
 }
@@ -136,8 +135,8 @@ fn comment_length(rest: &str) -> Result<Option<usize>, String> {
     Ok(is_comment.then(|| rest.find('\n').unwrap_or(rest.len())))
 }
 
-/// Returns the length of the string at the beginning, with its quotes. Refuses malformed escapes, after
-/// which the compiler may find another end.
+/// Returns the length of the leading string literal, with its quotes. Rejects malformed escapes,
+/// because the compiler might then end the string elsewhere.
 fn string_length(rest: &[u8]) -> Result<usize, String> {
     let mut end = 1;
     while end <= STRING_BYTES_MAX {

@@ -7,7 +7,7 @@ use crate::{Budget, Schema, budget::Output, to_json::Decoder, wire};
 
 /// The maximum number of details of an error.
 const DETAILS_MAX: usize = 100;
-/// The work for all details, which is also their maximum size in bytes. A worker thread converts them.
+/// The work limit, and size limit in bytes, for all details. A worker thread converts them.
 const DETAILS_WORK_MAX: usize = 256 << 10;
 /// The field of `google.rpc.Status` with the details.
 const DETAILS_FIELD: u32 = 3;
@@ -19,7 +19,7 @@ pub struct Status {
     pub http: u16,
     /// The name of the gRPC code, such as `NOT_FOUND`.
     pub name: &'static str,
-    /// The description for people.
+    /// The human-readable description.
     pub message: String,
     /// The details, each with its type in `@type`.
     pub details: Vec<serde_json::Value>,

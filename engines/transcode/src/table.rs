@@ -1,39 +1,39 @@
-//! Finds the template that matches a path. Texts win over `*`, and `*` over `**`.
+//! Finds the template that matches a path. Literals win over `*`, and `*` over `**`.
 
 use std::collections::HashMap;
 
 use crate::template::{Segment, Template, decode};
 
-/// The templates of a schema, by their segments.
+/// A trie of the path templates, by segment.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     literals: HashMap<Box<str>, Table>,
     one: Option<Box<Table>>,
-    /// Templates that continue with `**`, with the texts after it. The longest are first.
+    /// Templates that continue with `**`, with their literal suffixes, longest first.
     rests: Vec<(Vec<Box<str>>, End)>,
     ends: Vec<End>,
 }
 
-/// The end of a template.
+/// A trie leaf: the route that ends at this node.
 #[derive(Debug)]
 struct End {
     /// `*` means any method.
     method: Box<str>,
     verb: Option<Box<str>>,
-    /// The number of the template.
+    /// The index of the template.
     number: usize,
 }
 
-/// A request for which a template is searched.
+/// The state of one lookup.
 struct Search<'s> {
     method: &'s str,
     verb: Option<&'s str>,
-    /// The methods of templates that match except for their method.
+    /// The HTTP methods of templates that match only the path.
     others: Vec<&'s str>,
 }
 
 impl Table {
-    /// Adds a template. Returns the number of the template that has the same path and method already.
+    /// Adds a template. Fails with the index of an earlier one with the same path and method.
     pub(crate) fn add(&mut self, method: &str, template: &Template, number: usize) -> Result<(), usize> {
         let (mut table, end) = (self, End { method: method.into(), verb: template.verb.clone(), number });
         for (at, segment) in template.segments.iter().enumerate() {
@@ -64,8 +64,8 @@ impl Table {
         Ok(())
     }
 
-    /// Returns the number of the template for a request, and the segments of the path without the
-    /// verb. The error has the methods that the path allows.
+    /// Returns the index of the matching template, and the path segments without the verb. The
+    /// error lists the methods that the path allows.
     pub(crate) fn find<'s>(
         &'s self,
         method: &'s str,

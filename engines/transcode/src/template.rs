@@ -4,14 +4,14 @@ use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
 
-/// The maximum number of segments of a template. The table of templates is as deep.
+/// The maximum number of segments in a template, which bounds the trie's depth.
 const SEGMENTS_MAX: usize = 64;
 
 /// A path template.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Template {
     pub(crate) segments: Vec<Segment>,
-    /// The text after the last colon.
+    /// The custom verb after the last colon.
     pub(crate) verb: Option<Box<str>>,
     pub(crate) variables: Vec<Variable>,
 }
@@ -31,7 +31,7 @@ pub(crate) enum Segment {
 pub(crate) struct Variable {
     /// The path of the field, such as `book.id`.
     pub(crate) field: Box<str>,
-    /// The first segment, and the one after the last.
+    /// The range of segments. The end is exclusive.
     pub(crate) start: usize,
     pub(crate) end: usize,
 }
@@ -102,7 +102,7 @@ impl Template {
         format!("/{}{verb}", segments.collect::<Vec<_>>().join("/"))
     }
 
-    /// Returns the text of a variable in a path that matches the template.
+    /// Extracts a variable's value from a path that matches the template.
     pub(crate) fn value(&self, variable: &Variable, path: &[&str]) -> String {
         let rest = self.segments.iter().position(|segment| *segment == Segment::Rest);
         // Segments after `**` are counted from the end.
@@ -115,7 +115,7 @@ impl Template {
         if variable.end - variable.start == 1 && rest != Some(variable.start) {
             return parts.first().map(|part| decode(part).into_owned()).unwrap_or_default();
         }
-        // An escaped slash in a segment must stay different from one between segments.
+        // An escaped slash stays escaped, to distinguish it from a separator.
         let decoded = parts.iter().map(|part| {
             let parts = part.split("%2F").flat_map(|part| part.split("%2f"));
             parts.map(decode).collect::<Vec<_>>().join("%2F")

@@ -286,7 +286,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
     }
 }
 
-/// Removes the runs of each `oneof` that a later record of another field has replaced.
+/// Removes the runs of `oneof` fields that a later field of the same `oneof` overrides.
 fn remove_replaced(message: &Message, runs: &mut Vec<Run<'_>>) {
     let mut winners = BTreeMap::new();
     runs.reverse();

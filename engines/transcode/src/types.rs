@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
-/// The maximum number of fields on a path such as `book.id`.
+/// The maximum depth of a field path such as `book.id`.
 const LEVELS_MAX: usize = 32;
 
 /// All message types. They refer to each other by their indexes.
@@ -87,8 +87,8 @@ impl Types {
         self.messages.get(field.message?)
     }
 
-    /// Returns the indexes of the fields on a path such as `book.id`, and the last field. All others are
-    /// single messages. Returns `None` unless a text can be a value of the last field.
+    /// Resolves a field path such as `book.id` to its field indexes and its last field. The other
+    /// fields must be singular messages. Returns `None` if the last field can't take a string.
     pub(crate) fn resolve<'t>(
         &'t self,
         message: &'t Message,

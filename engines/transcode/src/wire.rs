@@ -13,7 +13,7 @@ pub(crate) struct Record<'m> {
     pub(crate) wire_type: WireType,
     /// The bits of a number, or the length of `bytes`.
     pub(crate) bits: u64,
-    /// The content of a text, a message, a group or a packed list.
+    /// The content of a string, a message, a group or a packed list.
     pub(crate) bytes: &'m [u8],
 }
 
@@ -68,14 +68,14 @@ pub(crate) fn write_varint(output: &mut Output<'_>, value: u64) -> Result<(), Ex
     output.push(varint(value, &mut [0; 10]))
 }
 
-/// Appends a record with a text or bytes.
+/// Appends a record with a string or bytes.
 pub(crate) fn write_bytes(output: &mut Output<'_>, number: u32, bytes: &[u8]) -> Result<(), Exceeded> {
     write_key(output, number, WireType::LengthDelimited)?;
     write_varint(output, bytes.len() as u64)?;
     output.push(bytes)
 }
 
-/// Inserts the length of all bytes from `start` on before them.
+/// Inserts a length prefix for the bytes from `start` on.
 pub(crate) fn insert_length(output: &mut Output<'_>, start: usize) -> Result<(), Exceeded> {
     let length = output.len() - start;
     output.insert(start, varint(length as u64, &mut [0; 10]))

@@ -1,4 +1,4 @@
-//! Writes numbers, texts and enums in the wire format.
+//! Writes numbers, strings and enums in the wire format.
 
 use std::{borrow::Cow, str::FromStr};
 
@@ -20,7 +20,7 @@ use crate::{
 const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true)
     .with_decode_padding_mode(DecodePaddingMode::Indifferent);
-/// Bytes can have either alphabet, with or without padding.
+/// `bytes` fields accept standard and URL-safe base64, with or without padding.
 const BASE64: [GeneralPurpose; 2] =
     [GeneralPurpose::new(&alphabet::STANDARD, LENIENT), GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT)];
 
@@ -51,7 +51,7 @@ impl Encoder<'_, '_> {
         Ok(bits == 0)
     }
 
-    /// Returns the token that a text in a path, a query or the key of a map stands for.
+    /// Converts a path variable, query value or map key to the JSON token for its field.
     pub(super) fn token_for_text<'t>(&self, field: &Field, text: &'t str) -> Token<'t> {
         let wrapper = self.types.of_field(field).filter(|message| message.form == Form::Wrapper);
         match (&wrapper.and_then(|wrapper| wrapper.field(1)).unwrap_or(field).kind, text) {
@@ -82,7 +82,7 @@ fn bits(field: &Field, token: &Token<'_>) -> Option<u64> {
     })
 }
 
-/// Reads a floating-point number. Only texts can be infinite or NaN.
+/// Reads a floating-point number. Only strings can be infinite or NaN.
 fn float<F: FromStr + Copy>(token: &Token<'_>, is_finite: fn(F) -> bool) -> Option<F> {
     match token {
         Token::Number(number) => number.parse().ok().filter(|number| is_finite(*number)),

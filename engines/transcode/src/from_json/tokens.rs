@@ -13,14 +13,14 @@ pub(crate) enum Token<'j> {
     Bool(bool),
     Number(&'j str),
     Text(Cow<'j, str>),
-    /// A text with half a surrogate pair. No field accepts it.
+    /// A string with a lone surrogate. No field accepts it.
     Invalid,
     List,
     Object,
 }
 
-/// The unread rest of a text whose syntax was checked. The iterator returns `None` at the end of
-/// each list and object. The name of a member is a token before its value.
+/// The unread rest of validated JSON. The iterator returns `None` at the end of each list and
+/// object. A member's name is a separate token before its value.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tokens<'j>(&'j str);
 

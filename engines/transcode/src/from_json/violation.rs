@@ -13,8 +13,8 @@ const LOCATION_MAX: usize = 100;
 /// Why a conversion has failed.
 #[derive(Debug)]
 pub(crate) enum Violation {
-    /// A value of the body. Its location grows while the error returns to the top, so valid requests need
-    /// none.
+    /// An invalid body value. Its location is built as the error propagates, so valid requests
+    /// don't pay for it.
     Value {
         location: String,
         predicate: String,
@@ -33,12 +33,12 @@ impl Violation {
         Self::new(format!("must be {expected}"))
     }
 
-    /// Adds the member that contains the value to its location.
+    /// Prepends a member name to the location.
     pub(super) fn in_member(self, name: &str) -> Self {
         self.inside(&format!(".{}", shorten(name)))
     }
 
-    /// Adds the element that contains the value to its location.
+    /// Prepends a list index to the location.
     pub(super) fn in_element(self, index: usize) -> Self {
         self.inside(&format!("[{index}]"))
     }
@@ -49,7 +49,7 @@ impl Violation {
         Self::new(format!("has a key that {predicate}"))
     }
 
-    /// Turns this into a sentence about a value outside the body.
+    /// Turns this into a message about a path or query parameter.
     pub(super) fn about(self, subject: &str) -> Self {
         let Self::Value { predicate, .. } = self else { return self };
         Self::Other(InvalidRequest::Content(format!("{subject} {predicate}.")))
@@ -89,7 +89,7 @@ pub(crate) fn shorten(name: &str) -> String {
     }
 }
 
-/// Describes the values of a kind that is not a message.
+/// Describes the valid values of a scalar kind.
 pub(super) fn expected(kind: &Kind) -> String {
     let text = match kind {
         Kind::Double | Kind::Float => "a number",

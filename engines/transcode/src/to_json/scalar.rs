@@ -1,4 +1,4 @@
-//! Writes numbers, texts and enums as JSON.
+//! Writes numbers, strings and enums as JSON.
 
 use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use prost_reflect::Kind;
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Decoder<'_, '_> {
-    /// Appends the elements of a list that one record has, each with a comma.
+    /// Appends the list elements in one record, each followed by a comma.
     pub(super) fn scalars(&mut self, field: &Field, record: Record<'_>) -> Result {
         let wire_type = field.kind.wire_type();
         if record.wire_type == wire_type {
@@ -50,7 +50,7 @@ impl Decoder<'_, '_> {
             Kind::Int32 | Kind::Sfixed32 => (output.push_json(short.cast_signed()), short == 0),
             Kind::Uint32 | Kind::Fixed32 => (output.push_json(short), short == 0),
             Kind::Sint32 => (output.push_json(from_zigzag(short.into())), short == 0),
-            // Numbers with 64 bits are texts, since JavaScript would round them.
+            // 64-bit integers are written as strings, since JavaScript would round them.
             Kind::Int64 | Kind::Sfixed64 => {
                 (output.push_json(format_args!("{}", long.cast_signed())), long == 0)
             }

@@ -44,7 +44,7 @@ impl Decoder<'_, '_> {
         let Some(run) = runs.first() else { return self.push(b"null") };
         let (field, start) = (&value.fields[run.field], self.output.len());
         self.append_value(field, runs_of(runs, Some(run.field)))?;
-        // NaN and infinity are written as texts, which a `Value` would read as texts again.
+        // NaN and infinity are written as strings, which a `Value` would read as strings again.
         if field.number == NUMBER_VALUE && self.output.get(start) == Some(&b'"') {
             return Err(InvalidReply::Message);
         }
