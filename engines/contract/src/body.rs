@@ -1,4 +1,4 @@
-//! Bodies of requests and responses.
+//! Request and response bodies.
 
 use base::media_type;
 use serde_json::Value;
@@ -14,20 +14,20 @@ use crate::{
 
 /// The maximum number of fields of a form.
 const FIELDS_MAX: usize = 10_000;
-/// The memory for a field and for a bracket in its name, in bytes.
+/// The memory charged per form field, and per bracket in a field name, in bytes.
 const FIELD_BYTES: usize = 400;
 const BRACKET_BYTES: usize = 1_000;
 
-/// The types that a body can have.
+/// The allowed media types of a body.
 #[derive(Debug, Default)]
 pub(crate) struct Body {
     pub(crate) types: Vec<MediaType>,
     pub(crate) is_required: bool,
-    /// True if a JSON Schema checks all bodies, whatever their type says.
+    /// True if one JSON Schema applies to all bodies, regardless of `Content-Type`.
     pub(crate) is_always_json: bool,
 }
 
-/// A type that a body can have.
+/// An allowed media type.
 #[derive(Debug)]
 pub(crate) struct MediaType {
     /// A type such as `application/json`, or a range such as `text/*`.
@@ -37,23 +37,23 @@ pub(crate) struct MediaType {
     pub(crate) shape: Shape,
 }
 
-/// How a body is read.
+/// How a body is parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
     Json,
     Form,
-    /// The schema can't check it.
+    /// A format that schemas can't validate.
     Other,
 }
 
 impl Body {
-    /// Returns a body that must be JSON, whatever its type says.
+    /// Returns rules that require JSON, regardless of `Content-Type`.
     pub(crate) fn json() -> Self {
         let json = MediaType { range: "*/*".into(), schema: Some(String::new()), shape: Shape::default() };
         Self { types: vec![json], is_required: false, is_always_json: true }
     }
 
-    /// Returns the type of a body, and how it is read. The error has the allowed types.
+    /// Returns the matching media type and its format. The error lists the allowed types.
     fn find(&self, content_type: Option<&str>) -> Result<(&MediaType, Format), String> {
         let own = media_type::lowercase_essence(content_type.unwrap_or_default());
         let matches = |range: &str| match range.strip_suffix('*') {
@@ -61,7 +61,7 @@ impl Body {
             Some(start) => own.starts_with(start),
             None => own == range,
         };
-        // The most specific range counts.
+        // The most specific media range wins.
         let precision = |range: &str| if range == "*/*" { 0 } else { 1 + usize::from(!range.ends_with('*')) };
         let found =
             self.types.iter().filter(|own| matches(&own.range)).max_by_key(|own| precision(&own.range));
@@ -79,13 +79,13 @@ impl Body {
         Ok((found, format))
     }
 
-    /// True if the content must be read to check it.
+    /// True if validation needs the body's content.
     pub(crate) fn is_read(&self, content_type: Option<&str>) -> bool {
-        // A wrong type matters only if there is a body.
+        // A type that is not allowed is a violation only if the body is not empty.
         self.find(content_type).map_or(true, |(_, format)| format != Format::Other)
     }
 
-    /// Returns the violations of a body. `is_expected` is true if the method needs one.
+    /// Validates a body. `is_expected` is true if the request method calls for a body.
     pub(crate) fn check(
         &self,
         content_type: Option<&str>,
@@ -127,7 +127,7 @@ fn read_form(body: &[u8], shape: &Shape, meter: &Meter<'_>) -> Result<Value, Vio
     let brackets = (form.matches('[').count() + form.matches("%5").count()).min(fields::BRACKETS_MAX);
     let bytes = count * FIELD_BYTES + brackets * BRACKET_BYTES;
     meter.spend(bytes / 8);
-    // A text is copied while it is decoded.
+    // Decoding copies each string.
     meter.reserve(bytes + 3 * form.len());
     fields::object(pairs(&form).iter().map(|(name, text)| (&**name, *text)), shape, "body")
 }

@@ -11,10 +11,10 @@ use std::{
     panic::{self, AssertUnwindSafe},
 };
 
-/// A check may take this many steps, and some more for each byte of the message.
+/// The base step limit of a check. Each byte of the message raises it.
 const STEPS_MAX: usize = 2_000_000;
 const STEPS_FOR_EACH_BYTE: usize = 32;
-/// The budget is asked after this many steps.
+/// The number of steps between two calls of `Budget::may_continue`.
 const STEPS_BETWEEN_QUERIES: usize = 4_096;
 /// The maximum stack that a check may use, in bytes.
 const STACK_BYTES_MAX: usize = 1 << 20;
@@ -60,7 +60,7 @@ impl<'b> Meter<'b> {
         Self { budget, message_bytes, steps, next_query, stack_start: stack_position() }
     }
 
-    /// Counts steps before they are taken.
+    /// Charges steps before they are taken.
     #[inline]
     pub(crate) fn spend(&self, steps: usize) {
         self.steps.set(self.steps.get().saturating_add(steps));
@@ -81,7 +81,7 @@ impl<'b> Meter<'b> {
         self.next_query.set(steps + STEPS_BETWEEN_QUERIES);
     }
 
-    /// Counts memory before it is allocated.
+    /// Charges memory before it is allocated.
     pub(crate) fn reserve(&self, bytes: usize) {
         if !self.budget.reserve(bytes) {
             stop();
@@ -99,7 +99,7 @@ fn stack_position() -> usize {
 /// The payload with which a check unwinds.
 struct Stopped;
 
-/// Ends the innermost [`attempt`]. This is no panic: it does not call the panic hook.
+/// Unwinds to the innermost [`attempt`], without calling the panic hook.
 #[cold]
 pub(crate) fn stop() -> ! {
     panic::resume_unwind(Box::new(Stopped))

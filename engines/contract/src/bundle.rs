@@ -1,5 +1,5 @@
-//! Converts the schemas of an OpenAPI document to JSON Schema (2020-12), and collects all that they
-//! refer to.
+//! Converts the schemas of an OpenAPI document to JSON Schema (2020-12), and bundles them with all
+//! schemas that they reference.
 
 use std::collections::{HashMap, HashSet};
 
@@ -40,7 +40,7 @@ const INNER: [&str; 16] = [
 /// Keywords whose value is an object of schemas.
 const INNER_OBJECTS: [&str; 3] = ["properties", "patternProperties", "dependentSchemas"];
 
-/// Keywords that are copied. All others only describe the schema.
+/// Keywords that are copied unchanged. Unlisted keywords are only annotations.
 const COPIED: [&str; 21] = [
     "type",
     "enum",
@@ -65,7 +65,7 @@ const COPIED: [&str; 21] = [
     "dependentRequired",
 ];
 
-/// The maximum number of levels of `allOf` in which members are searched.
+/// The maximum `allOf` nesting depth that is searched for members.
 const PARTS_DEPTH_MAX: usize = 4;
 
 /// Converted schemas.
@@ -75,9 +75,9 @@ pub(crate) struct Bundle<'d> {
     pub(crate) direction: Direction,
     /// Limits the copies of schemas, parameters and responses that several operations refer to.
     pub(crate) memory: MemoryBudget,
-    /// The numbers of all references. The schema with the number 7 is at `#/$defs/7`.
+    /// The index of each reference. The schema with index 7 is at `#/$defs/7`.
     numbers: HashMap<String, usize>,
-    /// The references in the order of their numbers.
+    /// The references, by index.
     references: Vec<String>,
     pub(crate) problems: Vec<String>,
 }
@@ -100,7 +100,7 @@ impl<'d> Bundle<'d> {
         if is_allowed { self.convert_part(schema, schema) } else { Value::Bool(true) }
     }
 
-    /// Converts a schema within another one.
+    /// Converts a subschema.
     fn convert_inner(&mut self, schema: &Value) -> Value {
         self.convert_part(schema, schema)
     }
@@ -111,7 +111,7 @@ impl<'d> Bundle<'d> {
         let mut converted = Map::new();
         if let Some(reference) = schema.get("$ref").and_then(Value::as_str) {
             converted.insert("$ref".to_owned(), self.refer(reference));
-            // OpenAPI 3.0 ignores all other keywords then.
+            // OpenAPI 3.0 ignores all keywords next to `$ref`.
             if self.document.is_3_0 {
                 return converted.into();
             }
@@ -168,7 +168,7 @@ impl<'d> Bundle<'d> {
     /// True if a schema, or a part of its `allOf`, excludes a member in this direction (`readOnly`
     /// or `writeOnly`).
     fn is_excluded(&self, schema: &Value, member: &str, depth: usize) -> bool {
-        // This needs no memory, but parts that refer to each other multiply the time.
+        // Allocates nothing, but the charge limits the time for mutually recursive schemas.
         if !self.memory.spend(VALUE_BYTES) {
             return false;
         }
@@ -183,11 +183,11 @@ impl<'d> Bundle<'d> {
                 .any(|part| self.is_excluded(part, member, depth - 1))
     }
 
-    /// Converts all schemas that others refer to, and returns one schema in which each of these is the
-    /// schema of a member. So a schema that many operations use is compiled only once.
+    /// Converts all referenced schemas, and returns one object schema with `members` as its
+    /// properties. So a schema that many operations share is compiled only once.
     pub(crate) fn finish(&mut self, members: Map<String, Value>) -> Value {
         let mut definitions = Map::new();
-        // Each converted schema can have new references.
+        // Converting a schema can add further references.
         let mut number = 0;
         while let Some(reference) = self.references.get(number).cloned() {
             let schema = match self.document.resolve(&reference) {
@@ -203,7 +203,7 @@ impl<'d> Bundle<'d> {
         json!({ "properties": members, "$defs": definitions })
     }
 
-    /// Converts a pointer into the schema that `finish` returned to a location in the document.
+    /// Maps a JSON pointer into the result of `finish` to a location in the document.
     pub(crate) fn place(&self, pointer: &str) -> String {
         let mut parts = pointer.splitn(4, '/').skip(1);
         let (kind, name, rest) = (parts.next(), parts.next().unwrap_or_default(), parts.next());

@@ -1,4 +1,4 @@
-//! The view of the validator on a [`Tree`]. Each access counts towards the budget of the check.
+//! The validator's view of a [`Tree`]. Each access is charged to the check's budget.
 
 use std::{borrow::Cow, cell::Cell, cmp::Ordering, ops::ControlFlow};
 
@@ -17,7 +17,7 @@ use crate::{
 
 /// The memory for the errors that explain a violation, in bytes.
 pub(crate) const ERRORS_BYTES_MAX: usize = 2 << 20;
-/// An error needs this many bytes for each level of its path, and for each member that it can name.
+/// The memory of an error per path segment, and per member name that it lists, in bytes.
 const NAME_BYTES: u32 = 64;
 /// Comparing or copying this many bytes is one step.
 const BYTES_IN_STEP: usize = 32;
@@ -32,9 +32,9 @@ const CACHED_BYTES: usize = 100;
 pub(crate) struct Check<'c> {
     pub(crate) tree: &'c Tree,
     pub(crate) meter: &'c Meter<'c>,
-    /// How targets compare the names of members.
+    /// How upstream targets compare member names.
     pub(crate) spelling: Spelling,
-    /// True if a name may be another spelling of a name in the schema.
+    /// True if a member name may be a variant spelling of a declared name.
     pub(crate) has_variants: Cell<bool>,
     /// The memory of an error without its path, in bytes.
     error_bytes: usize,
@@ -49,7 +49,7 @@ impl<'c> Check<'c> {
         Self { tree, meter, spelling, has_variants, error_bytes, errors_bytes_left, has_cache }
     }
 
-    /// Returns the outermost value, which has this index.
+    /// Returns a cursor for the root value at this index.
     pub(crate) fn root(&'c self, index: u32) -> Cursor<'c> {
         Cursor { check: self, index, path_bytes: 0 }
     }
@@ -61,7 +61,7 @@ impl<'c> Check<'c> {
         text
     }
 
-    /// Orders two values. They are equal as JSON Schema defines it (2020-12, section 4.2.2).
+    /// Orders two values. Equality is as in JSON Schema (2020-12, section 4.2.2).
     fn compare(&self, one: u32, other: u32) -> Ordering {
         self.meter.spend(1);
         let tree = self.tree;
@@ -82,8 +82,8 @@ impl<'c> Check<'c> {
     }
 }
 
-/// Returns a key that is equal for equal numbers, such as `1` and `1.0`. Of lists and objects, it has
-/// only the length.
+/// Returns a sort key that is the same for equal numbers, such as `1` and `1.0`. For lists and
+/// objects, the key has only the length.
 fn rank(item: &Item) -> (u8, i128) {
     match *item {
         Item::Null => (0, 0),
@@ -115,7 +115,7 @@ impl Json for Metered {
         key.to_owned()
     }
 
-    // The names of members don't come this way: see `try_for_each_name_node`.
+    // Not used for member names: see `try_for_each_name_node`.
     fn with_string_node<T>((): &mut (), text: &str, f: impl FnOnce(Cursor<'_>) -> T) -> T {
         let (mut tree, meter) = (Tree::default(), Meter::new(&Unlimited, text.len()));
         tree.add_value(text, &Value::Null);
@@ -128,7 +128,7 @@ impl Json for Metered {
 pub(crate) struct Cursor<'c> {
     pub(crate) check: &'c Check<'c>,
     pub(crate) index: u32,
-    /// The memory of the path to the value in an error, in bytes.
+    /// The size of this value's path in an error, in bytes.
     path_bytes: u32,
 }
 
@@ -141,7 +141,7 @@ impl<'c> Cursor<'c> {
 
     /// Returns the value at an index, which is a member or element of this one.
     fn inner(self, index: u32, name: &str) -> Self {
-        // A path has two bytes for `~` and `/`.
+        // A JSON pointer escapes `~` and `/` with two bytes each.
         let name_bytes = u32::try_from(2 * name.len()).unwrap_or(u32::MAX);
         Self {
             index,
@@ -173,7 +173,7 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
 
     fn as_string(&self) -> Option<Cow<'c, str>> {
         let text = matches!(self.item(), Item::Text { .. }).then(|| self.check.tree.text(self.index))?;
-        // A pattern or format reads the text.
+        // Charges for the pattern or format check that reads the string.
         self.check.meter.spend(text.len());
         Some(text.into())
     }
@@ -319,7 +319,7 @@ impl<'c> Array<'c, Metered> for Cursor<'c> {
         Elements { next: self.inner(self.index + 1, ""), end: self.check.tree.after(self.index) }
     }
 
-    /// Sorts the elements. The validator would hash them, and many lists have the same hash there.
+    /// Finds duplicates by sorting. The validator's own hash collides for many lists.
     fn is_unique(&self) -> bool {
         let (check, length) = (self.check, Array::len(self));
         check.meter.spend(length);

@@ -60,7 +60,7 @@ impl Document {
         found.ok_or_else(|| format!("`{reference}` is missing in the document"))
     }
 
-    /// Returns an object of the document. Follows its reference if it is one.
+    /// Returns the object itself, or its target if it is a `$ref`.
     pub(crate) fn follow<'d>(&'d self, mut value: &'d Value) -> Result<&'d Value, String> {
         for _ in 0..CHAIN_MAX {
             match value.get("$ref").and_then(Value::as_str) {
@@ -72,7 +72,7 @@ impl Document {
     }
 }
 
-/// Returns the path in the URL of a server. Variables have their default values.
+/// Returns the path of a server URL, with its variables set to their defaults.
 fn base(server: &Value) -> Option<String> {
     let mut parts = server.get("url")?.as_str()?.split('{');
     let mut url = parts.next()?.to_owned();

@@ -31,7 +31,7 @@ pub(crate) fn place<'s>(outer: &str, segments: impl Iterator<Item = LocationSegm
     place
 }
 
-/// Appends the name of a member, in the form that paths in expressions have.
+/// Appends a member name to a path, in the syntax of expressions.
 fn push_name(name: &str, place: &mut String) {
     let is_plain =
         |character: char| character.is_alphanumeric() || matches!(character, '_' | '-' | '@' | '$');
@@ -100,7 +100,7 @@ fn intended_alternative<'e>(
     possible.next().is_none().then_some(first)
 }
 
-/// Describes the expectation.
+/// Describes what the schema expects, such as `must be an integer`.
 fn describe(kind: &ValidationErrorKind) -> String {
     let constant = |value: &Value| shorten(&value.to_string());
     match kind {

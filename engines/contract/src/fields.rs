@@ -1,4 +1,4 @@
-//! The fields of a form or a query as a value. Brackets in names make objects and lists, as in
+//! Converts form or query fields to a JSON value. Brackets in names build objects and lists, as in
 //! `address[city]=Rome`, `tags[]=new` and `items[0][price]=7`.
 
 use std::{borrow::Cow, collections::BTreeMap};
@@ -12,22 +12,22 @@ use crate::{Violation, expected, shape::Shape, table::decode};
 const LEVELS_MAX: usize = 16;
 pub(crate) const BRACKETS_MAX: usize = 10_000;
 
-/// A field with its values, or with the fields in it.
+/// A field with its values or its nested fields.
 #[derive(Debug, Default)]
 struct Field<'t> {
-    /// Values that are not decoded.
+    /// The values, still percent-encoded.
     texts: Vec<&'t str>,
     inner: BTreeMap<&'t str, Field<'t>>,
 }
 
-/// Returns an object with these fields. Their names are decoded, and their values are not.
+/// Builds an object from fields with decoded names and percent-encoded values.
 pub(crate) fn object<'t>(
     pairs: impl Iterator<Item = (&'t str, &'t str)>,
     shape: &Shape,
     place: &str,
 ) -> Result<Value, Violation> {
     let fields = pairs.map(|(name, text)| {
-        // The name of a member can have brackets itself.
+        // A declared member name may itself contain brackets.
         let start = name.find('[').filter(|start| *start > 0 && !shape.members.contains_key(name));
         let parts = start.and_then(|start| Some((&name[..start], keys(&name[start..])?)));
         let (first, keys) = parts.map_or((name, None), |(first, keys)| (first, Some(keys)));
@@ -58,7 +58,7 @@ fn keys(brackets: &str) -> Option<impl Iterator<Item = &str>> {
     Some(brackets.strip_prefix('[')?.strip_suffix(']')?.split("]["))
 }
 
-/// Sorts values by their keys. The first `plain` keys of each value had no brackets.
+/// Groups values by key path. The first `plain` keys of each path had no brackets.
 fn collect<'t>(
     fields: impl Iterator<Item = (impl Iterator<Item = &'t str>, &'t str)>,
     plain: usize,
@@ -105,11 +105,11 @@ impl Field<'_> {
                 Ok(elements.into())
             }
             ([], _) => self.members(shape, place),
-            // Some APIs take an empty text in place of a list.
+            // Some APIs take an empty string in place of a list.
             ([""], true) if list.is_some_and(Shape::has_plain) => Ok(plain(shape, "")),
             (texts, true) if list.is_some() => Ok(texts.iter().map(|text| plain(element, text)).collect()),
             ([text], true) => Ok(plain(shape, text)),
-            // Targets differ in which value they read.
+            // Upstream targets disagree on which duplicate wins.
             _ => Err(Violation::new(place, "may occur only once")),
         }
     }

@@ -7,7 +7,7 @@ pub(crate) struct JsonSize {
     pub(crate) values: usize,
     /// The number of members of all objects.
     pub(crate) members: usize,
-    /// The bytes of all texts and names, before their escapes are decoded.
+    /// The total size of all strings and member names before unescaping, in bytes.
     pub(crate) text_bytes: usize,
 }
 
@@ -33,7 +33,7 @@ impl JsonSize {
     }
 }
 
-/// Returns the number of bytes before the closing quote of a text, or all if it has none.
+/// Returns the offset of a string's closing quote, or its length if it is unterminated.
 fn text_length(text: &[u8]) -> usize {
     let mut length = 0;
     while let Some(offset) = text.get(length..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {

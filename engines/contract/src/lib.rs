@@ -52,8 +52,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// How a document is compiled.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// The path before the paths of the document, such as `/v1`. By default, its `servers`
-    /// name it.
+    /// The base path of all operations, such as `/v1`. Defaults to the paths in `servers`.
     pub base: Option<String>,
     /// True if responses are checked, too.
     pub has_responses: bool,
@@ -66,7 +65,7 @@ pub struct Contract(Kind);
 #[derive(Debug)]
 enum Kind {
     OpenApi {
-        /// The paths before the paths of the document.
+        /// The base paths of the operations.
         bases: Vec<String>,
         table: Table,
         operations: Vec<Arc<operation::Rules>>,
@@ -89,7 +88,7 @@ impl Violation {
         Self { location: location.into(), expected: expected.into() }
     }
 
-    /// The violation of a name that a target can take for a name in the document.
+    /// Returns the violation for a name that a target could confuse with a declared name.
     fn misspelled(location: String) -> Self {
         Self::new(location, "must be spelled exactly as in the description")
     }

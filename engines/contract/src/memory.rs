@@ -11,7 +11,7 @@ pub(crate) const OBJECT_BYTES: usize = 640;
 /// The memory of a value without its content, in bytes.
 pub(crate) const VALUE_BYTES: usize = 64;
 
-/// The memory that a stage has left, in bytes. `None` after it has asked for more.
+/// The remaining memory of a stage, in bytes. `None` once the budget is exceeded.
 #[derive(Debug)]
 pub(crate) struct MemoryBudget(Cell<Option<usize>>);
 
@@ -22,13 +22,13 @@ impl Default for MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Counts memory. Returns `false` if the allowance is used up, and the stage should skip its work.
+    /// Charges memory. Returns `false` if the budget is exceeded: the stage should skip its work.
     pub(crate) fn spend(&self, bytes: usize) -> bool {
         self.0.set(self.0.get().and_then(|left| left.checked_sub(bytes)));
         self.0.get().is_some()
     }
 
-    /// Returns the problem if the allowance is used up.
+    /// Returns an error if the budget is exceeded.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.0.get().map(drop).ok_or_else(|| {
             let size = BYTES_MAX >> 20;

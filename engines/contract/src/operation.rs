@@ -42,11 +42,11 @@ pub(crate) struct Response {
     body: Option<Body>,
 }
 
-/// An operation that a request has called.
+/// The operation that a request matched.
 #[derive(Debug, Clone)]
 pub struct Operation {
     rules: Arc<Rules>,
-    /// The variables in the path, before they are decoded.
+    /// The path variables, still percent-encoded.
     path: Vec<String>,
     /// True if the request should have a body.
     has_body: bool,
@@ -78,7 +78,7 @@ impl Operation {
     ) -> Vec<Violation> {
         let head = Head::new(&self.path, query.unwrap_or_default(), headers);
         let mut violations = Vec::new();
-        // Targets differ in which type they read.
+        // Upstream targets disagree on which of several `Content-Type` headers wins.
         if self.rules.body.is_some() && headers.get_all(http::header::CONTENT_TYPE).iter().nth(1).is_some() {
             violations.push(Violation::new("headers.content-type", "may occur only once"));
         }
@@ -108,8 +108,7 @@ impl Operation {
         self.rules.body.as_ref().is_some_and(|body| body.is_read(content_type))
     }
 
-    /// Returns the violations in the body of a request. A body without compression is expected, in
-    /// UTF-8.
+    /// Validates a request body, which must be uncompressed and in UTF-8.
     pub fn check_body(&self, content_type: Option<&str>, body: &[u8], budget: &dyn Budget) -> Vec<Violation> {
         match &self.rules.body {
             Some(rules) => check_metered("body", body.len(), budget, |meter| {
@@ -158,7 +157,7 @@ impl Responses {
     }
 }
 
-/// Checks the part of a message at this path, which has this many bytes.
+/// Runs a metered check on one part of a message, given its location and size.
 fn check_metered(
     place: &str,
     bytes: usize,

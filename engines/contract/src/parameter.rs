@@ -1,4 +1,4 @@
-//! Parameters in paths, queries, headers and cookies: their texts become values.
+//! Parses path, query, header and cookie parameters into JSON values.
 
 use std::borrow::Cow;
 
@@ -32,10 +32,10 @@ pub(crate) struct Parameter {
     pub(crate) is_exploded: bool,
 }
 
-/// The part of a request that has a parameter.
+/// The part of a request that contains a parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Location {
-    /// The number of the variable in the path.
+    /// The index of the path variable.
     Path(usize),
     Query,
     Header,
@@ -45,7 +45,7 @@ pub(crate) enum Location {
 /// How a list or an object is written as text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Style {
-    /// The elements have this character between them.
+    /// Elements are separated by this character.
     Separated(char),
     /// `.a.b`
     Label,
@@ -57,11 +57,11 @@ pub(crate) enum Style {
     Json,
 }
 
-/// The texts of a request.
+/// The raw parameter sources of a request: path variables, query and headers.
 #[derive(Debug)]
 pub(crate) struct Head<'h> {
     pub(crate) path: &'h [String],
-    /// Decoded names with their values, which are not decoded.
+    /// Decoded names, each with its percent-encoded value.
     pub(crate) query: Vec<(Cow<'h, str>, &'h str)>,
     /// The decoded names that follow a `;` in the query. Older servers read them as parameters.
     pub(crate) hidden_names: Vec<Cow<'h, str>>,
@@ -105,7 +105,7 @@ impl Parameter {
         Ok(())
     }
 
-    /// Returns the names in a query that have the value of the parameter.
+    /// Returns the query names that carry this parameter's value.
     pub(crate) fn query_names(&self) -> impl Iterator<Item = &str> {
         let is_query = self.location == Location::Query;
         let own = (is_query && (!self.is_spread() || self.shape.has_plain())).then_some(&self.name);
@@ -113,7 +113,7 @@ impl Parameter {
         own.into_iter().chain(members.into_iter().flatten()).map(String::as_str)
     }
 
-    /// True if the parameter checks the value of this name in a query.
+    /// True if this parameter validates the query field with this name.
     pub(crate) fn checks(&self, sent: &str) -> bool {
         self.query_names().any(|name| name == sent) || self.has_part(sent)
     }
@@ -133,7 +133,7 @@ impl Parameter {
         })
     }
 
-    /// True for an object whose members are parameters of the query themselves.
+    /// True for an exploded object, whose members are separate query parameters.
     fn is_spread(&self) -> bool {
         self.location == Location::Query
             && self.shape.is_object
@@ -159,7 +159,7 @@ impl Parameter {
         self.read(head).map_err(|expected| Violation::new(&self.place, expected))
     }
 
-    /// Returns the value in the texts with the name of the parameter. The error describes the expectation.
+    /// Parses the raw values sent under the parameter's name. The error says what was expected.
     fn read(&self, head: &Head<'_>) -> Result<Option<Value>, String> {
         let texts = self.texts(head);
         let Some(first) = texts.first() else { return Ok(None) };
@@ -186,7 +186,7 @@ impl Parameter {
         match self.location {
             Location::Path(number) => head.path.get(number).map(String::as_str).into_iter().collect(),
             Location::Query => {
-                // Only some targets read `ids[]` as `ids`. So it is checked, but can't replace a required name.
+                // Only some targets read `ids[]` as `ids`, so it can't satisfy `required`.
                 if self.is_required && !head.query.iter().any(|(name, _)| *name == self.name) {
                     return Vec::new();
                 }
@@ -195,7 +195,7 @@ impl Parameter {
             }
             Location::Header => {
                 let values = head.headers.get_all(&self.name).iter();
-                // Other bytes than ASCII have no meaning (RFC 9110, section 5.5).
+                // Non-ASCII bytes are opaque (RFC 9110, section 5.5).
                 values.map(|value| value.to_str().unwrap_or("\u{fffd}").trim()).collect()
             }
             Location::Cookie => {
@@ -205,7 +205,7 @@ impl Parameter {
         }
     }
 
-    /// Returns a value without the text that its style puts before it.
+    /// Strips the prefix that the parameter's style adds to a value.
     fn strip_style_prefix<'t>(&self, text: &'t str) -> &'t str {
         match self.style {
             Style::Label => text.strip_prefix('.').unwrap_or(text),
@@ -217,7 +217,7 @@ impl Parameter {
         }
     }
 
-    /// Returns the elements in a text.
+    /// Splits a serialized list into its elements.
     fn split<'t>(&self, text: &'t str) -> Vec<&'t str> {
         let bare = self.strip_style_prefix(text);
         if bare.is_empty() {
@@ -226,7 +226,7 @@ impl Parameter {
         match self.style {
             Style::Separated(' ') => bare.split("%20").flat_map(|part| part.split(['+', ' '])).collect(),
             Style::Separated('|') => bare.split("%7C").flat_map(|part| part.split('|')).collect(),
-            // Many clients encode the commas between elements. Only a text can have a comma itself.
+            // Many clients percent-encode the separator. Only strings can contain a literal comma.
             Style::Separated(',') if self.location == Location::Query && self.shape.has_no_texts() => {
                 bare.split("%2C").flat_map(|part| part.split(',')).collect()
             }

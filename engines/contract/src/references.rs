@@ -12,7 +12,7 @@ use serde_json::Value;
 /// The maximum number of schemas in a chain.
 const CHAIN_MAX: usize = 100;
 
-/// Schemas by their addresses, each with the schemas that it applies to the same value.
+/// Maps each schema, by address, to the subschemas that apply to the same value.
 type Graph = HashMap<*const Value, Vec<*const Value>>;
 
 /// Returns the schemas within a schema that apply to the same value.
@@ -23,7 +23,7 @@ pub(crate) fn parts(schema: &Value) -> impl Iterator<Item = &Value> {
     named(&["not", "if", "then", "else"]).chain(lists).chain(objects.flat_map(|schemas| schemas.values()))
 }
 
-/// Checks that no chain is too long. A circle counts once: the validator does not repeat it.
+/// Checks that no chain is too long. A cycle counts once: the validator does not repeat it.
 pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
     let failed = |error: ReferencingError| error.to_string();
     let resource = draft.create_resource_ref(root);
@@ -49,13 +49,13 @@ pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
             text("$dynamicRef").map(|reference| resolver.lookup_dynamic_ref(reference)),
             text("$recursiveRef").map(|_| resolver.lookup_recursive_ref()),
         ];
-        // A broken reference is in a schema that nothing uses. Otherwise it would not have compiled.
+        // A broken reference can only be in an unused schema, or compiling would have failed.
         for target in targets.into_iter().flatten().flatten() {
             next.push(ptr::from_ref(target.contents()));
             open.push(target.into_inner());
         }
     }
-    // All nodes must find the same lengths, so the order must not depend on the map.
+    // All cluster nodes must get the same result, so it must not depend on hash order.
     let mut lengths = HashMap::new();
     if order.into_iter().all(|schema| chain_length(&graph, schema, CHAIN_MAX, &mut lengths).is_some()) {
         return Ok(());

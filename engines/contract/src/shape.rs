@@ -1,5 +1,5 @@
-//! The JSON types that a schema allows. Parameters are texts, which must become values of these types
-//! before a schema can check them.
+//! The JSON types that a schema allows. Parameters arrive as strings, and must be coerced to these
+//! types before validation.
 
 use std::collections::HashMap;
 
@@ -8,8 +8,7 @@ use serde_json::{Number, Value};
 /// The maximum number of schemas that are read for one parameter, and their maximum depth.
 const SCHEMAS_MAX: usize = 5_000;
 const DEPTH_MAX: usize = 64;
-/// The levels of members and elements that are read. If that takes too many schemas, the next number
-/// counts.
+/// The nesting depths to try, in order. If one needs too many schemas, the next one is used.
 const LEVELS: [usize; 3] = [8, 4, 2];
 
 /// The types that a schema allows.
@@ -19,7 +18,7 @@ pub(crate) struct Shape {
     pub(crate) is_object: bool,
     has_number: bool,
     has_boolean: bool,
-    /// True if an empty text can be null.
+    /// True if an empty string may stand for null.
     has_null: bool,
     has_text: bool,
     /// The shape of the elements of a list.
@@ -44,7 +43,7 @@ impl Shape {
         shape
     }
 
-    /// Adds a schema. References can form circles, so `depth` and `left` limit the number of schemas.
+    /// Adds a schema. References can form cycles, so `depth` and `left` bound the recursion.
     fn add(&mut self, schema: &Value, bundle: &Value, (levels, depth): (usize, usize), left: &mut usize) {
         let (Some(depth), Some(fewer)) = (depth.checked_sub(1), left.checked_sub(1)) else { return };
         *left = fewer;
@@ -106,12 +105,12 @@ impl Shape {
         2 * size_of::<Self>() + members.chain(inner).sum::<usize>()
     }
 
-    /// True if the value can also be a plain one.
+    /// True if the value may be a scalar: a number, a boolean or a string.
     pub(crate) fn has_plain(&self) -> bool {
         self.has_number || self.has_boolean || self.has_text
     }
 
-    /// True for a list whose elements can't be texts.
+    /// True for a list whose elements can't be strings.
     pub(crate) fn has_no_texts(&self) -> bool {
         self.element.as_ref().is_some_and(|element| element.has_plain() && !element.has_text)
     }
@@ -121,8 +120,7 @@ impl Shape {
         self.members.get(name).or(self.other.as_deref())
     }
 
-    /// Returns the value of a text. It stays a text if it fits no other type, so that the schema
-    /// refuses it.
+    /// Coerces a string to an allowed type. If none fits, it stays a string and fails validation.
     pub(crate) fn value(&self, text: &str) -> Value {
         if self.has_number
             && let Ok(number) = text.parse::<Number>()
@@ -137,12 +135,12 @@ impl Shape {
         }
     }
 
-    /// Returns the value of an element of a list.
+    /// Coerces a list element.
     pub(crate) fn element_value(&self, text: &str) -> Value {
         self.element.as_ref().map_or_else(|| text.into(), |element| element.value(text))
     }
 
-    /// Returns the value of a member of an object.
+    /// Coerces the value of an object member.
     pub(crate) fn member_value(&self, name: &str, text: &str) -> Value {
         self.member(name).map_or_else(|| text.into(), |member| member.value(text))
     }

@@ -27,7 +27,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
     memory.check().and(value)
 }
 
-/// Replaces the merge keys of YAML (`<<: *name`) by the members that they name.
+/// Expands YAML merge keys (`<<: *name`).
 fn merge(value: &mut Value) {
     match value {
         Value::Array(elements) => elements.iter_mut().for_each(merge),
@@ -52,7 +52,7 @@ fn merge(value: &mut Value) {
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     memory: &'a MemoryBudget,
-    /// True if the last of two members with the same name counts. Otherwise they are an error.
+    /// True if the last of duplicate members wins. Otherwise duplicates are an error.
     allows_repeats: bool,
 }
 

@@ -1,8 +1,7 @@
-//! Finds members that a target can take for a member of the schema, such as `Amount` for `amount`.
-//! They would get around the rules for that member.
-//!
-//! Each schema that names members gets a keyword, which marks the names in the objects that it checks.
-//! The keyword never fails, because `not` and `if` would turn its failure into a success.
+//! Finds member names that a target could confuse with a declared name, such as `Amount` for
+//! `amount`. Such members would bypass validation. \n Each schema that declares members gets a
+//! custom keyword, which marks the member names of the validated objects. The keyword never fails,
+//! because `not` and `if` would invert its failure.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +17,7 @@ use crate::{
 /// The keyword. Its value is a list of names.
 pub(crate) const KEYWORD: &str = "phalanx:names";
 
-/// Adds the keyword to a schema that names members, and allows others.
+/// Adds the keyword to a schema that declares members and allows additional ones.
 pub(crate) fn add_keyword(schema: &mut Map<String, Value>) {
     if schema.get("additionalProperties") == Some(&Value::Bool(false))
         && !schema.contains_key("patternProperties")
@@ -26,7 +25,7 @@ pub(crate) fn add_keyword(schema: &mut Map<String, Value>) {
         return;
     }
     let mut names: BTreeSet<&str> = own_names(schema).collect();
-    // A condition that fails does not reach its own keyword.
+    // A failing `if` or `not` stops before its own keyword, so its names are added here.
     let mut conditions: Vec<&Value> = ["if", "not"].iter().filter_map(|name| schema.get(*name)).collect();
     while let Some(condition) = conditions.pop() {
         names.extend(condition.as_object().into_iter().flat_map(own_names));

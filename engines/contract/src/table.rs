@@ -1,23 +1,23 @@
-//! Finds the operation for a path. Texts win over variables.
+//! Finds the operation for a path. Literal segments win over variables.
 
 use std::{borrow::Cow, collections::HashMap};
 
 use percent_encoding::percent_decode_str;
 
-/// The maximum number of segments of a template. The table is as deep.
+/// The maximum number of segments in a path template, which bounds the trie's depth.
 pub(crate) const SEGMENTS_MAX: usize = 64;
 
-/// The path templates of a document, by their segments.
+/// A trie of the path templates, by segment.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     texts: HashMap<Box<str>, Table>,
     /// Segments with variables, sorted by the length of their literal text, descending.
     patterns: Vec<(Pattern, Table)>,
-    /// The numbers of the operations by their methods.
+    /// The operation indexes, by HTTP method.
     ends: HashMap<Box<str>, usize>,
 }
 
-/// A segment with variables, such as `{name}.{type}`: the texts before, between and after them.
+/// A segment with variables, such as `{name}.{type}`, stored as the literals around them.
 #[derive(Debug, PartialEq, Eq)]
 struct Pattern(Vec<Box<str>>);
 
@@ -42,8 +42,7 @@ impl Table {
         table.ends.insert(method.into(), number);
     }
 
-    /// Returns the number of the operation for a path, and the texts of its variables before they are
-    /// decoded.
+    /// Returns the index of the matching operation, and its path variables, still percent-encoded.
     pub(crate) fn find(&self, method: &str, path: &str) -> Option<(usize, Vec<String>)> {
         let segments: Vec<&str> = path.trim_start_matches('/').split('/').collect();
         let mut values = Vec::new();
@@ -88,7 +87,7 @@ impl Pattern {
         self.0.iter().map(|text| text.len()).sum()
     }
 
-    /// Appends the texts of the variables. Returns false if the segment doesn't match.
+    /// Appends the values of the variables. Returns `false` if the segment doesn't match.
     fn read(&self, segment: &str, values: &mut Vec<String>) -> bool {
         let [first, between @ .., last] = &*self.0 else { return false };
         let Some(mut rest) = segment.strip_prefix(&**first).and_then(|rest| rest.strip_suffix(&**last))

@@ -1,8 +1,6 @@
-//! The values of a message, in 16 bytes each. A `serde_json::Value` needs up to 130 times the bytes of
-//! its document.
-//!
-//! Members that occur twice in an object are refused. Programs differ in which one they read, so such
-//! a body could get around the checks.
+//! A compact JSON tree with 16 bytes per value. A `serde_json::Value` needs up to 130 times the
+//! size of its document. \n Duplicate members are rejected. Parsers disagree on which one wins, so
+//! such a body could bypass validation.
 
 use std::{cell::Cell, fmt};
 
@@ -25,7 +23,7 @@ pub(crate) enum Mark {
     Declared,
 }
 
-/// A value or the name of a member. The content of a list or object follows it, up to the index `end`.
+/// A value or a member name. The children of a list or object follow it, up to index `end`.
 #[derive(Debug)]
 pub(crate) enum Item {
     Null,
@@ -33,7 +31,7 @@ pub(crate) enum Item {
     Unsigned(u64),
     Signed(i64),
     Float(f64),
-    /// A text or name, in [`Tree::texts`].
+    /// A string or name, in [`Tree::texts`].
     Text {
         start: u32,
         end: u32,
@@ -51,7 +49,7 @@ pub(crate) enum Item {
     },
 }
 
-/// Values in the order of their document. The first item is an object with all added values.
+/// Values in document order. The first item is the root object, which holds all added values.
 #[derive(Debug)]
 pub(crate) struct Tree {
     items: Vec<Item>,
@@ -69,7 +67,7 @@ impl Default for Tree {
 }
 
 impl Tree {
-    /// Adds a JSON document. The error describes the expectation.
+    /// Adds a JSON document. The error says what was expected.
     pub(crate) fn add_json(&mut self, name: &str, json: &[u8], meter: &Meter<'_>) -> Result<(), String> {
         let size = JsonSize::measure(json);
         // Each item but the last is followed by a comma, colon or bracket.
@@ -87,7 +85,7 @@ impl Tree {
             self.items.truncate(before);
             let (line, column) = (error.line(), error.column());
             if error.is_data() {
-                // The only rule of `Builder` itself.
+                // Duplicate members are the only data error that `Builder` raises.
                 format!("must not have a member twice in an object: see line {line}, column {column}")
             } else {
                 format!("must be valid JSON: see line {line}, column {column}")
@@ -101,7 +99,7 @@ impl Tree {
         Builder(self).deserialize(value).expect("a value has each member once");
     }
 
-    /// Completes the object with all added values.
+    /// Closes the root object.
     pub(crate) fn finish(&mut self) {
         self.close_object(0);
     }
@@ -152,14 +150,14 @@ impl Tree {
         self.push(Item::Text { start, end: position(self.texts.len()), mark: Cell::default() });
     }
 
-    /// Returns the end of the list or object that begins at an index, and has all later items.
+    /// Closes the list or object at `index` around all later items, and returns its end.
     fn close(&mut self, index: u32) -> u32 {
         let end = position(self.items.len());
         self.large_count += usize::from(end - index >= LARGE_ITEMS);
         end
     }
 
-    /// Completes the object that begins at an index. Returns `false` if it has a name twice.
+    /// Closes the object at `index`. Returns `false` if it has a duplicate member.
     fn close_object(&mut self, index: u32) -> bool {
         let (end, mut all) = (self.close(index), std::mem::take(&mut self.names));
         let (first, mut name) = (all.len(), index + 1);

@@ -30,7 +30,7 @@ const FEW_SCHEMAS: usize = 200;
 /// The memory of an error without its path and its copies from the schema, in bytes.
 const ERROR_BYTES: usize = 400;
 
-/// Keywords whose value is an object of schemas, and keywords without schemas.
+/// Keywords whose value is a map of schemas, and keywords whose value is plain data.
 const WITH_NAMED: [&str; 6] =
     ["properties", "patternProperties", "dependentSchemas", "dependencies", "$defs", "definitions"];
 const WITH_DATA: [&str; 5] = ["const", "enum", "default", "examples", "dependentRequired"];
@@ -41,7 +41,7 @@ pub(crate) struct Validators {
     /// `None` only while it is dropped.
     validator: Option<Validator<Metered>>,
     size: Size,
-    /// True if there is only one schema, which is for whole bodies.
+    /// True for a single schema that applies to whole bodies.
     is_whole: bool,
 }
 
@@ -49,16 +49,16 @@ pub(crate) struct Validators {
 #[derive(Debug, Default)]
 struct Size {
     schemas: usize,
-    /// The maximum size of a part of a schema that an error copies, in bytes.
+    /// The size of the largest schema fragment that an error copies, in bytes.
     copied_bytes: usize,
     allowance_bytes: usize,
 }
 
-/// Values to check, each by the schema of a name.
+/// Values to validate, each against a named schema.
 #[derive(Debug, Default)]
 pub(crate) struct Values<'v> {
     tree: Tree,
-    /// The names of the schemas with the paths of the values, such as `query.limit`.
+    /// The schema name and the location of each value, such as `query.limit`.
     places: Vec<(&'v str, &'v str)>,
     /// True if the values come from a query or a form.
     has_fields: bool,
@@ -111,7 +111,7 @@ impl Validators {
         tree.finish();
         let spelling = if has_fields { Spelling::Parameter } else { Spelling::Json };
         let check = Check::new(&tree, meter, spelling, ERROR_BYTES + self.size.copied_bytes);
-        // The only value follows the outer object and its name.
+        // A whole body is item 2, after the root object and the member name.
         let root = check.root(if self.is_whole { 2 } else { 0 });
         if validator.is_valid(root) {
             if check.has_variants.get()
@@ -169,7 +169,7 @@ impl Size {
         memory.check().map(|()| size)
     }
 
-    /// Adds a schema or a list of schemas, whose path has this length. The validator keeps each path.
+    /// Adds a schema or a list of schemas. Counts `path_bytes`, as the validator stores each path.
     fn add(&mut self, schema: &mut Value, direction: Direction, path_bytes: usize) {
         self.allowance_bytes += path_bytes;
         let keywords = match schema {
@@ -229,14 +229,14 @@ fn options() -> Options {
     };
     jsonschema::options_for::<Metered>()
         .offline()
-        // Other patterns can take exponential time.
+        // The default engine backtracks, which can take exponential time.
         .with_pattern_options(PatternOptions::regex())
         .should_validate_formats(true)
         .with_number_format("int32", move |number| is_int(number, 32))
         .with_number_format("int64", move |number| is_int(number, 64))
         // Compiling a pattern from a client could take too long.
         .with_format("regex", |_| true)
-        // The validator itself would build a tree.
+        // The default check would build a `Value` tree.
         .with_content_media_type("application/json", |text| serde_json::from_str::<IgnoredAny>(text).is_ok())
         .with_keyword(spelling::KEYWORD, |_, names, _| Ok(Box::new(Names::new(names))))
 }

@@ -79,7 +79,7 @@ struct Compiler<'d> {
     problems: Vec<String>,
 }
 
-/// The collected schemas, from which parameters and forms get the types of their values.
+/// The bundled schemas, which supply the value types of parameters and form fields.
 struct Shapes(Value);
 
 impl Shapes {
@@ -115,15 +115,15 @@ impl<'d> Compiler<'d> {
         (validators, Shapes(whole))
     }
 
-    /// Returns an object of the document. Follows its reference if it is one. Returns `None` after a problem.
+    /// Returns the object itself, or its `$ref` target. On error, records it and returns `None`.
     fn follow(&mut self, name: &str, value: &'d Value) -> Option<&'d Value> {
-        // The object is compiled once more, or its problem is recorded.
+        // Charges for compiling the object again, or for recording its error.
         let reference = value["$ref"].as_str().unwrap_or_default();
         self.bundle.memory.spend(OBJECT_BYTES + name.len() + reference.len()).then_some(())?;
         self.document.follow(value).map_err(|problem| self.problems.push(format!("{name}: {problem}"))).ok()
     }
 
-    /// Returns the parameters of an operation. They replace equal parameters of the path.
+    /// Returns an operation's parameters. They override the same parameters of the path item.
     fn parameters(&mut self, name: &str, path: &str, owners: [&'d Value; 2]) -> Vec<Parameter> {
         let mut parameters: Vec<Parameter> = Vec::new();
         for owner in owners {
