@@ -12,7 +12,7 @@ use crate::{
     sql::SqlSearch,
     target::Variable,
     unclear::Unclear,
-    work::{Progress, Work, Yielded},
+    work::{Progress, WorkMeter, Yielded},
 };
 
 /// The maximum number of findings per request. Inspection stops at this limit.
@@ -74,9 +74,9 @@ pub struct Detection {
     /// The decoded path.
     path: Vec<u8>,
     /// `None` between two values.
-    current: Option<Searches>,
+    current: Option<ValueSearch>,
     findings: Vec<Finding>,
-    work: Work,
+    work: WorkMeter,
 }
 
 /// A group of request values that are inspected together.
@@ -105,7 +105,7 @@ struct Value<'a> {
 
 /// The state of the searches in one value.
 #[derive(Debug)]
-struct Searches {
+struct ValueSearch {
     /// The rules that have not run yet.
     rules: &'static [Rule],
     /// The value after a second decoding.
@@ -119,7 +119,7 @@ struct Searches {
 impl Detection {
     /// Starts an inspection. Its work limit is `work_factor` times the limit for a 256 KiB body.
     pub fn new(work_factor: usize) -> Self {
-        let mut work = Work::for_level(1);
+        let mut work = WorkMeter::for_level(1);
         work.multiply_max(work_factor);
         Self { work, ..Self::default() }
     }
@@ -141,7 +141,7 @@ impl Detection {
 
     /// Continues the current part for about `work` nanoseconds.
     pub fn advance(&mut self, request: &Request, exceptions: &[Exception], work: usize) -> Progress {
-        self.work.begin_turn(work);
+        self.work.begin_time_slice(work);
         let path = take(&mut self.path);
         let inspected = self.inspect(request, &path, exceptions);
         self.path = path;
@@ -198,7 +198,7 @@ impl Detection {
         value: Value<'_>,
         section: Section,
         exceptions: &[Exception],
-    ) -> Option<Searches> {
+    ) -> Option<ValueSearch> {
         let Value { variable, name, bytes } = value;
         self.work.add(VALUE_COST + (bytes.len() + name.len()) * BYTE_COST);
         let rules = section.rules(value);
@@ -217,7 +217,7 @@ impl Detection {
             (false, false) => return None,
         };
         let (sql, script) = Default::default();
-        Some(Searches { rules, decoded: Conversion::default(), reads_decoded: false, sql, script })
+        Some(ValueSearch { rules, decoded: Conversion::default(), reads_decoded: false, sql, script })
     }
 }
 
@@ -278,9 +278,14 @@ impl Section {
     }
 }
 
-impl Searches {
+impl ValueSearch {
     /// Continues the search of a rule in the value, and then in its decoded form.
-    fn find(&mut self, rule: Rule, value: Value<'_>, work: &mut Work) -> Result<Option<Finding>, Yielded> {
+    fn find(
+        &mut self,
+        rule: Rule,
+        value: Value<'_>,
+        work: &mut WorkMeter,
+    ) -> Result<Option<Finding>, Yielded> {
         loop {
             let mut bytes = value.bytes;
             if self.reads_decoded {

@@ -6,7 +6,7 @@ use memchr::{memchr2, memchr3};
 
 use crate::{
     conversion::{self, Conversion, for_each_token},
-    work::{Work, Yielded},
+    work::{WorkMeter, Yielded},
 };
 
 /// The cost per byte of a second decoding, in nanoseconds.
@@ -35,7 +35,7 @@ pub(crate) fn decode_path(text: &[u8]) -> Vec<u8> {
 pub(crate) fn decode_again<'c>(
     value: &[u8],
     conversion: &'c mut Conversion,
-    work: &mut Work,
+    work: &mut WorkMeter,
 ) -> Result<Option<&'c [u8]>, Yielded> {
     if !conversion.has_begun() && memchr3(b'%', 0, 0xef, value).is_none() {
         return Ok(None);
@@ -161,7 +161,7 @@ mod tests {
     fn a_second_reading_exists_only_if_it_differs() {
         let again = |text: &[u8]| {
             let mut conversion = Conversion::default();
-            Work::in_shortest_turns(|work| {
+            WorkMeter::in_shortest_slices(|work| {
                 let decoded = decode_again(text, &mut conversion, work)?;
                 Ok(decoded.map(|decoded| String::from_utf8(decoded.to_vec()).unwrap()))
             })

@@ -6,7 +6,7 @@ use std::{ops::Range, sync::Arc};
 const COPIED_BYTES_MAX: usize = 64 << 10;
 /// The capacity reserved at that point, in bytes. Unused capacity takes no physical memory, but
 /// outgrown buffers do.
-const ROOM_BYTES: usize = 2 << 20;
+const RESERVED_BYTES: usize = 2 << 20;
 
 /// An argument, header or cookie. Its name and value are decoded, and may hold any bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Fields {
         let bytes = Arc::make_mut(&mut self.bytes);
         let more = name.len() + value.len();
         let is_large = bytes.len() + more > bytes.capacity().max(COPIED_BYTES_MAX);
-        bytes.reserve(if is_large { more + ROOM_BYTES } else { more });
+        bytes.reserve(if is_large { more + RESERVED_BYTES } else { more });
         let mut append = |text: &[u8]| {
             bytes.extend_from_slice(text);
             u32::try_from(bytes.len()).unwrap_or(u32::MAX)

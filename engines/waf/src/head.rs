@@ -65,8 +65,8 @@ impl Request {
             .map(|(name, value)| Field { name: name.into(), value: value.into() })
             .collect();
         let cookies = self.headers.iter().filter(|header| header.name == b"cookie");
-        let cookies =
-            cookies.flat_map(|header| cookies_of(&header.value).chain(quoted_cookies_of(&header.value)));
+        let cookies = cookies
+            .flat_map(|header| parse_cookies(&header.value).chain(parse_quoted_cookies(&header.value)));
         self.cookies = cookies.take(ARGUMENTS_MAX + 1).collect();
         if self.cookies.len() > ARGUMENTS_MAX {
             self.excess.get_or_insert(Unclear::Malformed("it has more than 1,000 cookies"));
@@ -101,7 +101,7 @@ async fn read_path_parameters(path: &[u8], arguments: &mut Arguments) -> Result<
 
 /// Parses quoted cookies as old applications do (RFC 2109, section 4.4): a value can contain `;`,
 /// and escapes such as `\"` or `\074`.
-fn quoted_cookies_of(header: &[u8]) -> impl Iterator<Item = Field> {
+fn parse_quoted_cookies(header: &[u8]) -> impl Iterator<Item = Field> {
     let mut rest = header;
     std::iter::from_fn(move || {
         loop {
@@ -140,7 +140,7 @@ fn unquote(text: &[u8]) -> (Vec<u8>, &[u8]) {
 }
 
 /// Reads a `Cookie` header. A cookie without `=` has no name, as in browsers.
-fn cookies_of(header: &[u8]) -> impl Iterator<Item = Field> {
+fn parse_cookies(header: &[u8]) -> impl Iterator<Item = Field> {
     let cookies =
         header.split(|byte| *byte == b';').map(<[u8]>::trim_ascii).filter(|cookie| !cookie.is_empty());
     cookies.map(|cookie| {

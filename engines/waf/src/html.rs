@@ -11,10 +11,10 @@ use std::ops::Range;
 use memchr::{memchr, memchr2};
 
 use self::{
-    names::Effect,
+    names::AttributeRisk,
     parts::{Context, Part, Parts, Position},
 };
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 /// The cost per tokenizer step, and per byte, in nanoseconds.
 const STEP_COST: usize = 30;
@@ -30,7 +30,7 @@ const CONTEXTS: [Context; 5] = [
 
 /// Finds cross-site scripting in a value. Returns the range of the match.
 pub fn find_script(value: &[u8]) -> Option<Range<usize>> {
-    ScriptSearch::default().advance(value, &mut Work::unlimited()).unwrap_or_default()
+    ScriptSearch::default().advance(value, &mut WorkMeter::unlimited()).unwrap_or_default()
 }
 
 /// A search for cross-site scripting. It can yield between HTML tokens.
@@ -40,12 +40,16 @@ pub(crate) struct ScriptSearch {
     context: usize,
     suspended: Option<Position>,
     /// The risk and the offset of the attribute whose value comes next.
-    attribute: Option<(Effect, usize)>,
+    attribute: Option<(AttributeRisk, usize)>,
 }
 
 impl ScriptSearch {
     /// Continues the search. If it yields, call it again with the same value.
-    pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Yielded> {
+    pub(crate) fn advance(
+        &mut self,
+        value: &[u8],
+        work: &mut WorkMeter,
+    ) -> Result<Option<Range<usize>>, Yielded> {
         // An element needs `<`, and an attribute `=`.
         if self.suspended.is_none() && memchr2(b'<', b'=', value).is_none() {
             return Ok(None);
@@ -70,7 +74,7 @@ impl ScriptSearch {
         &mut self,
         position: Position,
         value: &[u8],
-        work: &mut Work,
+        work: &mut WorkMeter,
     ) -> Result<Option<Range<usize>>, Yielded> {
         let mut parts = Parts::new(value, position);
         while !parts.is_at_end() {
@@ -94,16 +98,16 @@ impl ScriptSearch {
             Part::Comment(comment) => names::is_dangerous_comment(text(&comment)).then_some(comment),
             Part::Doctype(doctype) => Some(doctype),
             Part::Attribute(name) => {
-                self.attribute = Some((names::effect(text(&name)), name.start));
+                self.attribute = Some((names::classify_attribute(text(&name)), name.start));
                 None
             }
             Part::Value(value) => {
                 let (effect, start) = self.attribute.take()?;
                 let is_dangerous = match effect {
-                    Effect::None => false,
-                    Effect::Script => true,
-                    Effect::Address => names::is_dangerous_address(text(&value)),
-                    Effect::Name => names::effect(text(&value)) != Effect::None,
+                    AttributeRisk::None => false,
+                    AttributeRisk::Script => true,
+                    AttributeRisk::Url => names::is_dangerous_url(text(&value)),
+                    AttributeRisk::Name => names::classify_attribute(text(&value)) != AttributeRisk::None,
                 };
                 is_dangerous.then_some(start..value.end)
             }

@@ -21,7 +21,7 @@ use self::{
     lexer::Context,
     token::{Kind, Token},
 };
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 /// The contexts in which a value is parsed. The second of each pair (MySQL) is only needed if MySQL
 /// would see different comments.
@@ -35,7 +35,7 @@ const CONTEXTS: [Context; 5] = [
 
 /// Finds SQL injection in a value. Returns the range of the match.
 pub fn find_sql(value: &[u8]) -> Option<Range<usize>> {
-    SqlSearch::default().advance(value, &mut Work::unlimited()).unwrap_or_default()
+    SqlSearch::default().advance(value, &mut WorkMeter::unlimited()).unwrap_or_default()
 }
 
 /// A search for SQL injection. Most values need only a few tokens, but `1+1+1+…` is read to its
@@ -49,7 +49,11 @@ pub(crate) struct SqlSearch {
 
 impl SqlSearch {
     /// Continues the search. If it yields, call it again with the same value.
-    pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Yielded> {
+    pub(crate) fn advance(
+        &mut self,
+        value: &[u8],
+        work: &mut WorkMeter,
+    ) -> Result<Option<Range<usize>>, Yielded> {
         if self.suspended.is_none() && value.iter().all(u8::is_ascii_alphanumeric) {
             work.add(value.len());
             return Ok(None);
@@ -74,7 +78,7 @@ impl SqlSearch {
                 let end = tokens.iter().map(|token| token.end).max().unwrap_or_default();
                 return Ok(Some(start..end.max(start)));
             }
-            self.context += if context.is_mysql || folded.depends_on_database { 1 } else { 2 };
+            self.context += if context.is_mysql || folded.depends_on_dialect { 1 } else { 2 };
         }
         Ok(None)
     }

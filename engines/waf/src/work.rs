@@ -7,7 +7,7 @@ const WORK_MAX: usize = 25_000_000;
 /// From this size on, a list is reallocated only once more, in bytes.
 const COPIED_BYTES_MAX: usize = 128 << 10;
 /// The maximum capacity that such a list reserves, in bytes.
-const ROOM_BYTES_MAX: usize = 64 << 20;
+const RESERVED_BYTES_MAX: usize = 64 << 20;
 
 /// Whether an inspection has more to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,13 +29,13 @@ pub(crate) struct Yielded;
 /// Counts work in nanoseconds on a typical processor. These are estimates from the numbers of bytes
 /// and states, so they don't depend on the machine or on its load.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Work {
+pub(crate) struct WorkMeter {
     done: usize,
-    turn_end: usize,
+    slice_end: usize,
     max: usize,
 }
 
-impl Work {
+impl WorkMeter {
     /// Returns the meter for a request. Each higher paranoia level allows 50% more work.
     pub(crate) fn for_level(paranoia: u8) -> Self {
         Self { max: WORK_MAX / 2 * (usize::from(paranoia) + 1), ..Self::default() }
@@ -43,15 +43,15 @@ impl Work {
 
     /// Returns a counter that never yields.
     pub(crate) fn unlimited() -> Self {
-        Self { done: 0, turn_end: usize::MAX, max: usize::MAX }
+        Self { done: 0, slice_end: usize::MAX, max: usize::MAX }
     }
 
     /// Runs a search that yields as often as it can.
     #[cfg(test)]
-    pub(crate) fn in_shortest_turns<T>(mut advance: impl FnMut(&mut Self) -> Result<T, Yielded>) -> T {
+    pub(crate) fn in_shortest_slices<T>(mut advance: impl FnMut(&mut Self) -> Result<T, Yielded>) -> T {
         let mut work = Self::unlimited();
         loop {
-            work.begin_turn(1);
+            work.begin_time_slice(1);
             if let Ok(result) = advance(&mut work) {
                 return result;
             }
@@ -71,18 +71,18 @@ impl Work {
     }
 
     /// Starts a time slice with this much work.
-    pub(crate) fn begin_turn(&mut self, work: usize) {
-        self.turn_end = self.done.saturating_add(work).min(self.max);
+    pub(crate) fn begin_time_slice(&mut self, work: usize) {
+        self.slice_end = self.done.saturating_add(work).min(self.max);
     }
 
     /// Returns the work left in this time slice.
     pub(crate) fn left(&self) -> usize {
-        self.turn_end.saturating_sub(self.done)
+        self.slice_end.saturating_sub(self.done)
     }
 
     /// Fails if the time slice is used up.
     pub(crate) fn check(&self) -> Result<(), Yielded> {
-        if self.done < self.turn_end { Ok(()) } else { Err(Yielded) }
+        if self.done < self.slice_end { Ok(()) } else { Err(Yielded) }
     }
 
     /// Returns the capacity to reserve in a full list of `len` items, which needs `more`. Adding an
@@ -94,12 +94,12 @@ impl Work {
         if (len + more) * size_of::<T>() <= COPIED_BYTES_MAX {
             return more;
         }
-        more + (self.max.saturating_sub(self.done) / cost).min(ROOM_BYTES_MAX / size_of::<T>())
+        more + (self.max.saturating_sub(self.done) / cost).min(RESERVED_BYTES_MAX / size_of::<T>())
     }
 
     /// Ends the inspection, because its next step would exceed the work limit.
     pub(crate) fn exhaust(&mut self) {
-        (self.turn_end, self.max) = (0, 0);
+        (self.slice_end, self.max) = (0, 0);
     }
 
     /// True if the request has exceeded its work limit.

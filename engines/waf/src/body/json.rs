@@ -177,7 +177,7 @@ impl<'a> Reader<'a> {
             b'"' => Some(self.string().await?),
             _ => {
                 let text = if matches!(first, b'-' | b'0'..=b'9') { self.number() } else { self.literal() }?;
-                (!self.is_further_element()).then(|| text.to_vec())
+                (!self.is_later_element()).then(|| text.to_vec())
             }
         };
         if let Some(text) = text {
@@ -189,7 +189,7 @@ impl<'a> Reader<'a> {
 
     /// True for an array element after the first whose name differs only in the index. Numbers
     /// there are harmless, and can be numerous, such as coordinates.
-    fn is_further_element(&self) -> bool {
+    fn is_later_element(&self) -> bool {
         self.open.iter().rev().map_while(|container| container.index).any(|index| index > 0)
     }
 

@@ -164,7 +164,7 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
     match (&part.file, encoded_file) {
         (None, Some(encoded)) => part.file = Some(encoded.to_owned()),
         // .NET sends the same name in both `filename` and `filename*`.
-        (Some(file), Some(encoded)) => part.file = Some(common_name(file, encoded).ok_or(TWO_NAMES)?),
+        (Some(file), Some(encoded)) => part.file = Some(agreed_file_name(file, encoded).ok_or(TWO_NAMES)?),
         (_, None) => {}
     }
     // Go and Node.js take a part with an empty `filename` for a field.
@@ -175,7 +175,7 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
 
 /// Returns the name of a file if `filename` and `filename*` agree. In `filename`, .NET writes names that are
 /// not ASCII as `=?utf-8?B?…?=` (RFC 2047).
-fn common_name(file: &str, encoded: &str) -> Option<String> {
+fn agreed_file_name(file: &str, encoded: &str) -> Option<String> {
     let (_, name) = encoded.split_once("''").filter(|(charset, _)| charset.eq_ignore_ascii_case("utf-8"))?;
     let name = String::from_utf8(decode_path(name.as_bytes())).ok()?;
     (name == file || file == format!("=?utf-8?B?{}?=", STANDARD.encode(&name))).then_some(name)

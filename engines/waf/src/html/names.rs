@@ -49,7 +49,7 @@ static EVENTS_BY_LETTER: LazyLock<[Vec<&[u8]>; 26]> = LazyLock::new(|| {
 });
 
 /// Attributes with a URL, which a browser may load or run.
-const ADDRESSES: [&[u8]; 16] = [
+const URL_ATTRIBUTES: [&[u8]; 16] = [
     b"action",
     b"background",
     b"by",
@@ -77,25 +77,25 @@ const NAME_PARTS_MAX: usize = 1_000;
 
 /// How an attribute can be used for an attack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Effect {
+pub(super) enum AttributeRisk {
     /// Its value can't run a script.
     None,
     /// Any value can run a script.
     Script,
     /// The value is a URL.
-    Address,
+    Url,
     /// The value is the name of another attribute.
     Name,
 }
 
 /// The start of a name in lower case, without null bytes, which old browsers ignore.
 #[derive(Debug)]
-struct Letters {
+struct NamePrefix {
     letters: [u8; Self::MAX],
     len: usize,
 }
 
-impl Letters {
+impl NamePrefix {
     /// Longer than any known name.
     const MAX: usize = 24;
 
@@ -131,45 +131,46 @@ fn begins_event(name: &[u8]) -> bool {
 
 /// True for elements that applications don't expect in a request.
 pub(super) fn is_dangerous_element(name: &[u8]) -> bool {
-    let name = Letters::new(name);
+    let name = NamePrefix::new(name);
     // Everything in SVG and XSL can run scripts.
     name.get().starts_with(b"svg") || name.get().starts_with(b"xsl") || name.is_any(&ELEMENTS)
 }
 
 /// Classifies an attribute by its name.
-pub(super) fn effect(name: &[u8]) -> Effect {
-    let effect = effect_of(name);
-    if effect != Effect::None || memchr::memchr(0, name).is_none() {
+pub(super) fn classify_attribute(name: &[u8]) -> AttributeRisk {
+    let effect = classify_name(name);
+    if effect != AttributeRisk::None || memchr::memchr(0, name).is_none() {
         return effect;
     }
     // Some browsers ignored null bytes, and others began a new attribute at them.
     let mut parts = name.split(|byte| *byte == 0).filter(|part| part.len() > 1);
-    let found = parts.by_ref().take(NAME_PARTS_MAX).map(effect_of).find(|effect| *effect != Effect::None);
-    found.unwrap_or_else(|| if parts.next().is_some() { Effect::Script } else { Effect::None })
+    let found =
+        parts.by_ref().take(NAME_PARTS_MAX).map(classify_name).find(|effect| *effect != AttributeRisk::None);
+    found.unwrap_or_else(|| if parts.next().is_some() { AttributeRisk::Script } else { AttributeRisk::None })
 }
 
-fn effect_of(name: &[u8]) -> Effect {
-    let letters = Letters::new(name);
+fn classify_name(name: &[u8]) -> AttributeRisk {
+    let letters = NamePrefix::new(name);
     let event = letters.get().strip_prefix(b"on").filter(|_| name.len() >= 5);
     if event.is_some_and(begins_event) {
-        return Effect::Script;
+        return AttributeRisk::Script;
     }
     if letters.get().starts_with(b"xmlns")
         || letters.get().starts_with(b"xlink")
         || letters.is_any(&[b"style", b"filter", b"srcdoc", b"dataformatas", b"datasrc"])
     {
-        Effect::Script
-    } else if letters.is_any(&ADDRESSES) {
-        Effect::Address
+        AttributeRisk::Script
+    } else if letters.is_any(&URL_ATTRIBUTES) {
+        AttributeRisk::Url
     } else if letters.is_any(&[b"attributename"]) {
-        Effect::Name
+        AttributeRisk::Name
     } else {
-        Effect::None
+        AttributeRisk::None
     }
 }
 
 /// True if a URL can run a script.
-pub(super) fn is_dangerous_address(address: &[u8]) -> bool {
+pub(super) fn is_dangerous_url(address: &[u8]) -> bool {
     let start = address.iter().position(|byte| (33..127).contains(byte)).unwrap_or(address.len());
     let mut rest = address.get(start..).unwrap_or_default();
     let characters = std::iter::from_fn(|| {
@@ -179,13 +180,13 @@ pub(super) fn is_dangerous_address(address: &[u8]) -> bool {
     });
     // Browsers ignore tabs and line breaks in URLs, and leading spaces.
     let characters = characters.filter(|character| *character > 32);
-    let letters = Letters::from_bytes(characters.map_while(|character| u8::try_from(character).ok()));
+    let letters = NamePrefix::from_bytes(characters.map_while(|character| u8::try_from(character).ok()));
     SCHEMES.iter().any(|scheme| letters.get().starts_with(scheme))
 }
 
 /// True for comments that old browsers read as code.
 pub(super) fn is_dangerous_comment(comment: &[u8]) -> bool {
-    let letters = Letters::new(comment);
+    let letters = NamePrefix::new(comment);
     comment.contains(&b'`')
         || [&b"[if"[..], b"xml", b"import", b"entity"].iter().any(|start| letters.get().starts_with(start))
 }

@@ -149,7 +149,7 @@ impl Run<'_> {
                 let first = values.find_map(|index| {
                     let value = self.state.values.get(index)?;
                     let (name, work) = texts.bytes_and_work(value.name);
-                    target.selects_counting(name, work).then_some(value.content)
+                    target.selects_metered(name, work).then_some(value.content)
                 });
                 output.extend(first.map(|value| texts.bytes(texts.value_span(value))).unwrap_or_default());
             }

@@ -56,7 +56,7 @@ impl Run<'_> {
         let value = self.state.values.get(index)?;
         if !matches!(target.selector, Selector::All) {
             let (name, work) = self.state.texts.bytes_and_work(value.name);
-            target.selects_counting(name, work).then_some(())?;
+            target.selects_metered(name, work).then_some(())?;
         }
         let (variable, name) = (target.variable, value.name);
         let State { texts, mark, .. } = &mut *self.state;
@@ -108,7 +108,7 @@ impl Run<'_> {
                 texts.work.check().inspect_err(|_| derived.next = index)?;
                 let Some(value) = values.get(index) else { break };
                 let (name, work) = texts.bytes_and_work(value.name);
-                derived.count += usize::from(target.selects_counting(name, work));
+                derived.count += usize::from(target.selects_metered(name, work));
             }
         }
         Ok(())
@@ -142,7 +142,7 @@ impl Run<'_> {
         for (index, name, content, origin) in variables.changed(&self.program.names, derived.next) {
             texts.work.check().inspect_err(|_| derived.next = index)?;
             texts.work.add(VARIABLE_COST + name.len() * NAME_BYTE_COST);
-            if target.selects_counting(name, &mut texts.work) {
+            if target.selects_metered(name, &mut texts.work) {
                 derived.add(target, || store_variable(target, name, content, origin, texts));
             }
         }

@@ -14,9 +14,9 @@ const OPTIONAL_MAX: usize = 4;
 /// Shorter literals occur everywhere, so only one of their bytes is checked.
 const LITERAL_MIN: usize = 3;
 /// A condition is useless if at least this many of a million typical values satisfy it.
-const USELESS_MIN: u32 = 700_000;
+const USELESS_FREQUENCY_MIN: u32 = 700_000;
 /// A byte is rare if at most this many of a million typical values contain it.
-const SIGNS_MAX: u32 = 59_000;
+const RARE_BYTE_FREQUENCY_MAX: u32 = 59_000;
 
 /// A necessary condition for a match. Literals are in lower case, and their case is ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Condition {
     }
 
     fn all(conditions: Vec<Self>) -> Self {
-        let is_useful = |one: &Self| one.frequency() < USELESS_MIN;
+        let is_useful = |one: &Self| one.frequency() < USELESS_FREQUENCY_MIN;
         let mut conditions: Vec<_> = conditions.into_iter().filter(is_useful).collect();
         conditions.dedup();
         match conditions.len() {
@@ -186,9 +186,9 @@ impl Matches {
                     let is_once = repetition.max == Some(1);
                     return if is_once { inner } else { Self::Many(inner.into_condition()) };
                 }
-                match inner.signs() {
-                    Some(signs) => Self::Texts(vec![Vec::new()], signs),
-                    None => inner.or_nothing(repetition.max),
+                match inner.rare_bytes() {
+                    Some(rare_bytes) => Self::Texts(vec![Vec::new()], rare_bytes),
+                    None => inner.into_optional(repetition.max),
                 }
             }
             HirKind::Concat(parts) => Self::from_sequence(parts, budget),
@@ -215,20 +215,20 @@ impl Matches {
     }
 
     fn from_alternatives(parts: &[Hir], budget: &Budget) -> Self {
-        let (mut texts, mut signs) = (Vec::new(), ByteSet::EMPTY);
+        let (mut texts, mut rare_bytes) = (Vec::new(), ByteSet::EMPTY);
         let mut conditions = Vec::new();
         for part in parts {
             match Self::from_hir(part, budget) {
-                Self::Texts(more, more_signs) => {
+                Self::Texts(more, more_rare_bytes) => {
                     texts.extend(more);
-                    signs = signs.union(more_signs);
+                    rare_bytes = rare_bytes.union(more_rare_bytes);
                 }
                 Self::Many(condition) => conditions.push(condition),
             }
         }
         texts.sort_unstable();
         texts.dedup();
-        let texts = Self::Texts(texts, signs);
+        let texts = Self::Texts(texts, rare_bytes);
         if conditions.is_empty() {
             return texts;
         }
@@ -239,10 +239,10 @@ impl Matches {
     /// Concatenates adjacent literals, since long literals are rare in typical values.
     fn from_sequence(parts: &[Hir], budget: &Budget) -> Self {
         let mut conditions = Vec::new();
-        let (mut joined, mut signs) = (vec![Vec::new()], ByteSet::EMPTY);
+        let (mut joined, mut rare_bytes) = (vec![Vec::new()], ByteSet::EMPTY);
         for part in parts {
             let next = match Self::from_hir(part, budget) {
-                Self::Texts(texts, more_signs)
+                Self::Texts(texts, more_rare_bytes)
                     if texts.len() * joined.len() <= ALTERNATIVES_MAX
                         && budget.spend(joining_cost(&joined, &texts)).is_ok() =>
                 {
@@ -250,19 +250,19 @@ impl Matches {
                         texts.iter().map(|end| [start.as_slice(), end].concat()).collect::<Vec<_>>()
                     };
                     joined = joined.iter().flat_map(join).collect();
-                    signs = signs.union(more_signs);
+                    rare_bytes = rare_bytes.union(more_rare_bytes);
                     continue;
                 }
-                Self::Texts(texts, signs) => (texts, signs),
+                Self::Texts(texts, rare_bytes) => (texts, rare_bytes),
                 Self::Many(condition) => {
                     conditions.push(condition);
                     (vec![Vec::new()], ByteSet::EMPTY)
                 }
             };
-            conditions.push(Self::Texts(joined, signs).into_condition());
-            (joined, signs) = next;
+            conditions.push(Self::Texts(joined, rare_bytes).into_condition());
+            (joined, rare_bytes) = next;
         }
-        let last = Self::Texts(joined, signs);
+        let last = Self::Texts(joined, rare_bytes);
         if conditions.is_empty() {
             return last;
         }
@@ -270,30 +270,31 @@ impl Matches {
         Self::Many(Condition::all(conditions))
     }
 
-    fn or_nothing(self, max: Option<u32>) -> Self {
+    fn into_optional(self, max: Option<u32>) -> Self {
         match self {
-            Self::Texts(mut texts, signs) if max == Some(1) && texts.len() < OPTIONAL_MAX => {
+            Self::Texts(mut texts, rare_bytes) if max == Some(1) && texts.len() < OPTIONAL_MAX => {
                 texts.push(Vec::new());
-                Self::Texts(texts, signs)
+                Self::Texts(texts, rare_bytes)
             }
             _ => Self::Many(Condition::Always),
         }
     }
 
     /// Returns a set of rare bytes, at least one of which occurs in every match.
-    fn signs(&self) -> Option<ByteSet> {
+    fn rare_bytes(&self) -> Option<ByteSet> {
         let condition = self.clone().into_condition();
-        let (mut literals, mut signs) = (Vec::new(), ByteSet::EMPTY);
-        condition.key(&mut literals, &mut signs);
-        (literals.is_empty() && Condition::Byte(signs).frequency() <= SIGNS_MAX).then_some(signs)
+        let (mut literals, mut rare_bytes) = (Vec::new(), ByteSet::EMPTY);
+        condition.key(&mut literals, &mut rare_bytes);
+        (literals.is_empty() && Condition::Byte(rare_bytes).frequency() <= RARE_BYTE_FREQUENCY_MAX)
+            .then_some(rare_bytes)
     }
 
     fn into_condition(self) -> Condition {
-        let (texts, signs) = match self {
-            Self::Texts(texts, signs) => (texts, signs),
+        let (texts, rare_bytes) = match self {
+            Self::Texts(texts, rare_bytes) => (texts, rare_bytes),
             Self::Many(condition) => return condition,
         };
-        let signs = (signs != ByteSet::EMPTY).then_some(Condition::Byte(signs));
-        Condition::any(texts.into_iter().map(Condition::from_text).chain(signs).collect())
+        let rare_bytes = (rare_bytes != ByteSet::EMPTY).then_some(Condition::Byte(rare_bytes));
+        Condition::any(texts.into_iter().map(Condition::from_text).chain(rare_bytes).collect())
     }
 }

@@ -64,7 +64,7 @@ impl Constants {
         }
         for (id, value) in pinned {
             if let Some(value) = value {
-                constants.begin_with(id, value.clone().into_bytes());
+                constants.set_initial(id, value.clone().into_bytes());
             } else {
                 constants.set(id, TxValue::Present);
             }
@@ -83,7 +83,7 @@ impl Constants {
         }
     }
 
-    fn begin_with(&mut self, id: TxId, value: Vec<u8>) {
+    fn set_initial(&mut self, id: TxId, value: Vec<u8>) {
         if let Some(initial) = self.initial.get_mut(id.index()) {
             *initial = Some(value.clone());
         }
@@ -200,7 +200,7 @@ impl Constants {
                 let is_first = before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);
                 match after {
                     TxValue::Value(value) if is_first => {
-                        self.begin_with(id, value);
+                        self.set_initial(id, value);
                         true
                     }
                     after => {

@@ -7,7 +7,7 @@ use super::{
     rule::Rule,
     target::{List, Selector, Source, Target},
 };
-use crate::work::Work;
+use crate::work::WorkMeter;
 
 /// An exception: rules ignore a target, or the whole request.
 #[derive(Debug, Clone)]
@@ -55,16 +55,16 @@ impl Exception {
     }
 
     /// True if the exception applies to the whole request.
-    pub(super) fn is_for_all(&self) -> bool {
+    pub(super) fn is_for_whole_request(&self) -> bool {
         self.target.is_none()
     }
 
-    pub(super) fn excludes(&self, list: List, name: &[u8], work: &mut Work) -> bool {
+    pub(super) fn excludes(&self, list: List, name: &[u8], work: &mut WorkMeter) -> bool {
         self.target.as_ref().is_some_and(|target| target.excludes(list, name, work))
     }
 
     /// True if this excludes a count, as `REQUEST_HEADERS:host` does `&REQUEST_HEADERS:Host`.
-    pub(super) fn excludes_count(&self, counted: &Target, work: &mut Work) -> bool {
+    pub(super) fn excludes_count(&self, counted: &Target, work: &mut WorkMeter) -> bool {
         let name = if let Selector::Name(name) = &counted.selector { name.as_slice() } else { b"" };
         counted.lists().iter().any(|list| self.excludes(*list, name, work))
     }

@@ -11,7 +11,7 @@ use super::{
     literals::Literals,
     problem::Problem,
 };
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 /// The maximum number of conditions of a program. Rules beyond are always run.
 pub(super) const CONDITIONS_MAX: usize = 64 * WORDS;
@@ -28,9 +28,9 @@ const GUARDED_SIZE_MIN: usize = 10;
 
 /// A set of conditions, with a bit for each.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Bits([u64; WORDS]);
+pub(super) struct ConditionSet([u64; WORDS]);
 
-impl Bits {
+impl ConditionSet {
     pub(super) fn insert(&mut self, bit: usize) {
         if let Some(word) = self.0.get_mut(bit / 64) {
             *word |= 1 << (bit % 64);
@@ -97,14 +97,14 @@ pub(super) struct Filter {
     groups: Vec<Vec<usize>>,
     group_count: usize,
     /// For each byte, the conditions with this byte in their keys.
-    by_byte: Vec<Bits>,
+    by_byte: Vec<ConditionSet>,
     /// The bytes of all keys.
     key_bytes: ByteSet,
     checks: Vec<Check>,
     /// The conditions that may be met although none of their bytes occurs.
-    needs_search: Bits,
+    needs_search: ConditionSet,
     /// The conditions that have a literal.
-    has_literal: Bits,
+    has_literal: ConditionSet,
 }
 
 /// The search for the literals in one text.
@@ -135,7 +135,7 @@ impl LiteralSearch {
 
 /// Assigns indexes to the literals of conditions, and to their groups.
 #[derive(Default)]
-struct Numbers<'a> {
+struct LiteralInterner<'a> {
     literals: Vec<&'a [u8]>,
     by_literal: AHashMap<&'a [u8], usize>,
     /// The groups of each literal.
@@ -144,7 +144,7 @@ struct Numbers<'a> {
     by_members: AHashMap<Vec<&'a [u8]>, usize>,
 }
 
-impl<'a> Numbers<'a> {
+impl<'a> LiteralInterner<'a> {
     fn add_to_group(&mut self, members: &[&'a [u8]], group: usize) {
         for literal in members {
             let number = *self.by_literal.entry(literal).or_insert_with(|| {
@@ -174,11 +174,11 @@ impl<'a> Numbers<'a> {
 
 impl Filter {
     pub(super) fn new(conditions: &[Condition], budget: &Budget) -> Result<Self, Problem> {
-        let mut numbers = Numbers::default();
+        let mut numbers = LiteralInterner::default();
         let checks = conditions.iter().map(|condition| Check::new(condition, &mut numbers)).collect();
-        let (mut needs_search, mut has_literal) = (Bits::default(), Bits::default());
+        let (mut needs_search, mut has_literal) = (ConditionSet::default(), ConditionSet::default());
         let mut key_bytes = ByteSet::EMPTY;
-        let mut by_byte = vec![Bits::default(); 256];
+        let mut by_byte = vec![ConditionSet::default(); 256];
         for (bit, condition) in conditions.iter().enumerate() {
             let (mut keys, mut bytes) = (Vec::new(), ByteSet::EMPTY);
             condition.key(&mut keys, &mut bytes);
@@ -207,8 +207,8 @@ impl Filter {
     }
 
     /// Returns the conditions whose keys contain a byte of this set.
-    fn candidates(&self, bytes: ByteSet) -> Bits {
-        let mut candidates = Bits::default();
+    fn candidates(&self, bytes: ByteSet) -> ConditionSet {
+        let mut candidates = ConditionSet::default();
         bytes.intersection(self.key_bytes).for_each(|byte| {
             if let Some(bits) = self.by_byte.get(usize::from(byte)) {
                 candidates.add(bits);
@@ -223,9 +223,9 @@ impl Filter {
         &self,
         len: usize,
         bytes: ByteSet,
-        wanted: &Bits,
-        work: &mut Work,
-    ) -> Option<Bits> {
+        wanted: &ConditionSet,
+        work: &mut WorkMeter,
+    ) -> Option<ConditionSet> {
         if len >= LONG_BYTES_MIN {
             // The literal search takes as long as running a few rules.
             let possible = self.select(wanted, bytes, &|_| true, work);
@@ -246,7 +246,7 @@ impl Filter {
         &self,
         text: &[u8],
         search: &mut LiteralSearch,
-        work: &mut Work,
+        work: &mut WorkMeter,
     ) -> Result<(), Yielded> {
         let LiteralSearch { position, groups } = search;
         let mut count = 0;
@@ -267,12 +267,12 @@ impl Filter {
         &self,
         search: &LiteralSearch,
         bytes: ByteSet,
-        wanted: &Bits,
-        work: &mut Work,
-    ) -> Bits {
+        wanted: &ConditionSet,
+        work: &mut WorkMeter,
+    ) -> ConditionSet {
         let mut candidates = self.candidates(bytes);
         if let Some(keys) = search.groups.first_chunk() {
-            candidates.add(&Bits(*keys));
+            candidates.add(&ConditionSet(*keys));
         }
         candidates.retain(wanted);
         self.select(&candidates, bytes, &|group| search.has_found(group), work)
@@ -281,12 +281,12 @@ impl Filter {
     /// Returns the candidates that are met.
     fn select(
         &self,
-        candidates: &Bits,
+        candidates: &ConditionSet,
         bytes: ByteSet,
         is_found: &impl Fn(usize) -> bool,
-        work: &mut Work,
-    ) -> Bits {
-        let mut met = Bits::default();
+        work: &mut WorkMeter,
+    ) -> ConditionSet {
+        let mut met = ConditionSet::default();
         candidates.for_each(|bit| {
             if self.checks.get(bit).is_some_and(|check| check.is_met(bytes, is_found, work)) {
                 met.insert(bit);
@@ -297,7 +297,7 @@ impl Filter {
 }
 
 impl Check {
-    fn new<'a>(condition: &'a Condition, numbers: &mut Numbers<'a>) -> Self {
+    fn new<'a>(condition: &'a Condition, numbers: &mut LiteralInterner<'a>) -> Self {
         let alternatives = match condition {
             Condition::Always => return Self::Always,
             Condition::All(inner) => {
@@ -340,7 +340,7 @@ impl Check {
     }
 
     #[inline]
-    fn is_met(&self, found: ByteSet, is_found: &impl Fn(usize) -> bool, work: &mut Work) -> bool {
+    fn is_met(&self, found: ByteSet, is_found: &impl Fn(usize) -> bool, work: &mut WorkMeter) -> bool {
         work.add(CHECK_COST);
         match self {
             Self::Always => true,

@@ -57,7 +57,7 @@ impl Inspection {
     pub fn advance(&mut self, request: &Request, scratch: &mut Scratch, work: usize) -> Progress {
         scratch.prepare(&self.program);
         let State { survey, values, texts, .. } = &mut self.state;
-        texts.work.begin_turn(work);
+        texts.work.begin_time_slice(work);
         // If adding values yields, the loop below returns early.
         if values.is_adding() && values.advance(request, texts).is_ok() {
             survey.prepare(values.len(), &self.program.filter);

@@ -7,7 +7,7 @@
 use aho_corasick::{Anchored, BuildError, automaton::Automaton, nfa::contiguous::NFA};
 
 use super::bytes::{ByteSet, bits};
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 /// The cost of a lookup in each of the two hash tables, of entering the trie, and per byte in the
 /// trie, in nanoseconds.
@@ -80,7 +80,7 @@ impl Literals {
         &self,
         text: &[u8],
         position: &mut usize,
-        work: &mut Work,
+        work: &mut WorkMeter,
         mut visit: impl FnMut(Occurrence) -> bool,
     ) -> Result<(), Yielded> {
         while let Some(rest) = text.get(*position..).filter(|rest| !rest.is_empty()) {
@@ -98,7 +98,7 @@ impl Literals {
     }
 
     /// Returns a bit for each of the first [`BLOCK`] offsets at which a literal may begin.
-    fn offsets(&self, text: &[u8], work: &mut Work) -> u64 {
+    fn offsets(&self, text: &[u8], work: &mut WorkMeter) -> u64 {
         let copy;
         let block = match text.first_chunk() {
             Some(block) => block,
@@ -140,7 +140,7 @@ impl Literals {
         &self,
         text: &[u8],
         start: usize,
-        work: &mut Work,
+        work: &mut WorkMeter,
         visit: &mut impl FnMut(Occurrence) -> bool,
     ) -> bool {
         let Ok(mut state) = self.trie.start_state(Anchored::Yes) else { return false };
@@ -206,13 +206,13 @@ mod tests {
             turn in proptest::sample::select(&[1, usize::MAX]),
         ) {
             let (text, searcher) = (text.as_bytes(), Literals::new(&literals).unwrap());
-            let (mut position, mut work, mut found) = (0, Work::unlimited(), Vec::new());
+            let (mut position, mut work, mut found) = (0, WorkMeter::unlimited(), Vec::new());
             let mut visit = |one| {
                 found.push(one);
                 false
             };
             loop {
-                work.begin_turn(turn);
+                work.begin_time_slice(turn);
                 if searcher.search(text, &mut position, &mut work, &mut visit).is_ok() {
                     break;
                 }

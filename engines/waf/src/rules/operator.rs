@@ -17,7 +17,7 @@ use super::{
 use crate::{
     html::ScriptSearch,
     sql::SqlSearch,
-    work::{Work, Yielded},
+    work::{WorkMeter, Yielded},
 };
 
 /// The fixed cost of the tables for one phrase list.
@@ -139,7 +139,7 @@ impl Operator {
     /// Compares a value, and returns the range of the match. [`Regex`](Self::Regex) never matches
     /// here, since a regex search needs scratch memory.
     pub(super) fn find(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
-        self.advance(value, parameter, &mut OperatorPosition::default(), &mut Work::unlimited())
+        self.advance(value, parameter, &mut OperatorPosition::default(), &mut WorkMeter::unlimited())
             .unwrap_or_default()
     }
 
@@ -149,7 +149,7 @@ impl Operator {
         value: &[u8],
         parameter: &[u8],
         position: &mut OperatorPosition,
-        work: &mut Work,
+        work: &mut WorkMeter,
     ) -> Result<Option<Range<usize>>, Yielded> {
         let found = match self {
             Self::Phrases(phrases) => phrases.find(value, &mut position.phrases, work)?,
@@ -177,7 +177,7 @@ impl Operator {
             Self::OnlyBytes(allowed) => {
                 return value.iter().position(|byte| !allowed.contains(*byte)).map(|at| at..at + 1);
             }
-            Self::UrlEncoding => return find_wrong_escape(value).map(|at| at..value.len().min(at + 3)),
+            Self::UrlEncoding => return find_invalid_escape(value).map(|at| at..value.len().min(at + 3)),
             Self::Utf8 => {
                 let error = std::str::from_utf8(value).err()?;
                 let at = error.valid_up_to();
@@ -229,7 +229,7 @@ pub(super) fn number(text: &[u8]) -> i64 {
 }
 
 /// Returns the offset of a `%` without two hexadecimal digits.
-fn find_wrong_escape(value: &[u8]) -> Option<usize> {
+fn find_invalid_escape(value: &[u8]) -> Option<usize> {
     memchr::memchr_iter(b'%', value).find(|at| {
         let digits = value.get(at + 1..at + 3);
         !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
@@ -267,16 +267,16 @@ impl Network {
         let bits =
             bits.map_or(Ok(bits_max), str::parse).ok().filter(|bits| *bits <= bits_max).ok_or_else(wrong)?;
         let mask = u128::MAX.checked_shl(bits_max - bits).unwrap_or_default();
-        Ok(Self { address: wide(address) & mask, mask })
+        Ok(Self { address: address_bits(address) & mask, mask })
     }
 
     fn contains(self, address: IpAddr) -> bool {
-        wide(address) & self.mask == self.address
+        address_bits(address) & self.mask == self.address
     }
 }
 
 /// Converts an IPv4 or IPv6 address to an integer.
-fn wide(address: IpAddr) -> u128 {
+fn address_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),
         IpAddr::V6(address) => address.to_bits(),

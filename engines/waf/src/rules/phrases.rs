@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{literals::Literals, problem::Problem};
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 #[derive(Debug)]
 pub(super) struct Phrases {
@@ -55,7 +55,7 @@ impl Phrases {
         &self,
         value: &[u8],
         position: &mut usize,
-        work: &mut Work,
+        work: &mut WorkMeter,
     ) -> Result<Option<Range<usize>>, Yielded> {
         let mut first = None;
         self.searcher.search(value, position, work, |found| {
@@ -65,7 +65,7 @@ impl Phrases {
         let Some(mut first) = first else { return Ok(None) };
         // Another phrase may lie inside this one, and so end earlier.
         let (beginning, mut inside) = (value.get(..first.end - 1).unwrap_or_default(), first.start + 1);
-        self.searcher.search(beginning, &mut inside, &mut Work::unlimited(), |found| {
+        self.searcher.search(beginning, &mut inside, &mut WorkMeter::unlimited(), |found| {
             if found.end < first.end {
                 first = found.start..found.end;
             }

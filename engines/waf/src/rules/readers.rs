@@ -4,7 +4,7 @@ use super::{
     budget::Budget,
     bytes::ByteSet,
     condition::Condition,
-    filter::Bits,
+    filter::ConditionSet,
     problem::Problem,
     rule::Link,
     target::{List, Selector},
@@ -31,7 +31,7 @@ pub(super) struct Group {
     pub transform_set: TransformSet,
     /// The number of these sequences, and their conditions.
     pub len: usize,
-    pub conditions: Bits,
+    pub conditions: ConditionSet,
 }
 
 /// A sequence of transformations, and the conditions to check on its result.
@@ -39,7 +39,7 @@ pub(super) struct Group {
 pub(super) struct Sequence {
     pub transforms: Vec<Transform>,
     pub transform_set: TransformSet,
-    pub conditions: Bits,
+    pub conditions: ConditionSet,
     /// The minimum input length for a match.
     pub shortest: usize,
     /// The minimum length of the transformed value for a match.
@@ -149,7 +149,7 @@ impl Sequence {
         Self {
             transforms: transforms.to_vec(),
             transform_set,
-            conditions: Bits::default(),
+            conditions: ConditionSet::default(),
             shortest: usize::MAX,
             shortest_result: usize::MAX,
         }

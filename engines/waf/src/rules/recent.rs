@@ -3,7 +3,7 @@
 
 use ahash::RandomState;
 
-use super::{filter::Bits, target::List};
+use super::{filter::ConditionSet, target::List};
 
 const SLOTS: usize = 1024;
 /// The maximum length of a cached value, in bytes.
@@ -14,7 +14,7 @@ const HEADERS: [&[u8]; 6] = [b"accept", b"content-type", b"host", b"origin", b"s
 /// A direct-mapped cache of one thread or one request, for one program. A new value evicts the old
 /// value in its slot.
 #[derive(Debug, Default)]
-pub(super) struct Recent {
+pub(super) struct ConditionCache {
     slots: Vec<Option<Box<Entry>>>,
     hasher: RandomState,
 }
@@ -23,7 +23,7 @@ pub(super) struct Recent {
 struct Entry {
     readers: (usize, usize),
     value: Vec<u8>,
-    met: Bits,
+    met: ConditionSet,
 }
 
 /// A cache key: a value, and the rules that read it.
@@ -50,18 +50,18 @@ pub(super) fn is_shared(list: List, name: &[u8]) -> bool {
     }
 }
 
-impl Recent {
+impl ConditionCache {
     fn slot(&self, key: Key<'_>) -> usize {
         usize::try_from(self.hasher.hash_one(key) % SLOTS as u64).unwrap_or_default()
     }
 
     /// Returns the conditions that a value or one of its transformations satisfies.
-    pub(super) fn get(&self, key: Key<'_>) -> Option<Bits> {
+    pub(super) fn get(&self, key: Key<'_>) -> Option<ConditionSet> {
         let entry = self.slots.get(self.slot(key))?.as_ref()?;
         (entry.readers == key.readers && entry.value == key.value).then_some(entry.met)
     }
 
-    pub(super) fn insert(&mut self, key: Key<'_>, met: Bits) {
+    pub(super) fn insert(&mut self, key: Key<'_>, met: ConditionSet) {
         self.slots.resize_with(SLOTS, || None);
         let slot = self.slot(key);
         if let Some(entry) = self.slots.get_mut(slot).map(Option::get_or_insert_default) {

@@ -20,7 +20,7 @@ use super::{
     values::Values,
     variables::{Content, Variables},
 };
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 /// The cost of selecting a value, and of comparing it, in nanoseconds.
 const VALUE_COST: usize = 8;
@@ -124,7 +124,7 @@ struct Comparison<'a> {
 impl State {
     pub(super) fn new(program: &Program, threshold: i64) -> Self {
         let mut state = Self { texts: Texts::new(), ..Self::default() };
-        state.texts.work = Work::for_level(program.paranoia);
+        state.texts.work = WorkMeter::for_level(program.paranoia);
         if let Some(id) = program.threshold {
             state.variables.set(id, Content::Number(threshold), Origin::default());
         }
@@ -186,7 +186,7 @@ impl Run<'_> {
     fn is_removed(&self) -> bool {
         let rule = &self.step.rule;
         let removes = |effect: &Effect| matches!(effect, Effect::Remove(filter) if filter.is_match(rule));
-        let ignores = |exception: &Exception| exception.is_for_all() && exception.applies_to(rule);
+        let ignores = |exception: &Exception| exception.is_for_whole_request() && exception.applies_to(rule);
         self.state.changes.iter().any(removes) || self.exceptions.iter().any(ignores)
     }
 
@@ -194,7 +194,7 @@ impl Run<'_> {
     fn run_link(&mut self, number: usize, link: &Link) -> Result<bool, Yielded> {
         let mut comparison = Comparison { number, link, parameter: Cow::default() };
         if link.is_always() {
-            self.succeed(&comparison, None);
+            self.record_match(&comparison, None);
         } else {
             if let Some(template) = link.operator.parameter() {
                 let kept = self.state.position.parameter.take();
@@ -250,7 +250,7 @@ impl Run<'_> {
         let bit = self.step.bit.filter(|_| comparison.number == 0);
         let mut rest = values.start.max(take(&mut self.state.position.value))..values.end;
         while let Some(index) = match bit {
-            Some(bit) => self.state.survey.first_meeting(rest.clone(), bit),
+            Some(bit) => self.state.survey.first_satisfying(rest.clone(), bit),
             None => rest.next(),
         } {
             rest.start = index + 1;
@@ -335,7 +335,7 @@ impl Run<'_> {
         }
         let Candidate { variable, name, origin, .. } = candidate;
         let found = Match { variable, name, value, part: Texts::part(value, &range), origin };
-        self.succeed(comparison, Some((found, &groups)));
+        self.record_match(comparison, Some((found, &groups)));
         Ok(())
     }
 
@@ -362,7 +362,7 @@ impl Run<'_> {
     }
 
     /// Records a match, and runs its effects.
-    fn succeed(&mut self, comparison: &Comparison<'_>, found: Option<(Match, &Groups)>) {
+    fn record_match(&mut self, comparison: &Comparison<'_>, found: Option<(Match, &Groups)>) {
         let Comparison { number, link, .. } = *comparison;
         self.state.position.has_match = true;
         if let Some((found, groups)) = found {

@@ -1,6 +1,6 @@
 //! Scratch memory for searches.
 
-use super::{program::Program, recent::Recent, search::Tables};
+use super::{program::Program, recent::ConditionCache, search::DfaCache};
 
 /// Scratch memory for searches. Keep one per thread and program: sharing it between threads would
 /// need locks, and switching programs clears it.
@@ -8,8 +8,8 @@ use super::{program::Program, recent::Recent, search::Tables};
 pub struct Scratch {
     /// The id of the program that used it last.
     program: u64,
-    pub(super) tables: Tables,
-    pub(super) recent: Recent,
+    pub(super) tables: DfaCache,
+    pub(super) recent: ConditionCache,
 }
 
 impl Scratch {

@@ -18,9 +18,9 @@ use self::{
     groups::GroupSearch,
     scan::{Scan, is_known_mismatch},
 };
-pub(super) use self::{groups::Groups, table::Tables};
+pub(super) use self::{groups::Groups, table::DfaCache};
 use super::problem::Problem;
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 /// The maximum memory for the NFA of one regular expression, in bytes.
 pub(super) const NFA_BYTES_MAX: usize = 10 << 20;
@@ -50,7 +50,7 @@ pub(super) struct FirstMatch {
     pub groups: Groups,
 }
 
-/// A search in progress. It can resume on another thread, with other [`Tables`].
+/// A search in progress. It can resume on another thread, with other [`DfaCache`].
 #[derive(Debug)]
 pub(super) enum Search {
     End(Scan),
@@ -59,7 +59,7 @@ pub(super) enum Search {
 }
 
 impl Regex {
-    /// Compiles a pattern. `number` must differ between the regexes that share their [`Tables`].
+    /// Compiles a pattern. `number` must differ between the regexes that share their [`DfaCache`].
     pub(super) fn new(pattern: &Hir, detail: Detail, number: usize) -> Result<Self, Problem> {
         let looks = pattern.properties().look_set();
         if looks.contains_word_unicode() || looks.contains_anchor_crlf() {
@@ -87,8 +87,8 @@ impl Regex {
         &self,
         text: &[u8],
         suspended: &mut Option<Search>,
-        tables: &mut Tables,
-        work: &mut Work,
+        tables: &mut DfaCache,
+        work: &mut WorkMeter,
     ) -> Result<Option<FirstMatch>, Yielded> {
         if suspended.is_none() && is_known_mismatch(&self.forward, text, tables, work) {
             return Ok(None);
@@ -106,8 +106,8 @@ impl Regex {
         &self,
         search: &mut Search,
         text: &[u8],
-        tables: &mut Tables,
-        work: &mut Work,
+        tables: &mut DfaCache,
+        work: &mut WorkMeter,
     ) -> Result<Option<FirstMatch>, Yielded> {
         loop {
             let range = match (&mut *search, &self.backward) {

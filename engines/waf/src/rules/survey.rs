@@ -4,10 +4,10 @@
 use std::ops::Range;
 
 use super::{
-    filter::{Bits, Filter, LiteralSearch},
+    filter::{ConditionSet, Filter, LiteralSearch},
     program::Program,
     readers::Group,
-    recent::{Key, Recent, is_shared},
+    recent::{ConditionCache, Key, is_shared},
     scratch::Scratch,
     texts::{Mark, TextId, Texts, ValueContent},
     values::Value,
@@ -20,7 +20,7 @@ const SEQUENCE_COST: usize = 6;
 const TEXT_COST: usize = 50;
 /// From this length on, a value's transformations are cached for the rules. Short values are
 /// numerous, and few of their transformations are needed again.
-const KEPT_BYTES_MIN: usize = 256;
+const CACHED_BYTES_MIN: usize = 256;
 /// A request with at least this many values gets its own cache.
 const CACHED_VALUES_MIN: usize = 256;
 /// The number of values per bitmap word.
@@ -37,9 +37,9 @@ pub(super) struct Survey {
     /// value or one of its transformations satisfies the condition.
     words: Vec<u64>,
     /// The conditions that some value satisfies.
-    all: Bits,
+    all: ConditionSet,
     /// A per-request cache, for values that must not enter the thread's cache.
-    recent: Option<Recent>,
+    recent: Option<ConditionCache>,
     current: ValueSurvey,
 }
 
@@ -53,11 +53,11 @@ struct ValueSurvey {
     /// The index of the next sequence of transformations.
     next_sequence: usize,
     /// The texts that are still to be checked, with their conditions.
-    unchecked: Vec<(TextId, Bits)>,
+    unchecked: Vec<(TextId, ConditionSet)>,
     /// The text whose literals are searched, or were searched last.
     searched: Option<TextId>,
     search: LiteralSearch,
-    met: Bits,
+    met: ConditionSet,
 }
 
 impl Survey {
@@ -85,7 +85,7 @@ impl Survey {
     /// Returns the first of these values that satisfies the condition, or has a transformation that
     /// does.
     #[inline]
-    pub(super) fn first_meeting(&self, mut values: Range<usize>, bit: usize) -> Option<usize> {
+    pub(super) fn first_satisfying(&self, mut values: Range<usize>, bit: usize) -> Option<usize> {
         while !values.is_empty() {
             let (block, offset) = (values.start / WORD_VALUES, values.start % WORD_VALUES);
             let word = self.words.get(block * self.width + bit)? >> offset;
@@ -140,8 +140,8 @@ impl ValueSurvey {
         group: &Group,
         texts: &mut Texts,
         filter: &Filter,
-    ) -> Result<Bits, Yielded> {
-        let is_kept = texts.value_span(value).len() >= KEPT_BYTES_MIN;
+    ) -> Result<ConditionSet, Yielded> {
+        let is_kept = texts.value_span(value).len() >= CACHED_BYTES_MIN;
         if self.text.is_none() && !is_kept {
             self.mark = Some(texts.mark());
         }
@@ -194,7 +194,7 @@ impl ValueSurvey {
         }
         let (len, changed_by) = (texts.span(value).len(), texts.changed_by(value));
         // Adjacent sequences often give the same result, so their conditions are merged here.
-        let mut last = (value, Bits::default());
+        let mut last = (value, ConditionSet::default());
         for (index, sequence) in group.sequences.iter().enumerate().skip(self.next_sequence) {
             if len < sequence.shortest {
                 continue;
@@ -211,7 +211,7 @@ impl ValueSurvey {
             }
             if text != last.0 {
                 self.want(last.0, &last.1);
-                last = (text, Bits::default());
+                last = (text, ConditionSet::default());
             }
             last.1.add(&sequence.conditions);
         }
@@ -222,7 +222,7 @@ impl ValueSurvey {
     }
 
     #[inline]
-    fn want(&mut self, text: TextId, conditions: &Bits) {
+    fn want(&mut self, text: TextId, conditions: &ConditionSet) {
         match self.unchecked.iter_mut().find(|(known, _)| *known == text) {
             Some((_, wanted)) => wanted.add(conditions),
             None if conditions.is_empty() => {}
@@ -238,7 +238,7 @@ impl ValueSurvey {
         // After a yield, another thread's cache may have answered for this value.
         texts.abandon();
         self.unchecked.clear();
-        (self.next_sequence, self.searched, self.met) = (0, None, Bits::default());
+        (self.next_sequence, self.searched, self.met) = (0, None, ConditionSet::default());
     }
 }
 

@@ -5,7 +5,7 @@ use super::{
     pattern::{Pattern, is_word},
     problem::Problem,
 };
-use crate::work::Work;
+use crate::work::WorkMeter;
 
 /// The time for comparing a name, and for each byte if it is searched or rewritten, in nanoseconds.
 const NAME_COST: usize = 4;
@@ -172,7 +172,7 @@ impl Target {
     }
 
     /// As [`selects`](Self::selects), and counts the work. Attackers choose the length of a name.
-    pub(super) fn selects_counting(&self, name: &[u8], work: &mut Work) -> bool {
+    pub(super) fn selects_metered(&self, name: &[u8], work: &mut WorkMeter) -> bool {
         let searched = if matches!(self.selector, Selector::Pattern(_)) { name.len() } else { 0 };
         work.add(NAME_COST + searched * SEARCH_COST);
         self.selects(name)
@@ -180,11 +180,11 @@ impl Target {
 
     /// True if this target excludes a request value. JSON array elements may also be named as in
     /// other engines: `json.items.array_0` for `json.items.0`.
-    pub(super) fn excludes(&self, list: List, name: &[u8], work: &mut Work) -> bool {
+    pub(super) fn excludes(&self, list: List, name: &[u8], work: &mut WorkMeter) -> bool {
         if !self.lists().contains(&list) {
             return false;
         }
-        if self.selects_counting(name, work) {
+        if self.selects_metered(name, work) {
             return true;
         }
         // The `array_0` form of a name is longer.
@@ -194,7 +194,7 @@ impl Target {
             return false;
         }
         work.add(name.len() * REWRITING_COST);
-        self.selects_counting(&with_array_names(name), work)
+        self.selects_metered(&with_array_names(name), work)
     }
 
     /// True if the target reads a group of a match: `TX:1` to `TX:9`.

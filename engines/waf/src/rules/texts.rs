@@ -5,12 +5,12 @@ use std::{ops::Range, sync::Arc};
 
 use super::{
     bytes::ByteSet,
-    filter::Bits,
+    filter::ConditionSet,
     transform::{Transform, TransformSet},
 };
 use crate::{
     conversion::Conversion,
-    work::{Work, Yielded},
+    work::{WorkMeter, Yielded},
 };
 
 /// The cost of storing a text, and per byte, in nanoseconds.
@@ -121,14 +121,14 @@ pub(super) struct Texts {
     buffer: Buffer,
     texts: Vec<Text>,
     results: Vec<Transformed>,
-    conditions: Vec<Bits>,
+    conditions: Vec<ConditionSet>,
     /// The latest transformation.
     conversion: Conversion,
     /// The transformation that has yielded, and its input.
     suspended_transform: Option<(TextId, Transform)>,
     /// The stored prefix of a text and its set of bytes, if [`insert`](Self::insert) has yielded.
     suspended_insert: Option<(Span, ByteSet)>,
-    pub work: Work,
+    pub work: WorkMeter,
 }
 
 impl Texts {
@@ -137,7 +137,7 @@ impl Texts {
         Self { buffer, texts: Vec::with_capacity(96), ..Self::default() }
     }
 
-    pub(super) fn without_memory(work: Work) -> Self {
+    pub(super) fn without_memory(work: WorkMeter) -> Self {
         Self { work, ..Self::default() }
     }
 
@@ -180,7 +180,7 @@ impl Texts {
     }
 
     /// Returns a text together with the work counter.
-    pub(super) fn bytes_and_work(&mut self, span: Span) -> (&[u8], &mut Work) {
+    pub(super) fn bytes_and_work(&mut self, span: Span) -> (&[u8], &mut WorkMeter) {
         (self.buffer.get(span), &mut self.work)
     }
 
@@ -368,7 +368,7 @@ impl Texts {
     }
 
     /// Caches the conditions that a text satisfies.
-    pub(super) fn set_conditions(&mut self, id: TextId, met: Bits) {
+    pub(super) fn set_conditions(&mut self, id: TextId, met: ConditionSet) {
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
             text.conditions = Some(index(self.conditions.len()));
             self.conditions.push(met);

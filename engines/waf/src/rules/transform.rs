@@ -69,7 +69,7 @@ transforms! {
     EscapeSeqDecode "escapeseqdecode", ByteSet::from_const(b"\\"), escape::c;
     Utf8ToUnicode "utf8tounicode", ByteSet::range(0x80, 0xff), decode::utf8;
     Base64Decode "base64decode", ByteSet::ALL, decode::base64;
-    Base64DecodeExt "base64decodeext", ByteSet::ALL, decode::base64_among_others;
+    Base64DecodeExt "base64decodeext", ByteSet::ALL, decode::base64_skipping_invalid;
     Base64Encode "base64encode", ByteSet::ALL, decode::base64_encode;
     HexDecode "hexdecode", ByteSet::ALL, decode::hex;
     HexEncode "hexencode", ByteSet::ALL, decode::hex_encode;
@@ -85,7 +85,7 @@ transforms! {
     TrimRight "trimright", ByteSet::from_const(SPACES), |value, _, output| append_whole(value, value.trim_ascii_end(), output);
     ReplaceComments "replacecomments", ByteSet::from_const(b"/"), text::replace_comments;
     RemoveComments "removecomments", ByteSet::from_const(b"/<-#"), text::remove_comments;
-    RemoveCommentsChar "removecommentschar", ByteSet::from_const(b"/*<-#"), text::remove_comment_signs;
+    RemoveCommentsChar "removecommentschar", ByteSet::from_const(b"/*<-#"), text::remove_comment_delimiters;
     CommandLine "cmdline", text::COMMAND_LINE_TRIGGERS, text::command_line;
     NormalizePath "normalizepath" | "normalisepath", ByteSet::from_const(b"/."), text::normalize_path::<false>;
     NormalizePathWin "normalizepathwin" | "normalisepathwin", ByteSet::from_const(b"/.\\"), text::normalize_path::<true>;

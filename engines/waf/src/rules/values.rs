@@ -12,7 +12,7 @@ use super::{
 use crate::{
     escapes::decode_path,
     request::{Field, Fields, Request, Syntax},
-    work::{Work, Yielded},
+    work::{WorkMeter, Yielded},
 };
 
 /// The cost per skipped segment, and per byte of a shortened name, in nanoseconds.
@@ -57,7 +57,7 @@ pub(super) struct Values {
     start: u32,
     /// The number of items read from the current list. For segments, a number of bytes.
     read: usize,
-    short_names: ShortNames,
+    short_names: NameShortener,
     /// Maps the hash of each shortened name to its value index. Collisions use the next free key.
     known_names: AHashMap<u32, u32>,
 }
@@ -114,7 +114,7 @@ impl Values {
 
     fn add_list(&mut self, list: List, request: &Request, texts: &mut Texts) -> Result<(), Yielded> {
         let Request { body, response, .. } = request;
-        let mut adder = Adder { values: self, texts, list };
+        let mut adder = ListBuilder { values: self, texts, list };
         match list {
             List::RequestLine => adder
                 .add_computed(&[&request.method, &request.target, request.protocol.as_bytes()].join(&b' ')),
@@ -171,13 +171,13 @@ impl Values {
 }
 
 /// Adds the values of one list.
-struct Adder<'a> {
+struct ListBuilder<'a> {
     values: &'a mut Values,
     texts: &'a mut Texts,
     list: List,
 }
 
-impl Adder<'_> {
+impl ListBuilder<'_> {
     fn push(&mut self, name: Span, value: Span) {
         let content = if self.values.len() < COMPACT_VALUES_MIN {
             ValueContent::Text(self.texts.add(value))
@@ -325,16 +325,16 @@ fn syntax_name(request: &Request) -> &'static str {
 /// \n Consecutive names share prefixes, so all names together can be a hundred times as long as the
 /// document. Only the parts that differ are split again.
 #[derive(Debug, Default)]
-struct ShortNames {
+struct NameShortener {
     previous: Vec<u8>,
     short: Vec<u8>,
     /// For each part of the previous name: its end in that name, and in the short one.
     ends: Vec<(usize, usize)>,
 }
 
-impl ShortNames {
+impl NameShortener {
     /// Returns `None` if the name has no index, or is too long to read without yielding.
-    fn shorten(&mut self, name: &[u8], work: &mut Work) -> Option<&[u8]> {
+    fn shorten(&mut self, name: &[u8], work: &mut WorkMeter) -> Option<&[u8]> {
         if !name.starts_with(b"json.") || name.len() > SHORTENED_BYTES_MAX {
             return None;
         }
@@ -378,11 +378,11 @@ mod tests {
     proptest! {
         #[test]
         fn a_short_name_does_not_depend_on_the_names_before(names in vec(r"json(?:\.[a1]{0,2}){0,4}|a\.1", 1..8)) {
-            let mut short = ShortNames::default();
+            let mut short = NameShortener::default();
             for name in &names {
                 let parts = name.split('.').filter(|part| part.parse::<u8>().is_err());
                 let expected = Some(parts.collect::<Vec<_>>().join(".")).filter(|short| short != name && name != "a.1");
-                prop_assert_eq!(short.shorten(name.as_bytes(), &mut Work::unlimited()), expected.as_ref().map(String::as_bytes));
+                prop_assert_eq!(short.shorten(name.as_bytes(), &mut WorkMeter::unlimited()), expected.as_ref().map(String::as_bytes));
             }
         }
     }

@@ -7,7 +7,7 @@ use super::{
     token::{Kind, Token},
     words,
 };
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 /// The cost per token, per byte, and per dot in a word (where a keyword may end), in nanoseconds.
 const TOKEN_COST: usize = 35;
@@ -40,7 +40,7 @@ pub(super) struct Folded<'a> {
     /// The number of tokens before folding.
     pub(super) count: usize,
     /// True if MySQL would see different comments than other databases.
-    pub(super) depends_on_database: bool,
+    pub(super) depends_on_dialect: bool,
 }
 
 /// The next step after a rule was tried.
@@ -122,7 +122,7 @@ impl<'a> Fold<'a> {
     }
 
     /// Continues until no further token can change the result.
-    pub(super) fn advance(&mut self, work: &mut Work) -> Result<(), Yielded> {
+    pub(super) fn advance(&mut self, work: &mut WorkMeter) -> Result<(), Yielded> {
         self.run(work)?;
         self.len = self.len.min(TOKENS_MAX);
         // PHP applications often have a trailing backtick, which opens no name.
@@ -137,10 +137,10 @@ impl<'a> Fold<'a> {
     /// Returns the result, once [`advance`](Self::advance) has succeeded.
     pub(super) fn folded(&self) -> Folded<'_> {
         let tokens = self.tokens.get(..self.len).unwrap_or_default();
-        Folded { tokens, count: self.lexer.count, depends_on_database: self.lexer.depends_on_database }
+        Folded { tokens, count: self.lexer.count, depends_on_dialect: self.lexer.depends_on_dialect }
     }
 
-    fn run(&mut self, work: &mut Work) -> Result<(), Yielded> {
+    fn run(&mut self, work: &mut WorkMeter) -> Result<(), Yielded> {
         loop {
             let stage = self.stage;
             self.stage = match stage {
@@ -190,7 +190,7 @@ impl<'a> Fold<'a> {
     }
 
     #[inline]
-    fn read(&mut self, work: &mut Work) -> Option<Token<'a>> {
+    fn read(&mut self, work: &mut WorkMeter) -> Option<Token<'a>> {
         let start = self.lexer.position();
         let token = self.lexer.next();
         let word =
@@ -201,7 +201,7 @@ impl<'a> Fold<'a> {
     }
 
     /// Reads tokens until `wanted` of them are ready to fold. Returns `false` if there are too few.
-    fn fetch(&mut self, wanted: usize, work: &mut Work) -> Result<bool, Yielded> {
+    fn fetch(&mut self, wanted: usize, work: &mut WorkMeter) -> Result<bool, Yielded> {
         while !self.is_at_end && self.len <= TOKENS_MAX && self.len < self.done + wanted {
             work.check()?;
             match self.read(work) {

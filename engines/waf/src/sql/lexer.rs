@@ -24,20 +24,20 @@ pub(super) struct Lexer<'a> {
     context: Context,
     at: usize,
     /// True if MySQL would see different comments than other databases.
-    pub(super) depends_on_database: bool,
+    pub(super) depends_on_dialect: bool,
     /// The number of tokens.
     pub(super) count: usize,
 }
 
 impl<'a> Lexer<'a> {
     pub(super) fn new(value: &'a [u8], context: Context) -> Self {
-        Self { value, context, at: 0, depends_on_database: false, count: 0 }
+        Self { value, context, at: 0, depends_on_dialect: false, count: 0 }
     }
 
     /// Returns a lexer that resumes at the same offset, in another copy of the value.
     pub(super) fn with_value<'b>(&self, value: &'b [u8]) -> Lexer<'b> {
-        let Self { context, at, depends_on_database, count, .. } = *self;
-        Lexer { value, context, at, depends_on_database, count }
+        let Self { context, at, depends_on_dialect, count, .. } = *self;
+        Lexer { value, context, at, depends_on_dialect, count }
     }
 
     /// Returns the number of bytes that were read.
@@ -72,7 +72,7 @@ impl<'a> Lexer<'a> {
             b'-' => self.dash(),
             b'/' => self.slash(),
             b'#' => {
-                self.depends_on_database = true;
+                self.depends_on_dialect = true;
                 if self.context.is_mysql { self.comment_line() } else { self.take(Kind::Operator, 1) }
             }
             b'!' | b'&' | b'*' | b':' | b'<' | b'=' | b'>' | b'|' => self.operator(first),
@@ -113,9 +113,9 @@ impl<'a> Lexer<'a> {
                 }
                 (token, next)
             }
-            (b'q', Some(b'\''), Some(delimiter)) => self.oracle_text(at + 2, delimiter),
+            (b'q', Some(b'\''), Some(delimiter)) => self.oracle_literal(at + 2, delimiter),
             (b'n', Some(b'q' | b'Q'), Some(b'\'')) => match self.byte(at + 3) {
-                Some(delimiter) => self.oracle_text(at + 3, delimiter),
+                Some(delimiter) => self.oracle_literal(at + 3, delimiter),
                 None => self.word(),
             },
             _ => self.word(),
@@ -170,7 +170,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads an Oracle quoted literal: `q'[text]'`.
-    fn oracle_text(&self, delimiter_at: usize, delimiter: u8) -> (Token<'a>, usize) {
+    fn oracle_literal(&self, delimiter_at: usize, delimiter: u8) -> (Token<'a>, usize) {
         if !(33..=127).contains(&delimiter) {
             return self.word();
         }
@@ -285,7 +285,7 @@ impl<'a> Lexer<'a> {
         if self.context.is_mysql {
             return self.take(Kind::Operator, 1);
         }
-        self.depends_on_database = true;
+        self.depends_on_dialect = true;
         self.comment_line()
     }
 

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::{FirstMatch, automaton::follow};
 use crate::rules::names::CAPTURES;
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 /// The maximum length of a match whose capture groups are searched, in bytes.
 const BYTES_MAX: usize = 16 << 10;
@@ -49,7 +49,7 @@ enum Task {
 
 impl GroupSearch {
     /// Begins a search. Returns `None` if the match is too long.
-    pub(super) fn new(nfa: &NFA, range: Range<usize>, work: &mut Work) -> Option<Self> {
+    pub(super) fn new(nfa: &NFA, range: Range<usize>, work: &mut WorkMeter) -> Option<Self> {
         let pairs = nfa.states().len().saturating_mul(range.len() + 1);
         if range.len() > BYTES_MAX || pairs > PAIRS_MAX {
             return None;
@@ -60,7 +60,12 @@ impl GroupSearch {
         Some(Self { range, tasks, tried: vec![0; pairs.div_ceil(64)], slots: Default::default() })
     }
 
-    pub(super) fn advance(&mut self, nfa: &NFA, text: &[u8], work: &mut Work) -> Result<FirstMatch, Yielded> {
+    pub(super) fn advance(
+        &mut self,
+        nfa: &NFA,
+        text: &[u8],
+        work: &mut WorkMeter,
+    ) -> Result<FirstMatch, Yielded> {
         while let Some(task) = self.tasks.pop() {
             match task {
                 Task::Try { state, position } => {

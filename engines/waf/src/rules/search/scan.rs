@@ -2,9 +2,9 @@
 
 use super::{
     automaton::{Automaton, PreviousByte},
-    table::{ENDS, MATCHES, Tables, UNKNOWN},
+    table::{DfaCache, ENDS, MATCHES, UNKNOWN},
 };
-use crate::work::{Work, Yielded};
+use crate::work::{WorkMeter, Yielded};
 
 /// The cost per byte with a cached transition, in nanoseconds.
 const BYTE_COST: usize = 2;
@@ -43,8 +43,8 @@ impl Scan {
         &mut self,
         automaton: &Automaton,
         text: &[u8],
-        tables: &mut Tables,
-        work: &mut Work,
+        tables: &mut DfaCache,
+        work: &mut WorkMeter,
     ) -> Result<Option<usize>, Yielded> {
         let is_backward = automaton.nfa.is_reverse();
         let byte_at = |position: usize| {
@@ -105,11 +105,11 @@ impl Scan {
 pub(super) fn is_known_mismatch(
     automaton: &Automaton,
     text: &[u8],
-    tables: &Tables,
-    work: &mut Work,
+    tables: &DfaCache,
+    work: &mut WorkMeter,
 ) -> bool {
     let Some(mut state) =
-        tables.known_first(automaton, PreviousByte::Nothing).filter(|_| text.len() < SHORT_BYTES_MAX)
+        tables.cached_start_state(automaton, PreviousByte::Nothing).filter(|_| text.len() < SHORT_BYTES_MAX)
     else {
         return false;
     };

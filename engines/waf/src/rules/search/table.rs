@@ -4,7 +4,7 @@
 use ahash::{AHashMap, RandomState};
 
 use super::automaton::{Automaton, PreviousByte, Step};
-use crate::work::Work;
+use crate::work::WorkMeter;
 
 /// The maximum memory for all tables of a thread, in bytes. A table can exceed it by growing once.
 const BYTES_MAX: usize = 4 << 20;
@@ -25,7 +25,7 @@ const MAY_BEGIN: u32 = 4;
 
 /// The lazy DFA cache of one thread.
 #[derive(Debug, Default)]
-pub(in crate::rules) struct Tables {
+pub(in crate::rules) struct DfaCache {
     tables: Vec<Table>,
     bytes: usize,
     step: Step,
@@ -57,7 +57,7 @@ impl Table {
     }
 }
 
-impl Tables {
+impl DfaCache {
     #[cfg(test)]
     pub(in crate::rules) fn bytes(&self) -> usize {
         self.tables.iter().map(Table::bytes).sum()
@@ -75,13 +75,13 @@ impl Tables {
 
     /// Returns the start state, if it is cached.
     #[inline]
-    pub(super) fn known_first(&self, automaton: &Automaton, before: PreviousByte) -> Option<u32> {
+    pub(super) fn cached_start_state(&self, automaton: &Automaton, before: PreviousByte) -> Option<u32> {
         *self.tables.get(automaton.number)?.first.get(before as usize)?
     }
 
     /// Returns the start state.
-    pub(super) fn first(&mut self, automaton: &Automaton, before: PreviousByte, work: &mut Work) -> u32 {
-        self.known_first(automaton, before).unwrap_or_else(|| {
+    pub(super) fn first(&mut self, automaton: &Automaton, before: PreviousByte, work: &mut WorkMeter) -> u32 {
+        self.cached_start_state(automaton, before).unwrap_or_else(|| {
             let key: &[u32] = if automaton.is_anchored {
                 &[before as u32, automaton.nfa.start_anchored().as_u32()]
             } else {
@@ -96,7 +96,7 @@ impl Tables {
     }
 
     /// Returns the state with this key, and adds it if it is new.
-    pub(super) fn state(&mut self, automaton: &Automaton, key: &[u32], work: &mut Work) -> u32 {
+    pub(super) fn state(&mut self, automaton: &Automaton, key: &[u32], work: &mut WorkMeter) -> u32 {
         if self.tables.len() <= automaton.number {
             self.tables.resize_with(automaton.number + 1, Table::default);
         }
@@ -123,18 +123,18 @@ impl Tables {
         automaton: &Automaton,
         mut state: u32,
         byte: Option<u8>,
-        work: &mut Work,
+        work: &mut WorkMeter,
     ) -> u32 {
         if self.bytes > BYTES_MAX {
             let key = self.key(automaton, state).to_vec();
-            self.make_room();
+            self.evict_largest_tables();
             state = self.state(automaton, &key, work);
         }
         self.transition(automaton, state, byte, work)
     }
 
     /// Drops the largest tables. An attacker's tables are usually the largest.
-    fn make_room(&mut self) {
+    fn evict_largest_tables(&mut self) {
         while self.bytes > BYTES_MAX / 4 * 3
             && let Some(largest) = self.tables.iter_mut().max_by_key(|table| table.bytes())
         {
@@ -143,7 +143,13 @@ impl Tables {
     }
 
     /// Returns a transition, and computes it if it is unknown.
-    fn transition(&mut self, automaton: &Automaton, state: u32, byte: Option<u8>, work: &mut Work) -> u32 {
+    fn transition(
+        &mut self,
+        automaton: &Automaton,
+        state: u32,
+        byte: Option<u8>,
+        work: &mut WorkMeter,
+    ) -> u32 {
         let index = state as usize + byte.map_or(automaton.class_count, |byte| automaton.class(byte));
         if let Some(known) = self.transitions(automaton).get(index).filter(|known| **known != UNKNOWN) {
             return *known;
@@ -185,7 +191,7 @@ impl Tables {
     }
 
     /// Returns the state for the result of the last step.
-    fn reached_state(&mut self, automaton: &Automaton, flags: u32, work: &mut Work) -> u32 {
+    fn reached_state(&mut self, automaton: &Automaton, flags: u32, work: &mut WorkMeter) -> u32 {
         let mut key = std::mem::take(&mut self.key);
         key.clear();
         key.push(flags);

@@ -19,7 +19,7 @@ use crate::{
         texts::Texts,
         values::Values,
     },
-    work::Work,
+    work::WorkMeter,
 };
 
 #[derive(Clone)]
@@ -74,7 +74,7 @@ impl<'a> Oracle<'a> {
             self.variables.insert(name.clone().into(), value.clone().into());
         }
         let (mut texts, mut values) = (Texts::new(), Values::default());
-        texts.work = Work::unlimited();
+        texts.work = WorkMeter::unlimited();
         values.begin(Phase::Head);
         values.advance(request, &mut texts).unwrap();
         self.run_phase(Phase::Head, &texts, &values);
@@ -206,7 +206,7 @@ impl<'a> Oracle<'a> {
         link.excluded
             .iter()
             .chain(changes.flatten())
-            .any(|target| target.excludes(list, name, &mut crate::work::Work::unlimited()))
+            .any(|target| target.excludes(list, name, &mut crate::work::WorkMeter::unlimited()))
     }
 
     fn values(&self, target: &Target) -> Vec<Value> {

@@ -7,11 +7,11 @@ use crate::rules::{
     budget::Budget,
     bytes::ByteSet,
     condition::Condition,
-    filter::{Bits, Filter, LiteralSearch},
+    filter::{ConditionSet, Filter, LiteralSearch},
     pattern::Pattern,
     search::{Detail, Regex},
 };
-use crate::work::Work;
+use crate::work::WorkMeter;
 
 fn is_match(pattern: &str, value: &[u8]) -> bool {
     let regex = Regex::new(&Pattern::parse(pattern).unwrap().tree().unwrap(), Detail::Existence, 0).unwrap();
@@ -71,9 +71,9 @@ fn may_match(pattern: &Pattern, value: &[u8]) -> bool {
 
 /// Returns true if the text satisfies the first condition of the filter.
 pub(super) fn meets(filter: &Filter, value: &[u8]) -> bool {
-    let mut wanted = Bits::default();
+    let mut wanted = ConditionSet::default();
     wanted.insert(0);
-    let (bytes, mut work) = (ByteSet::scan(value), Work::unlimited());
+    let (bytes, mut work) = (ByteSet::scan(value), WorkMeter::unlimited());
     let met = filter.check_bytes(value.len(), bytes, &wanted, &mut work).unwrap_or_else(|| {
         let mut search = LiteralSearch::default();
         filter.search(value, &mut search, &mut work).unwrap();

@@ -6,15 +6,20 @@ use proptest::{prop_assert_eq, proptest};
 use super::*;
 use crate::rules::{
     pattern::Pattern,
-    search::{Detail, FirstMatch, Regex, Tables},
+    search::{Detail, DfaCache, FirstMatch, Regex},
 };
-use crate::work::Work;
+use crate::work::WorkMeter;
 
 /// Searches in turns of this work. Every second turn has other tables, as on another thread.
-pub(super) fn find(regex: &Regex, text: &[u8], turn: usize, tables: &mut [Tables; 2]) -> Option<FirstMatch> {
-    let (mut suspended, mut work) = (None, Work::unlimited());
+pub(super) fn find(
+    regex: &Regex,
+    text: &[u8],
+    turn: usize,
+    tables: &mut [DfaCache; 2],
+) -> Option<FirstMatch> {
+    let (mut suspended, mut work) = (None, WorkMeter::unlimited());
     loop {
-        work.begin_turn(turn);
+        work.begin_time_slice(turn);
         if let Ok(found) = regex.find(text, &mut suspended, &mut tables[0], &mut work) {
             return found;
         }

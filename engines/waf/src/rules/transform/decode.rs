@@ -203,7 +203,7 @@ pub(super) fn base64(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
 }
 
 /// Decodes base64, skipping invalid characters.
-pub(super) fn base64_among_others(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+pub(super) fn base64_skipping_invalid(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let mut digits: Vec<u8> = slice(value, chunk.clone()).iter().copied().filter(is_base64).collect();
     let mut rest = value.get(chunk.end..).unwrap_or_default().iter();
     digits.extend(rest.by_ref().filter(|byte| is_base64(byte)).take(digits.len().wrapping_neg() % 4));

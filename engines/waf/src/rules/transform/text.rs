@@ -26,16 +26,16 @@ pub(super) fn uppercase(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>)
 }
 
 pub(super) fn remove_nulls(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    keep_changed(value, chunk, output, |byte| (byte, byte != 0))
+    map_and_filter(value, chunk, output, |byte| (byte, byte != 0))
 }
 
 pub(super) fn remove_spaces(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    keep_changed(value, chunk, output, |byte| (byte, !is_space(byte)))
+    map_and_filter(value, chunk, output, |byte| (byte, !is_space(byte)))
 }
 
 /// Maps each byte, and keeps it if `change` returns true. This is branchless, since the CPU can't
 /// predict where spaces occur.
-fn keep_changed(
+fn map_and_filter(
     value: &[u8],
     chunk: Range<usize>,
     output: &mut Vec<u8>,
@@ -62,7 +62,7 @@ pub(super) fn replace_nulls(value: &[u8], chunk: Range<usize>, output: &mut Vec<
 /// Collapses each run of white space into one space.
 pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let mut after_space = output.ends_with(b" ");
-    keep_changed(value, chunk, output, |byte| {
+    map_and_filter(value, chunk, output, |byte| {
         let is_space = is_space(byte);
         let is_repeated = std::mem::replace(&mut after_space, is_space) & is_space;
         (if is_space { b' ' } else { byte }, !is_repeated)
@@ -97,7 +97,7 @@ pub(super) fn remove_comments(value: &[u8], chunk: Range<usize>, output: &mut Ve
 }
 
 /// Removes comment delimiters, but keeps the text of the comments.
-pub(super) fn remove_comment_signs(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+pub(super) fn remove_comment_delimiters(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(value, chunk, |first, after| match (first, after) {
         (b'/', [b'*', after @ ..])
         | (b'*', [b'/', after @ ..])
@@ -133,7 +133,7 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
             is_attached: matches!(byte, b'/' | b'('),
         }
     });
-    // As in `keep_changed`, nothing here branches on the text.
+    // As in `map_and_filter`, nothing here branches on the text.
     let (text, mut len, mut after_space) =
         (slice(value, chunk.clone()), output.len(), output.ends_with(b" "));
     output.extend(text);
