@@ -44,7 +44,7 @@ enum Presence {
 }
 
 /// The expression fails.
-struct Fails;
+struct WouldFail;
 
 /// Returns the effect on the code if the values of these names are absent.
 pub(crate) fn effect(
@@ -52,7 +52,7 @@ pub(crate) fn effect(
     names: &[Name],
     absence: &dyn Fn(&Name) -> Option<Absence>,
 ) -> AbsenceEffect {
-    let mut check = Check { names, absence, variables: Vec::new(), asks: false, knows: false };
+    let mut check = AbsenceAnalysis { names, absence, variables: Vec::new(), asks: false, is_guarded: false };
     let found = check.value(code);
     AbsenceEffect {
         fails: found.is_err(),
@@ -61,57 +61,57 @@ pub(crate) fn effect(
     }
 }
 
-struct Check<'c> {
+struct AbsenceAnalysis<'c> {
     names: &'c [Name],
     absence: &'c dyn Fn(&Name) -> Option<Absence>,
     variables: Vec<Presence>,
     /// True if an earlier part has tested for the presence of a value.
     asks: bool,
     /// True in code that is guarded by such a test, and so is assumed to handle absent values.
-    knows: bool,
+    is_guarded: bool,
 }
 
-impl Check<'_> {
-    fn value(&mut self, code: &Code) -> Result<Presence, Fails> {
+impl AbsenceAnalysis<'_> {
+    fn value(&mut self, code: &Code) -> Result<Presence, WouldFail> {
         Ok(match code {
             Code::Constant(_) => Presence::Value,
             Code::Fact(index, _) => match self.absence(*index) {
                 None => Presence::Value,
                 Some(Absence::Null) => Presence::Null,
                 Some(Absence::NullElements) => Presence::NullElements,
-                Some(Absence::Missing) => return Err(Fails),
+                Some(Absence::Missing) => return Err(WouldFail),
             },
             Code::Entry(index, key, _) => {
                 self.value(key)?;
                 if self.absence(*index).is_some() {
-                    return Err(Fails);
+                    return Err(WouldFail);
                 }
                 Presence::Value
             }
-            Code::Variable(index) if !self.knows => self.variables[*index],
+            Code::Variable(index) if !self.is_guarded => self.variables[*index],
             Code::Variable(_) => Presence::Value,
             Code::Member(of, ..) => match self.value(of)? {
-                Presence::Null => return Err(Fails),
+                Presence::Null => return Err(WouldFail),
                 Presence::Nothing => Presence::Nothing,
                 _ => Presence::Value,
             },
             Code::Index(parts, _) => {
                 self.value(&parts.1)?;
                 match self.value(&parts.0)? {
-                    Presence::Null => return Err(Fails),
+                    Presence::Null => return Err(WouldFail),
                     Presence::NullElements => Presence::Null,
                     found => found,
                 }
             }
-            Code::Optional(member) if self.ask(member)? => Presence::Nothing,
+            Code::Optional(member) if self.check_presence_test(member)? => Presence::Nothing,
             Code::Optional(_) => Presence::Value,
             Code::Has(member) => {
-                self.asks |= self.ask(member)?;
+                self.asks |= self.check_presence_test(member)?;
                 Presence::Value
             }
             Code::Not(operand, _) | Code::Negative(operand, _) => self.check_non_null(operand)?,
             Code::Matches(parts, _) => self.check_non_null(&parts.0)?,
-            Code::All(parts, _) | Code::Any(parts, _) => self.decide(parts)?,
+            Code::All(parts, _) | Code::Any(parts, _) => self.check_logical(parts)?,
             Code::Chain(first, rest, _) => self.chain(first, rest)?,
             Code::Compare(relation, operands, _) => self.compare(*relation, &operands.0, &operands.1)?,
             Code::Choice(parts, _) => {
@@ -141,7 +141,7 @@ impl Check<'_> {
                     let is_null = self.value(argument)? == Presence::Null;
                     let needs_value = index == 0 || function.name == "merge";
                     if is_null && needs_value && !ACCEPT_NULL.contains(&function.name) {
-                        return Err(Fails);
+                        return Err(WouldFail);
                     }
                 }
                 if function.name == "hasValue" {
@@ -163,33 +163,33 @@ impl Check<'_> {
     }
 
     fn absence(&self, index: usize) -> Option<Absence> {
-        if self.knows { None } else { (self.absence)(&self.names[index]) }
+        if self.is_guarded { None } else { (self.absence)(&self.names[index]) }
     }
 
     /// Checks code whose value must not be null.
-    fn check_non_null(&mut self, code: &Code) -> Result<Presence, Fails> {
-        if self.value(code)? == Presence::Null { Err(Fails) } else { Ok(Presence::Value) }
+    fn check_non_null(&mut self, code: &Code) -> Result<Presence, WouldFail> {
+        if self.value(code)? == Presence::Null { Err(WouldFail) } else { Ok(Presence::Value) }
     }
 
     /// Checks the operand of `has` or `.?`. Returns true if the operand is missing.
-    fn ask(&mut self, member: &Code) -> Result<bool, Fails> {
+    fn check_presence_test(&mut self, member: &Code) -> Result<bool, WouldFail> {
         match member {
             Code::Fact(index, _) => Ok(self.absence(*index).is_some()),
             Code::Entry(index, key, _) => {
                 self.value(key)?;
                 Ok(self.absence(*index).is_some())
             }
-            Code::Member(of, ..) | Code::Optional(of) => self.ask(of),
+            Code::Member(of, ..) | Code::Optional(of) => self.check_presence_test(of),
             Code::Index(parts, _) => {
                 self.value(&parts.1)?;
-                self.ask(&parts.0)
+                self.check_presence_test(&parts.0)
             }
             _ => Ok(self.value(member)? != Presence::Value),
         }
     }
 
     /// Checks a condition. Returns true if it tests for the presence of a value.
-    fn check_condition(&mut self, condition: &Code) -> Result<bool, Fails> {
+    fn check_condition(&mut self, condition: &Code) -> Result<bool, WouldFail> {
         let before = std::mem::take(&mut self.asks);
         let checked = self.check_non_null(condition);
         let asks = self.asks;
@@ -198,33 +198,33 @@ impl Check<'_> {
     }
 
     /// Checks code that is guarded by a condition, which may be a presence test.
-    fn check_guarded(&mut self, asks: bool, code: &Code) -> Result<Presence, Fails> {
-        let before = self.knows;
-        self.knows |= asks;
+    fn check_guarded(&mut self, asks: bool, code: &Code) -> Result<Presence, WouldFail> {
+        let before = self.is_guarded;
+        self.is_guarded |= asks;
         let found = self.value(code);
-        self.knows = before;
+        self.is_guarded = before;
         found
     }
 
     /// Checks the operands of `&&` or `||`. A failing operand is ignored if another one decides the
     /// result, so their order does not matter.
-    fn decide(&mut self, parts: &[Code]) -> Result<Presence, Fails> {
+    fn check_logical(&mut self, parts: &[Code]) -> Result<Presence, WouldFail> {
         let (mut asks, mut fails) = (false, false);
         for part in parts {
             match self.check_condition(part) {
                 Ok(asked) => asks |= asked,
-                Err(Fails) => fails = true,
+                Err(WouldFail) => fails = true,
             }
         }
-        if fails && !asks { Err(Fails) } else { Ok(Presence::Value) }
+        if fails && !asks { Err(WouldFail) } else { Ok(Presence::Value) }
     }
 
-    fn chain(&mut self, first: &Code, rest: &[(Operation, Code)]) -> Result<Presence, Fails> {
+    fn chain(&mut self, first: &Code, rest: &[(Operation, Code)]) -> Result<Presence, WouldFail> {
         let mut sum = self.value(first)?;
         for (_, code) in rest {
             let found = self.value(code)?;
             if sum == Presence::Null || found == Presence::Null {
-                return Err(Fails);
+                return Err(WouldFail);
             }
             if found != Presence::Value {
                 sum = found;
@@ -233,7 +233,7 @@ impl Check<'_> {
         Ok(sum)
     }
 
-    fn compare(&mut self, relation: Relation, left: &Code, right: &Code) -> Result<Presence, Fails> {
+    fn compare(&mut self, relation: Relation, left: &Code, right: &Code) -> Result<Presence, WouldFail> {
         let (left_found, right_found) = (self.value(left)?, self.value(right)?);
         let is_null = |code: &Code| matches!(code, Code::Constant(value) if value.is_null());
         match relation {
@@ -242,16 +242,16 @@ impl Check<'_> {
                     || (is_null(right) && left_found == Presence::Null);
             }
             Relation::In if right_found != Presence::Null => {}
-            _ if left_found == Presence::Null || right_found == Presence::Null => return Err(Fails),
+            _ if left_found == Presence::Null || right_found == Presence::Null => return Err(WouldFail),
             _ => {}
         }
         Ok(Presence::Value)
     }
 
-    fn repeat(&mut self, repeat: &Loop) -> Result<Presence, Fails> {
+    fn repeat(&mut self, repeat: &Loop) -> Result<Presence, WouldFail> {
         let over = self.value(&repeat.over)?;
         if over == Presence::Null {
-            return Err(Fails);
+            return Err(WouldFail);
         }
         let element = if over == Presence::NullElements { Presence::Null } else { Presence::Value };
         let both = [Presence::Value, element];
@@ -261,8 +261,8 @@ impl Check<'_> {
             if let Some(condition) = &repeat.condition {
                 asks = check.check_condition(condition)?;
             }
-            let before = check.knows;
-            check.knows |= asks;
+            let before = check.is_guarded;
+            check.is_guarded |= asks;
             let has_nulls = match repeat.purpose {
                 LoopKind::Map => check.value(&repeat.result).map(|result| result == Presence::Null),
                 LoopKind::Values | LoopKind::Entries => check.value(&repeat.result).map(|_| false),
@@ -273,7 +273,7 @@ impl Check<'_> {
                     check.check_condition(&repeat.result).map(|_| false)
                 }
             };
-            check.knows = before;
+            check.is_guarded = before;
             Ok(if has_nulls? { Presence::NullElements } else { Presence::Value })
         })
     }
@@ -283,8 +283,8 @@ impl Check<'_> {
     fn check_with_variables(
         &mut self,
         variables: &[Presence],
-        check: impl FnOnce(&mut Self) -> Result<Presence, Fails>,
-    ) -> Result<Presence, Fails> {
+        check: impl FnOnce(&mut Self) -> Result<Presence, WouldFail>,
+    ) -> Result<Presence, WouldFail> {
         let (before, asks) = (self.variables.len(), self.asks);
         self.variables.extend(variables);
         let found = check(self);

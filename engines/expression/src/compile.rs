@@ -6,7 +6,7 @@ mod names;
 mod pattern;
 
 pub use call::function_names;
-pub(crate) use hint::{is_words, quotes_for};
+pub(crate) use hint::{looks_like_unquoted_string, quoting_hint};
 
 use crate::{
     Name, Scope, Value,

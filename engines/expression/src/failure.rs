@@ -81,7 +81,7 @@ impl Failure {
     }
 
     /// True if the failure aborts the whole run, even if another operand could decide the result.
-    pub(crate) fn ends_run(&self) -> bool {
+    pub(crate) fn aborts_run(&self) -> bool {
         matches!(self.0.reason, Reason::Cost | Reason::Cancelled)
     }
 

@@ -42,7 +42,7 @@ enum Style {
 type Run = fn(&[Value], &mut Cost<'_>) -> Result<Value, Failure>;
 
 /// Returns a function that is called as `value.name(…)`.
-const fn of_value(name: &'static str, min: usize, max: usize, run: Run) -> Function {
+const fn method_function(name: &'static str, min: usize, max: usize, run: Run) -> Function {
     Function { name, style: Style::Method, counts: (min, max), run }
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn global(name: &str) -> Option<&'static Function> {
 }
 
 /// True for a function namespace, such as `math` in `math.ceil`.
-pub(crate) fn is_space(name: &str) -> bool {
+pub(crate) fn is_namespace(name: &str) -> bool {
     matches!(name, "cel" | "lists" | "math" | "optional" | "strings")
 }
 

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use crate::{
     Absence, AbsenceEffect, Facts, Failure, Name, Problem, Scope, Value, absence,
     code::Code,
-    compile::{Embedding, compile, is_words, quotes_for},
+    compile::{Embedding, compile, looks_like_unquoted_string, quoting_hint},
     cost::{Cost, CostLimit},
     run::Run,
     syntax::{SourceError, parse},
@@ -146,8 +146,8 @@ fn explain(error: SourceError, text: &str, scope: &Scope) -> SourceError {
         return SourceError::new(0, "this field is an expression: leave out the braces");
     }
     let is_known = scope.names().iter().any(|name| trimmed.starts_with(name.root()));
-    if is_words(trimmed) && !is_known {
-        return SourceError::new(0, quotes_for(trimmed));
+    if looks_like_unquoted_string(trimmed) && !is_known {
+        return SourceError::new(0, quoting_hint(trimmed));
     }
     error
 }

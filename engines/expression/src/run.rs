@@ -74,8 +74,8 @@ impl Run<'_, '_> {
                 let number = number.and_then(Number::negate);
                 number.map(Value::from).map_err(|message| Failure::invalid(message).at(*at))
             }
-            Code::All(parts, at) => self.decide(parts, false, *at),
-            Code::Any(parts, at) => self.decide(parts, true, *at),
+            Code::All(parts, at) => self.short_circuit(parts, false, *at),
+            Code::Any(parts, at) => self.short_circuit(parts, true, *at),
             Code::Chain(first, rest, at) => self.chain(first, rest, *at),
             Code::Compare(relation, operands, at) => {
                 let left = self.value(&operands.0)?;
@@ -143,13 +143,13 @@ impl Run<'_, '_> {
 
     /// Evaluates `&&` (short-circuits on false) or `||` (on true). As in all CEL implementations, a
     /// failure is ignored if another operand decides the result.
-    fn decide(&mut self, parts: &[Code], decisive: bool, at: Span) -> Result<Value, Failure> {
+    fn short_circuit(&mut self, parts: &[Code], decisive: bool, at: Span) -> Result<Value, Failure> {
         let mut failure = None;
         for part in parts {
             match self.boolean(part, at) {
                 Ok(value) if value == decisive => return Ok(decisive.into()),
                 Ok(_) => {}
-                Err(error) if error.ends_run() => return Err(error),
+                Err(error) if error.aborts_run() => return Err(error),
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
@@ -208,11 +208,11 @@ impl Run<'_, '_> {
 
     fn fact(&mut self, index: usize) -> Result<Option<Value>, Failure> {
         let value = self.facts.value(&self.names[index]);
-        self.count_new(value)
+        self.charge_new_value(value)
     }
 
     /// Charges the memory of a newly allocated value, such as the request path.
-    fn count_new(&mut self, value: Option<Value>) -> Result<Option<Value>, Failure> {
+    fn charge_new_value(&mut self, value: Option<Value>) -> Result<Option<Value>, Failure> {
         match value.as_ref().map(|value| &value.0) {
             Some(Kind::Long(text)) if Arc::strong_count(text) == 1 => self.cost.spend_memory(text.len())?,
             Some(Kind::List(elements)) if Arc::strong_count(elements) == 1 => {
@@ -236,7 +236,7 @@ impl Run<'_, '_> {
                 let name = &self.names[*index];
                 self.cost.spend_reading(self.facts.search_size(name) + key.len())?;
                 let entry = self.facts.entry(name, &key).map_err(|failure| failure.at(*at))?;
-                self.count_new(entry)
+                self.charge_new_value(entry)
             }
             Code::Member(of, name, _) => {
                 let of = self.find(of)?;

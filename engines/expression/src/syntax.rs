@@ -4,7 +4,7 @@ mod lexer;
 mod literal;
 mod parser;
 
-pub(crate) use lexer::end_in_braces;
+pub(crate) use lexer::find_closing_brace;
 pub(crate) use parser::parse;
 
 use crate::{Problem, Value, failure::Span, value::Operation};

@@ -6,7 +6,7 @@ use crate::{
     Facts, Failure, Name, Problem, Program, Scope, TEXT_MAX, Value,
     compile::Embedding,
     cost::{Cost, CostLimit},
-    syntax::{SourceError, end_in_braces},
+    syntax::{SourceError, find_closing_brace},
 };
 
 /// Text with expressions in braces, such as `/users/{body.id}`. A literal brace is written twice. So
@@ -49,8 +49,8 @@ impl Template {
             if sign == "}" {
                 return Err(problem(brace, "no expression begins before this brace; write `}}` for a brace"));
             }
-            let end =
-                end_in_braces(&text[at..]).map_err(|error| problem(at + error.offset, &error.message))?;
+            let end = find_closing_brace(&text[at..])
+                .map_err(|error| problem(at + error.offset, &error.message))?;
             if !literal.is_empty() {
                 parts.push(Part::Literal(std::mem::take(&mut literal).into()));
             }

@@ -53,7 +53,7 @@ impl<'c> Compiler<'c> {
         };
         // `math.ceil(x)` is a function, unless there is a variable or name `math`.
         if let Form::Name(space) = &target.form
-            && function::is_space(space)
+            && function::is_namespace(space)
             && !self.variables.contains(&space.as_str())
             && !self.scope.names().iter().any(|known| known.root() == space)
         {

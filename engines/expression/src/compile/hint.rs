@@ -26,8 +26,8 @@ impl Compiler<'_> {
         }
         let has_member = after.starts_with(['.', '[']);
         if self.embedding == Embedding::Field && !has_member {
-            return if is_words(self.text) && self.names.is_empty() {
-                format!("unknown name `{}`; {}", self.text, quotes_for(self.text))
+            return if looks_like_unquoted_string(self.text) && self.names.is_empty() {
+                format!("unknown name `{}`; {}", self.text, quoting_hint(self.text))
             } else {
                 format!("unknown name `{word}`; a text needs quotes: '{word}'")
             };
@@ -62,7 +62,7 @@ fn is_in_word(character: char) -> bool {
 }
 
 /// True if an expression looks like an unquoted string, such as `blue pen` or `application/json`.
-pub(crate) fn is_words(text: &str) -> bool {
+pub(crate) fn looks_like_unquoted_string(text: &str) -> bool {
     text.starts_with(char::is_alphabetic)
         && text
             .chars()
@@ -70,6 +70,6 @@ pub(crate) fn is_words(text: &str) -> bool {
 }
 
 /// Returns a hint on how to quote a string. YAML strips the outer quotes.
-pub(crate) fn quotes_for(text: &str) -> String {
+pub(crate) fn quoting_hint(text: &str) -> String {
     format!("a text needs two pairs of quotes in YAML: \"'{text}'\"")
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The result of resolving a name or member.
-enum Meaning {
+enum Resolution {
     Value(Code),
     /// A lookup name, whose entries are fetched one at a time, by its index in the scope.
     Lookup(usize),
@@ -29,7 +29,7 @@ impl<'c> Compiler<'c> {
     /// Compiles `key in of`.
     pub(super) fn contains(&mut self, key: &'c Tree, of: &'c Tree, at: Span) -> Code {
         match self.resolve(of) {
-            Meaning::Lookup(index) => {
+            Resolution::Lookup(index) => {
                 let key = self.boxed(key);
                 Code::Has(Box::new(Code::Entry(self.name(index), key, of.at)))
             }
@@ -40,36 +40,36 @@ impl<'c> Compiler<'c> {
         }
     }
 
-    fn value_of(&mut self, meaning: Meaning, at: Span) -> Code {
+    fn value_of(&mut self, meaning: Resolution, at: Span) -> Code {
         match meaning {
-            Meaning::Value(code) => code,
-            Meaning::Lookup(index) => {
+            Resolution::Value(code) => code,
+            Resolution::Lookup(index) => {
                 let name = self.scope.names()[index].as_str();
                 self.report_error(at, format!("`{name}` is only for one entry at a time: {name}['NAME']"))
             }
-            Meaning::Group(name) => {
+            Resolution::Group(name) => {
                 let members = self.members(&name).join(", ");
                 self.report_error(at, format!("`{name}` has no value; use one of its members: {members}"))
             }
         }
     }
 
-    fn resolve(&mut self, tree: &'c Tree) -> Meaning {
+    fn resolve(&mut self, tree: &'c Tree) -> Resolution {
         let at = tree.at;
         match &tree.form {
             Form::Name(name) => self.root(name, at),
             Form::Member { of, name, is_optional } => match self.resolve(of) {
-                Meaning::Value(of) => {
+                Resolution::Value(of) => {
                     optional(Code::Member(Box::new(of), name.as_str().into(), at), *is_optional)
                 }
-                Meaning::Lookup(index) => {
+                Resolution::Lookup(index) => {
                     let key = Code::Constant(name.as_str().into());
                     optional(Code::Entry(self.name(index), Box::new(key), at), *is_optional)
                 }
-                Meaning::Group(group) => self.member_of_group(&group, name, *is_optional, at),
+                Resolution::Group(group) => self.member_of_group(&group, name, *is_optional, at),
             },
             Form::Index { of, key, is_optional } => match self.resolve(of) {
-                Meaning::Value(of) => {
+                Resolution::Value(of) => {
                     let code = match self.code(key) {
                         Code::Constant(value) if value.as_text().is_some() => {
                             Code::Member(Box::new(of), value.as_text().unwrap_or_default().into(), at)
@@ -78,43 +78,43 @@ impl<'c> Compiler<'c> {
                     };
                     optional(code, *is_optional)
                 }
-                Meaning::Lookup(index) => {
+                Resolution::Lookup(index) => {
                     let key = self.boxed(key);
                     optional(Code::Entry(self.name(index), key, at), *is_optional)
                 }
-                Meaning::Group(group) => match &key.form {
+                Resolution::Group(group) => match &key.form {
                     Form::Literal(value) if value.as_text().is_some() => {
                         let name = value.as_text().unwrap_or_default();
                         self.member_of_group(&group, &name, *is_optional, at)
                     }
                     _ => {
                         let message = format!("the members of `{group}` need fixed names: {group}.NAME");
-                        Meaning::Value(self.report_error(at, message))
+                        Resolution::Value(self.report_error(at, message))
                     }
                 },
             },
-            _ => Meaning::Value(self.code(tree)),
+            _ => Resolution::Value(self.code(tree)),
         }
     }
 
-    fn root(&mut self, name: &str, at: Span) -> Meaning {
+    fn root(&mut self, name: &str, at: Span) -> Resolution {
         if let Some(index) = self.variables.iter().rposition(|variable| *variable == name) {
-            return Meaning::Value(Code::Variable(index));
+            return Resolution::Value(Code::Variable(index));
         }
         if let Some(meaning) = self.resolve_name(name, at) {
             return meaning;
         }
         if let Some(known) = Type::from_name(name) {
-            return Meaning::Value(Code::Constant(Value(Kind::Type(known))));
+            return Resolution::Value(Code::Constant(Value(Kind::Type(known))));
         }
         let message = self.unknown_name(name, at);
-        Meaning::Value(self.report_error(at, message))
+        Resolution::Value(self.report_error(at, message))
     }
 
-    fn member_of_group(&mut self, group: &str, name: &str, is_optional: bool, at: Span) -> Meaning {
+    fn member_of_group(&mut self, group: &str, name: &str, is_optional: bool, at: Span) -> Resolution {
         let full = format!("{group}.{name}");
         match self.resolve_name(&full, at) {
-            Some(Meaning::Value(code)) => return optional(code, is_optional),
+            Some(Resolution::Value(code)) => return optional(code, is_optional),
             Some(meaning) => return meaning,
             None => {}
         }
@@ -123,20 +123,20 @@ impl<'c> Compiler<'c> {
             Some(meant) => format!("did you mean `{group}.{meant}`?"),
             None => format!("its members are {}", members.join(", ")),
         };
-        Meaning::Value(self.report_error(at, format!("`{group}` has no member `{name}`; {hint}")))
+        Resolution::Value(self.report_error(at, format!("`{group}` has no member `{name}`; {hint}")))
     }
 
     /// Resolves a full name, or a prefix of dotted names.
-    fn resolve_name(&mut self, full: &str, at: Span) -> Option<Meaning> {
+    fn resolve_name(&mut self, full: &str, at: Span) -> Option<Resolution> {
         let names = self.scope.names();
         if let Some(name) = names.iter().find(|name| name.as_str() == full) {
             return Some(match name.is_lookup() {
-                true => Meaning::Lookup(name.index()),
-                false => Meaning::Value(Code::Fact(self.name(name.index()), at)),
+                true => Resolution::Lookup(name.index()),
+                false => Resolution::Value(Code::Fact(self.name(name.index()), at)),
             });
         }
         let is_group = |name: &str| name.strip_prefix(full).is_some_and(|rest| rest.starts_with('.'));
-        names.iter().any(|name| is_group(name.as_str())).then(|| Meaning::Group(full.to_owned()))
+        names.iter().any(|name| is_group(name.as_str())).then(|| Resolution::Group(full.to_owned()))
     }
 
     /// Returns the members of a group, each once.
@@ -160,6 +160,6 @@ impl<'c> Compiler<'c> {
     }
 }
 
-fn optional(code: Code, is_optional: bool) -> Meaning {
-    Meaning::Value(if is_optional { Code::Optional(Box::new(code)) } else { code })
+fn optional(code: Code, is_optional: bool) -> Resolution {
+    Resolution::Value(if is_optional { Code::Optional(Box::new(code)) } else { code })
 }

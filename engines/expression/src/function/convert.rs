@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Function, free_function, number, of_value, wrong_type};
+use super::{Function, free_function, method_function, number, wrong_type};
 use crate::{
     Failure, Value,
     cost::Cost,
@@ -17,13 +17,13 @@ pub(super) const FUNCTIONS: [Function; 10] = [
     free_function("int", 1, 1, to_int),
     free_function("uint", 1, 1, to_uint),
     free_function("size", 1, 1, size),
-    of_value("size", 0, 0, size),
+    method_function("size", 0, 0, size),
     free_function("string", 1, 1, to_string),
     free_function("type", 1, 1, |values, _| Ok(Value(Kind::Type(values[0].type_of())))),
 ];
 
 #[cold]
-fn not_a(what: &str) -> Failure {
+fn conversion_failure(what: &str) -> Failure {
     Failure::invalid(format!("this text is not {what}"))
 }
 
@@ -35,7 +35,7 @@ fn to_bool(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     match value.read_text(cost)?.as_deref() {
         Some("true" | "True" | "TRUE" | "t" | "1") => Ok(true.into()),
         Some("false" | "False" | "FALSE" | "f" | "0") => Ok(false.into()),
-        Some(_) => Err(not_a("a boolean")),
+        Some(_) => Err(conversion_failure("a boolean")),
         None => Err(wrong_type(value, "a text")),
     }
 }
@@ -55,7 +55,7 @@ fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
             cost.spend_memory(text.len())?;
             // Some numbers with more than 19 digits are very slow to parse.
             cost.spend(if text.len() > 19 { 1_000 } else { 0 })?;
-            text.parse::<f64>().map(Value::from).map_err(|_| not_a("a number"))
+            text.parse::<f64>().map(Value::from).map_err(|_| conversion_failure("a number"))
         }
         None => Ok(number(&values[0], cost)?.to_double().into()),
     }
@@ -64,7 +64,7 @@ fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 fn to_int(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     if let Some(text) = values[0].read_text(cost)? {
         cost.spend_memory(text.len())?;
-        return text.parse::<i64>().map(Value::from).map_err(|_| not_a("an integer"));
+        return text.parse::<i64>().map(Value::from).map_err(|_| conversion_failure("an integer"));
     }
     let number = match number(&values[0], cost)? {
         Number::Double(value) => Number::Double(value.trunc()),
@@ -77,7 +77,7 @@ fn to_uint(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let value = match values[0].read_text(cost)? {
         Some(text) => {
             cost.spend_memory(text.len())?;
-            text.parse().map_err(|_| not_a("an unsigned integer"))?
+            text.parse().map_err(|_| conversion_failure("an unsigned integer"))?
         }
         None => {
             let number = number(&values[0], cost)?;

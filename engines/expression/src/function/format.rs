@@ -1,13 +1,13 @@
 //! `'%s: %d'.format([a, b])`
 
-use super::{Function, list, number, of_value, text, wrong_type};
+use super::{Function, list, method_function, number, text, wrong_type};
 use crate::{
     Failure, Value,
     cost::Cost,
     value::{Kind, Number},
 };
 
-pub(super) const FUNCTIONS: [Function; 1] = [of_value("format", 1, 1, format)];
+pub(super) const FUNCTIONS: [Function; 1] = [method_function("format", 1, 1, format)];
 
 /// The maximum number of digits after the point.
 const PRECISION_MAX: usize = 100;

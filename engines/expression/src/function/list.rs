@@ -1,6 +1,6 @@
 //! Functions for lists.
 
-use super::{Function, free_function, list, of_value, position, to_integer};
+use super::{Function, free_function, list, method_function, position, to_integer};
 use crate::{
     Failure, Value,
     cost::Cost,
@@ -8,17 +8,17 @@ use crate::{
 };
 
 pub(super) const FUNCTIONS: [Function; 8] = [
-    of_value("distinct", 0, 0, distinct),
-    of_value("first", 0, 0, |values, _| Ok(Value::optional(list(&values[0])?.next()))),
-    of_value("flatten", 0, 1, flatten),
-    of_value("last", 0, 0, |values, cost| {
+    method_function("distinct", 0, 0, distinct),
+    method_function("first", 0, 0, |values, _| Ok(Value::optional(list(&values[0])?.next()))),
+    method_function("flatten", 0, 1, flatten),
+    method_function("last", 0, 0, |values, cost| {
         cost.spend_search(list(&values[0])?.size())?;
         Ok(Value::optional(list(&values[0])?.last()))
     }),
     free_function("lists.range", 1, 1, range),
-    of_value("reverse", 0, 0, reverse),
-    of_value("slice", 2, 2, slice),
-    of_value("sort", 0, 0, sort),
+    method_function("reverse", 0, 0, reverse),
+    method_function("slice", 2, 2, slice),
+    method_function("sort", 0, 0, sort),
 ];
 
 /// Returns the elements of a list, and adds the memory of a new list to the cost.

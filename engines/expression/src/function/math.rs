@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Function, free_function, list, number, of_value, to_integer};
+use super::{Function, free_function, list, method_function, number, to_integer};
 use crate::{
     Failure, Value,
     cost::Cost,
@@ -31,7 +31,7 @@ pub(super) const FUNCTIONS: [Function; 19] = [
     free_function("math.sign", 1, 1, sign),
     free_function("math.sqrt", 1, 1, |values, cost| Ok(number(&values[0], cost)?.to_double().sqrt().into())),
     free_function("math.trunc", 1, 1, |values, cost| round(values, cost, f64::trunc)),
-    of_value("sum", 0, 0, sum),
+    method_function("sum", 0, 0, sum),
 ];
 
 fn absolute(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
-use super::{Function, list, of_value, text, wrong_type};
+use super::{Function, list, method_function, text, wrong_type};
 use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 5] = [
-    of_value("merge", 1, 1, merge),
-    of_value("omit", 1, usize::MAX, |values, cost| filter(values, false, cost)),
-    of_value("parseJson", 0, 0, parse_json),
-    of_value("pick", 1, usize::MAX, |values, cost| filter(values, true, cost)),
-    of_value("toJson", 0, 0, to_json),
+    method_function("merge", 1, 1, merge),
+    method_function("omit", 1, usize::MAX, |values, cost| filter(values, false, cost)),
+    method_function("parseJson", 0, 0, parse_json),
+    method_function("pick", 1, usize::MAX, |values, cost| filter(values, true, cost)),
+    method_function("toJson", 0, 0, to_json),
 ];
 
 fn merge(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {

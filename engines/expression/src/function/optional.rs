@@ -1,18 +1,18 @@
 //! Optional values, as `body.?note` returns them.
 
-use super::{Function, free_function, of_value, wrong_type};
+use super::{Function, free_function, method_function, wrong_type};
 use crate::{Failure, Value, cost::Cost, value::Kind};
 
 pub(super) const FUNCTIONS: [Function; 7] = [
-    of_value("hasValue", 0, 0, |values, _| Ok(inner(&values[0])?.is_some().into())),
+    method_function("hasValue", 0, 0, |values, _| Ok(inner(&values[0])?.is_some().into())),
     free_function("optional.none", 0, 0, |_, _| Ok(Value::optional(None))),
     free_function("optional.of", 1, 1, |values, _| Ok(Value::optional(Some(values[0].clone())))),
     free_function("optional.ofNonZeroValue", 1, 1, |values, cost| {
         Ok(Value::optional((!is_empty(&values[0], cost)?).then(|| values[0].clone())))
     }),
-    of_value("or", 1, 1, |values, _| Ok(values[usize::from(inner(&values[0])?.is_none())].clone())),
-    of_value("orValue", 1, 1, |values, _| Ok(inner(&values[0])?.unwrap_or(&values[1]).clone())),
-    of_value("value", 0, 0, value),
+    method_function("or", 1, 1, |values, _| Ok(values[usize::from(inner(&values[0])?.is_none())].clone())),
+    method_function("orValue", 1, 1, |values, _| Ok(inner(&values[0])?.unwrap_or(&values[1]).clone())),
+    method_function("value", 0, 0, value),
 ];
 
 /// Returns the content of an optional value.

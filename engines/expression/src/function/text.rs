@@ -2,24 +2,30 @@
 
 use std::borrow::Cow;
 
-use super::{Function, free_function, list, of_value, position, text, to_integer, wrong_type};
+use super::{Function, free_function, list, method_function, position, text, to_integer, wrong_type};
 use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 14] = [
-    of_value("charAt", 1, 1, char_at),
-    of_value("contains", 1, 1, |values, cost| search(values, cost, |text, part| text.contains(part))),
-    of_value("endsWith", 1, 1, |values, cost| search(values, cost, |text, part| text.ends_with(part))),
-    of_value("indexOf", 1, 2, |values, cost| index_of(values, cost, false)),
-    of_value("join", 0, 1, join),
-    of_value("lastIndexOf", 1, 2, |values, cost| index_of(values, cost, true)),
-    of_value("lowerAscii", 0, 0, |values, cost| change(values, cost, |text| text.to_ascii_lowercase())),
-    of_value("replace", 2, 3, replace),
-    of_value("split", 1, 2, split),
-    of_value("startsWith", 1, 1, |values, cost| search(values, cost, |text, part| text.starts_with(part))),
+    method_function("charAt", 1, 1, char_at),
+    method_function("contains", 1, 1, |values, cost| search(values, cost, |text, part| text.contains(part))),
+    method_function("endsWith", 1, 1, |values, cost| search(values, cost, |text, part| text.ends_with(part))),
+    method_function("indexOf", 1, 2, |values, cost| index_of(values, cost, false)),
+    method_function("join", 0, 1, join),
+    method_function("lastIndexOf", 1, 2, |values, cost| index_of(values, cost, true)),
+    method_function("lowerAscii", 0, 0, |values, cost| {
+        change(values, cost, |text| text.to_ascii_lowercase())
+    }),
+    method_function("replace", 2, 3, replace),
+    method_function("split", 1, 2, split),
+    method_function("startsWith", 1, 1, |values, cost| {
+        search(values, cost, |text, part| text.starts_with(part))
+    }),
     free_function("strings.quote", 1, 1, |values, cost| change(values, cost, quote)),
-    of_value("substring", 1, 2, substring),
-    of_value("trim", 0, 0, |values, cost| change(values, cost, |text| text.trim().to_owned())),
-    of_value("upperAscii", 0, 0, |values, cost| change(values, cost, |text| text.to_ascii_uppercase())),
+    method_function("substring", 1, 2, substring),
+    method_function("trim", 0, 0, |values, cost| change(values, cost, |text| text.trim().to_owned())),
+    method_function("upperAscii", 0, 0, |values, cost| {
+        change(values, cost, |text| text.to_ascii_uppercase())
+    }),
 ];
 
 fn search(values: &[Value], cost: &mut Cost<'_>, search: fn(&str, &str) -> bool) -> Result<Value, Failure> {

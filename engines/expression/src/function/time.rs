@@ -2,10 +2,10 @@
 
 use jiff::{Timestamp, fmt::strtime, tz::TimeZone};
 
-use super::{Function, number, of_value, text};
+use super::{Function, method_function, number, text};
 use crate::{Failure, Value, cost::Cost};
 
-pub(super) const FUNCTIONS: [Function; 1] = [of_value("formatTime", 1, 2, format_time)];
+pub(super) const FUNCTIONS: [Function; 1] = [method_function("formatTime", 1, 2, format_time)];
 
 /// The maximum length of a format, in bytes.
 const FORMAT_MAX: usize = 256;

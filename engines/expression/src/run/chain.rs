@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The accumulated result of a chain.
-enum Sum {
+enum Accumulator {
     Value(Value),
     /// A string buffer, so that concatenation copies each operand only once.
     Text(String),
@@ -24,42 +24,50 @@ impl Run<'_, '_> {
         rest: &[(Operation, Code)],
         at: Span,
     ) -> Result<Value, Failure> {
-        let mut sum = Sum::Value(self.value(first)?);
+        let mut sum = Accumulator::Value(self.value(first)?);
         for (operation, code) in rest {
             let right = self.value(code)?;
             sum = self.join(sum, *operation, &right).map_err(|failure| failure.at(at))?;
         }
         Ok(match sum {
-            Sum::Value(value) => value,
-            Sum::Text(text) => text.into(),
+            Accumulator::Value(value) => value,
+            Accumulator::Text(text) => text.into(),
         })
     }
 
-    fn join(&mut self, left: Sum, operation: Operation, right: &Value) -> Result<Sum, Failure> {
+    fn join(
+        &mut self,
+        left: Accumulator,
+        operation: Operation,
+        right: &Value,
+    ) -> Result<Accumulator, Failure> {
         let left = match (left, right.read_text(self.cost)?) {
-            (Sum::Text(mut left), Some(right)) if operation == Operation::Add => {
+            (Accumulator::Text(mut left), Some(right)) if operation == Operation::Add => {
                 self.cost.spend_memory(right.len())?;
                 left.push_str(&right);
-                return Ok(Sum::Text(left));
+                return Ok(Accumulator::Text(left));
             }
-            (Sum::Text(left), _) => left.into(),
-            (Sum::Value(left), _) => left,
+            (Accumulator::Text(left), _) => left.into(),
+            (Accumulator::Value(left), _) => left,
         };
         if let (Some(a), Some(b)) = (left.read_number(self.cost)?, right.read_number(self.cost)?) {
-            return a.calculate(operation, b).map(|sum| Sum::Value(sum.into())).map_err(Failure::invalid);
+            return a
+                .calculate(operation, b)
+                .map(|sum| Accumulator::Value(sum.into()))
+                .map_err(Failure::invalid);
         }
         if operation == Operation::Add {
             if let (Some(a), Some(b)) = (left.read_text(self.cost)?, right.read_text(self.cost)?) {
                 self.cost.spend_memory(a.len() + b.len())?;
-                return Ok(Sum::Text([&*a, &*b].concat()));
+                return Ok(Accumulator::Text([&*a, &*b].concat()));
             }
             if let (Some(a), Some(b)) = (left.list(), right.list()) {
                 self.cost.spend_memory((a.size() + b.size()) * size_of::<Value>())?;
-                return Ok(Sum::Value(a.chain(b).collect()));
+                return Ok(Accumulator::Value(a.chain(b).collect()));
             }
             if let (Kind::Bytes(a), Kind::Bytes(b)) = (&left.0, &right.0) {
                 self.cost.spend_memory(a.len() + b.len())?;
-                return Ok(Sum::Value(Value(Kind::Bytes(Arc::new([&***a, &***b].concat())))));
+                return Ok(Accumulator::Value(Value(Kind::Bytes(Arc::new([&***a, &***b].concat())))));
             }
         }
         let verb = match operation {

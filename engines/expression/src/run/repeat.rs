@@ -127,7 +127,7 @@ impl<'r, 'f> Run<'r, 'f> {
                     Ok(value) if value == decisive => return Ok(Some(decisive)),
                     Ok(_) => {}
                     Err(failure) => {
-                        if failure.ends_run() {
+                        if failure.aborts_run() {
                             return Err(failure);
                         }
                         // A failure takes more time than a value.

@@ -167,7 +167,7 @@ fn name_length(text: &str) -> usize {
 
 /// Returns the position of the brace that ends an expression in a template. The text begins after
 /// the opening brace.
-pub(crate) fn end_in_braces(text: &str) -> Result<usize, SourceError> {
+pub(crate) fn find_closing_brace(text: &str) -> Result<usize, SourceError> {
     let mut lexer = Lexer::new(text);
     let mut open = 0_usize;
     loop {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use crate::{Value, value::Kind};
 
 /// An error: its position and message.
-type Wrong = (usize, &'static str);
+type LiteralError = (usize, &'static str);
 
 /// Parses the string or bytes literal at the start of `text`, such as `'a'`, `r"\d"` or `b'''…'''`.
 /// Returns its value and length, or `None` if there is no such literal.
-pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, Wrong> {
+pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError> {
     let prefix = text.bytes().take(2).take_while(|byte| matches!(byte, b'r' | b'R' | b'b' | b'B')).count();
     let is_raw = text[..prefix].contains(['r', 'R']);
     let is_bytes = text[..prefix].contains(['b', 'B']);

@@ -62,7 +62,7 @@ fn binary(kind: &Kind<'_>) -> Option<(Binary, u8)> {
 }
 
 /// True for `+` and `-`. The other operations have a higher precedence.
-fn is_sum(operation: Operation) -> bool {
+fn is_additive(operation: Operation) -> bool {
     matches!(operation, Operation::Add | Operation::Subtract)
 }
 
@@ -153,7 +153,7 @@ impl<'t> Parser<'t> {
                 (chain, Form::All(parts))
             }
             (Binary::Calculate(operation), Form::Chain(first, mut rest))
-                if rest.first().is_some_and(|(other, _)| is_sum(*other) == is_sum(operation)) =>
+                if rest.first().is_some_and(|(other, _)| is_additive(*other) == is_additive(operation)) =>
             {
                 rest.push((operation, right));
                 (chain, Form::Chain(first, rest))

@@ -20,12 +20,12 @@ pub(crate) struct Index {
 }
 
 /// Up to this many values, a linear search is faster than hashing.
-const FEW: usize = 8;
+const LINEAR_SEARCH_MAX: usize = 8;
 
 impl Index {
     /// Returns the position of an equal value.
     pub(crate) fn find(&self, value: &Value, cost: &mut Cost<'_>) -> Result<Option<usize>, Failure> {
-        if self.values.len() <= FEW {
+        if self.values.len() <= LINEAR_SEARCH_MAX {
             for (position, own) in self.values.iter().enumerate() {
                 cost.spend(1)?;
                 if own.equals(value, cost)? {
@@ -48,8 +48,8 @@ impl Index {
         cost.spend(4)?;
         self.values.push(value);
         let new = match self.values.len() {
-            0..=FEW => return Ok(()),
-            count if count == FEW + 1 => 0,
+            0..=LINEAR_SEARCH_MAX => return Ok(()),
+            count if count == LINEAR_SEARCH_MAX + 1 => 0,
             count => count - 1,
         };
         for position in new..self.values.len() {

@@ -30,7 +30,7 @@ impl Number {
     /// Reads a number of a JSON document. Integers with more than 64 bits become doubles.
     pub(crate) fn from_json(raw: &[u8]) -> Self {
         if raw.len() > DIGITS_MAX {
-            return Self::Double(read_long(raw));
+            return Self::Double(parse_long_number(raw));
         }
         let text = std::str::from_utf8(raw).unwrap_or_default();
         if let Ok(value) = text.parse() {
@@ -39,7 +39,11 @@ impl Number {
         if let Ok(value) = text.parse() {
             return Self::Uint(value);
         }
-        Self::Double(if raw.len() == DIGITS_MAX { read_long(raw) } else { text.parse().unwrap_or(f64::NAN) })
+        Self::Double(if raw.len() == DIGITS_MAX {
+            parse_long_number(raw)
+        } else {
+            text.parse().unwrap_or(f64::NAN)
+        })
     }
 
     /// Estimates the ticks to format a double. Finding the shortest digits is slow for some very
@@ -154,14 +158,14 @@ impl Number {
         match self {
             Self::Int(value) => text.extend_from_slice(itoa::Buffer::new().format(value).as_bytes()),
             Self::Uint(value) => text.extend_from_slice(itoa::Buffer::new().format(value).as_bytes()),
-            Self::Double(value) => text.extend_from_slice(double_text(value).as_bytes()),
+            Self::Double(value) => text.extend_from_slice(format_double(value).as_bytes()),
         }
     }
 }
 
 /// Parses a long number from its first 19 digits. With all digits, some numbers would take 500
 /// times as long, and the result differs at most in the last bit.
-fn read_long(raw: &[u8]) -> f64 {
+fn parse_long_number(raw: &[u8]) -> f64 {
     let (digits, exponent) = match raw.iter().position(|byte| matches!(byte, b'e' | b'E')) {
         Some(at) => (&raw[..at], std::str::from_utf8(&raw[at + 1..]).unwrap_or_default()),
         None => (raw, "0"),
@@ -187,7 +191,7 @@ fn read_long(raw: &[u8]) -> f64 {
 }
 
 /// Returns the shortest text that round-trips. Whole numbers have no fraction: `3`.
-fn double_text(value: f64) -> String {
+fn format_double(value: f64) -> String {
     let size = value.abs();
     if value.is_infinite() {
         return if value > 0.0 { "Infinity" } else { "-Infinity" }.to_owned();

@@ -6,7 +6,7 @@ use super::{Draft, Entry, Part};
 use crate::{Failure, Spelling, Step, cost::Cost, json::decode};
 
 /// The names of the changed members of an object.
-struct Edited<'e> {
+struct EditedNames<'e> {
     names: &'e [Box<str>],
     spelling: Spelling,
 }
@@ -21,11 +21,11 @@ impl Draft<'_> {
         spelling: Spelling,
         cost: &mut Cost<'_>,
     ) -> Result<(), Failure> {
-        Edited { names, spelling }.clean(&mut self.0, path, true, cost)
+        EditedNames { names, spelling }.clean(&mut self.0, path, true, cost)
     }
 }
 
-impl Edited<'_> {
+impl EditedNames<'_> {
     /// Follows the rest of a path. `is_exact` is true while the edit itself takes this branch.
     fn clean(
         &self,
@@ -56,7 +56,7 @@ impl Edited<'_> {
                 }
             }
             Some((Step::Member(name), rest)) => {
-                cost.spend(work(entries))?;
+                cost.spend(comparison_ticks(entries))?;
                 for entry in entries {
                     let sent = entry.name();
                     let (is_alike, is_same) = (self.spelling.matches(&sent, name), *sent == **name);
@@ -66,7 +66,7 @@ impl Edited<'_> {
                 }
             }
             None => {
-                cost.spend(work(entries).saturating_mul(self.names.len() as u64))?;
+                cost.spend(comparison_ticks(entries).saturating_mul(self.names.len() as u64))?;
                 entries.retain(|entry| {
                     let sent = entry.name();
                     !self.names.iter().any(|name| self.spelling.matches(&sent, name))
@@ -79,7 +79,7 @@ impl Edited<'_> {
 }
 
 /// Returns the cost in ticks of comparing all member names with one name.
-fn work(entries: &[Entry<'_>]) -> u64 {
+fn comparison_ticks(entries: &[Entry<'_>]) -> u64 {
     let bytes = |entry: &Entry<'_>| {
         entry.new_name.as_ref().map_or((entry.name.1 - entry.name.0) as usize, |name| name.len())
     };
