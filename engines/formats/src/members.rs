@@ -21,7 +21,7 @@ pub(crate) const NAME_BYTES: usize = 256;
 pub(crate) const VALUE_BYTES: usize = 64;
 
 /// Up to this many names, a linear search is faster than hashing.
-const FEW: usize = 8;
+const LINEAR_SEARCH_MAX: usize = 8;
 
 impl<'a, V> Members<'a, V> {
     pub(crate) fn new() -> Self {
@@ -36,8 +36,8 @@ impl<'a, V> Members<'a, V> {
         }
         let new = self.groups.len();
         self.groups.push((name, smallvec![value]));
-        if new >= FEW {
-            let first = if new == FEW { 0 } else { new };
+        if new >= LINEAR_SEARCH_MAX {
+            let first = if new == LINEAR_SEARCH_MAX { 0 } else { new };
             let names = self.groups[first..].iter().zip(first..);
             self.indexes.extend(names.map(|((name, _), index)| (name.clone(), index)));
         }
@@ -49,7 +49,7 @@ impl<'a, V> Members<'a, V> {
         if self.groups[last].0 == name {
             return Some(last);
         }
-        if self.groups.len() <= FEW {
+        if self.groups.len() <= LINEAR_SEARCH_MAX {
             return self.groups.iter().position(|(own, _)| own == name);
         }
         self.indexes.get(name).copied()
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn many_names_are_found_again() {
-        for count in [1, FEW, FEW + 1, 1_000] {
+        for count in [1, LINEAR_SEARCH_MAX, LINEAR_SEARCH_MAX + 1, 1_000] {
             let mut members = Members::new();
             for round in 0..2 {
                 for number in 0..count {

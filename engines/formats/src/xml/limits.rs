@@ -20,7 +20,7 @@ const NODE_BYTES: usize = 56;
 
 /// An element whose end tag is still to come.
 #[derive(Default)]
-struct Open<'x> {
+struct OpenElement<'x> {
     /// The number of namespace declarations in scope.
     namespaces: usize,
     /// The name of its last child.
@@ -31,7 +31,7 @@ struct Open<'x> {
     inner_bytes: usize,
 }
 
-impl<'x> Open<'x> {
+impl<'x> OpenElement<'x> {
     fn add_child(&mut self, name: &'x [u8]) {
         self.bytes += if self.child == name { VALUE_BYTES } else { NAME_BYTES };
         self.child = name;
@@ -46,16 +46,16 @@ impl<'x> Open<'x> {
 /// Checks a document against the limits, and returns the memory for its tree and its conversion, in
 /// bytes. This covers only the part before the first syntax error, which `roxmltree` reports.
 pub(super) fn check(xml: &[u8]) -> Result<usize, InvalidXml> {
-    let (mut current, mut outer) = (Open::default(), Vec::<Open<'_>>::new());
+    let (mut current, mut outer) = (OpenElement::default(), Vec::<OpenElement<'_>>::new());
     let (mut at, mut copies, mut markups, mut nodes, mut attributes) = (0, 0, 0, 0, 0);
     while let Some(found) = memchr(b'<', &xml[at..]) {
         let markup = &xml[at + found..];
         markups += 1;
         nodes += usize::from(found > 0) + usize::from(!markup.starts_with(b"</"));
         let length = match markup {
-            [b'<', b'!', b'-', b'-', ..] => length(markup, 4, b"-->"),
-            [b'<', b'!', ..] => length(markup, 9, b"]]>"),
-            [b'<', b'?', ..] => length(markup, 2, b"?>"),
+            [b'<', b'!', b'-', b'-', ..] => markup_length(markup, 4, b"-->"),
+            [b'<', b'!', ..] => markup_length(markup, 9, b"]]>"),
+            [b'<', b'?', ..] => markup_length(markup, 2, b"?>"),
             [b'<', b'/', ..] => {
                 if let Some(mut parent) = outer.pop() {
                     parent.close_child(&current);
@@ -78,8 +78,11 @@ pub(super) fn check(xml: &[u8]) -> Result<usize, InvalidXml> {
                 attributes += tag.attributes + tag.namespaces;
                 let mut words = markup[..tag.length].split(|byte| matches!(byte, 0..=b' ' | b'/' | b'>'));
                 current.add_child(words.next().unwrap_or_default());
-                let child =
-                    Open { namespaces: declared, bytes: tag.attributes * NAME_BYTES, ..Open::default() };
+                let child = OpenElement {
+                    namespaces: declared,
+                    bytes: tag.attributes * NAME_BYTES,
+                    ..OpenElement::default()
+                };
                 if tag.is_empty {
                     current.close_child(&child);
                 } else if outer.len() < LEVELS_MAX {
@@ -106,7 +109,7 @@ fn end_tag_length(markup: &[u8]) -> usize {
 }
 
 /// Returns the length of a comment, a processing instruction or a CDATA section.
-fn length(markup: &[u8], start: usize, end: &[u8]) -> Option<usize> {
+fn markup_length(markup: &[u8], start: usize, end: &[u8]) -> Option<usize> {
     Some(start + memmem::find(markup.get(start..)?, end)? + end.len())
 }
 
