@@ -53,7 +53,7 @@ impl Binding {
     /// True if a message, or its field with index `part`, is a single `google.api.HttpBody`.
     pub(crate) fn is_http_body(&self, message: &Message, part: Option<usize>) -> bool {
         let Some(field) = part.map(|index| &message.fields[index]) else { return message.is_http_body() };
-        field.shape == Shape::Single && self.types.of_field(field).is_some_and(Message::is_http_body)
+        field.shape == Shape::Single && self.types.message_type(field).is_some_and(Message::is_http_body)
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Rule {
 
 impl Rule {
     /// Returns the HTTP rules of a method. A method without rules gets its gRPC path.
-    pub(crate) fn of_method(method: &MethodDescriptor) -> Vec<Self> {
+    pub(crate) fn for_method(method: &MethodDescriptor) -> Vec<Self> {
         let options = method.options();
         let extension = method.parent_pool().get_extension_by_name("google.api.http");
         let option = extension.filter(|extension| options.has_extension(extension));

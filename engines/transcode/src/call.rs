@@ -77,7 +77,7 @@ impl Call {
             let start = output.len();
             let mut encoder = Encoder::new(&binding.types, &mut output, options.has_strict_names);
             encoder.write(binding.input(), part, source, parameters)?;
-            Ok(frame::insert_head(&mut output, start)?)
+            Ok(frame::insert_header(&mut output, start)?)
         };
         let is_stream = binding.method.is_client_streaming();
         if binding.body == Body::None {

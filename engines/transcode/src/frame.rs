@@ -11,7 +11,7 @@ use crate::{
 const HEAD: usize = 5;
 
 /// Turns all bytes from `start` on into a frame.
-pub(crate) fn insert_head(output: &mut Output<'_>, start: usize) -> Result<(), Exceeded> {
+pub(crate) fn insert_header(output: &mut Output<'_>, start: usize) -> Result<(), Exceeded> {
     let [a, b, c, d] = u32::try_from(output.len() - start).map_err(|_| Exceeded::Size)?.to_be_bytes();
     output.insert(start, &[0, a, b, c, d])
 }

@@ -154,7 +154,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         let is_value = |message: &Message| message.form == Form::Value;
         let has_value = token != Token::Null
             || field.shape == Shape::Single
-                && (field.is_null_value() || self.types.of_field(field).is_some_and(is_value));
+                && (field.is_null_value() || self.types.message_type(field).is_some_and(is_value));
         self.mark_seen(message, index, has_value || own.is_some(), seen)?;
         match own {
             None if !has_value => Ok(()),
@@ -217,7 +217,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
     /// Appends a field that is set only by the path or the query.
     fn parameter(&mut self, field: &Field, own: &Parameters) -> Result {
         let json = &mut Tokens::default();
-        let written = match (&*own.texts, self.types.of_field(field)) {
+        let written = match (&*own.texts, self.types.message_type(field)) {
             ([], Some(message)) => {
                 self.nested(field, |this| this.unseen_parameters(message, own, &mut SeenFields::new()))
             }
@@ -251,7 +251,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         json: &mut Tokens<'_>,
         own: &Parameters,
     ) -> Result {
-        if let Some(message) = self.types.of_field(field) {
+        if let Some(message) = self.types.message_type(field) {
             return self.nested(field, |this| this.content(message, token, json, own));
         }
         let start = self.output.len();
@@ -289,7 +289,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
     /// Appends map entries from an opened object. For a repeated key, the service takes the last
     /// value, as JSON parsers do.
     fn map(&mut self, field: &Field, json: &mut Tokens<'_>) -> Result {
-        let fields = self.types.of_field(field).and_then(|entry| entry.field(1).zip(entry.field(2)));
+        let fields = self.types.message_type(field).and_then(|entry| entry.field(1).zip(entry.field(2)));
         let (key, value) = fields.ok_or_else(|| Violation::new("is not a valid map in the schema"))?;
         while let Some((name, token)) = self.next_member(json)? {
             let written = self.nested(field, |this| {

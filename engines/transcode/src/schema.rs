@@ -111,7 +111,7 @@ impl Schema {
         let mut problems = Vec::new();
         let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         for method in methods {
-            for rule in Rule::of_method(&method) {
+            for rule in Rule::for_method(&method) {
                 if bindings.len() == BINDINGS_MAX {
                     return Err(vec![format!("the methods may have at most {BINDINGS_MAX} paths")]);
                 }

@@ -10,13 +10,13 @@ pub(crate) struct Table {
     literals: HashMap<Box<str>, Table>,
     one: Option<Box<Table>>,
     /// Templates that continue with `**`, with their literal suffixes, longest first.
-    rests: Vec<(Vec<Box<str>>, End)>,
-    ends: Vec<End>,
+    wildcard_tails: Vec<(Vec<Box<str>>, Leaf)>,
+    ends: Vec<Leaf>,
 }
 
 /// A trie leaf: the route that ends at this node.
 #[derive(Debug)]
-struct End {
+struct Leaf {
     /// `*` means any method.
     method: Box<str>,
     verb: Option<Box<str>>,
@@ -35,7 +35,7 @@ struct Search<'s> {
 impl Table {
     /// Adds a template. Fails with the index of an earlier one with the same path and method.
     pub(crate) fn add(&mut self, method: &str, template: &Template, number: usize) -> Result<(), usize> {
-        let (mut table, end) = (self, End { method: method.into(), verb: template.verb.clone(), number });
+        let (mut table, end) = (self, Leaf { method: method.into(), verb: template.verb.clone(), number });
         for (at, segment) in template.segments.iter().enumerate() {
             table = match segment {
                 Segment::Literal(text) => table.literals.entry(text.clone()).or_default(),
@@ -46,13 +46,15 @@ impl Table {
                         Segment::One | Segment::Rest => None,
                     });
                     let texts: Vec<_> = texts.collect();
-                    if let Some((_, other)) =
-                        table.rests.iter().find(|(others, other)| *others == texts && other.is_same(&end))
+                    if let Some((_, other)) = table
+                        .wildcard_tails
+                        .iter()
+                        .find(|(others, other)| *others == texts && other.is_same(&end))
                     {
                         return Err(other.number);
                     }
-                    table.rests.push((texts, end));
-                    table.rests.sort_by_key(|(texts, _)| std::cmp::Reverse(texts.len()));
+                    table.wildcard_tails.push((texts, end));
+                    table.wildcard_tails.sort_by_key(|(texts, _)| std::cmp::Reverse(texts.len()));
                     return Ok(());
                 }
             };
@@ -102,11 +104,11 @@ impl Table {
             path.len() >= texts.len()
                 && path[path.len() - texts.len()..].iter().zip(texts).all(|(own, text)| decode(own) == **text)
         };
-        search.choose(self.rests.iter().filter(|(texts, _)| matches(texts)).map(|(_, end)| end))
+        search.choose(self.wildcard_tails.iter().filter(|(texts, _)| matches(texts)).map(|(_, end)| end))
     }
 }
 
-impl End {
+impl Leaf {
     fn is_same(&self, other: &Self) -> bool {
         self.method == other.method && self.verb == other.verb
     }
@@ -114,7 +116,7 @@ impl End {
 
 impl<'s> Search<'s> {
     /// Returns the first template with the verb and method of the request.
-    fn choose(&mut self, ends: impl Iterator<Item = &'s End>) -> Option<usize> {
+    fn choose(&mut self, ends: impl Iterator<Item = &'s Leaf>) -> Option<usize> {
         for end in ends.filter(|end| end.verb.as_deref() == self.verb) {
             if *end.method == *self.method || *end.method == *"*" {
                 return Some(end.number);

@@ -96,7 +96,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
         parts: &[Run<'m>],
         visit: impl FnOnce(&mut Self, &Message, &[Run<'m>]) -> Result<T>,
     ) -> Result<T> {
-        let message = self.types.of_field(field).ok_or(InvalidReply::Message)?;
+        let message = self.types.message_type(field).ok_or(InvalidReply::Message)?;
         let wire_type = if field.is_group { WireType::StartGroup } else { WireType::LengthDelimited };
         let mut runs = Vec::new();
         for part in parts {
@@ -147,7 +147,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
         self.output.spend(VALUE_WORK + message.fields.len())?;
         let count = runs.len();
         if count > 1 {
-            remove_replaced(message, &mut runs);
+            remove_overridden_oneofs(message, &mut runs);
             runs.sort_by_key(|run| run.field);
         }
         self.depth += 1;
@@ -287,7 +287,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
 }
 
 /// Removes the runs of `oneof` fields that a later field of the same `oneof` overrides.
-fn remove_replaced(message: &Message, runs: &mut Vec<Run<'_>>) {
+fn remove_overridden_oneofs(message: &Message, runs: &mut Vec<Run<'_>>) {
     let mut winners = BTreeMap::new();
     runs.reverse();
     runs.retain(|run| {

@@ -83,7 +83,7 @@ impl Types {
     }
 
     /// Returns the type of a field, if it is a message.
-    pub(crate) fn of_field(&self, field: &Field) -> Option<&Message> {
+    pub(crate) fn message_type(&self, field: &Field) -> Option<&Message> {
         self.messages.get(field.message?)
     }
 
@@ -100,7 +100,7 @@ impl Types {
             let message = match last {
                 None => message,
                 Some(field) if field.shape != Shape::Single || indexes.len() == LEVELS_MAX => return None,
-                Some(field) => self.of_field(field)?,
+                Some(field) => self.message_type(field)?,
             };
             let index = message.find(name, has_strict_names)?;
             indexes.push(index);
@@ -110,7 +110,7 @@ impl Types {
     }
 
     fn takes_text(&self, field: &Field) -> bool {
-        self.of_field(field).is_none_or(|message| match message.form {
+        self.message_type(field).is_none_or(|message| match message.form {
             Form::Timestamp | Form::Duration | Form::FieldMask => true,
             Form::Wrapper => message.field(1).is_some_and(|value| value.message.is_none()),
             Form::Object | Form::Empty | Form::Any | Form::Value => false,

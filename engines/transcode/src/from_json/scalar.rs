@@ -53,7 +53,7 @@ impl Encoder<'_, '_> {
 
     /// Converts a path variable, query value or map key to the JSON token for its field.
     pub(super) fn token_for_text<'t>(&self, field: &Field, text: &'t str) -> Token<'t> {
-        let wrapper = self.types.of_field(field).filter(|message| message.form == Form::Wrapper);
+        let wrapper = self.types.message_type(field).filter(|message| message.form == Form::Wrapper);
         match (&wrapper.and_then(|wrapper| wrapper.field(1)).unwrap_or(field).kind, text) {
             (Kind::Bool, "true" | "false") => Token::Bool(text == "true"),
             (Kind::Enum(_), _) if text.parse::<i32>().is_ok() => Token::Number(text),
