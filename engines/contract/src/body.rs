@@ -80,7 +80,7 @@ impl Body {
     }
 
     /// True if validation needs the body's content.
-    pub(crate) fn is_read(&self, content_type: Option<&str>) -> bool {
+    pub(crate) fn needs_content(&self, content_type: Option<&str>) -> bool {
         // A type that is not allowed is a violation only if the body is not empty.
         self.find(content_type).map_or(true, |(_, format)| format != Format::Other)
     }

@@ -18,7 +18,7 @@ pub(crate) enum Direction {
 }
 
 /// Keywords whose value is a schema, or a list of schemas.
-const INNER: [&str; 16] = [
+const SUBSCHEMA_KEYWORDS: [&str; 16] = [
     "items",
     "additionalProperties",
     "not",
@@ -38,10 +38,10 @@ const INNER: [&str; 16] = [
 ];
 
 /// Keywords whose value is an object of schemas.
-const INNER_OBJECTS: [&str; 3] = ["properties", "patternProperties", "dependentSchemas"];
+const SCHEMA_MAP_KEYWORDS: [&str; 3] = ["properties", "patternProperties", "dependentSchemas"];
 
 /// Keywords that are copied unchanged. Unlisted keywords are only annotations.
-const COPIED: [&str; 21] = [
+const COPIED_KEYWORDS: [&str; 21] = [
     "type",
     "enum",
     "const",
@@ -66,7 +66,7 @@ const COPIED: [&str; 21] = [
 ];
 
 /// The maximum `allOf` nesting depth that is searched for members.
-const PARTS_DEPTH_MAX: usize = 4;
+const ALL_OF_DEPTH_MAX: usize = 4;
 
 /// Converted schemas.
 #[derive(Debug)]
@@ -122,15 +122,15 @@ impl<'d> Bundle<'d> {
                 ("allOf", Value::Array(parts)) => {
                     parts.iter().map(|part| self.convert_part(part, whole)).collect()
                 }
-                (own, _) if COPIED.contains(&own) => value.clone(),
-                (own, Value::Object(schemas)) if INNER_OBJECTS.contains(&own) => {
+                (own, _) if COPIED_KEYWORDS.contains(&own) => value.clone(),
+                (own, Value::Object(schemas)) if SCHEMA_MAP_KEYWORDS.contains(&own) => {
                     schemas.iter().map(|(name, schema)| (name.clone(), self.convert_inner(schema))).collect()
                 }
-                (own, _) if INNER_OBJECTS.contains(&own) => value.clone(),
-                (own, Value::Array(schemas)) if INNER.contains(&own) => {
+                (own, _) if SCHEMA_MAP_KEYWORDS.contains(&own) => value.clone(),
+                (own, Value::Array(schemas)) if SUBSCHEMA_KEYWORDS.contains(&own) => {
                     schemas.iter().map(|schema| self.convert_inner(schema)).collect()
                 }
-                (own, _) if INNER.contains(&own) => self.convert_inner(value),
+                (own, _) if SUBSCHEMA_KEYWORDS.contains(&own) => self.convert_inner(value),
                 _ => continue,
             };
             converted.insert(keyword.clone(), value);
@@ -158,7 +158,7 @@ impl<'d> Bundle<'d> {
     fn required_members(&self, schema: &Value, required: &Value) -> Value {
         let Some(names) = required.as_array() else { return required.clone() };
         let is_needed = |name: &&Value| {
-            !name.as_str().is_some_and(|name| self.is_excluded(schema, name, PARTS_DEPTH_MAX))
+            !name.as_str().is_some_and(|name| self.is_excluded(schema, name, ALL_OF_DEPTH_MAX))
         };
         // Real documents repeat names, which JSON Schema does not allow.
         let mut seen = HashSet::new();

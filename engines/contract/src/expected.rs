@@ -13,13 +13,13 @@ use crate::{VIOLATIONS_MAX, Violation};
 /// The maximum length of a name or constant in a description, in characters.
 const TEXT_MAX: usize = 100;
 /// The maximum length of a path, in bytes.
-const PLACE_MAX: usize = 500;
+const LOCATION_BYTES_MAX: usize = 500;
 
 /// Returns the path of a value within another one, such as `body.items[0].price`.
 pub(crate) fn place<'s>(outer: &str, segments: impl Iterator<Item = LocationSegment<'s>>) -> String {
     let mut place = outer.to_owned();
     for segment in segments {
-        if place.len() > PLACE_MAX {
+        if place.len() > LOCATION_BYTES_MAX {
             place.push('…');
             break;
         }

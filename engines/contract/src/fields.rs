@@ -106,7 +106,7 @@ impl Field<'_> {
             }
             ([], _) => self.members(shape, place),
             // Some APIs take an empty string in place of a list.
-            ([""], true) if list.is_some_and(Shape::has_plain) => Ok(plain(shape, "")),
+            ([""], true) if list.is_some_and(Shape::allows_scalar) => Ok(plain(shape, "")),
             (texts, true) if list.is_some() => Ok(texts.iter().map(|text| plain(element, text)).collect()),
             ([text], true) => Ok(plain(shape, text)),
             // Upstream targets disagree on which duplicate wins.

@@ -22,7 +22,7 @@ impl JsonSize {
                 b'[' | b'{' | b',' => size.values += 1,
                 b':' => size.members += 1,
                 b'"' => {
-                    let length = text_length(rest);
+                    let length = string_length(rest);
                     size.text_bytes += length;
                     rest = rest.get(length + 1..).unwrap_or_default();
                 }
@@ -34,7 +34,7 @@ impl JsonSize {
 }
 
 /// Returns the offset of a string's closing quote, or its length if it is unterminated.
-fn text_length(text: &[u8]) -> usize {
+fn string_length(text: &[u8]) -> usize {
     let mut length = 0;
     while let Some(offset) = text.get(length..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
         length += offset;

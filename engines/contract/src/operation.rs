@@ -105,7 +105,7 @@ impl Operation {
     /// True if [`check_body`](Self::check_body) needs the content of a body with this `Content-Type`.
     /// A request without a body always needs that check.
     pub fn reads_body(&self, content_type: Option<&str>) -> bool {
-        self.rules.body.as_ref().is_some_and(|body| body.is_read(content_type))
+        self.rules.body.as_ref().is_some_and(|body| body.needs_content(content_type))
     }
 
     /// Validates a request body, which must be uncompressed and in UTF-8.
@@ -121,7 +121,7 @@ impl Operation {
     /// True if [`check_response`](Self::check_response) needs the body of a response.
     pub fn reads_response(&self, status: u16, content_type: Option<&str>) -> bool {
         let rules = self.rules.responses.as_ref().and_then(|responses| responses.find(status));
-        rules.and_then(|rules| rules.body.as_ref()).is_some_and(|body| body.is_read(content_type))
+        rules.and_then(|rules| rules.body.as_ref()).is_some_and(|body| body.needs_content(content_type))
     }
 
     /// Returns the violations of a response. Responses to HEAD have no `body`.

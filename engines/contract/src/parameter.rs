@@ -108,8 +108,9 @@ impl Parameter {
     /// Returns the query names that carry this parameter's value.
     pub(crate) fn query_names(&self) -> impl Iterator<Item = &str> {
         let is_query = self.location == Location::Query;
-        let own = (is_query && (!self.is_spread() || self.shape.has_plain())).then_some(&self.name);
-        let members = self.is_spread().then(|| self.shape.members.keys());
+        let own =
+            (is_query && (!self.is_exploded_object() || self.shape.allows_scalar())).then_some(&self.name);
+        let members = self.is_exploded_object().then(|| self.shape.members.keys());
         own.into_iter().chain(members.into_iter().flatten()).map(String::as_str)
     }
 
@@ -129,12 +130,16 @@ impl Parameter {
         key.filter(|_| self.location == Location::Query).is_some_and(|key| match self.style {
             Style::DeepObject => true,
             Style::Json => false,
-            _ => self.shape.is_list && !self.is_spread() && key.bytes().all(|byte| byte.is_ascii_digit()),
+            _ => {
+                self.shape.is_list
+                    && !self.is_exploded_object()
+                    && key.bytes().all(|byte| byte.is_ascii_digit())
+            }
         })
     }
 
     /// True for an exploded object, whose members are separate query parameters.
-    fn is_spread(&self) -> bool {
+    fn is_exploded_object(&self) -> bool {
         self.location == Location::Query
             && self.shape.is_object
             && self.is_exploded
@@ -147,12 +152,12 @@ impl Parameter {
         if self.location == Location::Query && self.style == Style::DeepObject {
             return fields::parameter(pairs, &self.name, &self.shape, &self.place);
         }
-        if self.is_spread() {
+        if self.is_exploded_object() {
             let mut members = pairs.filter(|(name, _)| self.shape.members.contains_key(*name)).peekable();
             if members.peek().is_some() {
                 return fields::object(members, &self.shape, &self.place).map(Some);
             }
-            if !self.shape.has_plain() {
+            if !self.shape.allows_scalar() {
                 return Ok(None);
             }
         }
@@ -164,7 +169,8 @@ impl Parameter {
         let texts = self.texts(head);
         let Some(first) = texts.first() else { return Ok(None) };
         let parts = self.split(first);
-        let is_list = self.shape.is_list && (texts.len() > 1 || parts.len() > 1 || !self.shape.has_plain());
+        let is_list =
+            self.shape.is_list && (texts.len() > 1 || parts.len() > 1 || !self.shape.allows_scalar());
         if is_list && self.style != Style::Json {
             let parts: Vec<&str> = match self.location {
                 Location::Query | Location::Cookie if self.is_exploded => texts,
@@ -176,7 +182,7 @@ impl Parameter {
         if texts.len() > 1 {
             return Err("may occur only once".to_owned());
         }
-        if self.shape.is_object && !self.shape.has_plain() {
+        if self.shape.is_object && !self.shape.allows_scalar() {
             return self.object(&parts).map(Some);
         }
         Ok(Some(self.shape.value(&self.decode(self.strip_style_prefix(first)))))
@@ -227,7 +233,9 @@ impl Parameter {
             Style::Separated(' ') => bare.split("%20").flat_map(|part| part.split(['+', ' '])).collect(),
             Style::Separated('|') => bare.split("%7C").flat_map(|part| part.split('|')).collect(),
             // Many clients percent-encode the separator. Only strings can contain a literal comma.
-            Style::Separated(',') if self.location == Location::Query && self.shape.has_no_texts() => {
+            Style::Separated(',')
+                if self.location == Location::Query && self.shape.has_non_string_elements() =>
+            {
                 bare.split("%2C").flat_map(|part| part.split(',')).collect()
             }
             Style::Separated(character) => bare.split(character).map(str::trim).collect(),

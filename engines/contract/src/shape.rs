@@ -106,13 +106,13 @@ impl Shape {
     }
 
     /// True if the value may be a scalar: a number, a boolean or a string.
-    pub(crate) fn has_plain(&self) -> bool {
+    pub(crate) fn allows_scalar(&self) -> bool {
         self.has_number || self.has_boolean || self.has_text
     }
 
     /// True for a list whose elements can't be strings.
-    pub(crate) fn has_no_texts(&self) -> bool {
-        self.element.as_ref().is_some_and(|element| element.has_plain() && !element.has_text)
+    pub(crate) fn has_non_string_elements(&self) -> bool {
+        self.element.as_ref().is_some_and(|element| element.allows_scalar() && !element.has_text)
     }
 
     /// Returns the shape of a member of an object.

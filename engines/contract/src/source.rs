@@ -11,7 +11,7 @@ use crate::memory::{MemoryBudget, OBJECT_BYTES, VALUE_BYTES};
 pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
     let is_json = text.trim_ascii_start().starts_with(b"{");
     let memory = MemoryBudget::default();
-    let reader = Reader { memory: &memory, allows_repeats: is_json };
+    let reader = ValueBuilder { memory: &memory, allows_duplicates: is_json };
     let value = if is_json {
         let mut json = serde_json::Deserializer::from_slice(text);
         let value = reader.deserialize(&mut json).and_then(|value| json.end().map(|()| value));
@@ -50,19 +50,19 @@ fn merge(value: &mut Value) {
 
 /// Builds a value. Real documents have integers with more than 64 bits, which [`Value`] refuses.
 #[derive(Clone, Copy)]
-struct Reader<'a> {
+struct ValueBuilder<'a> {
     memory: &'a MemoryBudget,
     /// True if the last of duplicate members wins. Otherwise duplicates are an error.
-    allows_repeats: bool,
+    allows_duplicates: bool,
 }
 
-impl Reader<'_> {
+impl ValueBuilder<'_> {
     fn spend<E: Error>(self, bytes: usize) -> Result<(), E> {
         if self.memory.spend(bytes) { Ok(()) } else { Err(E::custom("the document is too large")) }
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Reader<'_> {
+impl<'de> DeserializeSeed<'de> for ValueBuilder<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -71,7 +71,7 @@ impl<'de> DeserializeSeed<'de> for Reader<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Reader<'_> {
+impl<'de> Visitor<'de> for ValueBuilder<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -119,7 +119,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
         while let Some(name) = object.next_key::<String>()? {
             self.spend(name.len() + if members.is_empty() { OBJECT_BYTES } else { VALUE_BYTES })?;
             let value = object.next_value_seed(self)?;
-            if members.insert(name, value).is_some() && !self.allows_repeats {
+            if members.insert(name, value).is_some() && !self.allows_duplicates {
                 return Err(A::Error::custom("a member occurs twice"));
             }
         }

@@ -14,7 +14,7 @@ pub(crate) struct Table {
     /// Segments with variables, sorted by the length of their literal text, descending.
     patterns: Vec<(Pattern, Table)>,
     /// The operation indexes, by HTTP method.
-    ends: HashMap<Box<str>, usize>,
+    operations_by_method: HashMap<Box<str>, usize>,
 }
 
 /// A segment with variables, such as `{name}.{type}`, stored as the literals around them.
@@ -39,7 +39,7 @@ impl Table {
                 &mut table.patterns[place].1
             };
         }
-        table.ends.insert(method.into(), number);
+        table.operations_by_method.insert(method.into(), number);
     }
 
     /// Returns the index of the matching operation, and its path variables, still percent-encoded.
@@ -51,7 +51,9 @@ impl Table {
     }
 
     fn search(&self, method: &str, path: &[&str], values: &mut Vec<String>) -> Option<usize> {
-        let Some((segment, after)) = path.split_first() else { return self.ends.get(method).copied() };
+        let Some((segment, after)) = path.split_first() else {
+            return self.operations_by_method.get(method).copied();
+        };
         if let Some(table) = self.texts.get(&*decode(segment))
             && let Some(number) = table.search(method, after, values)
         {

@@ -31,23 +31,23 @@ const FEW_SCHEMAS: usize = 200;
 const ERROR_BYTES: usize = 400;
 
 /// Keywords whose value is a map of schemas, and keywords whose value is plain data.
-const WITH_NAMED: [&str; 6] =
+const SCHEMA_MAP_KEYWORDS: [&str; 6] =
     ["properties", "patternProperties", "dependentSchemas", "dependencies", "$defs", "definitions"];
-const WITH_DATA: [&str; 5] = ["const", "enum", "default", "examples", "dependentRequired"];
+const DATA_KEYWORDS: [&str; 5] = ["const", "enum", "default", "examples", "dependentRequired"];
 
 /// Schemas that are compiled together.
 #[derive(Debug)]
 pub(crate) struct Validators {
     /// `None` only while it is dropped.
     validator: Option<Validator<Metered>>,
-    size: Size,
+    size: SchemaSize,
     /// True for a single schema that applies to whole bodies.
     is_whole: bool,
 }
 
 /// The cost of schemas.
 #[derive(Debug, Default)]
-struct Size {
+struct SchemaSize {
     schemas: usize,
     /// The size of the largest schema fragment that an error copies, in bytes.
     copied_bytes: usize,
@@ -89,7 +89,7 @@ impl<'v> Values<'v> {
 impl Validators {
     /// Compiles a JSON Schema. Its `$schema` names the version.
     pub(crate) fn for_schema(mut schema: Value) -> Result<Self, String> {
-        let size = Size::prepare(&mut schema, Direction::Request)?;
+        let size = SchemaSize::prepare(&mut schema, Direction::Request)?;
         let validator = size.with_stack(|| build(&schema, options()));
         let validator = validator.map_err(|(place, problem)| with_location(&place, problem))?;
         Ok(Self { validator: Some(validator), size, is_whole: true })
@@ -97,7 +97,7 @@ impl Validators {
 
     /// Compiles the schema that [`Bundle::finish`] returned.
     pub(crate) fn for_bundle(bundle: &Bundle<'_>, schema: &mut Value) -> Result<Self, String> {
-        let size = Size::prepare(schema, bundle.direction)?;
+        let size = SchemaSize::prepare(schema, bundle.direction)?;
         let validator = size.with_stack(|| build(schema, options().with_draft(Draft::Draft202012)));
         let validator =
             validator.map_err(|(place, problem)| with_location(&bundle.place(&place), problem))?;
@@ -160,7 +160,7 @@ impl Drop for Validators {
     }
 }
 
-impl Size {
+impl SchemaSize {
     /// Measures a schema. For requests, it adds the keyword that finds other spellings of names.
     fn prepare(schema: &mut Value, direction: Direction) -> Result<Self, String> {
         let (mut size, memory) = (Self::default(), MemoryBudget::default());
@@ -187,12 +187,12 @@ impl Size {
                 self.copied_bytes = self.copied_bytes.max(value_bytes(value));
             }
             match value {
-                Value::Object(schemas) if WITH_NAMED.contains(&&**keyword) => {
+                Value::Object(schemas) if SCHEMA_MAP_KEYWORDS.contains(&&**keyword) => {
                     for (name, schema) in schemas {
                         self.add(schema, direction, path_bytes + name.len());
                     }
                 }
-                _ if WITH_DATA.contains(&&**keyword) => {}
+                _ if DATA_KEYWORDS.contains(&&**keyword) => {}
                 _ => self.add(value, direction, path_bytes),
             }
         }

@@ -19,7 +19,7 @@ use crate::{
 
 const METHODS: [&str; 8] = ["get", "put", "post", "delete", "options", "head", "patch", "trace"];
 /// Headers that OpenAPI describes elsewhere, and not as parameters.
-const OTHER_HEADERS: [&str; 3] = ["accept", "content-type", "authorization"];
+const RESERVED_HEADERS: [&str; 3] = ["accept", "content-type", "authorization"];
 
 /// Compiles all operations. Returns a table of their indexes, and their rules. The errors have
 /// their locations in the document.
@@ -143,7 +143,9 @@ impl<'d> Compiler<'d> {
                     },
                     "query" => Location::Query,
                     "cookie" => Location::Cookie,
-                    "header" if OTHER_HEADERS.iter().any(|other| own.eq_ignore_ascii_case(other)) => continue,
+                    "header" if RESERVED_HEADERS.iter().any(|other| own.eq_ignore_ascii_case(other)) => {
+                        continue;
+                    }
                     "header" => Location::Header,
                     other => {
                         self.problems.push(format!("{name}: `in` of a parameter is `{other}`"));
