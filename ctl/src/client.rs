@@ -49,7 +49,7 @@ enum Transport {
     Network { token: String, ca: String, tls: TlsConnector },
 }
 
-/// The result of a failed attempt to send a request.
+/// The reason why an attempt to send a request failed.
 enum Attempt {
     /// The request was not sent.
     Unreachable(String),
@@ -57,7 +57,7 @@ enum Attempt {
     Broken(String),
 }
 
-/// A response whose body is read in parts, so that it can have any size.
+/// A streamed response, whose body can have any size.
 pub(crate) struct Download {
     response: Response<Incoming>,
     /// The timeout for each chunk.
@@ -70,8 +70,7 @@ impl Download {
         self.response.headers()
     }
 
-    /// Returns the next part of the body, or `None` at the end. Fails if the connection was closed
-    /// early.
+    /// Returns the next body chunk, or `None` at the end. Fails if the connection closed early.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let broken = |reason: String| {
             Failure::unavailable(format!("the download was interrupted: {reason}")).hint("try again")
@@ -103,8 +102,7 @@ impl Client {
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let roots = roots(&context.ca)?;
-        // No protocols are offered (ALPN), so a node shows its own certificate and not
-        // `admin_certificate`.
+        // Without ALPN, a node presents its own certificate instead of `admin_certificate`.
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| Failure::refused(error.to_string()))?
@@ -160,7 +158,7 @@ impl Client {
         })
     }
 
-    /// Calls an operation, and returns as soon as the body of a successful response begins.
+    /// Calls an operation, and returns once the head of a successful response has arrived.
     pub(crate) async fn download(
         &self,
         operation: &impl Operation<Body = NoBody>,
@@ -170,8 +168,7 @@ impl Client {
         Ok(Download { response, timeout: self.timeout })
     }
 
-    /// Sends the request like [`Client::send`], and returns the response of a member, whatever its
-    /// status is.
+    /// Sends the request like [`Client::send`], but returns the response regardless of its status.
     pub(crate) async fn forward(&self, call: RawCall) -> Result<Response<Bytes>, Failure> {
         let read = async |response: Response<Incoming>| {
             let (head, body) = response.into_parts();
@@ -205,8 +202,8 @@ impl Client {
         self.request(call, read).await
     }
 
-    /// Sends the request to the first member that accepts a connection. `read` returns the result
-    /// of the response, or an error if it is incomplete.
+    /// Sends the request to the first member that accepts a connection. `read` consumes the
+    /// response, and fails if the response is incomplete.
     async fn request<T>(
         &self,
         mut call: RawCall,
@@ -329,7 +326,7 @@ async fn read_body(response: Response<Incoming>) -> Result<Bytes, String> {
     body.map(|body| body.to_bytes()).map_err(|error| error.to_string())
 }
 
-/// Sends the request and returns the response as soon as its header has arrived.
+/// Sends the request, and returns once the response head has arrived.
 async fn request(
     stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
     authority: &str,
@@ -353,8 +350,7 @@ async fn request(
     let request = request
         .body(Full::new(call.body.clone()))
         .map_err(|error| unreachable(format!("the request is invalid: {error}")))?;
-    // This task transfers the data until the response is complete. Its errors also appear in the
-    // response.
+    // This task drives the connection. Its errors also surface through the response.
     tokio::spawn(connection);
     sender.send_request(request).await.map_err(|error| match error.is_parse() {
         // The peer port of a node only supports HTTP/2.

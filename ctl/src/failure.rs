@@ -1,4 +1,4 @@
-//! Errors of commands, with an exit code for scripts, and a message and a hint for people.
+//! Command errors: an exit code for scripts, and a message and hint for the user.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ pub(crate) const NOT_FOUND: u8 = 3;
 pub(crate) const CONFLICT: u8 = 4;
 /// No node can be reached, or there is no quorum.
 pub(crate) const UNAVAILABLE: u8 = 5;
-/// There was no response in time, so a change may have been made or not.
+/// The request timed out, so the outcome of a change is unknown.
 pub(crate) const TIMEOUT: u8 = 6;
 /// The token is not valid, or its role does not allow the request.
 pub(crate) const AUTH: u8 = 7;
@@ -35,7 +35,7 @@ pub(crate) struct Failure {
     pub(crate) lines: Vec<String>,
     /// The code of the problem document, if a node refused the request.
     pub(crate) code: String,
-    /// What the user should do next. This must solve the problem.
+    /// A next step for the user. Only set if that step solves the problem.
     pub(crate) hint: Option<String>,
 }
 
@@ -69,7 +69,7 @@ impl Failure {
         Self::new(UNAVAILABLE, text)
     }
 
-    /// Creates an error for a change that may have been made or not.
+    /// Creates an error for a change whose outcome is unknown.
     pub(crate) fn unknown(text: impl Into<String>) -> Self {
         Self::new(TIMEOUT, text)
     }
@@ -79,8 +79,8 @@ impl Failure {
         Self::new(NOT_FOUND, text)
     }
 
-    /// True if the object exists already, or was changed concurrently. A change that waits for its
-    /// confirmation has the same exit code, but needs other advice.
+    /// True if the object already exists or was changed concurrently. A pending confirmation has
+    /// the same exit code, but is not a collision.
     pub(crate) fn is_collision(&self) -> bool {
         self.exit == CONFLICT && self.code != "unconfirmed"
     }

@@ -85,8 +85,8 @@ impl Global {
         is_given || self.token.is_some() || self.token_file.is_some() || has_context()
     }
 
-    /// Returns the context that the options and environment variables describe. With a token and a
-    /// CA certificate, they are complete. Otherwise, they override the context that `given`
+    /// Builds a context from the options and environment variables. An address, a token and a CA
+    /// together form a complete context. Otherwise, the options override the context that `given`
     /// returns.
     pub(crate) fn describe(
         &self,

@@ -1,4 +1,4 @@
-//! Reads the user's files, folders and standard input.
+//! Reads input from files, directories and standard input.
 
 pub(crate) mod field;
 mod folder;
@@ -15,7 +15,7 @@ use crate::failure::Failure;
 
 static IS_STDIN_READ: AtomicBool = AtomicBool::new(false);
 
-/// Returns true if standard input was read. It cannot be read again.
+/// True if standard input was already consumed.
 pub(crate) fn is_stdin_read() -> bool {
     IS_STDIN_READ.load(Ordering::Relaxed)
 }

@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     let cli = match Cli::from_line(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
-            // If the output is closed, the exit code stays the same.
+            // Ignore write errors, so that a closed pipe does not change the exit code.
             let _ = error.print();
             return ExitCode::from(if error.use_stderr() { failure::USAGE } else { 0 });
         }

@@ -68,8 +68,8 @@ pub(crate) fn yaml<T: Serialize>(value: &T) -> Result<String, Failure> {
     yaml::to_string(value).map_err(|error| Failure::refused(format!("not YAML: {error}")))
 }
 
-/// Escapes the characters in JSON that could affect a terminal. JSON allows some of them in texts,
-/// such as U+009B, which begins a command for the terminal.
+/// Escapes characters in JSON that could affect a terminal. JSON allows some of them in strings,
+/// such as U+009B, which starts a terminal control sequence.
 pub(crate) fn escape(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for character in json.chars() {

@@ -16,16 +16,16 @@ pub(crate) fn sanitize_lines(text: &str) -> String {
     text.lines().map(|line| format!("{}\n", sanitize(line))).collect()
 }
 
-/// Formats each item, and joins the texts.
+/// Joins the items with `separator`.
 pub(crate) fn join(items: impl IntoIterator<Item: ToString>, separator: &str) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(separator)
 }
 
-/// The width of a terminal for which texts are wrapped.
+/// The line width for wrapped text.
 pub(crate) const LINE_WIDTH: usize = 100;
 
-/// Breaks a text at spaces into lines of at most `width` characters. A longer word stays whole, so
-/// that it can be copied.
+/// Wraps text at spaces into lines of at most `width` characters. Longer words are not split, so
+/// that they can be copied.
 pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {

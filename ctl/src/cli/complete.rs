@@ -15,7 +15,7 @@ use model::{Kind, api::ListObjects};
 
 use crate::{cli::Cli, client::Client, command::object::command_name, failure::Failure};
 
-/// The environment variable by which gwctl recognises a call from a completion script.
+/// The environment variable that marks a call from a completion script.
 const VARIABLE: &str = "GWCTL_COMPLETE";
 /// The maximum number of names that are suggested.
 const NAMES_MAX: usize = 100;
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Options that select a cluster.
 const CLUSTER_OPTIONS: [&str; 3] = ["--context", "--socket", "--address"];
 
-/// If a completion script started this process: prints the suggestions and exits.
+/// Prints the suggestions and exits, if a completion script started this process.
 pub(crate) fn answer() {
     CompleteEnv::with_factory(|| with_names(Cli::command(), None)).var(VARIABLE).complete();
 }
@@ -46,7 +46,7 @@ pub(crate) fn script(shell: clap_complete::Shell) -> Result<String, Failure> {
 /// command, for example routes for subcommands of `route`.
 fn with_names(command: Command, kind: Option<Kind>) -> Command {
     let kind = Kind::ALL.into_iter().find(|kind| command_name(*kind) == command.get_name()).or(kind);
-    // `add` needs a new name.
+    // `add` takes a new name, so existing names are not suggested.
     let kind = kind.filter(|_| command.get_name() != "add");
     let named = move |argument: &str| match argument {
         "name" => kind,

@@ -1,4 +1,4 @@
-//! The addresses at which a client tries to reach the nodes of its cluster.
+//! The admin addresses at which a client tries to reach its cluster.
 
 use std::cell::RefCell;
 
@@ -39,13 +39,13 @@ impl Addresses {
         self.state.borrow_mut().lost.push(address.to_owned());
     }
 
-    /// Tries this address last, and drops it from contexts, because its node leaves the cluster.
+    /// Moves the address of a leaving node to the end, and marks it for removal from contexts.
     pub(crate) fn avoid(&self, address: &str) {
         self.record_failure(address);
         self.state.borrow_mut().order.sort_by_key(|known| known == address);
     }
 
-    /// Removes the address that responded last. Returns false if it is the only one.
+    /// Removes the address that responded most recently. Returns false if it is the only one.
     pub(crate) fn skip_current(&self) -> bool {
         self.order().first().is_some_and(|current| self.skip(current))
     }
@@ -61,7 +61,7 @@ impl Addresses {
         true
     }
 
-    /// Returns the `known` addresses of a context and the addresses of all members. The address
+    /// Merges the `known` addresses of a context with the addresses of all members. The address
     /// that responded comes first.
     ///
     /// An address that failed is removed, unless it belongs to a member. Other addresses are kept,

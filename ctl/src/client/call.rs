@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderName, Method, header};
 use model::api::{self, CommonParameters, Declaration, Operation, RequestBody};
 
-/// A request whose operation is unknown, such as a request forwarded by `gwctl console`.
+/// An untyped request, such as one forwarded by `gwctl console`.
 #[derive(Debug, Clone)]
 pub(crate) struct RawCall {
     pub(crate) method: Method,
@@ -42,13 +42,13 @@ impl<T> Call<T> {
         }
     }
 
-    /// Makes the change only if the config or the object still has this revision.
+    /// Makes the request conditional on the revision of the config or object (`If-Match`).
     pub(crate) fn if_match(mut self, revision: Option<u64>) -> Self {
         self.raw.headers.extend(revision.map(|revision| (header::IF_MATCH, format!("\"{revision}\""))));
         self
     }
 
-    /// Makes the change only if the object does not exist.
+    /// Makes the request conditional on the object not existing.
     pub(crate) fn if_missing(mut self) -> Self {
         self.raw.headers.push((header::IF_NONE_MATCH, "*".to_owned()));
         self

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 
-/// The content of the file.
+/// The contents of the contexts file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Contexts {
@@ -83,7 +83,7 @@ impl Contexts {
         Ok(contexts)
     }
 
-    /// Applies the changes since these contexts were loaded to `newest`.
+    /// Applies all changes made since loading to `newest`.
     fn merge_into(&self, newest: &mut Self) {
         let nothing = Self::default();
         let loaded = self.loaded.as_deref().unwrap_or(&nothing);
@@ -153,7 +153,7 @@ impl Contexts {
     }
 }
 
-/// Formats a TOML string. TOML knows all escapes of JSON, and also needs one for DEL.
+/// Formats a TOML string. TOML accepts all JSON escapes, but also requires escaping DEL.
 fn quote(text: &str) -> String {
     serde_json::Value::from(text).to_string().replace('\x7f', "\\u007F")
 }

@@ -1,11 +1,11 @@
-//! Hints after errors. A hint must solve the problem, so most errors have none.
+//! Hints for error messages. A hint is only given if it solves the problem.
 
 use http::Method;
 use model::Kind;
 
 use crate::failure::Failure;
 
-/// The message if an address belongs to something other than an admin API.
+/// The message for an address that does not serve the admin API.
 pub(super) const NO_ADMIN_PORT: &str = "this is not an admin port; the default admin port is 9000";
 
 /// Returns the reason why a TLS connection failed.

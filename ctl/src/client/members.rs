@@ -1,5 +1,4 @@
-//! Keeps the addresses in contexts up to date, so that gwctl works as long as any node is
-//! reachable.
+//! Keeps context addresses up to date, so that gwctl works while any node is reachable.
 
 use model::api::{ClusterStatus, GetCa};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
@@ -10,14 +9,14 @@ use super::{
 };
 use crate::failure::Failure;
 
-/// Stores the addresses of all members in this user's contexts of the cluster. Errors are ignored,
-/// because the command itself has succeeded.
+/// Stores the member addresses in the user's contexts for this cluster. Errors are ignored, because
+/// the command itself has succeeded.
 pub(crate) async fn learn(client: &Client, status: &ClusterStatus) {
     let _ = try_learn(client, status).await;
 }
 
 async fn try_learn(client: &Client, status: &ClusterStatus) -> Result<(), Failure> {
-    // A removed node only knows the former members.
+    // A removed node's member list is stale.
     if status.removed {
         return Ok(());
     }
@@ -45,7 +44,7 @@ pub(crate) async fn ca(client: &Client) -> Result<String, Failure> {
     Ok(client.call(&GetCa {}).await?.pem)
 }
 
-/// Returns true if both texts contain the same certificates. Line breaks do not matter.
+/// True if both PEM strings contain the same certificates, ignoring line breaks.
 pub(crate) fn is_same_ca(one: &str, other: &str) -> bool {
     let certificates =
         |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();

@@ -44,7 +44,7 @@ impl Audit {
     }
 }
 
-/// The address of the sender.
+/// Formats the source address of the request.
 fn sender(action: &Action) -> String {
     match (action.tool, action.address.as_str()) {
         (Tool::Cluster, _) => "the cluster".to_owned(),

@@ -88,7 +88,7 @@ impl Command {
     }
 }
 
-/// Lists the stored responses as a table, and says why others are missing.
+/// Formats the cached responses as a table, and explains why others are not cached.
 fn describe(found: &StoredPages) -> String {
     let mut table = Table::new(&[
         "NODE",

@@ -110,7 +110,7 @@ Examples:
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
         if self.chain.is_some() {
-            // Otherwise the authority's next certificate would replace this one.
+            // Otherwise the next ACME renewal would overwrite this certificate.
             field::drop_field(spec, "acme");
         }
         let begins_acme = self.acme && spec["acme"].is_null();

@@ -29,7 +29,7 @@ pub(crate) fn report_plan(global: &Global, applied: &WriteResult) -> Result<(), 
 
 fn format_result(applied: &WriteResult) -> String {
     let counts = applied.counts;
-    // The fields of a new or deleted object would tell the user nothing new.
+    // Only updates list their fields. For created or deleted objects, they would be noise.
     let steps = steps(&applied.steps, counts, |step| step.verb == Verb::Update);
     match applied.changed {
         true if counts.total() > 1 => {
@@ -53,7 +53,7 @@ fn format_plan(applied: &WriteResult) -> String {
     }
 }
 
-/// Lists the recent requests that would get another route.
+/// Lists the recent requests that would match a different route.
 fn reroutes(reroutes: &[Reroute]) -> String {
     if reroutes.is_empty() {
         return String::new();
@@ -67,8 +67,8 @@ fn reroutes(reroutes: &[Reroute]) -> String {
     text
 }
 
-/// Returns a description of all steps. Changed fields are included for steps that `has_fields`
-/// selects. `all` also counts the steps that a node has left out.
+/// Formats the steps, including the changed fields if `has_fields` returns true. `all` also counts
+/// the steps that the node omitted from `steps`.
 pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> bool) -> String {
     let mut text = String::new();
     for step in steps {
@@ -92,8 +92,7 @@ pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> b
     text
 }
 
-/// Formats the counts, for example `1 to create, 2 to delete`. `before` and `after` are added to
-/// each verb.
+/// Formats the counts, such as `1 to create, 2 to delete`. `before` and `after` wrap each verb.
 fn format_counts(counts: Counts, before: &str, after: &str) -> String {
     let parts = [(counts.create, Verb::Create), (counts.update, Verb::Update), (counts.delete, Verb::Delete)];
     let parts = parts.into_iter().filter(|(count, _)| *count > 0);

@@ -21,7 +21,7 @@ use crate::{
     output,
 };
 
-/// The maximum size of a request body in bytes. It must fit a config document.
+/// The maximum size of a request body in bytes. Large enough for a config document.
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// The request headers that are forwarded to the nodes.
 const FORWARDED_HEADERS: [header::HeaderName; 5] = [
@@ -66,7 +66,7 @@ impl Console {
     /// Runs the command until Ctrl-C.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        // Fails here, and not in the browser, if no node can be reached.
+        // Fail early, instead of in the browser, if no node is reachable.
         client.download(&GetConsole {}).await?;
         client.call(&GetCluster {}).await?;
         let failed =
@@ -155,12 +155,12 @@ impl Proxy {
             return refuse(StatusCode::NOT_FOUND, "open the whole address that gwctl console has printed");
         };
         let (method, path) = (request.method().clone(), target.split('?').next().unwrap_or_default());
-        // An explanation is the only POST request that changes nothing.
+        // `Explain` is the only POST operation without side effects.
         let is_read = matches!(method, Method::GET | Method::HEAD) || path == Explain::declaration().path;
         if self.is_read_only && !is_read {
             return refuse(StatusCode::FORBIDDEN, "the console was opened with --read-only");
         }
-        // A link on another site may lead to the page, but such a site must not use the API.
+        // Cross-site links may open the page, but cross-site API requests are refused.
         let site = request.headers().get("sec-fetch-site");
         if !path.starts_with("/console") && site.is_some_and(|site| site != "same-origin" && site != "none") {
             return refuse(StatusCode::FORBIDDEN, "only the console itself may use this address");
@@ -189,7 +189,7 @@ impl Proxy {
         }
     }
 
-    /// Adds the name of the context to the description of the session.
+    /// Adds the context name to the session description.
     fn name_context(&self, mut response: Response<Bytes>) -> Response<Bytes> {
         let session = serde_json::from_slice::<Session>(response.body());
         let named = session.map(|session| Session { context: self.context.clone(), ..session });

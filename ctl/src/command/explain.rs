@@ -53,15 +53,15 @@ impl Explain {
     }
 }
 
-/// Reads headers in the form `NAME: VALUE`, and files of them in the form `@FILE`. Other users of
-/// the computer can see the command line, but not the content of the file.
+/// Parses `NAME: VALUE` headers and `@FILE` header files. A file keeps credentials out of the
+/// command line, which other local users can see.
 pub(super) fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let mut headers = Vec::with_capacity(texts.len());
     for text in texts {
         match text.strip_prefix('@') {
             None => headers.push(header(text)?),
             Some(path) => {
-                // The message must not contain a credential.
+                // Don't quote the line in the error: it may contain a credential.
                 let problem = || Failure::usage(format!("{path}: each line must have the form NAME: VALUE"));
                 for line in input::read(path)?.lines().filter(|line| !line.trim().is_empty()) {
                     headers.push(header(line).map_err(|_| problem())?);
@@ -79,7 +79,7 @@ fn header(text: &str) -> Result<(String, String), Failure> {
     Ok((name.trim().to_owned(), value.trim().to_owned()))
 }
 
-/// Refuses a URL without a host. The explanation would be misleading.
+/// Rejects a URL without a host, because its explanation would be misleading.
 pub(super) fn check_url(url: &str, has_host: bool) -> Result<(), Failure> {
     let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     let fits = match rest {
@@ -144,7 +144,7 @@ fn outcome(explanation: &Explanation) -> String {
     format!("{verb} by the policy {}{status}{reason}", last.name)
 }
 
-/// The policies of a route with their decisions.
+/// Formats the policies of a route with their decisions.
 fn policies(policies: &[ExplainedPolicy]) -> String {
     if policies.is_empty() {
         return String::new();
@@ -171,7 +171,7 @@ fn caller(caller: &ExplainedCaller) -> String {
     text
 }
 
-/// The steps of a route with `compose`, in an order in which they can run.
+/// Formats the steps of a `compose` route in a valid execution order.
 fn steps(steps: &[ExplainedStep]) -> String {
     if steps.is_empty() {
         return String::new();

@@ -26,9 +26,9 @@ use crate::{
     },
 };
 
-/// The maximum number of files in a folder.
+/// The maximum number of files in a directory.
 const FILES_MAX: usize = 10_000;
-/// The maximum nesting depth of folders.
+/// The maximum nesting depth of directories.
 const DEPTH_MAX: usize = 16;
 
 /// The options of `set`.
@@ -53,7 +53,7 @@ pub(crate) struct Delete {
 }
 
 impl Set {
-    /// Stores the files. `is_wanted` says which files of a folder belong to the set.
+    /// Stores the files. `is_wanted` selects the files to take from a directory.
     pub(crate) async fn run(
         self,
         global: &Global,
@@ -71,7 +71,7 @@ impl Set {
     }
 }
 
-/// Adds a file, or the wanted files of a folder.
+/// Adds a file, or the selected files of a directory.
 pub(crate) fn add(
     path: &str,
     is_wanted: fn(&str) -> bool,
@@ -110,7 +110,7 @@ pub(crate) async fn store(
     report(global, &applied)
 }
 
-/// Adds the files in a folder, with their paths as names.
+/// Adds the files of a directory, keyed by path.
 fn add_folder(
     folder: &Path,
     prefix: &str,

@@ -62,7 +62,7 @@ impl Range {
     }
 }
 
-/// Lists only the changes of one object.
+/// Options that restrict the history to one object.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 struct ObjectName {

@@ -88,7 +88,7 @@ fn scope(is_per_node: bool) -> &'static str {
     if is_per_node { " a node" } else { "" }
 }
 
-/// Formats the requests that each node has admitted.
+/// Formats the number of admitted requests per node.
 pub(super) fn format_nodes(nodes: &[NodeCount]) -> String {
     join(nodes.iter().map(|node| format!("{}: {}", node.node_id, node.admitted)), ", ")
 }

@@ -33,12 +33,11 @@ pub(crate) trait Spec: Args {
     /// The headings of the list, without the name of the object.
     const COLUMNS: &'static [&'static str];
 
-    /// Sets the fields for which there are options. Other fields are kept. `spec` is empty for a
-    /// new object.
+    /// Applies the options to `spec`, keeping all other fields. `spec` is empty for a new object.
     fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure>;
 
-    /// Sets the targets of the upstream that has the same name as the object, if there are options
-    /// for them. Returns true if there are.
+    /// Applies the target options to the upstream that is named after the object. Returns true if
+    /// any such option was given.
     fn change_upstream(&self, _upstream: &mut Value) -> Result<bool, Failure> {
         Ok(false)
     }
@@ -128,8 +127,8 @@ impl<S: Spec> Verbs<S> {
     }
 }
 
-/// Deletes an object, and reports it. With `if_match`, only if this revision was the last to change
-/// it.
+/// Deletes an object and prints the result. With `if_match`, the object must have been last changed
+/// at that revision.
 pub(crate) async fn delete(
     global: &Global,
     client: &Client,
@@ -183,12 +182,12 @@ async fn read_newest(client: &Client, kind: Kind, name: &str) -> Result<Option<a
     }
 }
 
-/// Returns the parameters with which a node reads the newest config.
+/// Returns the parameters for a linearizable read.
 fn linearizable() -> CommonParameters {
     CommonParameters { consistency: Some(Consistency::Linearizable), ..CommonParameters::default() }
 }
 
-/// Returns the name of a kind for commands, for example `tcp-route`.
+/// Returns the subcommand name for a kind, for example `tcp-route`.
 pub(crate) fn command_name(kind: Kind) -> String {
     kind.singular().replace('_', "-")
 }

@@ -279,7 +279,7 @@ fn split(pair: &str) -> Result<(&str, &str), Failure> {
     pair.split_once('=').ok_or_else(|| Failure::usage(format!("{pair:?} must have the form NAME=VALUE")))
 }
 
-/// Parses a fixed response (`STATUS[:BODY]`). Fields that `text` does not contain are kept.
+/// Parses a fixed response (`STATUS[:BODY]`). Other fields are taken from `before`.
 fn respond(text: &str, before: &Value) -> Result<Value, Failure> {
     let (status, body) = text.split_once(':').map_or((text, None), |(status, body)| (status, Some(body)));
     let status: u16 = status.parse().map_err(|_| Failure::usage(format!("{status:?} is not a status")))?;

@@ -60,7 +60,7 @@ impl Command {
     }
 }
 
-/// Returns the files of a rule set from archives, folders and single files.
+/// Collects the files of a rule set from archives, directories and single files.
 fn collect(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let mut files = BTreeMap::new();
     for path in paths {
@@ -88,14 +88,14 @@ fn collect(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     Ok(files)
 }
 
-/// True for rules in a folder, and for the lists of words to which they refer. The folders of CRS
-/// have other files, too.
+/// True for rule files and the word lists that they refer to. CRS directories also contain
+/// unrelated files.
 fn is_rules(name: &str) -> bool {
     let is_own = !name.contains('/') && (name.ends_with(".conf") || name.ends_with(".data"));
     is_own || Files::name_of(name).is_some()
 }
 
-/// Disables all rules that are not supported, and describes them.
+/// Disables all unsupported rules, and returns a problem for each.
 fn skip(texts: &mut BTreeMap<String, String>) -> Result<Vec<Problem>, Failure> {
     let mut files = Files::default();
     texts.iter().for_each(|(name, text)| files.insert(name.clone(), text.clone()));

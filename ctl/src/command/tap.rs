@@ -21,11 +21,11 @@ use crate::{
     text::sanitize,
 };
 
-/// The width of a terminal.
+/// The assumed terminal width.
 const COLUMNS: usize = 100;
-/// Precedes the lines below the row of a request.
+/// The indent of the detail lines below a request.
 const INDENT: &str = "  ";
-/// The fields below the row of a request that has failed or is shown with its content.
+/// The fields shown below a request that failed or is printed with its content.
 const DETAILS: &str = "reason policy host client target retries request_id trace_id";
 /// The other fields that the proxy writes. Any further field comes from a policy, and follows the details.
 const OTHER_FIELDS: &str = "timestamp method path status code bytes_in bytes_out duration_ms route consumer \
@@ -70,7 +70,7 @@ impl Tap {
         objects.into_iter().filter_map(|(kind, name)| Some((kind, name.as_ref()?)))
     }
 
-    /// Returns one expression for all options that select requests.
+    /// Combines all filter options into one expression.
     fn condition(&self) -> Option<String> {
         let mut parts: Vec<String> =
             self.objects().map(|(kind, name)| format!("{} == '{name}'", kind.singular())).collect();
@@ -134,7 +134,7 @@ fn print(request: &TappedRequest, format: Format) -> Result<bool, Failure> {
     }
 }
 
-/// Returns a row. The widths are fixed, because later rows are not known yet.
+/// Formats a row. Column widths are fixed, because rows are streamed.
 fn row([time, node, status, took, route, caller, request]: [&str; 7]) -> String {
     let (route, caller) = (shorten(route, 12), shorten(caller, 15));
     let row = format!("{time:<8}  {node:<4}  {status:<6}  {took:>7}  {route:<12}  {caller:<15}  {request}");
@@ -184,7 +184,7 @@ fn describe(request: &TappedRequest, zone: TimeZone) -> String {
     text
 }
 
-/// Puts words into indented lines.
+/// Wraps words into indented lines.
 fn wrap(words: impl Iterator<Item = String>) -> String {
     let mut lines: Vec<String> = Vec::new();
     for word in words {
@@ -196,7 +196,7 @@ fn wrap(words: impl Iterator<Item = String>) -> String {
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
-/// Returns the lines of a message, each after a mark for its direction.
+/// Formats an HTTP message. Each line is prefixed with `mark`, which shows the direction.
 fn describe_message(mark: char, first: Option<&str>, message: &TappedMessage) -> String {
     let mut lines: Vec<String> = first.into_iter().map(str::to_owned).collect();
     for (name, values) in &message.headers {

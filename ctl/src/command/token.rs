@@ -31,7 +31,7 @@ pub(crate) enum RoleName {
     Admin,
 }
 
-/// A new token, and the line with which gwctl can be set up on another machine.
+/// A new token, with an encoded context for setting up gwctl on another machine.
 #[derive(Debug, Serialize)]
 struct TokenWithContext {
     id: String,

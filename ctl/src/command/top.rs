@@ -42,7 +42,7 @@ impl Top {
     /// Runs the command until the user quits.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let (client, scope) = (global.client()?, Scope::all(self.view));
-        // Fails before the screen is taken over if no node can be reached.
+        // If no node is reachable, fail before switching to the alternate screen.
         let first = load::snapshot(&client, &scope).await?;
         if self.once {
             return output::print(global.output, &first, |snapshot| draw::as_text(snapshot, &scope));

@@ -82,7 +82,7 @@ fn response(argument: &str) -> Result<(String, TrialResponse), Failure> {
         .map_err(|problem| Failure::usage(format!("{path}: {problem}")))
 }
 
-/// Reads a body, or a whole response with its head.
+/// Parses a bare body, or a full response including its head.
 fn parse(text: &str) -> Result<TrialResponse, String> {
     if !text.starts_with("HTTP/") {
         return Ok(TrialResponse { status: 200, headers: Vec::new(), body: text.to_owned() });

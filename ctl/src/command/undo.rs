@@ -59,14 +59,14 @@ impl Undo {
             if !ask_for_confirmation(global, &planned, verb)? {
                 return output::write("Nothing was changed.\n");
             }
-            // The user has agreed to these changes only.
+            // Pin the revision, so that only the confirmed changes are applied.
             base = Some(planned.revision.0);
         }
         self.confirm.report(global, &client.send(call(false).if_match(base)).await?)
     }
 }
 
-/// Shows the changes, and asks whether they should be made.
+/// Shows the planned changes and prompts for confirmation.
 fn ask_for_confirmation(global: &Global, planned: &WriteResult, verb: &str) -> Result<bool, Failure> {
     if global.output != Format::Table || !std::io::stdin().is_terminal() {
         return Err(Failure::usage("can't ask for confirmation without a terminal").hint("add --yes"));

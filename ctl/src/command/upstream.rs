@@ -188,7 +188,7 @@ Examples:
     }
 }
 
-/// Parses a retry condition. A status is a number.
+/// Parses a retry condition. Status codes become JSON numbers.
 fn condition(text: &str) -> Value {
     text.parse::<u16>().map_or_else(|_| json!(text), |status| json!(status))
 }

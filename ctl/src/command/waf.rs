@@ -106,8 +106,8 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
     )
 }
 
-/// True if the request was too large or too slow to inspect. `except` can't allow such requests;
-/// other fields of the policy do.
+/// True if the request was too large or too slow to inspect. Such requests are allowed through
+/// other policy fields, not through `except`.
 fn hit_inspection_limit(exception: &SuggestedException) -> bool {
     exception.rules.contains(&waf::TOO_LARGE_RULE)
 }
@@ -122,7 +122,7 @@ fn format_exception(exception: &SuggestedException) -> String {
     if exception.target.is_empty() {
         return format!("{{rules: [{}]}}", rules.join(", "));
     }
-    // In single quotes, YAML changes nothing but quotes.
+    // In single-quoted YAML, only quotes need escaping.
     format!("{{rules: [{}], target: '{}'}}", rules.join(", "), exception.target.replace('\'', "''"))
 }
 

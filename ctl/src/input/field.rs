@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::failure::Failure;
 
-/// Lists of objects that have an identifying field: the name of the list, and of the field.
+/// Lists whose items have an identifying field, as pairs of list name and field name.
 const IDENTIFIED: [(&str, &str); 3] =
     [("targets", "address"), ("upstreams", "upstream"), ("mirror", "upstream")];
 
@@ -30,8 +30,8 @@ pub(crate) fn put(spec: &mut Value, path: &[&str], value: Value) {
     }
 }
 
-/// Sets the field at this path to the value of an option. Does nothing if the option is not given,
-/// so that its value is `None` or an empty list.
+/// Sets the field at this path to the value of a command line option. Does nothing if the option is
+/// `None` or an empty list.
 pub(crate) fn put_option(spec: &mut Value, path: &[&str], option: impl Serialize) {
     let value = json!(option);
     if !value.is_null() && value != json!([]) {
@@ -54,7 +54,7 @@ fn fields(value: &mut Value) -> &mut Value {
     value
 }
 
-/// Parses `FIELD=VALUE`. The value is JSON if it is valid JSON, and otherwise a text.
+/// Parses `FIELD=VALUE`. A value that is not valid JSON is taken as a string.
 pub(crate) fn pair(text: &str) -> Result<(&str, Value), Failure> {
     let (field, value) = text
         .split_once('=')
@@ -168,8 +168,8 @@ fn find<'a>(at: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Value,
     if rest.is_empty() { Ok(found) } else { find(found, rest, whole) }
 }
 
-/// Splits a path into its first name and the rest. Existing names may contain dots, for example
-/// headers and target addresses. So the longest existing name is used.
+/// Splits a path into its first key and the rest. Keys such as header names and target addresses
+/// may contain dots, so the longest existing key wins.
 fn part<'a>(at: &Value, path: &'a str) -> (&'a str, &'a str) {
     if let Some((name, rest)) = path.strip_prefix('[').and_then(|path| path.split_once(']')) {
         return (name, rest.strip_prefix('.').unwrap_or(rest));
@@ -203,7 +203,7 @@ fn name_of_item(item: &Value) -> Option<&str> {
     IDENTIFIED.iter().find_map(|(_, field)| item[*field].as_str())
 }
 
-/// Returns the last name of a path.
+/// Returns the last key of a path.
 fn last_name(path: &str) -> &str {
     path.rsplit('.').next().unwrap_or(path)
 }

@@ -1,4 +1,4 @@
-//! Combines the YAML and JSON files of a folder into one document.
+//! Merges the YAML and JSON files of a directory into one document.
 
 use std::{
     collections::BTreeMap,
@@ -12,11 +12,11 @@ use crate::failure::Failure;
 
 /// The file name extensions of documents, in upper or lower case.
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
-/// The maximum nesting depth of folders. It stops symbolic links that lead to a parent folder.
+/// The maximum nesting depth of directories. Guards against symlink loops.
 const DEPTH_MAX: usize = 16;
 
-/// Reads a document from a file, from standard input for `-`, or from all files in a folder and its
-/// subfolders.
+/// Reads a document from a file, from standard input for `-`, or recursively from all files in a
+/// directory.
 pub(crate) fn document(path: &str) -> Result<String, Failure> {
     if path == "-" || !Path::new(path).is_dir() {
         return read(path);
@@ -46,9 +46,9 @@ pub(crate) fn document(path: &str) -> Result<String, Failure> {
     Err(failure)
 }
 
-/// Adds the documents in `folder` to `files`, sorted by name. Hidden files and backups of editors
-/// are ignored. Other files that look like documents are reported as problems: if they were
-/// ignored, `--prune` would delete their objects.
+/// Adds the documents in `folder` to `files`, sorted by name. Hidden files and editor backups are
+/// ignored. Other files that look like documents are reported as problems: if they were ignored,
+/// `--prune` would delete their objects.
 fn list(
     folder: &Path,
     depth: usize,
@@ -91,8 +91,7 @@ fn list(
 #[derive(Default)]
 struct CombinedDocument {
     document: Map<String, Value>,
-    /// The file from which each part comes. Parts are fields of the document, and objects within
-    /// these fields.
+    /// The source file of each top-level field, and of each object within those fields.
     files: BTreeMap<String, String>,
 }
 

@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use crate::{input::field::identifier, output::table::join_items, text::sanitize};
 
-/// The maximum length of a value that is shown completely, in characters.
+/// The maximum length of an untruncated value, in characters.
 const VALUE_CHARS_MAX: usize = 200;
-/// The number of characters that are shown before the first difference of long texts.
+/// The number of context characters before the first difference between long strings.
 const CONTEXT_CHARS: usize = 20;
 
 /// The maximum length of a value in a table cell, in characters.
@@ -179,7 +179,7 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// Shortens a long text to the part where it begins to differ, after `common` characters.
+/// Truncates a long string to the part around its first difference, at character `common`.
 fn shorten(text: &str, common: usize) -> String {
     let length = text.chars().count();
     if length <= VALUE_CHARS_MAX {

@@ -9,7 +9,7 @@ use crate::text::{LINE_WIDTH, sanitize, wrap};
 /// The maximum number of list items in a table cell.
 const ITEMS_MAX: usize = 4;
 
-/// Formats a list for a table cell: the first items, and the number of further items.
+/// Formats a list for a table cell: the first items, then the number of omitted items.
 pub(crate) fn join_items(items: impl IntoIterator<Item = String>) -> String {
     let mut items = items.into_iter();
     let shown: Vec<String> = items.by_ref().take(ITEMS_MAX).collect();
@@ -19,7 +19,7 @@ pub(crate) fn join_items(items: impl IntoIterator<Item = String>) -> String {
     }
 }
 
-/// Formats a JSON list of texts for a table cell.
+/// Formats a JSON array of strings for a table cell.
 pub(crate) fn join_texts(list: &Value) -> String {
     join_items(list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned))
 }
@@ -29,7 +29,7 @@ pub(crate) fn omitted_rows(rows: usize) -> String {
     if rows == 0 { String::new() } else { format!("{rows} more are not shown\n") }
 }
 
-/// Formats a value that may be missing for a table cell.
+/// Formats an optional value for a table cell.
 pub(crate) fn optional(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }
@@ -77,7 +77,7 @@ const WRAPPED_WIDTH_MIN: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
-    /// The columns that are aligned to the right.
+    /// The range of right-aligned columns.
     numbers: Range<usize>,
 }
 
@@ -107,7 +107,7 @@ impl Table {
         (0..columns).map(width).collect()
     }
 
-    /// Formats the table. If it is too wide for a terminal, the cells of these columns continue in
+    /// Formats the table. If it is too wide for a terminal, the cells in `columns` wrap onto
     /// further lines.
     pub(crate) fn wrapped_text(&self, columns: &[usize]) -> String {
         let mut widths = self.widths();

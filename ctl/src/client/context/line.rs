@@ -5,7 +5,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use super::Context;
 use crate::{client, failure::Failure};
 
-/// The prefix of these lines.
+/// The prefix of an encoded context.
 const PREFIX: &str = "gwc1.";
 
 impl Context {

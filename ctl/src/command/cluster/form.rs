@@ -72,8 +72,8 @@ fn shell_quote(word: &str) -> String {
 impl Init {
     /// Forms the cluster and stores a context for it.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        // Check that the file can be read before the cluster is formed. Otherwise, the new admin
-        // token could be lost.
+        // Check that the contexts file is readable before forming the cluster. Otherwise, the new
+        // admin token could be lost.
         let path = path()?;
         Contexts::load(&path)?;
         let request = InitRequest { advertise: self.advertise };

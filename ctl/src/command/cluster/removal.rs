@@ -55,7 +55,7 @@ async fn is_confirmed_by_second_node(
     while client.addresses.skip_current() && client.addresses.skip(removed) {
         match client.call(removal).await {
             Ok(_) => return Ok(true),
-            // A failure without a code is not the response of a node.
+            // A failure without a code did not come from a node.
             Err(failure) if failure.exit == UNAVAILABLE || failure.code.is_empty() => {}
             Err(failure) => return Err(explain_timeout(failure)),
         }

@@ -22,7 +22,7 @@ use crate::{
 /// How long the cluster must stay healthy, because a node that was killed still looks healthy for
 /// some seconds.
 const STABLE_FOR: Duration = Duration::from_secs(5);
-/// The time between two requests of `wait`.
+/// The polling interval of `wait`.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Fetches the status, and updates the addresses in this user's contexts.
@@ -126,7 +126,7 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     })
 }
 
-/// Lines about a freeze, an unconfirmed change, unfinished removals and features that must wait.
+/// Formats notes on a freeze, an unconfirmed change, unfinished removals and pending features.
 fn notes(status: &ClusterStatus) -> String {
     let mut notes = String::new();
     if let Some(freeze) = &status.freeze {

@@ -1,4 +1,4 @@
-//! Finds out which user of this machine has opened a connection.
+//! Identifies the local user who opened a TCP connection.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ const ROOT: &str = "0";
 pub(super) fn is_same_user(server: SocketAddr, client: SocketAddr) -> bool {
     match std::fs::read_to_string("/proc/net/tcp") {
         Ok(table) => is_same_user_in(&table, server, client),
-        // Other errors, such as a lack of file descriptors, can be provoked by another user.
+        // Fail closed: another user can provoke other errors, such as running out of descriptors.
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     }
 }
@@ -20,7 +20,7 @@ fn is_same_user_in(table: &str, server: SocketAddr, client: SocketAddr) -> bool 
     user(table, &client, &server).is_some_and(|user| user == ROOT || Some(user) == listener)
 }
 
-/// Formats an address as in the table (proc_net(5)).
+/// Formats an address as the kernel's socket table does (proc_net(5)).
 fn format(address: SocketAddr) -> String {
     match address {
         SocketAddr::V4(address) => {
@@ -30,10 +30,10 @@ fn format(address: SocketAddr) -> String {
     }
 }
 
-/// Returns the id of the owner of the socket with these addresses.
+/// Returns the user id that owns the socket with these addresses.
 fn user<'t>(table: &'t str, local: &str, remote: &str) -> Option<&'t str> {
     table.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        // A socket that its process has closed has no inode, and seems to belong to root.
+        // Skip closed sockets: they have no inode, and are listed as owned by root.
         [_, from, to, _, _, _, _, user, _, inode, ..] if from == local && to == remote && inode != "0" => {
             Some(user)
         }

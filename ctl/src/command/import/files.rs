@@ -1,16 +1,16 @@
-//! Finds the files that a config of nginx includes, also in a copy of `/etc/nginx`.
+//! Resolves the `include` files of an nginx config, which may be a copy of `/etc/nginx`.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-/// The usual folders of configs. In a copy, their files are next to the config itself.
+/// The usual nginx config directories. For a copied config, they map to its own directory.
 const FOLDERS: [&str; 4] =
     ["/etc/nginx", "/usr/local/nginx/conf", "/usr/local/openresty/nginx/conf", "/usr/local/etc/nginx"];
 
-/// Returns the files for an `include`, each with its name and text. `config` is the main file. Only
-/// the last part of the pattern may contain `*`.
+/// Returns the name and content of each file that an `include` matches. `config` is the main file.
+/// Only the last component of the pattern may contain `*`.
 pub(super) fn read_included(config: &str, pattern: &str) -> Vec<(String, String)> {
     let base = Path::new(config).parent().unwrap_or(Path::new(""));
     let here = |path: &Path| {
@@ -34,7 +34,7 @@ fn read(pattern: &Path, here: &dyn Fn(&Path) -> Option<PathBuf>) -> Vec<(String,
         entries.filter(|path| path.to_str().is_some_and(|path| import::matches(text, path))).collect();
     paths.sort();
     let read = paths.into_iter().filter_map(|path| {
-        // A link to `/etc/nginx/sites-available` is broken in a copy.
+        // In a copy, symlinks into `/etc/nginx/sites-available` dangle, so remap their targets.
         let linked = || read_file(&here(&fs::read_link(&path).ok()?)?);
         let text = read_file(&path).or_else(linked)?;
         Some((path.display().to_string(), text))
@@ -42,7 +42,7 @@ fn read(pattern: &Path, here: &dyn Fn(&Path) -> Option<PathBuf>) -> Vec<(String,
     read.collect()
 }
 
-/// Reads a regular file. Devices and pipes may have no end. Comments may be in any encoding.
+/// Reads only regular files, because devices and pipes may never end. Tolerates invalid UTF-8.
 fn read_file(path: &Path) -> Option<String> {
     let bytes = path.is_file().then(|| fs::read(path))?.ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())

@@ -47,8 +47,8 @@ fn kind(text: &str) -> Result<Kind, String> {
     })
 }
 
-/// Opens an object in an editor and applies the changes. If they are refused, the text is kept in a
-/// file.
+/// Opens an object in an editor and applies the changes. If they are refused, the edited text is
+/// saved to a file.
 pub(super) async fn run(
     global: &Global,
     client: &Client,
@@ -65,7 +65,7 @@ pub(super) async fn run(
     let revision = object.changed.0;
     let mut spec = object.spec;
     if kind == Kind::Certificate {
-        // The server adds this information about the certificate. It cannot be edited.
+        // `leaf` is read-only certificate information that the server adds.
         crate::input::field::drop_field(&mut spec, "leaf");
     }
     let before = format!(

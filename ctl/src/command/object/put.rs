@@ -16,7 +16,7 @@ use crate::{
     input::{self, field},
 };
 
-/// The maximum number of attempts if another user has changed the object at the same time.
+/// The maximum number of attempts when concurrent changes conflict.
 const ATTEMPTS_MAX: usize = 5;
 
 /// The options of `add` and `set`.
@@ -41,7 +41,7 @@ pub(crate) struct Put<S: Spec> {
     confirm: Confirm,
 }
 
-/// Options for fields that have no option of their own.
+/// Generic options that change any field by its path.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Any field, by its path")]
 struct Fields {
@@ -104,8 +104,8 @@ impl<S: Spec> Put<S> {
         if with_upstream && self.if_match.is_some() {
             return Err(Failure::usage("--if-match can't be combined with --to").hint("use --upstream NAME"));
         }
-        // Do not repeat a change that was made for a certain revision, or one with options such as
-        // `--chain -` that read standard input.
+        // Don't retry a change that is pinned to a revision, or that has consumed standard input
+        // (for example with `--chain -`).
         let is_repeatable =
             || with_upstream || !add && self.if_match.is_none() && file.is_none() && !input::is_stdin_read();
         let mut attempts = 1;
@@ -229,7 +229,7 @@ fn from_file(file: &str, kind: Kind, name: &str) -> Result<Before, Failure> {
         let (found, wanted) = (command_name(object.kind), command_name(kind));
         return Err(refused(format!("this is a {found}, not a {wanted}")));
     }
-    // If the file belongs to an object with another name, its revision has no meaning here.
+    // A revision from the file only applies if the file describes the same object.
     let changed = (object.name.as_str() == name).then_some(object.changed.0);
     Ok(Before { spec: Some(object.spec), changed })
 }

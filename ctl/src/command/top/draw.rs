@@ -1,4 +1,4 @@
-//! Draws the screen. It fits into 80 × 24 characters, and colours only repeat what the text says.
+//! Draws the screen. It fits in 80 × 24 characters, and never relies on colour alone.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ use crate::{
     text::{sanitize, sanitize_lines},
 };
 
-/// A row with this share of errors needs attention.
+/// The error rate at which a row is highlighted.
 const ERROR_THRESHOLD: f64 = 0.01;
 /// The maximum number of problems shown above the table.
 const WARNINGS_MAX: usize = 4;
@@ -28,7 +28,7 @@ const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
 const BAD: Style = Style::new().fg(Color::Red);
 
-/// A column of numbers.
+/// A numeric column.
 struct Column {
     heading: &'static str,
     sort: Option<Sort>,
@@ -78,7 +78,7 @@ fn summary(snapshot: &Snapshot) -> String {
     parts.join("  ")
 }
 
-/// A line for each problem.
+/// Returns one line per problem.
 fn warnings(snapshot: &Snapshot) -> Vec<String> {
     let quorum = (!snapshot.quorum).then(|| "no quorum: the config can't be changed".to_owned());
     let silent =
@@ -154,7 +154,7 @@ fn keys(state: &State) -> String {
     }
 }
 
-/// The last rates of a row as bars. The highest one fills the line.
+/// Formats the recent rates of a row as a sparkline, scaled to the highest rate.
 fn trend(rates: &VecDeque<f64>) -> String {
     const BARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
     let top = rates.iter().copied().fold(0.0, f64::max);

@@ -47,7 +47,7 @@ impl View {
     }
 }
 
-/// The requests that a table shows.
+/// The view and filter that select the traffic in a table.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Scope {
     pub(super) view: View,
@@ -80,7 +80,7 @@ impl Scope {
     }
 }
 
-/// The content that the screen needs.
+/// A request for the data to display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Request {
     Table(Scope),
@@ -88,7 +88,7 @@ pub(super) enum Request {
     Upstream(String),
     /// The last change of this object, or of the whole config.
     LastChange(Option<(Kind, String)>),
-    /// The change that has made this revision.
+    /// The change that created this revision.
     Change(Revision),
 }
 
@@ -109,7 +109,7 @@ pub(super) struct Snapshot {
     pub(super) quorum: bool,
     pub(super) revision: Revision,
     pub(super) requests_per_s: f64,
-    /// The share of errors, from 0 to 1.
+    /// The error rate, from 0 to 1.
     pub(super) errors: Option<f64>,
     pub(super) p99_ms: Option<f64>,
     pub(super) worse: Vec<WorseRoute>,
@@ -120,13 +120,13 @@ pub(super) struct Snapshot {
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub(super) struct Row {
     pub(super) name: String,
-    /// The name or id for requests about this row. For a target, it is the name of its upstream.
+    /// The name or id used in API requests for this row. For a target, the name of its upstream.
     #[serde(skip)]
     pub(super) id: String,
     pub(super) requests_per_s: f64,
-    /// The share of responses with a status 4xx, from 0 to 1.
+    /// The fraction of 4xx responses, from 0 to 1.
     pub(super) client_errors: Option<f64>,
-    /// The share of errors, from 0 to 1.
+    /// The error rate, from 0 to 1.
     pub(super) errors: Option<f64>,
     pub(super) p50_ms: Option<f64>,
     pub(super) p99_ms: Option<f64>,
@@ -137,7 +137,7 @@ pub(super) struct Row {
     pub(super) is_out: bool,
 }
 
-/// Loads the content for a request.
+/// Fetches the data for a request from the admin API.
 pub(super) async fn answer(client: &Client, request: &Request) -> Result<Loaded, Failure> {
     let loading = async {
         match request {
@@ -151,7 +151,7 @@ pub(super) async fn answer(client: &Client, request: &Request) -> Result<Loaded,
     loaded.unwrap_or_else(|_| Err(Failure::unknown("no node has answered in time")))
 }
 
-/// Loads a table.
+/// Fetches the data for a table.
 pub(super) async fn snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
     let status = client.call(&GetCluster {}).await?;
     let report = client.call(&scope.operation()).await?;
@@ -197,7 +197,7 @@ fn share(part: Option<u64>, all: u64) -> Option<f64> {
     part.filter(|_| all > 0).map(|part| part as f64 / all as f64)
 }
 
-/// Combines the responses. Targets and nodes have a row even if they have no requests.
+/// Merges the API responses into a snapshot. Targets and nodes get a row even without traffic.
 pub(super) fn combine(
     view: View,
     status: &ClusterStatus,

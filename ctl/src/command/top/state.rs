@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use super::load::{Loaded, Request, Row, Scope, Snapshot, View};
 use crate::failure::Failure;
 
-/// Rows keep their order for this time, so that people can read them.
+/// The minimum time between re-sorts, so that the rows stay readable.
 const RESORT_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of earlier rates in the small chart of a row.
+/// The number of samples in a row's sparkline.
 pub(super) const TREND_LENGTH: usize = 6;
 /// The number of rows or lines that Page Up and Page Down move.
 const PAGE: isize = 10;
@@ -45,7 +45,7 @@ pub(super) struct Overlay {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reaction {
     Draw,
-    /// The screen needs other content.
+    /// New data must be loaded.
     Load,
     Quit,
 }
@@ -69,13 +69,13 @@ q              quit";
 pub(super) struct State {
     pub(super) context: Option<String>,
     pub(super) scope: Scope,
-    /// The last snapshot. Its rows are in the order of the screen.
+    /// The latest snapshot, with its rows in display order.
     pub(super) snapshot: Snapshot,
     /// False until the rows of the scope have arrived.
     pub(super) has_rows: bool,
     /// The error of the last request.
     pub(super) failure: Option<String>,
-    /// The last rates of each row, the oldest first.
+    /// The recent request rates of each row, oldest first.
     pub(super) trends: HashMap<String, VecDeque<f64>>,
     pub(super) sort: Sort,
     sorted_at: Option<Instant>,
@@ -84,7 +84,7 @@ pub(super) struct State {
     pub(super) is_paused: bool,
     /// The name of the selected row. The selection follows its row when the order changes.
     selected: Option<String>,
-    /// Remembers how far the table is scrolled.
+    /// The scroll position of the table.
     pub(super) table: TableState,
     pub(super) overlay: Option<Overlay>,
 }
@@ -94,13 +94,13 @@ impl State {
         Self { context, scope: Scope::all(view), ..Self::default() }
     }
 
-    /// The content that the screen needs next.
+    /// Returns the request for the data to display next.
     pub(super) fn request(&self) -> Request {
         let of_overlay = self.overlay.as_ref().and_then(|overlay| overlay.request.clone());
         of_overlay.unwrap_or_else(|| Request::Table(self.scope.clone()))
     }
 
-    /// False while the screen must not change.
+    /// False while the screen is paused, or shows an overlay that has already loaded.
     pub(super) fn needs_refresh(&self) -> bool {
         match &self.overlay {
             Some(overlay) => overlay.text.is_none(),
@@ -170,7 +170,7 @@ impl State {
         self.rows().iter().position(|row| self.selected.as_ref() == Some(&row.name)).unwrap_or(0)
     }
 
-    /// The id of the selected row, unless it stands for requests without a route or consumer.
+    /// The id of the selected row, or `None` for the row of requests without a route or consumer.
     fn selected_id(&self) -> Option<String> {
         let id = self.rows().get(self.selection()).map(|row| row.id.clone());
         id.filter(|id| Name::new(id).is_ok())
@@ -223,7 +223,7 @@ impl State {
         Reaction::Draw
     }
 
-    /// The view that is marked in the first line. Details belong to the view that has opened them.
+    /// The highlighted tab. A details view highlights the tab from which it was opened.
     pub(super) fn tab(&self) -> View {
         self.scope.only.as_ref().map_or(self.scope.view, |(view, _)| *view)
     }
@@ -251,7 +251,7 @@ impl State {
         self.sort_rows();
     }
 
-    /// Moves the selection, or scrolls the text that covers the table.
+    /// Moves the selection, or scrolls the overlay.
     fn step(&mut self, by: isize) {
         if let Some(overlay) = &mut self.overlay {
             let last = overlay.text.as_ref().map_or(0, |text| text.lines().count().saturating_sub(1));

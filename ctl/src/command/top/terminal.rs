@@ -28,7 +28,7 @@ const KEYS_MAX: usize = 64;
 pub(super) enum Input {
     Key(Key),
     Resized,
-    /// The terminal was closed, or the process must end.
+    /// The terminal was closed, or the process must exit.
     End,
 }
 
@@ -47,7 +47,8 @@ impl Screen {
         let (resized, terminated) = (signal(SignalKind::window_change())?, signal(SignalKind::terminate())?);
         let terminal = Terminal::new(TermionBackend::new(io::stdout()))?;
         let raw = Arc::new(io::stdout().into_raw_mode()?);
-        // `drop` runs too late: the message of a panic would vanish with the alternate screen.
+        // Restore in a panic hook: by `drop`, the panic message would be lost with the alternate
+        // screen.
         let (report, raw_of_hook) = (std::panic::take_hook(), raw.clone());
         std::panic::set_hook(Box::new(move |panic| {
             restore(&raw_of_hook);

@@ -16,7 +16,7 @@ use crate::{
     text::{LINE_WIDTH, sanitize, wrap},
 };
 
-/// Formats a number with commas between thousands.
+/// Formats a number with thousands separators.
 pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -29,7 +29,7 @@ pub(crate) fn count(number: u64) -> String {
     text
 }
 
-/// Formats a share from 0 to 1.
+/// Formats a fraction from 0 to 1 as a percentage.
 pub(crate) fn share(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
 }
@@ -71,8 +71,8 @@ fn format_silent_nodes(nodes: &[NodeId]) -> String {
         .collect()
 }
 
-/// Formats the report: a line about all requests, a line for each route that has become worse, and
-/// a table.
+/// Formats the report: a summary line, a line for each route that has regressed, and a table with
+/// the rows.
 pub(super) fn report(report: &TrafficReport) -> String {
     let TrafficReport { from_s, to_s, total, nodes, .. } = report;
     let seconds = to_s.saturating_sub(*from_s).max(1);
@@ -137,7 +137,7 @@ pub(crate) fn worse_route(route: &WorseRoute) -> String {
     wrap(&text, LINE_WIDTH - 2).join("\n  ") + "\n"
 }
 
-/// The headings for the keys of a row.
+/// Returns the headings of the key columns.
 fn headings(by: &str) -> Vec<String> {
     by.split(',').map(|word| word.trim_start_matches("label:").to_uppercase()).collect()
 }
@@ -148,7 +148,7 @@ fn table(report: &TrafficReport) -> String {
         "status" | "code" => vec!["REQUESTS"],
         "address" | "path" => vec!["REQUESTS (APPROXIMATE)"],
         "target" | "node" => vec!["REQUESTS", "ERRORS", "P50", "P95", "P99"],
-        // The rows of a consumer have an average instead of quantiles, also with `--consumer`.
+        // Per-consumer rows, including those of `--consumer`, have averages instead of quantiles.
         _ if report.rows.iter().any(|row| row.average_ms.is_some()) => {
             vec!["REQUESTS", "4XX", "ERRORS", "AVERAGE", "BYTES", "LAST"]
         }
@@ -228,8 +228,7 @@ pub(super) fn comparison(compared: &TrafficComparison) -> String {
     text + &format_silent_nodes(&compared.silent)
 }
 
-/// True if the share of errors has risen by more than 10 points. With few requests, that can be
-/// chance.
+/// True if the error rate rose by more than 10 points. With few requests, this may be noise.
 fn is_doubtful(ComparedRoute { before, after, .. }: &ComparedRoute) -> bool {
     let errors = |side: &ComparedSide| side.errors as f64 / side.requests.max(1) as f64;
     errors(after) > errors(before) + 0.1

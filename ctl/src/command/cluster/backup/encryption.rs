@@ -15,8 +15,7 @@ use crate::failure::Failure;
 const KEYS_MAX: usize = 32;
 /// The maximum length of a passphrase in bytes.
 const PASSPHRASE_BYTES_MAX: u64 = 1_024;
-/// The cost of trying a passphrase, which is the same as in the tool `age`: scrypt with N = 2^18
-/// takes 1 s and 256 MiB.
+/// The scrypt work factor, the same as in the `age` tool: N = 2^18 takes 1 s and 256 MiB.
 const WORK_FACTOR: u8 = 18;
 
 /// Options for encrypting the backup. Without them, the backup is not encrypted.
@@ -50,7 +49,7 @@ impl Encryption {
         encryptor(&recipients.collect::<Result<Vec<_>, _>>()?).map(Some)
     }
 
-    /// Returns the option with which `gwnode restore` decrypts the backup, with a leading space.
+    /// Returns the `gwnode restore` option that decrypts the backup, with a leading space.
     pub(super) fn key_option(&self) -> String {
         match &self.passphrase_file {
             Some(file) => format!(" --passphrase-file {file}"),
@@ -70,8 +69,8 @@ fn encryptor(recipients: &[Box<dyn Recipient>]) -> Result<Encryptor, Failure> {
     })
 }
 
-// Most people still have X25519 keys. Version 1.1 of the tool `age`, which Debian 13 contains,
-// supports no other keys.
+// Parses an age public key. X25519 keys are still the most common, and the only kind that `age` 1.1
+// (Debian 13) supports.
 #[allow(deprecated)]
 fn read_public_key(text: &str) -> Result<Box<dyn Recipient>, Failure> {
     if text.to_ascii_uppercase().starts_with("AGE-SECRET-KEY-") {
@@ -91,8 +90,8 @@ fn read_public_key(text: &str) -> Result<Box<dyn Recipient>, Failure> {
     Ok(Box::new(key))
 }
 
-/// Reads the first line of a file, or of standard input (`-`), without the line break. So the user
-/// can also type the passphrase when the tool `age` asks for it.
+/// Reads the first line of a file or of standard input (`-`). The line break is stripped, so the
+/// same passphrase also works at the prompt of the `age` tool.
 fn read_passphrase(file: &str) -> Result<SecretString, Failure> {
     let bad = |reason: String| Failure::usage(format!("the passphrase file {file}: {reason}"));
     let from: Box<dyn Read> = match file {

@@ -10,8 +10,8 @@ use tempfile::NamedTempFile;
 
 /// The destination of a backup, and the number of bytes written.
 pub(super) struct Destination {
-    /// A file that only its owner can read. It gets its final name when it is complete. `None` for
-    /// standard output.
+    /// A temporary file with owner-only permissions, renamed when the backup is complete. `None`
+    /// for standard output.
     file: Option<NamedTempFile>,
     bytes: u64,
 }
@@ -23,8 +23,8 @@ pub(super) enum Output {
 }
 
 impl Output {
-    /// Starts a backup: on standard output if `file` is `-`, otherwise in a temporary file in the
-    /// folder of `file`.
+    /// Starts a backup on standard output if `file` is `-`, otherwise in a temporary file next to
+    /// `file`.
     pub(super) fn create(file: &Path, encryptor: Option<Encryptor>) -> io::Result<Self> {
         let create = || tempfile::Builder::new().prefix(".backup-").tempfile_in(folder(file));
         let destination = Destination { file: (file != Path::new("-")).then(create).transpose()?, bytes: 0 };
@@ -34,7 +34,7 @@ impl Output {
         }
     }
 
-    /// Appends a part of the backup.
+    /// Appends a chunk to the backup.
     pub(super) fn write_all(&mut self, part: &[u8]) -> io::Result<()> {
         match self {
             Self::Plain(destination) => destination.write_all(part),
