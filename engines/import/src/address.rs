@@ -1,4 +1,4 @@
-//! URLs of servers.
+//! Server URLs.
 
 use serde_json::{Map, Value, json};
 
@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Address {
     pub(crate) scheme: String,
-    /// The name or address, with brackets for IPv6.
+    /// The host name or IP address. IPv6 addresses are in brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
     /// The path with its leading slash. Empty if the URL has none.
@@ -14,7 +14,7 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// Parses `scheme://host:port/path`. The port depends on the scheme if it is missing.
+    /// Parses `scheme://host:port/path`. A missing port defaults to that of the scheme.
     pub(crate) fn parse(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let scheme = scheme.to_ascii_lowercase();
@@ -36,7 +36,7 @@ impl Address {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// The `Host` header for this server: without the default port.
+    /// Returns the `Host` header for this server, omitting a default port.
     pub(crate) fn authority(&self) -> String {
         let default = if is_tls(&self.scheme) { 443 } else { 80 };
         if self.port == default { self.host.clone() } else { self.target() }

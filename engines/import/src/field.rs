@@ -1,4 +1,4 @@
-//! Builds the JSON of objects.
+//! Helpers for building JSON objects.
 
 use serde_json::Value;
 

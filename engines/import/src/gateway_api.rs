@@ -53,7 +53,7 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
             _ => {}
         }
     }
-    // The rules of the Gateway API: the most specific match first, then the oldest, then the first name.
+    // Gateway API precedence: the most specific match, then the oldest, then by name.
     let specificity = |rule: &Rule| {
         let host = rule.patterns().map(host::rank).max();
         (host, rule.conditions.first().map(Condition::rank))
@@ -72,7 +72,7 @@ fn namespace(object: &Node) -> Option<&str> {
     object.at(&["metadata", "namespace"]).and_then(Node::as_text)
 }
 
-/// True if a reference in the object `from` names the object `to`.
+/// True if `reference`, which is in the object `from`, points to the object `to`.
 fn refers_to(reference: &Node, from: &Node, to: &Node) -> bool {
     let wanted = reference.text("namespace").or_else(|| namespace(from));
     let namespaces = wanted.zip(namespace(to));
@@ -137,7 +137,7 @@ impl<'m> Manifests<'m> {
                     ["upstream", "upstreams"].iter().any(|field| rule.treatment.action.contains_key(*field));
                 if !forwards && !rule.treatment.answers() {
                     rule.treatment.action.clear();
-                    // The Gateway API wants this response for rules without backends.
+                    // The Gateway API requires a 500 for rules without backends.
                     rule.treatment.action.insert("respond".to_owned(), json!({"status": 500}));
                 }
                 rules.push(rule);

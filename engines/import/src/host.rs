@@ -4,7 +4,7 @@
 /// The pattern for all hosts.
 pub(crate) const ANY: &str = "*";
 
-/// True if `pattern` takes every host that `other` takes.
+/// True if `pattern` matches every host that `other` matches.
 pub(crate) fn covers(pattern: &str, other: &str) -> bool {
     match pattern.strip_prefix('*') {
         None => pattern == other,
@@ -21,12 +21,12 @@ pub(crate) fn intersect<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
     }
 }
 
-/// Returns the rank of a pattern by which Phalanx chooses a route. Higher ranks win.
+/// Returns the precedence of a host pattern in Phalanx routing. Higher ranks win.
 pub(crate) fn rank(pattern: &str) -> (bool, usize) {
     (!pattern.starts_with('*'), if pattern.starts_with('*') { pattern.len() } else { 0 })
 }
 
-/// Converts a host of another gateway: in lower case, and without the port.
+/// Converts a host to lower case and strips the port.
 pub(crate) fn normalize(host: &str) -> String {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !name.ends_with(':') => name,

@@ -1,4 +1,4 @@
-//! Translates declarative configs of Kong, as `kong.yml` and the exports of decK.
+//! Translates declarative Kong configs, such as `kong.yml` and decK exports.
 
 mod auth;
 mod change;
@@ -19,11 +19,11 @@ struct Kong<'k> {
     root: &'k Node,
     plugins: Vec<Plugin<'k>>,
     output: Output,
-    /// The upstreams of the services, by the address of their node.
+    /// The upstream name for each service, keyed by `identity`.
     upstreams: HashMap<usize, String>,
-    /// The policies of the plugins that count requests, by the address of their node.
+    /// The policy names for each rate limiting plugin, keyed by `identity`.
     limits: HashMap<usize, Vec<String>>,
-    /// The names of the consumers, by the address of their node.
+    /// The name of each consumer, keyed by `identity`.
     consumers: HashMap<usize, String>,
     audience: Option<String>,
     issuer: Option<String>,
@@ -67,7 +67,7 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
     for route in root.list("routes").iter().filter(|route| !has_service(route)) {
         rules.extend(kong.route(route, None));
     }
-    // The sort is stable: of equal routes, Kong prefers the oldest.
+    // A stable sort, because Kong prefers the oldest of equal routes.
     rules.sort_by(|(one, _), (other, _)| other.cmp(one));
     let rules = order::settle(rules.into_iter().map(|(_, rule)| rule).collect(), &mut kong.output);
     kong.output.add_rules(rules);
@@ -76,7 +76,7 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
     Ok(kong.output.finish())
 }
 
-/// Returns the object that a field refers to: by its name, or by a map with its name or id.
+/// Returns the name or id that a field refers to. The field is a string or a map.
 fn reference<'n>(node: &'n Node, key: &str) -> Option<&'n str> {
     let value = node.get(key)?;
     let of_map = || ["name", "username", "id"].iter().find_map(|key| value.text(key));
@@ -88,13 +88,13 @@ fn is_named(node: &Node, name: Option<&str>) -> bool {
     name.is_some_and(|name| ["name", "username", "id"].iter().any(|key| node.text(key) == Some(name)))
 }
 
-/// The identity of a node. Lines are not enough, because JSON may have only one.
+/// Identifies a node by its memory address. Line numbers are not unique in single-line JSON.
 fn identity(node: &Node) -> usize {
     std::ptr::from_ref(node).addr()
 }
 
 impl Kong<'_> {
-    /// True if regular expressions begin with `~`, as since Kong 3.
+    /// True if regex paths must begin with `~`, as in Kong 3 and later.
     fn expects_tilde(&self) -> bool {
         self.root.text("_format_version").is_none_or(|version| !version.starts_with(['1', '2']))
     }

@@ -1,12 +1,12 @@
-//! Translates configs of other gateways to documents of Phalanx.
+//! Translates the configs of other gateways to Phalanx documents.
 //!
-//! A translated route never does something else than before without notice. Each part without an
-//! equivalent becomes a [`Finding`]. If it is a condition or a check, the route is closed: it answers
-//! 501, or forwards to the old gateway.
+//! A translated route never changes behaviour silently. Each part without an equivalent becomes a
+//! [`Finding`]. If that part is a condition or an access check, the route is closed: it responds
+//! with 501, or forwards to the old gateway.
 //!
-//! Each format has its own module. They all describe routes as `Rule`s in the order in which
-//! the old gateway tries them. The module `order` then changes them until Phalanx, which prefers the most
-//! specific route, makes the same choice.
+//! Each format has its own module, which lists routes as `Rule`s in the order in which the old
+//! gateway tries them. The module `order` then adjusts the rules until Phalanx, which prefers the
+//! most specific route, makes the same choice.
 
 mod address;
 mod field;
@@ -41,12 +41,13 @@ pub use crate::{
 pub struct Options {
     /// The URL of the old gateway, without a path. Routes that can't be translated forward to it.
     pub old_gateway: Option<String>,
-    /// Most gateways compare path prefixes as text: `/a` also matches `/ab`. If this is true,
-    /// translated routes match only whole segments, which makes them simpler.
+    /// Most gateways compare path prefixes as strings: `/a` also matches `/ab`. If true, translated
+    /// routes match only whole segments, which makes them simpler.
     pub whole_segments: bool,
     /// The audience of access tokens, which Kong does not check.
     pub audience: Option<String>,
-    /// The URL of the identity provider whose tokens are accepted if a file of Kong has no `jwt_secrets`.
+    /// The URL of the identity provider whose tokens are accepted if a Kong config has no
+    /// `jwt_secrets`.
     pub issuer: Option<String>,
 }
 
@@ -61,13 +62,13 @@ pub struct Imported {
     pub routes: usize,
     /// The number of these routes that are closed or missing.
     pub closed: usize,
-    /// Everything that is different from before, or still has to be done.
+    /// All behaviour changes and remaining manual steps.
     pub findings: Vec<Finding>,
     /// A shell script that stores credentials in a cluster. Empty if the old config has none.
     pub credentials: String,
 }
 
-/// The config can't be read.
+/// An error in reading the old config.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{position}: {message}")]
 pub struct Error {

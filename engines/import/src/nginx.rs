@@ -35,7 +35,7 @@ struct Nginx<'n> {
 pub fn nginx(file: &str, text: &str, files: &Files<'_>, options: &Options) -> Result<Imported, Error> {
     let directives = include::read(file, text, files)?;
     let is_http = |directive: &&Directive| directive.name == "http";
-    // Files in `conf.d` have no `http` around their servers.
+    // Files in `conf.d` have no enclosing `http` block.
     let mut http: Vec<Directive> = match directives.iter().any(|directive| directive.name == "http") {
         true => directives.iter().filter(is_http).flat_map(|http| http.block.clone()).collect(),
         false => directives.clone(),
@@ -69,7 +69,7 @@ pub fn nginx(file: &str, text: &str, files: &Files<'_>, options: &Options) -> Re
 }
 
 impl Nginx<'_> {
-    /// Reports settings for which nodes have their own.
+    /// Reports directives whose equivalents are node settings.
     fn report_settings(&mut self) {
         let scope = Scope::new(self.http);
         let proxies = scope.all("set_real_ip_from");

@@ -1,4 +1,4 @@
-//! Reads YAML and JSON with the line of each value.
+//! Parses YAML and JSON, recording the line number of each value.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -8,9 +8,9 @@ use crate::{Error, SourcePosition};
 
 /// The maximum nesting depth.
 pub(crate) const DEPTH_MAX: usize = 100;
-/// The maximum number of values, with the copies that anchors and aliases make.
+/// The maximum number of values after alias expansion.
 const VALUES_MAX: usize = 2_000_000;
-/// In copies, this many bytes of a text count as one value.
+/// When an alias is expanded, this many bytes of a string count as one value.
 const VALUE_BYTES: usize = 64;
 
 /// A value in a file.
@@ -23,14 +23,14 @@ pub(crate) struct Node {
 #[derive(Debug, Clone)]
 enum Content {
     Null,
-    /// A text, number or boolean.
+    /// A string, number or boolean.
     Scalar(String),
     List(Vec<Node>),
     Map(Vec<(String, Node)>),
 }
 
 impl Node {
-    /// Parses all documents in a text.
+    /// Parses all documents in a file.
     pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Self>, Error> {
         let mut builder =
             Builder { file: file.into(), open: Vec::new(), done: Vec::new(), ..Builder::default() };
@@ -57,7 +57,7 @@ impl Node {
         found.filter(|value| !matches!(value.content, Content::Null))
     }
 
-    /// Returns a value within nested maps.
+    /// Returns the value at a path of keys.
     pub(crate) fn at(&self, path: &[&str]) -> Option<&Self> {
         path.iter().try_fold(self, |node, key| node.get(key))
     }
@@ -82,23 +82,23 @@ impl Node {
         if let Content::Scalar(text) = &self.content { Some(text) } else { None }
     }
 
-    /// Returns the text of a field.
+    /// Returns a field as a string.
     pub(crate) fn text(&self, key: &str) -> Option<&str> {
         self.get(key)?.as_text()
     }
 
-    /// Returns the texts of a list in a field.
+    /// Returns a field as a list of strings.
     pub(crate) fn texts(&self, key: &str) -> Vec<String> {
         self.list(key).iter().filter_map(Self::as_text).map(str::to_owned).collect()
     }
 
-    /// Returns the number in a field.
+    /// Returns a field as a number.
     pub(crate) fn number(&self, key: &str) -> Option<u64> {
         let text = self.text(key)?;
         text.parse().ok().or_else(|| text.strip_suffix(".0")?.parse().ok())
     }
 
-    /// Returns the boolean in a field, also in the words of YAML 1.1.
+    /// Returns a field as a boolean. Also accepts the YAML 1.1 spellings.
     pub(crate) fn flag(&self, key: &str) -> Option<bool> {
         match self.text(key)?.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "y" => Some(true),
@@ -107,12 +107,12 @@ impl Node {
         }
     }
 
-    /// A text without quotes.
+    /// Creates a scalar node.
     pub(crate) fn scalar(position: &SourcePosition, text: &str) -> Self {
         Self { position: position.clone(), content: Content::Scalar(text.to_owned()) }
     }
 
-    /// Sets a value within nested maps, which are created if they don't exist.
+    /// Sets the value at a path of keys, creating missing maps.
     pub(crate) fn insert(&mut self, path: &[&str], value: Self) {
         let Some((key, rest)) = path.split_first() else {
             *self = value;
@@ -143,7 +143,7 @@ impl Node {
         self
     }
 
-    /// The memory that a copy needs, in values.
+    /// Returns the cost of copying this node, counted in values.
     fn size(&self) -> usize {
         1 + match &self.content {
             Content::List(items) => items.iter().map(Self::size).sum(),
@@ -162,7 +162,7 @@ impl Node {
     }
 }
 
-/// A list or map whose end was not read yet.
+/// A list or map that is still being parsed.
 struct Open {
     node: Node,
     /// The last key of a map, whose value comes next.
@@ -245,7 +245,7 @@ impl Builder {
     }
 }
 
-/// Replaces the key `<<` by the fields of the maps that it names. Fields of the map itself win.
+/// Expands the YAML merge key `<<`. The map's own fields take precedence.
 fn merge(fields: &mut Vec<(String, Node)>) {
     while let Some(at) = fields.iter().position(|(key, _)| key == "<<") {
         let (_, merged) = fields.remove(at);

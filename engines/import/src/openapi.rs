@@ -151,7 +151,7 @@ fn condition(template: &str, rule: &mut Rule) -> Path {
     Path::Template(template.split('/').map(segment).collect::<Vec<_>>().join("/"))
 }
 
-/// Returns an expression for a path in which variables are only parts of segments: `/{name}.json`.
+/// Returns a regex for a path whose variables cover only part of a segment: `/{name}.json`.
 fn template_to_regex(template: &str) -> String {
     let mut pattern = String::new();
     let mut rest = template;
@@ -163,7 +163,7 @@ fn template_to_regex(template: &str) -> String {
     pattern + &regex::escape(rest)
 }
 
-/// The order of paths: those with earlier literals first.
+/// Returns the sort key of a path. Paths with earlier literal segments come first.
 fn specificity(template: &str) -> Vec<u8> {
     let kind = |segment: &str| match segment.find('{') {
         None => 0,

@@ -24,8 +24,8 @@ use crate::{
 /// The maximum number of passes. Each pass can only make rules more specific, so few are enough.
 const PASSES_MAX: usize = 50;
 
-/// Changes rules so that Phalanx chooses the same one for each request as the old gateway, which
-/// tries them in this order.
+/// Adjusts the rules so that Phalanx routes each request like the old gateway, which tries the
+/// rules in the given order.
 pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
     for (rank, rule) in rules.iter_mut().enumerate() {
         rule.rank = rank;
@@ -56,7 +56,7 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
     merge(rules)
 }
 
-/// Joins rules that only differ in their conditions and come from the same route.
+/// Merges rules that come from the same route and differ only in their conditions.
 fn merge(rules: Vec<Rule>) -> Vec<Rule> {
     let mut merged: Vec<Rule> = Vec::new();
     for rule in rules {
@@ -82,15 +82,15 @@ fn merge(rules: Vec<Rule>) -> Vec<Rule> {
     merged
 }
 
-/// Two rules for the same request, of which Phalanx would prefer the wrong one.
+/// Two overlapping rules, of which Phalanx would pick the wrong one.
 struct Conflict {
     winner: usize,
     loser: usize,
-    /// The indexes of their conditions.
+    /// The indexes of the overlapping conditions in the winner and the loser.
     conditions: (usize, usize),
-    /// The host pattern for the requests of both.
+    /// The intersection of both host patterns.
     host: String,
-    /// True if Phalanx prefers the other rule because of its host.
+    /// True if Phalanx prefers the loser because its host is more specific.
     by_host: bool,
 }
 
@@ -104,7 +104,7 @@ impl Conflict {
         let hosts: Vec<_> = hosts.filter_map(|(a, b)| Some((a, b, host::intersect(a, b)?))).collect();
         for (at, condition) in one.conditions.iter().enumerate().filter(|_| !hosts.is_empty()) {
             for (other_at, other_condition) in other.conditions.iter().enumerate() {
-                // A rule loses the paths that it excludes, whatever its rank.
+                // A rule never wins on the paths that it excludes, regardless of its rank.
                 let wins = match one.rank < other.rank {
                     true => !one.excludes(&other_condition.path),
                     false => other.excludes(&condition.path) && !condition.path.is_regex(),
@@ -165,7 +165,7 @@ impl Conflict {
             && inside == below
             && winner.has_same_others(&loser)
         {
-            // Both are the same prefix for Phalanx, and only the path itself is left for the loser.
+            // Phalanx sees the same prefix in both, so the loser keeps only the exact path.
             let exact = Condition { path: Path::Exact(below.clone()), ..loser.clone() };
             rules[self.loser].conditions.remove(self.conditions.1);
             if let Some(mut copy) = narrow(&rules[self.loser], &loser, exact) {
@@ -186,7 +186,7 @@ impl Conflict {
                     None => self.refuse(rules, &winner, findings),
                 }
             }
-            // Both name methods, so Phalanx has no preference.
+            // Both list methods, so they tie in Phalanx. Remove the shared methods from the loser.
             Some(condition) if condition == (Condition { methods: condition.methods.clone(), ..loser }) => {
                 let methods = &mut rules[self.loser].conditions[self.conditions.1].methods;
                 methods.retain(|method| !condition.methods.contains(method));
@@ -195,7 +195,7 @@ impl Conflict {
         }
     }
 
-    /// Removes a condition of the loser, because the winner takes all of its requests at this host.
+    /// Removes a condition from the loser, because the winner shadows it on this host.
     fn remove(&self, rules: &mut Vec<Rule>, findings: &mut Report) {
         let condition = rules[self.loser].conditions.remove(self.conditions.1);
         let (winner, loser) = (&rules[self.winner], &rules[self.loser]);
@@ -213,7 +213,7 @@ impl Conflict {
         }
     }
 
-    /// Lets the losing route refuse the requests of the winner.
+    /// Makes the losing route refuse the requests that belong to the winner.
     fn refuse(&self, rules: &mut [Rule], winner: &Condition, findings: &mut Report) {
         let expression = winner.to_expression();
         let name = rules[self.winner].name.clone();
@@ -229,8 +229,8 @@ impl Conflict {
     }
 }
 
-/// True if Phalanx prefers the first of two conditions for the same host, or if its preference can be
-/// changed later.
+/// True if Phalanx prefers `one` over `other` on the same host, or if a later step can make it do
+/// so.
 fn is_preferred(one: &Condition, other: &Condition) -> bool {
     match (&one.path, &other.path) {
         (one, other) if one.is_regex() && other.is_regex() => true,
@@ -243,8 +243,8 @@ fn copy(rule: &Rule) -> Rule {
     Rule { is_extra: true, ..rule.clone() }
 }
 
-/// Returns a copy of the rule that takes only requests with this condition, which is more specific
-/// than `from`. Returns `None` if it can't change the path in the same way.
+/// Returns a copy of the rule with the condition `to`, which is more specific than `from`. Returns
+/// `None` if the copy can't preserve the path rewrite.
 fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
     let mut copy = copy(rule);
     if matches!(rule.rewrite(), Rewrite::Parts(_)) && to.path != from.path {
@@ -295,8 +295,8 @@ fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Cond
     is_within.then_some(both)
 }
 
-/// Turns a rule that replaces its prefix into one with a regular expression. Returns `None` if it has
-/// other conditions than one prefix.
+/// Converts a rule with a prefix rewrite to a regex rewrite. Returns `None` unless its only
+/// condition is a prefix.
 fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
     let Rewrite::Prefix(new) = &rule.treatment.rewrite else { return None };
     let [Condition { path, .. }] = &mut rule.conditions[..] else { return None };
@@ -312,7 +312,7 @@ fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
     Some(())
 }
 
-/// Turns a condition for a path into a regular expression.
+/// Converts a path condition to a regex.
 fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
     let condition = conditions[at].clone();
     let mut text = condition.path.to_regex();
@@ -331,7 +331,7 @@ fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
     conditions[at].path = Path::Regex(text);
 }
 
-/// Makes regular expressions longer where necessary, because Phalanx prefers the longest one.
+/// Pads regexes where necessary to preserve their order, because Phalanx prefers the longest one.
 fn sort_expressions(rules: &mut [Rule]) {
     for at in (0..rules.len()).rev() {
         for index in 0..rules[at].conditions.len() {
@@ -349,7 +349,7 @@ fn sort_expressions(rules: &mut [Rule]) {
             });
             let missing = lengths.max().unwrap_or(0).saturating_sub(text.len());
             if missing > 0 {
-                // At the beginning, `^` matches always.
+                // A leading `^` always matches, so it is harmless padding.
                 let note = "`^` at the beginning changes nothing: the longest expression wins.";
                 rules[at].conditions[index].path = Path::Regex("^".repeat(missing) + &text);
                 if !rules[at].notes.iter().any(|known| known == note) {

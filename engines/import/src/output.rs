@@ -32,14 +32,14 @@ pub(crate) struct Output {
     file: String,
     pub(crate) options: Options,
     objects: BTreeMap<(Kind, String), Object>,
-    /// The names of groups and consumers, by their names in the old config.
+    /// Maps the old names of groups and consumers to their new names.
     names: BTreeMap<(Kind, String), String>,
     pub(crate) findings: Report,
     routes: usize,
     closed: usize,
-    /// The lines of the script with credentials.
+    /// The lines of the credentials script.
     script: Vec<String>,
-    /// Objects that the document refers to, but that are created otherwise.
+    /// Objects that the document refers to, but does not define.
     outside: Vec<(Kind, String)>,
 }
 
@@ -60,14 +60,14 @@ impl Output {
         std::iter::once(name.clone()).chain(more).find(is_free).unwrap_or(name)
     }
 
-    /// Adds an object, and returns its name. If the name is taken, it gets a number.
+    /// Adds an object and returns its name. A name that is taken gets a numeric suffix.
     pub(crate) fn add(&mut self, kind: Kind, wish: &str, value: Value, comments: Vec<String>) -> String {
         let name = self.free_name(kind, wish);
         self.objects.insert((kind, name.clone()), Object { value, comments });
         name
     }
 
-    /// Adds a TCP route, which counts as a route.
+    /// Adds a TCP route, and includes it in the route count.
     pub(crate) fn add_tcp_route(&mut self, wish: &str, value: Value, position: &SourcePosition) {
         self.routes += 1;
         self.add(Kind::TcpRoute, wish, value, vec![position.to_string()]);
@@ -88,7 +88,8 @@ impl Output {
         rule.treatment.policies.push(self.share(Kind::Policy, wish, policy, position));
     }
 
-    /// Adds an object unless there is an equal one with the same or a numbered name. Returns its name.
+    /// Adds an object, or reuses an equal one with the same base name. Returns the name of the
+    /// object.
     pub(crate) fn share(
         &mut self,
         kind: Kind,
@@ -130,7 +131,7 @@ impl Output {
         self.objects.get(&(kind, name.to_owned())).map(|object| &object.value)
     }
 
-    /// True if the first rule lacks a check that the second one makes.
+    /// True if `rule` lacks a check that `than` has.
     pub(crate) fn is_weaker(&self, rule: &Rule, than: &Rule) -> bool {
         let harmless = ["cors", "compress", "error-pages", "request-id", "grpc-web", "transform"];
         let is_check = |name: &&String| {
@@ -143,7 +144,7 @@ impl Output {
         !refuses(rule) && (refuses(than) || than.treatment.policies.iter().filter(is_check).any(is_missing))
     }
 
-    /// Refers to an object that is not part of the document.
+    /// Records a reference to an object outside the document.
     pub(crate) fn refer(&mut self, kind: Kind, name: &str) {
         self.outside.push((kind, name.to_owned()));
     }
@@ -155,7 +156,7 @@ impl Output {
 
     /// Adds a command to the script that stores credentials. `input` is its standard input.
     pub(crate) fn add_credential(&mut self, command: &str, input: &str) {
-        // The quotes keep the shell from changing the text, and the last line can't occur in it.
+        // A quoted heredoc prevents expansion. Pick a delimiter that does not occur in the input.
         let end = (0..).map(|number| format!("END{number}")).find(|end| !input.contains(end.as_str()));
         let end = end.unwrap_or_default();
         self.script.push(format!("{command} <<'{end}'\n{}\n{end}", input.trim_end_matches('\n')));
@@ -167,7 +168,7 @@ impl Output {
         self.set_certificate(wish, &format!(" --chain {chain} --key {key}{options}"));
     }
 
-    /// Adds a command that lets the cluster order a certificate for these hosts.
+    /// Adds a command that orders an ACME certificate for these hosts.
     pub(crate) fn order_certificate(&mut self, hosts: &[String], position: &SourcePosition) {
         if hosts.is_empty() || hosts.iter().any(|host| host.contains('*')) {
             let text =
@@ -261,7 +262,7 @@ impl Output {
         violations
     }
 
-    /// Returns the line from which an object comes.
+    /// Returns the source position of an object.
     fn position_of(&self, path: &str) -> SourcePosition {
         let objects = self.objects.iter().filter(|((kind, name), _)| {
             let object = format!("{}.{name}", kind.plural());
@@ -277,7 +278,7 @@ impl Output {
     }
 }
 
-/// Writes a comment. It may quote the old config, so none of its characters may begin a line.
+/// Writes a YAML comment. It may quote the old config, so it must not inject new lines.
 fn write_comment(indent: &str, comment: &str, document: &mut String) {
     let is_unsafe =
         |char: char| char.is_control() || matches!(char, '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}');

@@ -7,20 +7,20 @@ use crate::{pattern, text::literal};
 /// A condition for the normalised path of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Path {
-    /// This path.
+    /// Exactly this path.
     Exact(String),
-    /// Every path that begins with this text: `/a` also takes `/ab`. [`crate::order`] replaces it by
-    /// other conditions.
+    /// A string prefix: `/a` also matches `/ab`. [`crate::order`] replaces it with other
+    /// conditions.
     Start(String),
-    /// This path and everything below. It has no trailing slash, so an empty text takes all paths.
+    /// This path and everything below it. Has no trailing slash, so an empty string matches all.
     Below(String),
     /// Everything below this path, but not the path itself. In Phalanx, this is also a prefix.
     Inside(String),
-    /// The paths that [`Path::Start`] takes and [`Path::Below`] does not: `/ab` for `/a`.
+    /// The paths that [`Path::Start`] matches but [`Path::Below`] does not: `/ab` for `/a`.
     Longer(String),
     /// A path template of Phalanx.
     Template(String),
-    /// An expression for the whole path.
+    /// A regex that must match the whole path.
     Regex(String),
 }
 
@@ -44,7 +44,7 @@ impl Path {
         }
     }
 
-    /// An expression that matches the same paths as a whole.
+    /// Returns an equivalent regex for the whole path.
     pub(crate) fn to_regex(&self) -> String {
         match self {
             Self::Exact(path) => regex::escape(path),
@@ -75,7 +75,7 @@ impl Path {
         }
     }
 
-    /// True if this is a regular expression for Phalanx, which tries those last.
+    /// True if this becomes a regex match, which Phalanx tries last.
     pub(crate) fn is_regex(&self) -> bool {
         matches!(self, Self::Regex(_) | Self::Longer(_))
     }
@@ -101,7 +101,7 @@ impl Path {
         match self {
             _ if self == other => true,
             Self::Start(start) => other.start().starts_with(start),
-            // Such an expression also matches everything that begins with a fitting path.
+            // Such a regex also matches every extension of a matching path.
             Self::Regex(whole) if whole.ends_with(".*") && !whole.contains(['$', '\\']) => {
                 self.takes(&other.start())
             }
@@ -109,7 +109,7 @@ impl Path {
         }
     }
 
-    /// A text with which all fitting paths begin.
+    /// Returns a literal prefix of all matching paths.
     pub(crate) fn start(&self) -> String {
         match self {
             Self::Exact(path) | Self::Start(path) | Self::Below(path) | Self::Longer(path) => path.clone(),
@@ -134,7 +134,7 @@ impl Path {
 
     /// False if no path matches both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
-        // This decides most pairs without parsing an expression, and each pair of routes is compared.
+        // Every pair of routes is compared, so decide most pairs without parsing a regex.
         let (one, two) = (self.plain_start(), other.plain_start());
         match (self, other) {
             _ if !one.starts_with(two) && !two.starts_with(one) => false,
@@ -154,7 +154,7 @@ impl Path {
         }
     }
 
-    /// The rank of this kind of path by which Phalanx chooses a route. Higher ranks win.
+    /// Returns the precedence of this condition in Phalanx routing. Higher ranks win.
     pub(crate) fn rank(&self) -> (u8, usize) {
         match self {
             Self::Exact(_) => (4, 0),
@@ -165,7 +165,7 @@ impl Path {
     }
 }
 
-/// True for a path that Phalanx never changes before it looks for a route.
+/// True if path normalization leaves this path unchanged.
 pub(crate) fn is_normal(path: &str) -> bool {
     path.starts_with('/')
         && !path.contains("//")

@@ -1,9 +1,10 @@
-//! Regular expressions. Other gateways search a text for a match, but Phalanx matches the whole text.
+//! Regex translation. Other gateways search for a match anywhere in a string, but Phalanx matches
+//! the whole string.
 
 use std::borrow::Cow;
 
-/// Translates an expression that matches if it is found anywhere in a path, as in nginx, to an
-/// expression that matches the whole path. Returns `None` if the crate `regex` does not support it.
+/// Converts an unanchored regex, as in nginx, to one that matches the whole path. Returns `None` if
+/// the `regex` crate does not support the syntax.
 pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
     regex::Regex::new(found).ok()?;
     let flags = if ignores_case { "(?i)" } else { "" };
@@ -24,7 +25,7 @@ pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
     regex::Regex::new(&text).is_ok().then_some(text)
 }
 
-/// Translates an expression that matches if it is found at the start of a path, as in Kong.
+/// Like `whole`, for a regex that is anchored only at the start, as in Kong.
 pub(crate) fn from_start(found: &str) -> Option<String> {
     let anchored =
         if found.starts_with('^') { Cow::Borrowed(found) } else { Cow::Owned(format!("^{found}")) };
@@ -55,7 +56,7 @@ fn is_escaped(text: &str, at: usize) -> bool {
     text[..at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
 }
 
-/// Returns a text with which every fitting text begins. It may be empty.
+/// Returns a literal prefix of all matching strings. It may be empty.
 pub(crate) fn literal_start(pattern: &str) -> String {
     let Ok(hir) = regex_syntax::parse(pattern) else { return String::new() };
     let mut start = String::new();
@@ -70,13 +71,13 @@ pub(crate) fn plain_start(pattern: &str) -> &str {
         text.find(|char: char| !char.is_ascii_alphanumeric() && !"/_-".contains(char)).unwrap_or(text.len());
     match text.as_bytes().get(end) {
         _ if text.contains('|') => "",
-        // The character before it may be optional.
+        // A quantifier applies to the preceding character, so drop that character too.
         Some(b'?' | b'*' | b'+' | b'{') => &text[..end.saturating_sub(1)],
         _ => &text[..end],
     }
 }
 
-/// Appends the literals at the beginning of an expression. Returns false where they end.
+/// Appends the leading literals of a regex. Returns false once it reaches a non-literal.
 fn append_literals(hir: &regex_syntax::hir::Hir, to: &mut String) -> bool {
     use regex_syntax::hir::HirKind;
     match hir.kind() {
@@ -91,8 +92,8 @@ fn append_literals(hir: &regex_syntax::hir::Hir, to: &mut String) -> bool {
     }
 }
 
-/// Removes look-around groups from an expression, so that it matches at least the same texts.
-/// Returns `None` if the rest is not supported either.
+/// Removes look-around groups, so that the regex matches a superset of the original. Returns `None`
+/// if the result is still unsupported.
 pub(crate) fn without_look_around(pattern: &str) -> Option<String> {
     let mut rest = pattern.to_owned();
     while let Some(start) = ["(?=", "(?!", "(?<=", "(?<!"].iter().filter_map(|look| rest.find(look)).min() {

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc};
 pub struct SourcePosition {
     /// The name of the file.
     pub file: Arc<str>,
-    /// The number of the line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
 }
 
@@ -24,7 +24,7 @@ pub enum Effect {
     Invalid,
     /// Routes are closed until the user changes them.
     Closed,
-    /// Routes are not in the document, so other routes may take their requests.
+    /// Routes are omitted from the document, so other routes may match their requests.
     Missing,
     /// Something works differently.
     Changed,
@@ -37,7 +37,7 @@ pub enum Effect {
 pub struct Finding {
     /// The effect on requests.
     pub effect: Effect,
-    /// The part without an equivalent, the reason, and the nearest way to do it by hand.
+    /// The untranslated part, the reason, and the closest manual workaround.
     pub text: String,
     /// The lines in the old config.
     pub positions: Vec<SourcePosition>,
@@ -45,7 +45,7 @@ pub struct Finding {
     pub routes: Vec<String>,
 }
 
-/// Collects findings. Equal ones are reported once, with all their positions.
+/// Collects findings. Duplicates are merged into one finding with several positions.
 #[derive(Debug, Default)]
 pub(crate) struct Report(Vec<Finding>);
 
@@ -75,7 +75,7 @@ impl Report {
         finding
     }
 
-    /// Returns the findings by their importance, and then by their first position.
+    /// Returns the findings sorted by severity, then by first position.
     pub(crate) fn into_sorted(mut self) -> Vec<Finding> {
         self.0.iter_mut().for_each(|finding| finding.positions.sort());
         self.0.sort_by(|one, other| (one.effect, &one.positions).cmp(&(other.effect, &other.positions)));

@@ -1,4 +1,4 @@
-//! Routes of another gateway, before they become routes of Phalanx.
+//! The intermediate representation of routes, shared by all import formats.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::{SourcePosition, field::put, host, path::Path, text::literal};
 /// A route of another gateway.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Rule {
-    /// The name that the route gets, unless another route has it.
+    /// The preferred name of the route. It is changed if already taken.
     pub(crate) name: String,
     pub(crate) position: SourcePosition,
     /// The old gateway prefers rules with a lower rank. [`crate::order`] sets it.
@@ -19,19 +19,19 @@ pub(crate) struct Rule {
     /// A request must match at least one condition.
     pub(crate) conditions: Vec<Condition>,
     pub(crate) treatment: Treatment,
-    /// The reasons why the route is closed, each with the nearest solution.
+    /// The reasons why the route is closed, each with a suggested fix.
     pub(crate) problems: Vec<Problem>,
     /// Notes for the comment above the route.
     pub(crate) notes: Vec<String>,
-    /// Requests that another rule takes although Phalanx prefers this route. They are refused.
+    /// Expressions for requests to refuse: they belong to another rule, but match this route first.
     pub(crate) refused: Vec<String>,
-    /// Paths that the old route did not take, although its conditions match. They are also in
+    /// Paths that the old route excluded, although its conditions match them. They are also in
     /// `refused`.
     pub(crate) excluded: Vec<Path>,
-    /// True if the old config does not have this route, so that it does not count.
+    /// True if the importer added this route, so it is left out of the route count.
     pub(crate) is_extra: bool,
-    /// True if the user will change the route later. Then no other route may take its requests, although
-    /// both treat them alike now.
+    /// True if the user will edit the route later. No other route may then stand in for it, even
+    /// one that currently behaves the same.
     pub(crate) is_draft: bool,
 }
 
@@ -40,8 +40,8 @@ pub(crate) struct Rule {
 pub(crate) struct Problem {
     pub(crate) position: SourcePosition,
     pub(crate) text: String,
-    /// True if the old gateway would not solve it, because it would see the address of Phalanx in
-    /// place of the client's.
+    /// True if forwarding to the old gateway is no workaround, because the old gateway would see
+    /// the address of Phalanx instead of the client's.
     pub(crate) needs_client: bool,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Condition {
     pub(crate) methods: Vec<String>,
     /// `http` or `https`.
     pub(crate) scheme: Option<&'static str>,
-    /// Conditions for headers and query parameters, in the form of a document.
+    /// Header and query parameter conditions, in config document syntax.
     pub(crate) headers: BTreeMap<String, Value>,
     pub(crate) query: BTreeMap<String, Value>,
 }
@@ -81,22 +81,22 @@ pub(crate) struct Headers {
     pub(crate) add: BTreeMap<String, String>,
 }
 
-/// The path for the upstream.
+/// The rewrite of the upstream path.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) enum Rewrite {
-    /// The path of the request.
+    /// Keeps the request path.
     #[default]
     None,
     /// Replaces the matched prefix. Has no trailing slash.
     Prefix(String),
-    /// This path.
+    /// Replaces the whole path.
     Full(String),
-    /// A path with expressions for groups of the rule's regular expression.
+    /// A path template that refers to capture groups of the rule's regex.
     Parts(String),
 }
 
 impl Treatment {
-    /// True if the route answers by itself.
+    /// True if the route responds directly instead of forwarding.
     pub(crate) fn answers(&self) -> bool {
         self.action.contains_key("respond") || self.action.contains_key("redirect")
     }
@@ -113,7 +113,7 @@ impl Rule {
         self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client: false });
     }
 
-    /// Closes the route for a problem at its own position.
+    /// Closes the route, reporting the problem at the route's own position.
     pub(crate) fn close_itself(&mut self, text: impl Into<String>) {
         self.close(&self.position.clone(), text);
     }
@@ -127,17 +127,17 @@ impl Rule {
         is_normal
     }
 
-    /// Closes the route, also if there is an old gateway.
+    /// Closes the route without falling back to the old gateway.
     pub(crate) fn close_fully(&mut self, position: &SourcePosition, text: impl Into<String>) {
         self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client: true });
     }
 
-    /// The host patterns, with one for all hosts if there are none.
+    /// Returns the host patterns, or the wildcard if there are none.
     pub(crate) fn patterns(&self) -> impl Iterator<Item = &str> {
         self.hosts.iter().map(String::as_str).chain(self.hosts.is_empty().then_some(host::ANY))
     }
 
-    /// The path for the upstream. A route that is closed or answers by itself keeps the path.
+    /// Returns the path rewrite. Closed routes and direct responses have none.
     pub(crate) fn rewrite(&self) -> &Rewrite {
         if self.problems.is_empty() && !self.treatment.answers() {
             &self.treatment.rewrite
@@ -146,14 +146,14 @@ impl Rule {
         }
     }
 
-    /// True if the old route took none of these paths, because of a negated condition.
+    /// True if a negated condition of the old route excludes all of these paths.
     pub(crate) fn excludes(&self, path: &Path) -> bool {
         self.excluded.iter().any(|excluded| excluded.covers(path))
     }
 
     /// True if both rules treat requests in the same way.
     pub(crate) fn treats_alike(&self, other: &Self) -> bool {
-        // The same new prefix gives different paths if it replaces different ones.
+        // The same replacement gives different paths if the matched prefixes differ.
         let uses_match = matches!(self.rewrite(), Rewrite::Prefix(_) | Rewrite::Parts(_));
         !self.is_draft
             && !uses_match
@@ -237,7 +237,7 @@ impl Condition {
 
 impl Headers {
     pub(crate) fn to_json(&self) -> Option<Value> {
-        // The gateway sets the headers of connections itself, also for WebSockets.
+        // The gateway sets hop-by-hop headers itself, including those for WebSockets.
         let is_changeable = |name: &&String| {
             !["connection", "upgrade", "keep-alive", "transfer-encoding"]
                 .iter()

@@ -1,13 +1,13 @@
-//! Converts texts: names of objects, durations, and texts in expressions.
+//! String conversions: object names, durations and expression literals.
 
 use std::time::Duration;
 
 use model::duration;
 
-/// The maximum length of a name that is derived from other texts.
+/// The maximum length of a generated name.
 const NAME_CHARS_MAX: usize = 80;
 
-/// Turns any text into the name of an object. The result is empty if the text has no letters or
+/// Converts any string to a valid object name. The result is empty if the string has no letters or
 /// digits.
 pub(crate) fn name(text: &str) -> String {
     let mut name = String::new();
@@ -30,7 +30,7 @@ pub(crate) fn milliseconds(number: u64) -> String {
     duration::format(Duration::from_millis(number))
 }
 
-/// Writes a text as a literal of the expression language.
+/// Quotes a string as a literal of the expression language.
 pub(crate) fn literal(text: &str) -> String {
     let has_escapes = text.contains(['\'', '\n', '\r']);
     match text.contains('\\') && !has_escapes {
@@ -42,20 +42,20 @@ pub(crate) fn literal(text: &str) -> String {
     }
 }
 
-/// Writes a text for a field whose values may have expressions in braces.
+/// Escapes a string for a template field, so that braces are not read as expressions.
 pub(crate) fn without_expressions(text: &str) -> String {
     // A value that is JSON contains no expressions.
     let is_json = serde_json::from_str::<serde_json::Value>(text).is_ok();
     if is_json { text.to_owned() } else { text.replace('{', "{{").replace('}', "}}") }
 }
 
-/// Returns the expression for a group of a route's regular expression, by its number or name.
+/// Returns the expression for a numbered or named capture group of the route's regex.
 pub(crate) fn group(name: &str) -> String {
     format!("{{request.params['{name}']}}")
 }
 
-/// Translates a new path in which `$1` to `$9` stand for groups of a regular expression. Returns `None`
-/// if it has other variables, or does not begin with a slash.
+/// Translates a replacement path in which `$1` to `$9` are capture groups. Returns `None` if it has
+/// other variables or no leading slash.
 pub(crate) fn with_groups(path: &str) -> Option<String> {
     let mut parts = path.split('$');
     let mut text = without_expressions(parts.next().filter(|start| start.starts_with('/'))?);
@@ -68,7 +68,7 @@ pub(crate) fn with_groups(path: &str) -> Option<String> {
     Some(text)
 }
 
-/// Returns how many requests may come at once, at least as many as in the 100 ms that Phalanx needs.
+/// Returns the burst size, raised to the minimum in Phalanx: 100 ms worth of requests.
 pub(crate) fn burst(wanted: u64, requests: u64, per_ms: u64) -> u64 {
     wanted.max(requests.saturating_mul(100).div_ceil(per_ms.max(1)))
 }

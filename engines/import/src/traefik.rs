@@ -18,7 +18,7 @@ use crate::{
     text::milliseconds,
 };
 
-/// The time limit of Phalanx for a response. Traefik has none.
+/// The response timeout of imported routes. Traefik has none.
 const RESPONSE_MAX: &str = "1h";
 
 /// The advice for routers in `tcp` and `udp`.
@@ -28,9 +28,9 @@ const PLAIN: [&str; 2] = ["web", "http"];
 const SECURE: [&str; 4] = ["websecure", "https", "web-secure", "web_secure"];
 
 struct Traefik<'t> {
-    /// The part `http`, with all keys in lower case.
+    /// The `http` section, with all keys in lower case.
     http: &'t Node,
-    /// The part `tls`, with all keys in lower case.
+    /// The `tls` section, with all keys in lower case.
     tls: &'t Node,
     output: Output,
 }
@@ -95,7 +95,7 @@ fn is_among(entry_point: &str, names: &[&str]) -> bool {
     names.iter().any(|name| name.eq_ignore_ascii_case(entry_point))
 }
 
-/// True if the router is at the usual entry points for all clients. Others may be for an internal network.
+/// True if the router uses the usual public entry points. Other entry points may be internal only.
 fn is_public(router: &Node) -> bool {
     let names = texts(router, "entrypoints");
     names.is_empty() || names.iter().any(|name| is_among(name, &PLAIN) || is_among(name, &SECURE))
@@ -108,7 +108,7 @@ fn is_tls(router: &Node) -> bool {
     has_tls || !entry_points.is_empty() && entry_points.iter().all(|name| is_among(name, &SECURE))
 }
 
-/// Returns the texts of a list. Labels separate them by commas.
+/// Returns a list of strings. In labels, lists are comma-separated.
 fn texts(node: &Node, key: &str) -> Vec<String> {
     let texts = node.texts(key);
     let parts = texts.iter().flat_map(|text| text.split(',')).map(|text| text.trim().to_owned());
@@ -188,7 +188,7 @@ impl Traefik<'_> {
         }
     }
 
-    /// Lets the rule forward to a service.
+    /// Makes the rule forward to a service.
     fn service(&mut self, name: &str, rule: &mut Rule) {
         let plain = name.split('@').next().unwrap_or(name).to_ascii_lowercase();
         if name.ends_with("@internal") {

@@ -25,7 +25,7 @@ impl Manifests<'_> {
         }
     }
 
-    /// Closes a rule of a route if a policy or a check of client certificates applies to it.
+    /// Closes a rule if an attached policy or client certificate validation applies to it.
     pub(super) fn check_attached(&mut self, route: &Node, node: &Node, listeners: &[&Node], rule: &mut Rule) {
         let parents = route.get("spec").map_or(&[][..], |spec| spec.list("parentRefs"));
         let gateways = self.objects.iter().filter(|(kind, gateway)| {

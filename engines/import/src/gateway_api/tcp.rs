@@ -1,4 +1,4 @@
-//! `TLSRoute` and `TCPRoute`, which are TCP routes.
+//! Translates `TLSRoute` and `TCPRoute` to TCP routes.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Plugins for credentials and groups.
+//! Authentication and ACL plugins.
 
 use model::Kind;
 use serde_json::{Value, json};
@@ -57,9 +57,9 @@ impl Kong<'_> {
         logins.keys.push("basic-auth");
     }
 
-    /// Returns whether requests without credentials pass, given the anonymous consumers of the plugins.
-    /// The usual way to accept one of several credentials is an anonymous consumer whose requests are
-    /// terminated. Returns `None` if such a consumer has other rules.
+    /// Returns whether unauthenticated requests pass, given the plugins' anonymous consumers. Kong
+    /// users accept one of several credentials by adding `request-termination` to the anonymous
+    /// consumer. Returns `None` if that consumer has other plugins or ACLs.
     fn allows_anonymous(&self, anonymous: &[String]) -> Option<bool> {
         let mut accepts = !anonymous.is_empty();
         for name in anonymous {
@@ -155,7 +155,7 @@ impl Kong<'_> {
                 let (wish, group) = (format!("{name}-limits"), json!({"policies": policies}));
                 let group = self.output.add(Kind::Group, &wish, group, vec![position.to_string()]);
                 self.output.edit(Kind::Consumer, &name, |consumer| {
-                    // The first group with a limit counts.
+                    // Prepend the group, because the first group with a limit wins.
                     let groups = consumer["groups"].as_array().cloned().unwrap_or_default();
                     consumer["groups"] = std::iter::once(json!(group)).chain(groups).collect();
                 });

@@ -1,4 +1,4 @@
-//! Plugins that change requests and responses, or answer them.
+//! Plugins that transform requests and responses, or respond directly.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ fn pairs(node: &Node, verb: &str, part: &str) -> Vec<(String, String)> {
     pairs.map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim().to_owned())).collect()
 }
 
-/// Translates changes to headers. Returns the headers whose values have no equivalent. Clients can't set
-/// them either.
+/// Translates header changes. Returns the headers whose values can't be translated. These headers
+/// are also removed, so that clients can't spoof them.
 fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> Vec<String> {
     let removed = config.get("remove").map(|remove| remove.texts("headers")).unwrap_or_default();
     headers.remove.extend(removed.iter().map(|name| name.to_ascii_lowercase()));
@@ -51,8 +51,8 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> Vec<St
     unknown
 }
 
-/// Translates a value with a template such as `$(consumer.username)`. Returns `None` if it has none, and
-/// `Some(None)` if there is no equivalent.
+/// Translates a value with a template such as `$(consumer.username)`. Returns `None` if there is no
+/// template, and `Some(None)` if the template has no equivalent.
 fn template(value: &str) -> Option<Option<String>> {
     let (before, rest) = value.split_once("$(")?;
     let expression = rest.strip_suffix(')').filter(|_| before.is_empty()).and_then(|name| {
@@ -142,7 +142,7 @@ impl Kong<'_> {
             methods => methods.into_iter().filter(|method| method != "CONNECT").collect(),
         };
         let headers = match config.texts("headers") {
-            // Kong accepts all headers for which a browser asks.
+            // By default, Kong allows all headers that the preflight requests.
             headers if headers.is_empty() => vec!["*".to_owned(), "authorization".to_owned()],
             headers => headers,
         };
@@ -164,7 +164,7 @@ impl Kong<'_> {
     pub(super) fn correlation_id(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let header = config.text("header_name").unwrap_or("kong-request-id").to_ascii_lowercase();
         let echo = config.flag("echo_downstream").unwrap_or(false);
-        // Nodes make this id themselves, and believe only trusted proxies.
+        // Nodes generate this id themselves, and accept it only from trusted proxies.
         let is_own = header == "x-request-id";
         let policy = json!({"type": "request-id", "header": header, "accept": !is_own, "response": echo});
         if echo || !is_own {
@@ -172,7 +172,7 @@ impl Kong<'_> {
         }
     }
 
-    /// Kong recognises bots by a long list of names. Nearly all names contain the same few words.
+    /// Approximates Kong's long list of bot names by the few words that nearly all of them contain.
     pub(super) fn translate_bot_detection(
         &mut self,
         position: &SourcePosition,
@@ -217,12 +217,11 @@ impl Kong<'_> {
     }
 }
 
-/// Translates an origin. Kong treats it as a regular expression if it has characters that URLs
-/// don't have.
+/// Translates a CORS origin. Kong treats it as a regex if it contains non-URL characters.
 fn origin(text: &str, credentials: bool) -> Value {
     let is_url = |char: char| char.is_ascii_alphanumeric() || ":/.-_[]".contains(char);
     match text {
-        // Browsers refuse `*` together with credentials, so Kong names the origin of the page.
+        // Browsers reject `*` with credentials, so Kong reflects the request's origin.
         "*" if credentials => json!({"regex": ".*"}),
         "*" | "null" => json!(text),
         _ if text.chars().all(is_url) && text.contains("://") => json!(text.trim_end_matches('/')),

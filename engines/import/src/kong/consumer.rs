@@ -6,18 +6,18 @@ use serde_json::json;
 use super::{Kong, identity, is_named, reference};
 use crate::{field::put, node::Node, text};
 
-/// The shortest API key that can be imported.
+/// The minimum length of an imported API key.
 const KEY_CHARS_MIN: usize = 8;
 
 impl<'k> Kong<'k> {
-    /// Returns the credentials of a kind that a consumer has, wherever they are in the file.
+    /// Returns a consumer's credentials of one kind, whether nested or at the top level.
     pub(super) fn credentials(&self, consumer: &'k Node, kind: &str) -> Vec<&'k Node> {
         let own = self.root.list(kind).iter().filter(|one| is_named(consumer, reference(one, "consumer")));
         consumer.list(kind).iter().chain(own).collect()
     }
 
-    /// True if some consumers have passwords, and others keys. Phalanx has only keys, so groups
-    /// must define where a consumer may use them.
+    /// True if the config has both passwords and API keys. Phalanx stores both as keys, so groups
+    /// must restrict where each consumer may authenticate.
     pub(super) fn has_passwords_and_keys(&self) -> bool {
         let has = |kind| {
             let consumers = self.root.list("consumers").iter();
@@ -72,7 +72,7 @@ impl<'k> Kong<'k> {
 
     /// Imports an API key or a password.
     fn key(&mut self, node: &Node, consumer: &str, key: &str) {
-        // Exports contain digests of passwords.
+        // Exports contain password hashes instead of passwords.
         let is_digest = node.get("username").is_some()
             && key.len() == 40
             && key.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -103,7 +103,7 @@ impl<'k> Kong<'k> {
                 .collect();
             let name = hosts.first().map(|host| text::name(host)).filter(|name| !name.is_empty());
             let name = name.unwrap_or_else(|| format!("certificate-{}", at + 1));
-            // The chain needs a file, because only the key can come from the standard input.
+            // The chain needs a temporary file, because standard input carries the key.
             let file = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); trap 'rm -f \"$chain\"' EXIT; }\ncat > \"$chain\"";
             self.output.add_credential(file, chain);
             self.output

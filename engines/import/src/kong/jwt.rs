@@ -14,7 +14,7 @@ use crate::{
     text::{self, literal},
 };
 
-/// The shortest secret for HMAC, in bytes.
+/// The minimum length of an HMAC secret, in bytes.
 const SECRET_BYTES_MIN: usize = 32;
 
 impl Kong<'_> {
@@ -48,8 +48,8 @@ impl Kong<'_> {
         logins.add(policies, config);
     }
 
-    /// Accepts the tokens of the provider that the user has named. Many files have no credentials, because
-    /// these are only in Kong's database.
+    /// Accepts tokens from the identity provider that the user specified. Many files have no
+    /// credentials, because those exist only in Kong's database.
     fn provider(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule, logins: &mut Logins) {
         let Some(issuer) = self.issuer.clone() else {
             let text = "the file has no `jwt_secrets`. Export it with its consumers, or name your identity provider \
@@ -135,7 +135,7 @@ fn public_key(pem: &str) -> Option<Value> {
             Some(json!({"kty": "RSA", "n": number(key.modulus), "e": number(key.exponent)}))
         }
         PublicKey::EC(point) => {
-            // An uncompressed point: 4, and both coordinates.
+            // An uncompressed EC point: the byte 4, followed by both coordinates.
             let (first, coordinates) = point.data().split_first()?;
             let (x, y) = coordinates.split_at_checked(coordinates.len() / 2)?;
             let curve = match x.len() {

@@ -10,8 +10,8 @@ use crate::{SourcePosition, field::put, node::Node, rule::Rule};
 const PERIODS: [(&str, &str); 4] = [("second", "1s"), ("minute", "1m"), ("hour", "1h"), ("day", "1d")];
 
 impl Kong<'_> {
-    /// Returns the fields of a `rate-limit` policy that say how many requests may pass. Returns `None` if
-    /// there are none.
+    /// Returns the fields that define the limits of a `rate-limit` policy, or `None` if the config
+    /// sets no limit.
     pub(super) fn limit_fields(&self, config: &Node) -> Option<Value> {
         let limits = PERIODS.iter().filter_map(|(period, per)| {
             Some(((*period).to_owned(), json!({"requests": config.number(period)?, "per": per})))

@@ -7,12 +7,12 @@ use serde_json::json;
 use super::{Kong, auth::Logins, is_named, reference};
 use crate::{node::Node, rule::Rule};
 
-/// The object for which a plugin runs.
+/// The object that a plugin is attached to.
 #[derive(Debug, Clone, Copy)]
 enum Owner<'k> {
-    /// The plugin names the object.
+    /// The plugin refers to the object by name.
     Name(&'k str),
-    /// The object contains the plugin. It may have no name.
+    /// The plugin is nested in the object, which may be unnamed.
     Node(&'k Node),
 }
 
@@ -82,7 +82,7 @@ fn plugins_of(node: &Node) -> impl Iterator<Item = Plugin<'_>> {
     node.list("plugins").iter().filter_map(Plugin::new)
 }
 
-/// Returns all plugins that are switched on.
+/// Returns all enabled plugins.
 pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
     let mut plugins: Vec<Plugin<'_>> = plugins_of(root).collect();
     let services = root.list("services").iter();
@@ -103,7 +103,7 @@ pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
 }
 
 impl<'k> Kong<'k> {
-    /// Applies the plugins of a route. Of several with the same name, the most specific runs.
+    /// Applies the plugins of a route. Among plugins of the same name, the most specific one wins.
     pub(super) fn apply_plugins(&mut self, route: &'k Node, service: Option<&'k Node>, rule: &mut Rule) {
         let mut chosen: BTreeMap<&str, Plugin<'k>> = BTreeMap::new();
         let rank = |plugin: &Plugin<'_>| (plugin.route.is_some(), plugin.service.is_some());
@@ -194,7 +194,7 @@ fn is_log(name: &str) -> bool {
         )
 }
 
-/// Returns the nearest way to replace a plugin by hand.
+/// Returns advice on how to replace a plugin manually.
 fn advice(name: &str) -> &'static str {
     match name {
         "openid-connect" => ". Use the policy `login` for browsers, and `jwt` for access tokens",

@@ -12,7 +12,8 @@ use crate::{
     text,
 };
 
-/// The order in which Kong tries routes (`router_flavor` `traditional_compatible`). Higher ones first.
+/// Kong's route priority (`router_flavor` `traditional_compatible`). Higher priorities are tried
+/// first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Priority {
     /// How many kinds of conditions the route has.
@@ -162,7 +163,7 @@ impl<'k> Kong<'k> {
     }
 }
 
-/// Kong ignores the case of values, and accepts any of several.
+/// Translates a header match. Kong accepts any of the values, case-insensitively.
 fn header(values: &[String]) -> Value {
     let pattern = |value: &String| match value.strip_prefix("~*") {
         Some(pattern) => format!(".*(?:{pattern}).*"),
@@ -194,8 +195,7 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
         let wider = pattern::without_look_around(found).and_then(|found| pattern::from_start(&found));
         return (wider.map_or(Path::ANY, Path::Regex), Rewrite::None);
     };
-    // Kong removes the part that matches, which is everything if the expression covers the whole
-    // path.
+    // Kong strips the matched part, which is the whole path for such expressions.
     let covers_all = found.ends_with('$') || found.ends_with(".*") || found.ends_with(".+");
     let (found, rest) = (found.trim_start_matches('^'), text::group("rest"));
     let parts = |regex: String, new: String| {
@@ -207,7 +207,7 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
         (true, true) if covers_all => (Path::Regex(whole), Rewrite::Full("/".to_owned())),
         (true, false) if covers_all => (Path::Regex(whole), Rewrite::Full(base.to_owned())),
         (true, true) => parts(format!("(?:{found})/?(?<rest>.*)"), format!("/{rest}")),
-        // Kong puts a slash between the path of the service and a rest without one.
+        // Kong inserts a slash between the service path and a remainder that lacks one.
         (true, false) if found.ends_with('/') => parts(format!("(?:{found})(?<rest>.*)"), format!("/{rest}")),
         (true, false) => {
             let text = format!(

@@ -12,9 +12,9 @@ use crate::{
 };
 use model::Kind;
 
-/// The time limit for a response, if a service has none, in milliseconds.
+/// The default response timeout of a service, in milliseconds.
 const TIMEOUT_MS: u64 = 60_000;
-/// The maximum time limit of Phalanx for connections and responses, in milliseconds.
+/// The maximum connect and response timeout in Phalanx, in milliseconds.
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 
 /// Returns the path of a service without trailing slash.
@@ -165,7 +165,7 @@ fn active_check(active: &Node) -> Option<Value> {
     let seconds =
         |path: &[&str]| active.at(path)?.as_text()?.parse::<f64>().ok().filter(|seconds| *seconds > 0.0);
     let interval = seconds(&["healthy", "interval"]).or_else(|| seconds(&["unhealthy", "interval"]))?;
-    // Cast: a negative or very large number becomes the nearest limit.
+    // The cast saturates for negative and very large numbers.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
     let text = |seconds: f64| milliseconds(((seconds * 1_000.0) as u64).clamp(100, TIMEOUT_MS_MAX));
     let path = active.text("http_path").unwrap_or("/");

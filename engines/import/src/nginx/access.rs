@@ -1,11 +1,11 @@
-//! Checks of addresses and credentials, limits, and changes to responses.
+//! Access control, authentication, limits and response changes.
 
 use serde_json::{Map, Value, json};
 
 use super::{Nginx, Scope, reply, syntax::Directive, upstream::time};
 use crate::{field::put, rule::Rule, text};
 
-/// The maximum size of a body that nginx accepts by default.
+/// The default `client_max_body_size` of nginx.
 const BODY_MAX: &str = "1m";
 
 impl<'n> Nginx<'n> {
@@ -87,7 +87,7 @@ impl<'n> Nginx<'n> {
         }
     }
 
-    /// Translates `auth_request` to a policy that asks the same service.
+    /// Translates `auth_request` to a policy that calls the same auth service.
     fn auth_request(&mut self, request: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
         let path = request.first();
         let locations = scope.blocks().flatten().filter(|directive| directive.name == "location");
@@ -110,7 +110,7 @@ impl<'n> Nginx<'n> {
             );
         };
         let upstream = self.upstream(&address, pass, &inner);
-        // Headers of the service that requests for the target get: `auth_request_set $user $upstream_http_x_user`.
+        // Auth response headers to pass upstream: `auth_request_set $user $upstream_http_x_user`.
         let sets = scope.all("auth_request_set").into_iter().filter_map(|set| {
             let header = set.arguments.get(1)?.strip_prefix("$upstream_http_")?.replace('_', "-");
             Some((set.first(), header))
@@ -135,7 +135,7 @@ impl<'n> Nginx<'n> {
         self.output.report_change(&request.position, text);
     }
 
-    /// Translates limits of requests and bodies.
+    /// Translates rate limits and body size limits.
     pub(super) fn limits(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         let size = scope.one("client_max_body_size").map_or(BODY_MAX, Directive::first).to_ascii_lowercase();
         let digits = size.trim_end_matches(|char: char| char.is_ascii_alphabetic());
@@ -234,7 +234,7 @@ impl<'n> Nginx<'n> {
                     self.output.report_change(&rule.position, text);
                     continue;
                 };
-                // Several headers with one name are the same as a list.
+                // Repeated headers are equivalent to one comma-separated list.
                 position.entry(name).and_modify(|all| *all = format!("{all}, {value}")).or_insert(value);
             }
         }

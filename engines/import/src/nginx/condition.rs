@@ -1,4 +1,4 @@
-//! `if` blocks that answer some requests.
+//! `if` blocks that respond directly to some requests.
 
 use serde_json::{Value, json};
 
@@ -51,7 +51,7 @@ impl<'n> Nginx<'n> {
                     rule.refused.push(expression);
                 }
                 (Some(reply), Some(Branch::Other(conditions, host))) => {
-                    // The server gets no requests for other hosts.
+                    // Skip hosts that this server never receives.
                     if host.as_ref().is_some_and(|host| !rule.patterns().any(|own| host::covers(own, host))) {
                         continue;
                     }
@@ -127,7 +127,7 @@ fn parse(text: &str, path: &Path) -> Option<Branch> {
             }
         }
         "request_uri" | "uri" | "document_uri" if *path == Path::ANY => {
-            // `$request_uri` includes the query, which only a plain prefix never looks at.
+            // `$request_uri` includes the query, so only a literal prefix can be translated.
             let is_prefix = value
                 .strip_prefix('^')
                 .is_some_and(|start| regex::escape(start).replace("\\-", "-") == start);
@@ -147,7 +147,7 @@ fn parse(text: &str, path: &Path) -> Option<Branch> {
                 Some(condition)
             };
             let mut conditions = vec![with(matcher()?)?];
-            // For nginx, a missing value is empty.
+            // nginx treats a missing value as an empty string.
             if value.is_empty() || is_regex && regex::Regex::new(value).ok()?.is_match("") {
                 conditions.push(with(json!({"present": false}))?);
             }

@@ -3,24 +3,24 @@
 use super::syntax::{self, Directive};
 use crate::{Error, output::Output};
 
-/// Returns the files for an `include`, each with its name and text. The pattern may contain `*`. The
-/// result is empty if there is no such file.
+/// Returns the name and content of each file that an `include` pattern matches. The pattern may
+/// contain `*`. The result is empty if no file matches.
 pub type Files<'f> = dyn Fn(&str) -> Vec<(String, String)> + 'f;
 
 /// The line before each file in the output of `nginx -T`.
 const HEADING: &str = "# configuration file ";
-/// The maximum nesting depth of files.
+/// The maximum nesting depth of includes.
 const DEPTH_MAX: usize = 10;
-/// The maximum number of directives with all files together.
+/// The maximum total number of directives in all files.
 const DIRECTIVES_MAX: usize = 500_000;
 
-/// The directive that replaces a missing file which probably has no access checks.
+/// A placeholder directive for a missing file that probably contains no access checks.
 pub(super) const MISSING: &str = "missing include";
 
 /// Debian's default `proxy_params`, in case the file is missing.
 const PROXY_PARAMS: &str = "proxy_set_header Host $http_host;";
 
-/// Parses a config with all files that it includes. Missing files stay as a directive `include`.
+/// Parses a config and expands its includes. An `include` of a missing file is left in place.
 pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Directive>, Error> {
     let dump = split(text);
     let folder = dump.first().and_then(|(name, _)| name.rsplit_once('/')).map_or("", |(folder, _)| folder);
@@ -37,7 +37,7 @@ pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Dire
     }
 }
 
-/// Splits the output of `nginx -T` into its files. Returns nothing for other texts.
+/// Splits the output of `nginx -T` into its files. Returns nothing for other input.
 fn split(text: &str) -> Vec<(&str, String)> {
     let mut files: Vec<(&str, String)> = Vec::new();
     for line in text.lines() {
@@ -86,13 +86,13 @@ fn expand(
     Ok(expanded)
 }
 
-/// True for files that usually have only settings without a meaning for Phalanx.
+/// True for files that usually contain only settings that are irrelevant to Phalanx.
 fn is_harmless(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path);
     name == "mime.types" || name.ends_with("_params") || name.starts_with("fastcgi")
 }
 
-/// Reports the missing files that close no route.
+/// Reports the missing files that don't cause a route to be closed.
 pub(super) fn report_missing(directives: &[Directive], output: &mut Output) {
     for directive in directives {
         if directive.name == MISSING {
@@ -106,7 +106,7 @@ pub(super) fn report_missing(directives: &[Directive], output: &mut Output) {
     }
 }
 
-/// True if a path matches a pattern in which `*` stands for any text within a segment.
+/// True if a path matches a glob pattern, in which `*` matches within one segment.
 pub fn matches(pattern: &str, path: &str) -> bool {
     let part = |part: &str| regex::escape(part);
     let pattern = pattern.split('*').map(part).collect::<Vec<_>>().join("[^/]*");

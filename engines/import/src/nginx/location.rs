@@ -12,15 +12,15 @@ use crate::{
     text,
 };
 
-/// The order of locations: by their class, then the longest first, then as in the file.
+/// The sort key of a location: class, then longest first, then position in the file.
 type Rank = (Class, Reverse<usize>, usize);
 
 /// The kinds of locations in the order in which nginx tries them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Exact,
-    /// Prefixes with `^~`, and regular expressions within a prefix. Both win against the regular
-    /// expressions of the server.
+    /// `^~` prefixes, and regexes nested in a prefix. Both take precedence over the server's regex
+    /// locations.
     Final,
     Regex,
     Prefix,
@@ -30,9 +30,9 @@ enum Class {
 struct RankedRule {
     rank: Rank,
     rule: Rule,
-    /// The prefix of the location, or of the location around it. Empty if there is none.
+    /// The prefix of the location or of its parent. Empty if there is none.
     prefix: String,
-    /// The prefix of the location around it. Empty if there is none.
+    /// The prefix of the parent location. Empty if there is none.
     parent: String,
 }
 
@@ -41,14 +41,14 @@ struct RankedRule {
 enum Kind {
     Exact,
     Prefix,
-    /// A prefix that wins against regular expressions.
+    /// A `^~` prefix, which takes precedence over regexes.
     Final,
     Regex {
         ignores_case: bool,
     },
 }
 
-/// True if the rule takes all paths without other conditions.
+/// True if the rule matches all paths and has no other conditions.
 pub(super) fn is_for_all(rule: &Rule) -> bool {
     let is_any = |condition: &Condition| {
         matches!(&condition.path, Path::Start(path) | Path::Below(path) if path.trim_end_matches('/').is_empty())
@@ -57,7 +57,7 @@ pub(super) fn is_for_all(rule: &Rule) -> bool {
     rule.conditions.iter().any(is_any)
 }
 
-/// Splits the arguments of a location. Named ones have none.
+/// Parses the modifier and pattern of a location. Returns `None` for a named location.
 fn kind(location: &Directive) -> Option<(Kind, String)> {
     let text = location.arguments.join(" ");
     let rest = |modifier: &str| Some(text.strip_prefix(modifier)?.trim_start().to_owned());
@@ -91,7 +91,7 @@ impl<'n> Nginx<'n> {
         rules
     }
 
-    /// Adds the rules of all locations in a block, and of the locations in them.
+    /// Adds the rules of all locations in a block, recursively.
     fn collect(
         &mut self,
         block: &'n Directive,
@@ -126,7 +126,7 @@ impl<'n> Nginx<'n> {
                 self.add_slash(block, start, &rule, found);
             }
             if matches!(path, Path::Start(_)) {
-                // Locations within this one win against it.
+                // Nested locations take precedence over their parent.
                 self.collect(location, &text, base, &inner, found);
             } else if let Some(nested) = location.all("location").find(|nested| !is_within(nested, &path)) {
                 let text = "this location is within a regular expression. Move it to the server";
@@ -168,9 +168,9 @@ impl<'n> Nginx<'n> {
     }
 }
 
-/// Handles prefixes below a location of the class [`Class::Final`]. They win against that location, but
-/// the regular expressions of the server win against them. No order says both, so they are closed if the
-/// server has such expressions.
+/// Closes ambiguous prefixes below a [`Class::Final`] location. Such a prefix beats that location,
+/// but loses to the server's regexes. No linear order can express both, so the prefix is closed if
+/// the server has regex locations.
 fn close_unclear(found: &mut [RankedRule]) {
     let has_regex = found.iter().any(|location| location.rank.0 == Class::Regex);
     let finals = found.iter().filter(|location| location.rank.0 == Class::Final);
@@ -180,7 +180,7 @@ fn close_unclear(found: &mut [RankedRule]) {
     for RankedRule { rank, rule, prefix, parent } in
         found.iter_mut().filter(|location| location.rank.0 == Class::Prefix)
     {
-        // A regular expression wins against the prefixes in the same location.
+        // A regex takes precedence over the prefixes in the same location.
         let is_below = |(last, is_nested): &(String, bool)| {
             prefix.len() > last.len() && prefix.starts_with(last) && !(*is_nested && parent.starts_with(last))
         };
@@ -196,7 +196,7 @@ fn close_unclear(found: &mut [RankedRule]) {
     }
 }
 
-/// True if a location is a regular expression, and `outer` takes all of its paths.
+/// True if `location` is a regex whose paths are all matched by `outer`.
 fn is_within(location: &Directive, outer: &Path) -> bool {
     let Some((Kind::Regex { ignores_case }, text)) = kind(location) else { return false };
     pattern::whole(&text, ignores_case).is_some_and(|whole| outer.covers(&Path::Regex(whole)))

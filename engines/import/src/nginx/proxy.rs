@@ -9,9 +9,9 @@ use crate::{
     text,
 };
 
-/// Directives that make a location speak another protocol than HTTP.
+/// Directives that proxy over protocols other than HTTP.
 const OTHER_PROTOCOLS: [&str; 4] = ["fastcgi_pass", "uwsgi_pass", "scgi_pass", "memcached_pass"];
-/// The advice for everything that only a web server can do.
+/// The advice for features that need a web server.
 const KEEP: &str = "Run a web server for it as an upstream, or import again with `--old-gateway URL`";
 
 /// Returns the location with a name such as `@app`.
@@ -20,7 +20,8 @@ fn find_named_location<'n>(name: &str, scope: &Scope<'n>) -> Option<&'n Directiv
     all.find(|location| location.first() == name)
 }
 
-/// True if `proxy_pass` has variables and a path. Then it names the whole path, also after a `rewrite`.
+/// True if `proxy_pass` has variables and a path. That path replaces the whole request path, even
+/// after a `rewrite`.
 pub(super) fn has_own_path(scope: &Scope<'_>) -> bool {
     let Some(pass) = scope.own_one("proxy_pass").filter(|pass| pass.first().contains('$')) else {
         return false;
@@ -36,7 +37,7 @@ impl<'n> Nginx<'n> {
             return self.reply(reply, rule, scope);
         }
         if scope.own_one("internal").is_some() {
-            // Only nginx itself uses it.
+            // An `internal` location is not reachable by clients.
             rule.is_extra = true;
             rule.treatment.action = Map::from_iter([("respond".to_owned(), json!({"status": 404}))]);
             return;
@@ -77,7 +78,7 @@ impl<'n> Nginx<'n> {
         }
     }
 
-    /// Forwards the requests.
+    /// Translates `proxy_pass` and similar directives.
     fn pass(&mut self, pass: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
         let url = scope.with_constants(pass.first());
         let (without_query, keeps_query) = reply::without_query(&url);
@@ -132,7 +133,7 @@ impl<'n> Nginx<'n> {
         self.request_headers(&address, rule, scope);
     }
 
-    /// Translates the headers for the target.
+    /// Translates the upstream request headers.
     fn request_headers(&mut self, address: &crate::address::Address, rule: &mut Rule, scope: &Scope<'_>) {
         const OWN: [&str; 9] = [
             "x-forwarded-for",

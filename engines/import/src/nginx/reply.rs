@@ -40,8 +40,8 @@ impl<'t> Target<'t> {
     }
 }
 
-/// Removes the variables for the query from the end of a URL. Also returns whether the URL has the query
-/// of the request.
+/// Strips trailing query variables from a URL. Also returns whether the URL preserves the request's
+/// query.
 pub(super) fn without_query(url: &str) -> (&str, bool) {
     let ends = ["$is_args$args", "$is_args$query_string", "?$args", "?$query_string"];
     ends.iter()
@@ -70,8 +70,8 @@ pub(super) fn is_to_https(reply: &Directive) -> bool {
 }
 
 impl Nginx<'_> {
-    /// Lets the rule answer as `return` or `rewrite … redirect` does. That happens before nginx checks
-    /// who sends the request.
+    /// Makes the rule respond like `return` or `rewrite … redirect`. nginx runs these before its
+    /// access checks.
     pub(super) fn reply(&mut self, reply: &Directive, rule: &mut Rule, scope: &Scope<'_>) {
         rule.treatment.policies.retain(|policy| {
             self.output.get(Kind::Policy, policy).is_some_and(|policy| policy["type"] == "client-certificate")
@@ -115,7 +115,7 @@ impl Nginx<'_> {
                 }
             }
         }
-        // The redirect leads there itself.
+        // A redirect to an HTTPS URL makes the separate HTTPS redirect unnecessary.
         rule.treatment.https_redirect &=
             !action.as_ref().is_some_and(|(_, value)| value["scheme"] == "https");
         match action {
@@ -151,7 +151,7 @@ fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
     }
     let before = SAME_PATHS.iter().find_map(|same| path.strip_suffix(same));
     let full = match (before, &mut rule.conditions[..]) {
-        // Everything in the location moves below another path.
+        // The redirect prepends a prefix to the request path.
         (Some(before), [condition]) if path::is_normal(before) && !before.contains('$') => {
             condition.path = Path::Regex(format!("(?<path>{})", condition.path.to_regex()));
             text::without_expressions(before.trim_end_matches('/')) + &text::group("path")

@@ -1,4 +1,4 @@
-//! `rewrite`: redirects, and new paths for the target.
+//! `rewrite`: redirects and upstream path rewrites.
 
 use super::{Nginx, Scope, proxy, syntax::Directive};
 use crate::{
@@ -18,8 +18,8 @@ pub(super) fn is_for_all(rewrite: &Directive) -> bool {
     FOR_ALL.contains(&rewrite.first())
 }
 
-/// Returns the status and the URL of a `rewrite` that redirects. The URL ends with `$is_args$args` if the
-/// query stays.
+/// Returns the status and URL of a redirecting `rewrite`. The URL ends with `$is_args$args` if the
+/// query is preserved.
 pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {
     let [found, url, flags @ ..] = &rewrite.arguments[..] else { return None };
     let is_absolute = ["http://", "https://", "$scheme"].iter().any(|scheme| url.starts_with(scheme));
@@ -42,8 +42,8 @@ pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {
     }
 }
 
-/// Returns the paths of a location that match the expression of a `rewrite`, if there is a
-/// condition for them.
+/// Returns the paths of a location that a `rewrite` regex matches, or `None` if no condition can
+/// express them.
 fn matching_paths(found: &str, location: &Path) -> Option<Path> {
     let whole = Path::Regex(pattern::whole(found, false).filter(|_| found.starts_with('^'))?);
     (*location == Path::ANY || location.covers(&whole)).then_some(whole)
@@ -59,7 +59,7 @@ struct Prefixes<'r> {
 
 impl<'r> Prefixes<'r> {
     fn parse(found: &'r str, to: &'r str) -> Option<Self> {
-        // The ends of the expression and of the new path that belong together.
+        // Matching pairs of a regex suffix and a replacement suffix.
         const ENDS: [(&str, &str); 6] = [
             ("(/|$)(.*)", "/$2"),
             ("/?(.*)", "/$1"),
@@ -81,7 +81,7 @@ impl<'r> Prefixes<'r> {
         })
     }
 
-    /// Returns the paths of a location that change, with the change.
+    /// Returns the paths of `location` that are rewritten, and the rewrite.
     fn within(&self, location: &Path) -> Option<(Path, Rewrite)> {
         let Self { old, new, needs_slash } = *self;
         match location {
@@ -108,11 +108,11 @@ impl<'r> Prefixes<'r> {
     }
 }
 
-/// Translates `rewrite … break`. Returns the paths of the location that change, the change, and whether
-/// these are all of its paths.
+/// Translates `rewrite … break`. Returns the affected paths of the location, the rewrite, and
+/// whether all paths of the location are affected.
 fn new_path(rewrite: &Directive, location: &Path) -> Option<(Path, Rewrite, bool)> {
     let [found, to, flag] = &rewrite.arguments[..] else { return None };
-    // After any other flag, nginx searches another location.
+    // With any other flag, nginx restarts the location search.
     if flag != "break" || to.ends_with('?') {
         return None;
     }
@@ -130,9 +130,9 @@ fn new_path(rewrite: &Directive, location: &Path) -> Option<(Path, Rewrite, bool
 }
 
 impl Nginx<'_> {
-    /// Translates the `rewrite` directives of the innermost block, which takes `location`. `rule` has its
-    /// other content, and `bare` is the same rule without content. Returns rules for the requests that
-    /// only some paths change, and changes `rule` if all do.
+    /// Translates the `rewrite` directives of the innermost block, which matches `location`. `rule`
+    /// includes the block's other directives, and `bare` does not. A rewrite of all paths changes
+    /// `rule`. Returns extra rules for rewrites that affect only some paths.
     pub(super) fn rewrites(
         &mut self,
         rule: &mut Rule,
@@ -170,7 +170,8 @@ impl Nginx<'_> {
         rules
     }
 
-    /// Returns the rule for a `rewrite` that redirects, and whether it takes all paths of the location.
+    /// Returns the rule for a redirecting `rewrite`, and whether it matches all paths of the
+    /// location.
     fn redirect_rule(
         &mut self,
         rewrite: &Directive,

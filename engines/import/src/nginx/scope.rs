@@ -1,8 +1,8 @@
-//! The directives that apply in a block. A block inherits directives from the blocks around it.
+//! The directives in effect in a block, including those inherited from enclosing blocks.
 
 use super::{include, syntax::Directive};
 
-/// Variables are not replaced if the text could become longer than this, in bytes.
+/// The maximum size of a value after variable expansion, in bytes.
 const VALUE_BYTES_MAX: usize = 65_536;
 
 /// The directives of nested blocks, outermost first.
@@ -14,7 +14,7 @@ impl<'d> Scope<'d> {
         Self(vec![outermost])
     }
 
-    /// Returns the scope of a block within this one.
+    /// Returns the scope of a nested block.
     pub(super) fn within(&self, block: &'d [Directive]) -> Self {
         Self(self.0.iter().copied().chain([block]).collect())
     }
@@ -32,7 +32,7 @@ impl<'d> Scope<'d> {
         self.all(name).last().copied()
     }
 
-    /// The first argument of a directive, or an empty text.
+    /// Returns the first argument of a directive, or an empty string.
     pub(super) fn text(&self, name: &str) -> &'d str {
         self.one(name).map_or("", Directive::first)
     }
@@ -57,10 +57,10 @@ impl<'d> Scope<'d> {
         self.own().iter().rfind(|directive| directive.name == name)
     }
 
-    /// Replaces variables that `set` gives a fixed value.
+    /// Expands the variables to which `set` assigns a constant.
     pub(super) fn with_constants(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        // The last `set` counts, and its value may contain the variables of earlier ones.
+        // The last `set` wins, and its value may refer to variables that were set earlier.
         let directives = self.blocks().flat_map(|block| block.iter().rev());
         for constant in directives.filter(|directive| directive.name == "set") {
             let [name, value] = &constant.arguments[..] else { continue };
@@ -83,10 +83,9 @@ impl<'d> Scope<'d> {
         text
     }
 
-    /// Returns the directives in all blocks that may decide about requests, and that this program does
-    /// not know.
+    /// Returns an unknown directive in any block that could affect request handling.
     pub(super) fn unknown(&self) -> Option<&'d Directive> {
-        // Files that are missing in `http` are reported once, and rarely contain checks.
+        // Missing includes in `http` are reported only once, and rarely contain access checks.
         let is_unknown = |level: usize, directive: &Directive| {
             !is_known(&directive.name) && (level > 0 || directive.name != "include")
         };
@@ -96,7 +95,7 @@ impl<'d> Scope<'d> {
     }
 }
 
-/// True for directives that are translated, or that have no meaning for requests.
+/// True for directives that are translated, or that don't affect requests.
 fn is_known(name: &str) -> bool {
     const PREFIXES: [&str; 38] = [
         "ssl_",

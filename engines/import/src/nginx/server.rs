@@ -25,7 +25,8 @@ pub(super) struct Server<'n> {
     accepts_tls: bool,
 }
 
-/// Replaces `$server_name` in a server by its first name, or by `$host` if that is always the same.
+/// Replaces `$server_name` with the server's first name, or with `$host` if the two are always
+/// equal.
 pub(super) fn replace_own_name(server: &mut Directive) {
     fn replace(block: &mut [Directive], name: &str) {
         for directive in block {
@@ -48,7 +49,7 @@ fn ports(server: &Directive) -> Vec<u16> {
     if ports.is_empty() { vec![80] } else { ports }
 }
 
-/// True if only programs on the same machine can reach the server.
+/// True if the server is reachable only from the local machine.
 fn is_local(server: &Directive) -> bool {
     let is_local = |listen: &Directive| {
         ["127.", "localhost", "[::1]", "unix:"].iter().any(|start| listen.first().starts_with(start))
@@ -98,7 +99,7 @@ impl<'n> Server<'n> {
         servers
     }
 
-    /// Reports the servers that other clients reach than before.
+    /// Reports servers that will be reachable by different clients than before.
     fn report_listeners(servers: &[Self], output: &mut Output) {
         let Some(first) = servers.first() else { return };
         if is_local(first.node) {
@@ -122,7 +123,7 @@ impl<'n> Server<'n> {
         let is_tls = |listen: &&Directive| {
             listen.has("ssl") || listen.first().ends_with(":443") || listen.first() == "443"
         };
-        // nginx gives unknown hosts to the marked server of a port, or else to the first one.
+        // nginx sends unknown hosts to a port's `default_server`, or else to its first server.
         let is_default = ports(node).iter().any(|port| {
             let mut sharing = all.iter().copied().filter(|other| ports(other).contains(port));
             let marked = sharing.clone().find(|other| is_marked_default(other));
@@ -148,7 +149,7 @@ impl<'n> Server<'n> {
             }
         }
         server.hosts.dedup();
-        // Unless another server has a wildcard for its hosts, a route for all hosts is enough.
+        // A catch-all route is enough, unless another server's wildcard covers this server's hosts.
         let is_covered = |host: &String| {
             let names = all
                 .iter()
@@ -160,7 +161,7 @@ impl<'n> Server<'n> {
                     && host::covers(&format!("*{}", name.trim_start_matches('*')), host)
             })
         };
-        // `localhost` is the name in the examples of nginx, and most servers with it rely on being the default.
+        // `localhost` comes from the nginx examples. Most such servers rely on being the default.
         let is_for_all =
             is_marked_default(node) || is_default && server.hosts.iter().any(|host| host == "localhost");
         if is_for_all && !server.hosts.iter().any(is_covered) {
@@ -177,7 +178,7 @@ impl<'n> Server<'n> {
         text::name(first.unwrap_or("default"))
     }
 
-    /// True if Phalanx would give this server the requests for which `other` has no route.
+    /// True if requests that match no route of `other` would fall through to this server.
     fn takes_rest_of(&self, other: &Self) -> bool {
         let covers =
             |host: &String| self.hosts.iter().any(|wider| wider != host && host::covers(wider, host));
@@ -243,7 +244,7 @@ impl<'n> Nginx<'n> {
             self.output.report_change(&server.node.position, text);
         }
         if is_replaced {
-            // The routes of the other server redirect to HTTPS.
+            // The other server's routes already redirect to HTTPS.
             let is_redirect = |rule: &Rule| {
                 rule.treatment.action.get("redirect").is_some_and(|redirect| redirect["scheme"] == "https")
             };
@@ -251,7 +252,7 @@ impl<'n> Nginx<'n> {
         } else if !rules.iter().any(location::is_for_all)
             && all.iter().any(|other| other.takes_rest_of(server))
         {
-            // Other servers must not get the rest of the requests.
+            // Unmatched requests must not fall through to other servers.
             let mut rest = Rule { is_extra: true, ..base };
             rest.name.push_str("-rest");
             rest.treatment.action = Map::from_iter([("respond".to_owned(), json!({"status": 404}))]);

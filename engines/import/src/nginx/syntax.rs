@@ -17,7 +17,7 @@ pub(super) struct Directive {
 }
 
 impl Directive {
-    /// The first argument, or an empty text.
+    /// Returns the first argument, or an empty string.
     pub(super) fn first(&self) -> &str {
         self.arguments.first().map_or("", String::as_str)
     }
@@ -27,12 +27,12 @@ impl Directive {
         self.arguments.iter().find_map(|argument| argument.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// True if an argument is this word.
+    /// True if any argument equals `word`.
     pub(super) fn has(&self, word: &str) -> bool {
         self.arguments.iter().any(|argument| argument == word)
     }
 
-    /// The directives in the block with this name.
+    /// Returns the child directives with this name.
     pub(super) fn all<'d>(&'d self, name: &'d str) -> impl Iterator<Item = &'d Self> {
         self.block.iter().filter(move |directive| directive.name == name)
     }
@@ -113,7 +113,7 @@ impl Lexer<'_> {
         text
     }
 
-    /// Skips a block of Lua, whose braces are balanced.
+    /// Skips a Lua block, assuming balanced braces.
     fn skip_code(&mut self) {
         let mut depth = 0_usize;
         while let Some(char) = self.next() {
@@ -160,7 +160,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
         let mut directive =
             name.map(|name| Directive { name, arguments: parts.collect(), block: Vec::new(), position });
         if let Some(rewrite) = directive.as_mut().filter(|directive| directive.name == "rewrite") {
-            // Many people escape slashes in its expression, which changes nothing.
+            // Remove the redundant escapes of slashes that are common in `rewrite` regexes.
             rewrite.arguments.iter_mut().take(1).for_each(|found| *found = found.replace("\\/", "/"));
         }
         let finished = match (token, directive) {

@@ -3,7 +3,7 @@
 use super::{Nginx, Scope};
 use crate::rule::Rule;
 
-/// Directives without which a route still works, each with the nearest way to replace it.
+/// Directives that can be dropped without breaking a route, each with a suggested replacement.
 const LEFT_OUT: [(&str, &str); 13] = [
     ("error_page", "Use the policy `error-pages`"),
     ("proxy_cache", "Use the policy `cache`"),
@@ -19,7 +19,7 @@ const LEFT_OUT: [(&str, &str); 13] = [
     ("add_before_body", "Texts can't be added to responses"),
     ("add_after_body", "Texts can't be added to responses"),
 ];
-/// Directives that change the request for the target, or restrict access.
+/// Directives that close a route, because they change the upstream request or restrict access.
 const CLOSING: [(&str, &str); 7] = [
     ("proxy_method", "Let the target accept the client's method"),
     ("proxy_set_body", "Use the policy `transform`"),
@@ -31,7 +31,7 @@ const CLOSING: [(&str, &str); 7] = [
 ];
 
 impl Nginx<'_> {
-    /// Reports the directives that are left out, and closes the rule if it depends on any.
+    /// Reports dropped directives, and closes the rule if it depends on an unsupported one.
     pub(super) fn report_unsupported(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         let used = |name| scope.one(name).filter(|directive| !matches!(directive.first(), "off" | "default"));
         for (name, advice) in LEFT_OUT {

@@ -1,4 +1,4 @@
-//! Upstreams with their targets and time limits.
+//! Upstreams with their targets and timeouts.
 
 use model::Kind;
 use serde_json::{Map, Value, json};
@@ -10,12 +10,12 @@ use crate::{
     text::milliseconds,
 };
 
-/// The maximum time limit of Phalanx for connections and responses, in milliseconds.
+/// The maximum connect and response timeout in Phalanx, in milliseconds.
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 /// The default idle timeout of Phalanx within a response, in milliseconds.
 const IDLE_MS: u64 = 300_000;
 
-/// Parses a time such as `30s`, `5m` or `1h 30m` to milliseconds. A number without a unit has seconds.
+/// Parses a duration such as `30s`, `5m` or `1h 30m` to milliseconds. A bare number means seconds.
 pub(super) fn time(text: &str) -> Option<u64> {
     let mut total = 0_u64;
     let mut rest = text.trim();

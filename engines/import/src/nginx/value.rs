@@ -2,7 +2,8 @@
 
 use crate::text::without_expressions;
 
-/// Translates a value to a text with expressions. Returns `None` if a variable has no equivalent.
+/// Translates a value to a template with expressions. Returns `None` if a variable has no
+/// equivalent.
 pub(super) fn translate(value: &str) -> Option<String> {
     if !value.contains('$') {
         return Some(without_expressions(value));

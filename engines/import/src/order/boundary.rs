@@ -1,4 +1,4 @@
-//! Replaces conditions that compare a path prefix as text. In Phalanx, a prefix matches whole
+//! Replaces conditions that compare a path prefix as a string. In Phalanx, a prefix matches whole
 //! segments: `/a` matches `/a/b`, but not `/ab`.
 
 use serde_json::{Map, json};
@@ -13,9 +13,9 @@ use crate::{
 
 /// Replaces every [`Path::Start`].
 ///
-/// Rules that keep the path get another condition for paths such as `/ab`, unless the user wants whole
-/// segments. Rules that replace the prefix can't have one, and no client needs that. But such a request
-/// must not get to a rule with fewer checks.
+/// A rule without a prefix rewrite gets an extra condition for paths such as `/ab`, unless
+/// `whole_segments` is set. A rule with a prefix rewrite can't, and no client needs that. Such
+/// requests must still not fall through to a rule with fewer checks.
 pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
     for at in 0..rules.len() {
         for index in 0..rules[at].conditions.len() {
@@ -36,7 +36,7 @@ pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
     }
 }
 
-/// Handles the paths that the rule took besides whole segments.
+/// Handles the partial-segment matches of the old rule, such as `/ab` for `/a`.
 fn keep_longer(rules: &mut Vec<Rule>, at: usize, longer: Condition, output: &mut Output) {
     let next = next(rules, at, &longer);
     let is_taken_alike = next.is_some_and(|(next, index)| {
@@ -68,8 +68,8 @@ fn keep_longer(rules: &mut Vec<Rule>, at: usize, longer: Condition, output: &mut
     output.report_change(&rules[at].position, text);
 }
 
-/// `/a/` does not take `/a`, but the prefix of Phalanx does. So the rules that took this path before get
-/// a condition for it.
+/// The old prefix `/a/` does not match `/a`, but a Phalanx prefix does. So the rules that used to
+/// match `/a` get an exact condition for it.
 fn keep_exact(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut Output) {
     let rule = rules[at].clone();
     let mut others: Vec<&Rule> = rules.iter().filter(|other| is_for_same_host(&rule, other)).collect();
@@ -102,8 +102,8 @@ fn keep_exact(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut 
     }
 }
 
-/// True if `wider` takes all hosts of `rule`, and its condition asks for no more than `wanted`, apart
-/// from the path.
+/// True if `wider` covers all hosts of `rule`, and `condition` is no stricter than `wanted`,
+/// ignoring the path.
 fn takes_the_rest(wider: &Rule, condition: &Condition, rule: &Rule, wanted: &Condition) -> bool {
     rule.patterns().all(|host| wider.patterns().any(|wider| host::covers(wider, host)))
         && (condition.has_same_others(wanted) || condition.has_same_others(&Condition::new(Path::ANY)))
@@ -113,7 +113,7 @@ fn is_for_same_host(one: &Rule, other: &Rule) -> bool {
     one.patterns().any(|one| other.patterns().any(|other| host::intersect(one, other).is_some()))
 }
 
-/// Returns the next rule after `at`, and the index of its condition, that may take such requests.
+/// Returns the indexes of the next rule after `at` and of its condition that overlaps `condition`.
 fn next(rules: &[Rule], at: usize, condition: &Condition) -> Option<(usize, usize)> {
     let others = rules.iter().enumerate();
     let others =

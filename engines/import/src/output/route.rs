@@ -65,7 +65,8 @@ impl Output {
         self.add(Kind::Route, &rule.name, Value::Object(route), comments);
     }
 
-    /// Lets the route respond with an error or forward to the old gateway, and explains how to open it.
+    /// Makes the route respond with an error or forward to the old gateway, and adds a comment on
+    /// how to enable the route.
     fn close(
         &mut self,
         rule: &Rule,
@@ -120,7 +121,7 @@ impl Output {
     }
 }
 
-/// `https_redirect` is only for routes that take both schemes.
+/// `https_redirect` only applies to routes that match both schemes.
 fn resolve_https_redirect(rule: &mut Rule) {
     let is_only = |scheme| rule.conditions.iter().all(|condition| condition.scheme == Some(scheme));
     if rule.treatment.https_redirect && is_only("http") {
@@ -149,7 +150,7 @@ fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
         Rewrite::Parts(text) => Some(json!({"full": text})),
     };
     request.extend(path.map(|path| ("path".to_owned(), path)));
-    // Routes that answer by themselves send no request.
+    // Routes that respond directly send no upstream request.
     if !request.is_empty() && !treatment.answers() {
         fields.insert("request".to_owned(), Value::Object(request));
     }

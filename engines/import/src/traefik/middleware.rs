@@ -53,7 +53,7 @@ impl Traefik<'_> {
         }
     }
 
-    /// Adds a policy that counts requests. In Traefik, each router counts by itself.
+    /// Adds a policy that limits requests. In Traefik, each router has its own counters.
     fn count(&mut self, name: &str, mut policy: Value, by: Value, config: &Node, rule: &mut Rule) {
         let source = config.get("sourcecriterion");
         let header = source.and_then(|source| source.text("requestheadername"));
@@ -79,7 +79,7 @@ impl Traefik<'_> {
                     rule.close(position, text);
                 }
             }
-            // Requests that have the scheme already pass this middleware.
+            // Requests that already use the scheme pass through this middleware.
             "redirectscheme"
                 if config.text("scheme") == Some("https")
                     && rule.conditions[0].scheme != Some("http")

@@ -21,7 +21,7 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
     if kind == "replacepathregex" {
         return replace_by_regex(config, &matched, rule);
     }
-    // How the path begins after the earlier middlewares, and whether that is the whole path.
+    // The path prefix after the earlier middlewares, and whether it is the whole path.
     let (start, is_whole) = match (&rule.treatment.rewrite, &matched) {
         (Rewrite::Full(path), _) | (Rewrite::None, Path::Exact(path)) => (path.clone(), true),
         (Rewrite::Prefix(path), _) | (Rewrite::None, Path::Start(path) | Path::Below(path)) => {
@@ -55,7 +55,7 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
     Some(())
 }
 
-/// Translates `replacePathRegex` if its expression is the prefix of the rule and a group for the rest.
+/// Translates `replacePathRegex` if its regex is the rule's prefix plus one capture group.
 fn replace_by_regex(config: &Node, matched: &Path, rule: &mut Rule) -> Option<()> {
     let regex = config.text("regex")?;
     let Path::Start(start) = matched else { return None };

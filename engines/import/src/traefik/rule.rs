@@ -28,7 +28,7 @@ impl Alternative {
         }
     }
 
-    /// Returns the requests that match both. Fails if Phalanx has no condition for them.
+    /// Returns the intersection of both alternatives. Fails if Phalanx can't express it.
     fn and(&self, other: &Self) -> Result<Self, String> {
         let mut both = self.clone();
         if both.hosts.is_empty() {
@@ -99,7 +99,7 @@ impl Parser<'_> {
         Ok(alternatives)
     }
 
-    /// Parses the part after a `!`, which may only have conditions for the path.
+    /// Parses the operand of `!`, which may only contain path conditions.
     fn negated(&mut self) -> Result<Vec<Alternative>, String> {
         let refused = || "`!` before other conditions than paths".to_owned();
         if self.rest.starts_with('!') {
@@ -212,7 +212,7 @@ fn function(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String
     Ok(vec![one])
 }
 
-/// Translates the usual expressions for all subdomains.
+/// Translates the common any-subdomain regexes to a wildcard host.
 fn wildcard(text: &str) -> Option<String> {
     let text = text.trim_start_matches('^').trim_end_matches('$').replace("\\.", ".");
     let rest = match text.strip_prefix('{') {
