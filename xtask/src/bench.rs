@@ -56,7 +56,7 @@ struct Benchmark {
 }
 
 impl Benchmark {
-    /// Returns the command that runs the benchmark. `binaries` is the folder of `microbench`.
+    /// Returns the command that runs the benchmark. `binaries` is the directory of `microbench`.
     fn command<'a>(&self, sh: &'a Shell, binaries: &Path) -> Cmd<'a> {
         let runner = match self.language {
             Language::Rust => sh.cmd(binaries.join("microbench")),
@@ -149,7 +149,7 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
             sh.set_var("PHALANX_GWNODE", binaries.join("gwnode"));
         }
         if !is_python {
-            // The nodes are measured, so the program that drives them needs no release build.
+            // Only the nodes are measured, so the load driver needs no release build.
             binaries = build::binaries(sh)?;
         }
     } else {

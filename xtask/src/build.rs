@@ -9,14 +9,14 @@ use std::path::PathBuf;
 use anyhow::Result;
 use xshell::{Shell, cmd};
 
-/// Builds all binaries and tests. Returns the folder of the binaries.
+/// Builds all binaries and tests. Returns the directory of the binaries.
 pub(crate) fn debug(sh: &Shell) -> Result<PathBuf> {
     build(sh, &["--tests"])
 }
 
-/// Builds all binaries. Returns their folder.
+/// Builds all binaries. Returns their directory.
 pub(crate) fn binaries(sh: &Shell) -> Result<PathBuf> {
-    // One test among the targets switches on the features of the dev-dependencies.
+    // Selecting one test target enables the features of the dev-dependencies.
     build(sh, &["--test", "clusters"])
 }
 

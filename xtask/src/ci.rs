@@ -72,7 +72,7 @@ fn run_check(sh: &Shell, check: Check) -> Result<()> {
         Check::Dependencies => {
             tools::install(sh, &[Tool::Deny, Tool::Machete])?;
             cmd!(sh, "cargo deny --locked check licenses bans sources").run()?;
-            // Without the metadata, it ignores dev-dependencies.
+            // Without `--with-metadata`, cargo-machete ignores dev-dependencies.
             cmd!(sh, "cargo-machete --with-metadata --skip-target-dir").run()?;
         }
         Check::Chart => dist::check_chart(sh)?,

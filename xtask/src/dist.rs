@@ -92,7 +92,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     let dist = crate::target_dir().join("dist");
     match &args.step {
         None => {
-            // These fail at once if Docker or Helm is missing, and not after the long build.
+            // Fail early if Docker or Helm is missing, instead of after the long build.
             cmd!(sh, "docker info").quiet().ignore_stdout().run().context("a release needs Docker")?;
             check_chart(sh)?;
             build_all(sh, &dist)?;
@@ -121,7 +121,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     }
 }
 
-/// Returns the folder that the user has named, or else the folder of a new build without PGO.
+/// Returns `folder` if given. Otherwise builds without PGO and returns the output directory.
 fn find_or_build_binaries(sh: &Shell, folder: Option<&Path>) -> Result<PathBuf> {
     match folder {
         Some(folder) => Ok(absolute(folder)?),

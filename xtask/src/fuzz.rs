@@ -54,14 +54,14 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Returns the names of the folders in the corpus. A test of `fuzz` checks that these are the
+/// Returns the names of the corpus directories. A test in `fuzz` checks that they match the
 /// targets.
 fn list_targets(sh: &Shell) -> Result<Vec<String>> {
     let folders = sh.read_dir("fuzz/corpus")?;
     Ok(folders.iter().filter_map(|folder| folder.file_name()?.to_str()).map(str::to_owned).collect())
 }
 
-/// Builds the fuzzer for a target, and returns its path. Another target only needs to be linked.
+/// Builds the fuzzer for a target, and returns its path. Switching targets only relinks.
 fn build(sh: &Shell, target: &str, sanitizer: Option<&str>) -> Result<PathBuf> {
     // With `--target`, the flags don't apply to build scripts and procedural macros.
     let host = cmd!(sh, "rustc --print host-tuple").read()?;
@@ -86,7 +86,7 @@ fn run_fuzzer(sh: &Shell, fuzzer: &Path, target: &str, args: &Args) -> Result<()
     let mut command = cmd!(sh, "{fuzzer} -timeout=10 -rss_limit_mb=2048")
         .arg(format!("-artifact_prefix={}/", findings.display()));
     if args.files.is_empty() {
-        // libFuzzer adds new inputs to the first folder.
+        // libFuzzer adds new inputs to the first directory.
         command = command
             .arg(format!("-max_total_time={}", args.seconds))
             .arg("-print_final_stats=1")
@@ -94,7 +94,7 @@ fn run_fuzzer(sh: &Shell, fuzzer: &Path, target: &str, args: &Args) -> Result<()
             .arg(Path::new("fuzz/corpus").join(target));
     }
     for file in &args.files {
-        // The fuzzer runs in the root of the checkout, and the user may be in another folder.
+        // The fuzzer runs in the checkout root, which may not be the user's working directory.
         command = command.arg(path::absolute(file)?);
     }
     command.args(&args.options).run().with_context(|| format!("the fuzz target `{target}` has failed"))

@@ -1,5 +1,4 @@
-//! `cargo xtask generate`: writes the files that follow from the code, or checks that they are
-//! current.
+//! `cargo xtask generate`: writes the generated files, or checks that they are up to date.
 
 mod tables;
 mod typescript;
@@ -10,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use xshell::{Shell, cmd};
 
-/// The folder with the configs that the tests of the importer translate.
+/// The directory with the importer's test configs.
 const IMPORT_FOLDER: &str = "engines/import/tests/cases";
 /// The configs in [`IMPORT_FOLDER`], each with its arguments for `gwctl import`.
 const IMPORT_CASES: [(&str, &[&str]); 6] = [
@@ -30,7 +29,7 @@ pub(crate) struct Args {
     check: bool,
 }
 
-/// A file with the text that it should have.
+/// A generated file with its expected content.
 struct Generated {
     path: PathBuf,
     text: String,

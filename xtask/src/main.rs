@@ -69,7 +69,7 @@ fn root() -> PathBuf {
 
 /// Returns the absolute path of cargo's target directory.
 fn target_dir() -> PathBuf {
-    // Also right for `CARGO_TARGET_DIR` and `build.target-dir`: this is TARGET/debug/xtask.
+    // The executable is TARGET/debug/xtask, even with `CARGO_TARGET_DIR` or `build.target-dir`.
     let program = std::env::current_exe().expect("the path of this program");
     program.ancestors().nth(2).expect("cargo runs xtask from its target directory").to_owned()
 }

@@ -18,8 +18,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
-    // tokio only accepts a seed with this flag. No other build uses it, so this build has its own
-    // folder.
+    // tokio only accepts a seed with this flag. No other build uses the flag, so this build has its
+    // own target directory.
     let tests = cmd!(sh, "cargo test --quiet --locked --package raft --lib --profile simulate")
         .env("RUSTFLAGS", "--cfg tokio_unstable")
         .arg("--target-dir")

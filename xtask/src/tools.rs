@@ -1,8 +1,8 @@
-//! Installs the outside programs that tests, benchmarks and releases need.
+//! Installs the external tools that tests, benchmarks and releases need.
 //!
 //! Everything goes into `target/tools`. Nothing needs root, changes the system or starts a service.
-//! A program that is in `PATH` already is not installed again, except for an outdated
-//! subcommand of cargo.
+//! A program that is already in `PATH` is not installed again, except for an outdated cargo
+//! subcommand.
 
 mod debian;
 
@@ -16,7 +16,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use xshell::{Shell, cmd};
 
-/// An outside program, or a set of data.
+/// An external program or data set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tool {
     CargoDeb,
@@ -101,7 +101,7 @@ impl Tool {
 /// Installs the tools that are missing, and sets the environment of `sh` so that commands find them.
 pub(crate) fn install(sh: &Shell, tools: &[Tool]) -> Result<()> {
     sh.create_dir(folder().join("bin"))?;
-    // A second xtask waits, instead of using half of an installation.
+    // Make a concurrent xtask wait, so that it does not use a partial installation.
     let lock = File::create(folder().join("lock"))?;
     lock.lock()?;
     set_environment(sh)?;
@@ -116,7 +116,7 @@ pub(crate) fn can_install_helm(sh: &Shell) -> bool {
     is_in_path(sh, "helm") || is_in_path(sh, "micromamba")
 }
 
-/// Returns the folder of all tools.
+/// Returns the directory in which tools are installed.
 fn folder() -> PathBuf {
     crate::target_dir().join("tools")
 }
@@ -131,7 +131,7 @@ fn set_environment(sh: &Shell) -> Result<()> {
     debian::set_environment(sh)
 }
 
-/// Puts these folders at the front of a variable such as `PATH`.
+/// Prepends directories to a variable such as `PATH`.
 fn prepend(sh: &Shell, variable: &str, folders: &[PathBuf]) -> Result<()> {
     let old = sh.var_os(variable).unwrap_or_default();
     let rest = env::split_paths(&old).filter(|path| !path.as_os_str().is_empty() && !folders.contains(path));
@@ -186,7 +186,7 @@ fn link(program: &Path) -> Result<()> {
     if link.read_link().is_ok_and(|target| target == program) {
         return Ok(());
     }
-    // A link breaks when the checkout moves.
+    // Recreate the symlink, because it breaks when the checkout moves.
     let _ = std::fs::remove_file(&link);
     std::os::unix::fs::symlink(program, &link).with_context(|| format!("create {}", link.display()))
 }
@@ -211,7 +211,7 @@ fn conda(sh: &Shell, package: &str, version: &str, program: &str) -> Result<()> 
 fn cargo_install(sh: &Shell, name: &str, version: &str, options: &[&str]) -> Result<()> {
     announce(&format!("{name} {version}, which takes a few minutes to compile,"), "crates.io");
     let root = folder();
-    // These tools mostly wait for other programs, so optimizing them would not pay.
+    // A debug build is enough, because these tools mostly wait for other programs.
     cmd!(sh, "cargo install --quiet --locked --force --debug --root {root} {options...} {name}@{version}")
         .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .quiet()
@@ -239,7 +239,7 @@ fn pip(sh: &Shell) -> Result<()> {
     announce("the packages of tests/requirements.txt", "PyPI");
     sh.remove_path(&packages)?;
     let pip = pip.args(["--requirement", "tests/requirements.txt", "--target"]).arg(&packages);
-    // These settings of a user would conflict with `--target`.
+    // Override user settings that would conflict with `--target`.
     let pip = pip.env("PIP_USER", "0").env("PIP_REQUIRE_VIRTUALENV", "0");
     pip.env("PIP_ROOT_USER_ACTION", "ignore").quiet().run()?;
     Ok(sh.write_file(stamp, wanted)?)

@@ -22,7 +22,7 @@ settings:
   access_log: null
 ";
 
-/// How often each text must occur when the chart is rendered with [`VALUES`].
+/// How often each string must occur when the chart is rendered with [`VALUES`].
 const EXPECTED: [(usize, &str); 8] = [
     (1, r#"PHALANX_TRUSTED_PROXIES, value: "10.0.0.0/8,192.168.0.0/16""#),
     (1, r#"PHALANX_RATE_LIMIT_KEYS, value: "1000000""#),

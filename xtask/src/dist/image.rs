@@ -34,7 +34,7 @@ pub(crate) fn debug_image(sh: &Shell, folder: &Path, tag: &str) -> Result<()> {
     build(sh, context, "COPY libraries /\n", tag)
 }
 
-/// Builds the last stage of the Dockerfile, followed by the instructions in `extra`. The folder
+/// Builds the last stage of the Dockerfile, followed by the instructions in `extra`. The directory
 /// `context` holds the binaries, and replaces `/out` in the first stage.
 fn build(sh: &Shell, context: &Path, extra: &str, tag: &str) -> Result<()> {
     sh.create_dir(context.join("data"))?;

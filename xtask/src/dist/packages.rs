@@ -16,7 +16,7 @@ pub(super) fn build(sh: &Shell, folder: &Path, dist: &Path) -> Result<()> {
         sh.remove_path(old)?;
     }
 
-    // `node/Cargo.toml` names this path, so it can't follow CARGO_TARGET_DIR.
+    // `node/Cargo.toml` hard-codes this path, so it can't follow CARGO_TARGET_DIR.
     let staging = crate::root().join("target/packages");
     sh.remove_path(&staging)?;
     programs::copy(sh, folder, &staging)?;

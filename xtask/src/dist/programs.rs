@@ -8,19 +8,19 @@ use xshell::{Shell, cmd};
 
 use crate::tools::{self, Tool};
 
-/// The binaries that users get.
+/// The binaries in a release.
 pub(super) const NAMES: [&str; 2] = ["gwnode", "gwctl"];
 
 /// Packed relocations make the binaries smaller, and need glibc 2.36 or later on the machine that
 /// builds them.
 const STATIC_FLAGS: &str = "-C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs";
 
-/// Builds the binaries without a profile, and returns their folder.
+/// Builds the binaries without PGO, and returns their directory.
 pub(super) fn build(sh: &Shell) -> Result<PathBuf> {
     compile(sh, &crate::target_dir(), None)
 }
 
-/// Records a profile of the training load, builds the binaries with it, and returns their folder.
+/// Profiles the training load, builds the binaries with that profile, and returns their directory.
 pub(super) fn build_with_pgo(sh: &Shell) -> Result<PathBuf> {
     let profdata = install_profdata(sh)?;
     let work = crate::target_dir().join("pgo");
@@ -39,21 +39,21 @@ pub(super) fn build_with_pgo(sh: &Shell) -> Result<PathBuf> {
     compile(sh, &work.join("optimized"), Some(&format!("-Cprofile-use={}", merged.display())))
 }
 
-/// Copies the binaries into the folder `to`, which is created if it is missing.
+/// Copies the binaries into the directory `to`, creating it if necessary.
 pub(super) fn copy(sh: &Shell, from: &Path, to: &Path) -> Result<()> {
     let files = NAMES.map(|name| from.join(name));
     // Unlike a plain copy, `install` can replace a program that is running.
     Ok(cmd!(sh, "install -D --target-directory {to} {files...}").quiet().run()?)
 }
 
-/// Returns the version of the binaries in a folder, such as `0.1.0`.
+/// Returns the version of the binaries in a directory, such as `0.1.0`.
 pub(super) fn read_version(sh: &Shell, programs: &Path) -> Result<String> {
     let output = sh.cmd(programs.join("gwnode")).arg("--version").read()?;
     let version = output.split_whitespace().nth(1).context("`gwnode --version` printed no version")?;
     Ok(version.to_owned())
 }
 
-/// Compiles the binaries below `target_dir`, and returns their folder.
+/// Compiles the binaries below `target_dir`, and returns their directory.
 fn compile(sh: &Shell, target_dir: &Path, pgo_flag: Option<&str>) -> Result<PathBuf> {
     let inherited = sh.var("RUSTFLAGS").unwrap_or_default();
     let flags: Vec<&str> =

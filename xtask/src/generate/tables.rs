@@ -137,7 +137,7 @@ fn is_match(pattern: &str, name: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix))
 }
 
-/// Splits `MEANING [default: DEFAULT]`. A default of one word is a value, so it is set as code.
+/// Splits `MEANING [default: DEFAULT]`. A one-word default is a literal, so it gets backticks.
 fn split_default(help: &str) -> (&str, String) {
     match help.strip_suffix(']').and_then(|help| help.rsplit_once(" [default: ")) {
         Some((meaning, default)) if default.contains([' ', '`']) => (meaning, default.to_owned()),
@@ -146,8 +146,8 @@ fn split_default(help: &str) -> (&str, String) {
     }
 }
 
-/// Writes a sentence in the style of a table: without a final period, and with a small first letter
-/// unless it begins with an abbreviation.
+/// Formats a sentence for a table cell: no final period, and a lower-case first letter unless it
+/// begins with an abbreviation.
 fn phrase(sentence: &str) -> String {
     let mut phrase = sentence.trim_end_matches('.').to_owned();
     if matches!(phrase.as_bytes(), [b'A'..=b'Z', b'a'..=b'z' | b' ', ..]) {

@@ -39,7 +39,7 @@ fn reference(schema: &Value) -> Option<&str> {
 }
 
 struct Writer<'a> {
-    /// The schemas that were referred to.
+    /// Referenced schemas that are still to be written.
     pending: Vec<&'a str>,
 }
 
@@ -49,7 +49,7 @@ impl<'a> Writer<'a> {
             self.pending.push(name);
             return name.to_owned();
         }
-        // Beside a type, the choices are only rules, such as which fields are required.
+        // Next to a `type`, `anyOf` and `oneOf` only add constraints, such as required fields.
         let choices = schema["anyOf"].as_array().or(schema["oneOf"].as_array());
         let choices = choices.filter(|_| schema["type"].is_null());
         let union: Vec<String> = match (choices, schema["enum"].as_array(), &schema["type"]) {

@@ -10,7 +10,7 @@ use xshell::{Cmd, Shell, cmd};
 
 use super::{announce, folder, is_in_path, prepend};
 
-/// Returns the folder into which packages are unpacked, instead of `/`.
+/// Returns the directory into which packages are unpacked, instead of `/`.
 fn root() -> PathBuf {
     folder().join("debian")
 }
@@ -98,16 +98,16 @@ fn apt<'a>(sh: &'a Shell, packages: &[&str]) -> Result<Cmd<'a>> {
     let options = [
         format!("Dir::State::Lists={}", state.join("lists").display()),
         format!("Dir::Cache={}", state.display()),
-        // Container images switch this cache off, and each call would parse the lists again.
+        // Container images disable this cache. Without it, each call would parse the lists again.
         "Dir::Cache::pkgcache=pkgcache.bin".to_owned(),
         "Debug::NoLocking=true".to_owned(),
         "Acquire::Languages=none".to_owned(),
-        // The user `_apt`, to which root would switch, may not write here.
+        // As root, apt would switch to the user `_apt`, which can't write here.
         "APT::Sandbox::User=root".to_owned(),
     ];
     let options: &Vec<&str> = &options.iter().flat_map(|option| ["-o", option]).collect();
     let apt = || cmd!(sh, "apt-get {options...}").env("LC_ALL", "C").quiet();
-    // This also fails for an unrelated repository. If a needed list is missing, the command says so.
+    // Ignore errors, which may concern an unrelated repository. A missing list fails later.
     UPDATE.call_once(|| drop(apt().args(["update", "-qq"]).run()));
     Ok(apt())
 }
