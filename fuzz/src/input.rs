@@ -1,6 +1,6 @@
 //! Splits the bytes of an input into several values.
 
-/// The unread rest of an input. After its end, this returns zeros and empty parts.
+/// The unread part of a fuzzer input. Once exhausted, it yields zeros and empty slices.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Input<'d>(pub(crate) &'d [u8]);
 
@@ -15,7 +15,7 @@ impl<'d> Input<'d> {
         self.take(1).first().copied().unwrap_or_default()
     }
 
-    /// Returns a number of two bytes, big-endian.
+    /// Returns the next big-endian `u16`.
     pub(crate) fn short(&mut self) -> u16 {
         u16::from_be_bytes([self.byte(), self.byte()])
     }
@@ -27,13 +27,13 @@ impl<'d> Input<'d> {
         taken
     }
 
-    /// Returns a part that begins with its length in one byte.
+    /// Returns a slice with a one-byte length prefix.
     pub(crate) fn part(&mut self) -> &'d [u8] {
         let length = self.byte();
         self.take(length.into())
     }
 
-    /// Returns a part that begins with its length in two bytes.
+    /// Returns a slice with a two-byte length prefix.
     pub(crate) fn long_part(&mut self) -> &'d [u8] {
         let length = self.short();
         self.take(length.into())

@@ -1,5 +1,5 @@
-//! The JSON of the admin API: every body survives being written and read again, each object is
-//! stored in exactly one form, and every request can be explained.
+//! The JSON of the admin API: every body must round-trip, each object must have one canonical
+//! stored form, and every request must be explainable.
 
 use std::{fmt::Debug, sync::OnceLock};
 
@@ -33,7 +33,7 @@ pub(super) fn fuzz(data: &[u8]) {
     }
 }
 
-/// Reads, writes and reads the data as each of these types.
+/// Checks that the data round-trips as each of these types.
 macro_rules! check_round_trip {
     ($data:expr; $($body:ty),* $(,)?) => { $(check_round_trip::<$body>($data);)* };
 }

@@ -1,5 +1,5 @@
-//! Messages that two members send to a third one, which passes them to chitchat after its checks.
-//! The members may lie.
+//! Messages from two possibly malicious members to a third, which validates them and passes them to
+//! chitchat.
 
 use std::{
     collections::VecDeque,
@@ -25,7 +25,7 @@ use crate::Input;
 
 const CLUSTER: &str = "c";
 const ME: Start = (NodeId(1), 1);
-/// The maximum size of a body of a datagram.
+/// The maximum size of a datagram body.
 const BODY_BYTES_MAX: usize = 65_451;
 
 pub(super) fn fuzz(data: &[u8]) {
@@ -44,8 +44,8 @@ pub(super) fn fuzz(data: &[u8]) {
     runtime.block_on(run(messages, is_any));
 }
 
-/// Passes all messages to chitchat. It must keep running, and must not know more than the three
-/// nodes.
+/// Passes all messages to chitchat, which must keep running and must not learn of any node beyond
+/// the three.
 async fn run(messages: VecDeque<(SocketAddr, ChitchatMessage)>, is_any: bool) {
     let line = Line { messages: Arc::new(Mutex::new(messages)), is_empty: Arc::default() };
     let config = ChitchatConfig {

@@ -1,4 +1,4 @@
-//! XML, SOAP envelopes and forms as JSON, and back.
+//! Round trips between JSON and XML, SOAP envelopes or forms.
 
 use expression::Value;
 use formats::{Envelope, Form, SoapVersion, Xml};
@@ -15,7 +15,7 @@ pub(super) fn fuzz(data: &[u8]) {
         let value = Value::from_json(json).expect("a document becomes JSON");
         if let Ok(written) = xml.write_named(&root, &value, BYTES_MAX) {
             let again = xml.read(&written).expect("a written document can be read");
-            // White space next to elements is not kept, so the documents can differ.
+            // Whitespace next to elements is dropped, so the documents can differ.
             assert!(Value::from_json(again).is_ok(), "a written document becomes JSON");
         }
     }
@@ -28,7 +28,7 @@ pub(super) fn fuzz(data: &[u8]) {
     assert_eq!(form.read(&written), fields.to_json(), "a form stays the same");
     if let Ok(value) = Value::from_json(data.to_vec()) {
         if let Ok(written) = xml.write(&value, BYTES_MAX) {
-            // Lists add levels of elements.
+            // Arrays add levels of XML nesting, so deeply nested values may become unreadable.
             let is_readable = xml.read(&written).is_ok_and(|json| Value::from_json(json).is_ok());
             assert!(
                 is_readable || value.to_json().iter().filter(|byte| b"[{".contains(byte)).count() > 60,

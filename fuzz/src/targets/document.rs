@@ -1,5 +1,5 @@
-//! Config documents in YAML or JSON. A valid document survives being stored, exported and read
-//! again, and compiles if the checks find no violations.
+//! Config documents in YAML or JSON. A valid document must round-trip through storage and export,
+//! and must compile if validation finds no violations.
 
 use gateway::Plan;
 use model::{

@@ -35,15 +35,15 @@ pub(super) fn fuzz(data: &[u8]) {
     let scope = Scope::new().request().value("body").value("now");
     let _ = Template::compile(text, &scope).map(|template| template.render_all(&message, COST_ON_WORKER));
     let Ok(program) = Program::compile(text, &scope) else { return };
-    // The space separates the brace from one in the expression. A comment in the expression can hide
-    // the closing brace.
+    // The space keeps the brace apart from a leading brace in the expression. A comment in the
+    // expression can hide the closing brace.
     if let Ok(template) = Template::compile(&format!("/a/{{ {text}}}/b"), &scope)
         && let Ok(path) = template.render_path(&message, COST_ON_WORKER)
     {
         let segments: Vec<&str> = path.split('/').collect();
         assert!(segments.len() == 4 && !["", ".", ".."].contains(&segments[2]), "{path:?} is another path");
     }
-    // Writing the result directly has another cost than building it first.
+    // Writing JSON directly has a different cost than building the value first.
     let json = program.run_json(&message, COST_ON_HELPER);
     if let Ok(json) = &json {
         assert!(serde_json::from_slice::<serde::de::IgnoredAny>(json).is_ok(), "the result is not JSON");

@@ -1,6 +1,5 @@
-//! The stream of an HTTP/1.1 client. The gateway must find the same messages as another strict
-//! parser. The first byte of an input is the size of the pieces in which the rest, the stream,
-//! arrives.
+//! HTTP/1.1 request framing. The gateway must find the same messages as another strict parser. The
+//! first input byte is the read size, and the rest is the client's byte stream.
 
 use bytes::BytesMut;
 use gateway_core::{
@@ -26,7 +25,7 @@ pub(super) fn fuzz(data: &[u8]) {
     compare(stream, &whole);
 }
 
-/// Reads the stream of a client like a connection.
+/// Parses a client's byte stream in the same way as a connection does.
 #[derive(Debug)]
 struct Stream {
     buf: BytesMut,
@@ -40,7 +39,7 @@ struct Stream {
 enum Item {
     /// A request head: method, target and header lines.
     Head(String, String, Vec<(String, Vec<u8>)>),
-    /// Data of the body.
+    /// Body data.
     Data(Vec<u8>),
     /// An invalid message, with the description for the client. Nothing follows.
     Refused(&'static str),
@@ -91,7 +90,7 @@ impl Stream {
     }
 }
 
-/// Reads a stream in pieces of this length. Returns the data of each body in one piece.
+/// Parses a stream in reads of `piece` bytes. Each body is returned as one item.
 fn read(stream: &[u8], piece: usize) -> Vec<Item> {
     let mut reader = Stream::new();
     let mut items = Vec::new();

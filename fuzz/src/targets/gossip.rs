@@ -1,7 +1,6 @@
-//! Gossip datagrams. An input is used twice: as the content of a datagram with counters or
-//! findings, and as a list of operations on the datagrams of two members. Datagrams are encrypted,
-//! truncated, damaged, repeated and delivered in any order, while the members restart, are removed
-//! and get new keys.
+//! Gossip datagrams. Each input is used twice: as a payload with counters or health status, and as
+//! a list of operations on the datagrams of two members. Datagrams are encrypted, truncated,
+//! corrupted, replayed and reordered, while the members restart, are removed and rotate their keys.
 
 use std::time::{Duration, Instant};
 
@@ -57,13 +56,13 @@ struct Sent {
     is_accepted: bool,
 }
 
-/// A sender of datagrams. There are two.
+/// One of the two senders.
 struct Node {
     sealer: Sealer,
     boot: LocalBoot,
     counter: u64,
     is_member: bool,
-    /// The confirmed start of the node, and the highest accepted counter since then.
+    /// The node's confirmed boot, and the highest counter accepted since then.
     confirmed: Option<(Boot, u64)>,
 }
 
@@ -200,7 +199,7 @@ impl World {
         self.nodes[node] = Node { is_member, confirmed, ..restarted };
     }
 
-    /// The receiver learns about the current start of a node, as it does over TLS.
+    /// Confirms a node's current boot to the receiver, as normally happens over TLS.
     fn confirm(&mut self, node: usize) {
         let from = &mut self.nodes[node];
         let session = from.boot.session(RECEIVER);

@@ -10,8 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Version, header};
 
 use crate::Input;
 
-/// Headers for a single connection (RFC 9110, section 7.6.1), and similar headers that some proxies
-/// use.
+/// Hop-by-hop headers (RFC 9110, section 7.6.1), and similar headers that some proxies use.
 const HOP: [&str; 8] = [
     "connection",
     "keep-alive",
@@ -151,8 +150,8 @@ fn is_claim(name: &str) -> bool {
     CLAIMS.contains(&name) || CLAIM_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Returns the name as read by a program that treats every character other than letters and digits
-/// like a hyphen. Returns `None` if this makes no difference.
+/// Returns the name as seen by a server that treats every non-alphanumeric character as a hyphen.
+/// Returns `None` if the name is unchanged.
 fn alias(name: &str) -> Option<String> {
     let plain = name.replace(|byte: char| !byte.is_ascii_alphanumeric(), "-");
     (plain != name).then_some(plain)
@@ -178,7 +177,7 @@ fn removes_header(token: &str) -> bool {
     !is_claim(token) && !ALIASED.contains(&token) && !["keep-alive", "close", "upgrade"].contains(&token)
 }
 
-/// Checks that the remaining headers were there before, with the same values.
+/// Checks that each header in `left` is also in `all`, with the same values.
 fn assert_is_subset(left: &HeaderMap, all: &HeaderMap) {
     for name in left.keys() {
         assert!(left.get_all(name).iter().eq(all.get_all(name).iter()), "{name} was changed");

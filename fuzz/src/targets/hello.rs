@@ -1,7 +1,7 @@
-//! The ClientHello that the gateway reads for TCP routes. The result must not depend on packet
-//! boundaries, no byte after the last record may be read, and another parser must find the same
-//! host name. The first byte of an input is the size of the pieces in which the rest, the stream,
-//! arrives. The input is also read as a session ticket, which is part of a ClientHello.
+//! ClientHello parsing for TCP routes. The result must not depend on packet boundaries, no byte
+//! after the last record may be read, and another parser must find the same host name. The first
+//! input byte is the read size, and the rest is the stream. The input is also parsed as a session
+//! ticket, which is part of a ClientHello.
 
 use std::sync::LazyLock;
 
@@ -27,7 +27,7 @@ pub(super) fn fuzz(data: &[u8]) {
     for piece in [1, cut + 1] {
         let (again, read_again) = client_hello(stream.chunks(piece));
         assert_eq!(again, found, "the result differs for pieces of {piece} bytes");
-        // For an invalid ClientHello, the number of bytes read depends on the pieces.
+        // For an invalid ClientHello, the number of bytes consumed depends on the read size.
         assert!(
             found.is_err() || read_again == read,
             "another number of bytes is read for pieces of {piece} bytes"
@@ -44,7 +44,7 @@ pub(super) fn fuzz(data: &[u8]) {
     }
 }
 
-/// No input is a valid ticket, and a real ticket is refused after it was changed or shortened.
+/// Fuzzer input must never be a valid ticket, nor may a modified or truncated real ticket.
 fn check_ticket(bytes: &[u8]) {
     assert_eq!(TICKETER.decrypt(bytes), None, "a forged ticket was accepted");
     let [at, bits, session @ ..] = &bytes[..bytes.len().min(64)] else { return };
@@ -74,7 +74,7 @@ fn message(stream: &[u8]) -> Option<(Vec<u8>, usize)> {
     }
 }
 
-/// Returns the host name in extension 0 of a ClientHello (RFC 8446, section 4.1.2; RFC 6066,
+/// Returns the SNI host name (extension 0) of a ClientHello (RFC 8446, section 4.1.2; RFC 6066,
 /// section 3).
 fn named(message: &[u8]) -> Option<Vec<u8>> {
     // Skips the header of the message, the version and the random number.

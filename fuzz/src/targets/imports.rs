@@ -1,5 +1,5 @@
-//! Configs of other gateways. Every text is translated or refused, and the comments of the result,
-//! which quote the old config, add nothing to the document.
+//! Configs of other gateways. Every input is either translated or rejected, and comments that quote
+//! the old config must not inject content into the document.
 
 use import::Options;
 use model::{Name, document};

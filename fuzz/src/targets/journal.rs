@@ -7,7 +7,7 @@ use crate::Input;
 
 /// Small, so that an input fills several segments.
 const SEGMENT_BYTES: u64 = 256;
-/// In reality, a journal has one writer, which adds few steps while a segment is the newest.
+/// The maximum number of steps. A real journal has one writer, which adds few steps per segment.
 const STEPS_MAX: usize = 64;
 
 pub(super) fn fuzz(data: &[u8]) {
@@ -19,8 +19,7 @@ pub(super) fn fuzz(data: &[u8]) {
     }
 }
 
-/// A journal that can be opened must have the same content after it was opened for writing, and
-/// must accept another entry.
+/// A readable journal must keep its content when opened for writing, and must accept another entry.
 fn check_continuation(segments: &Segments) {
     let Ok(before) = segments.read() else { return };
     if let Err(error) = segments.write(SEGMENT_BYTES, &[]) {
@@ -42,7 +41,7 @@ fn check_continuation(segments: &Segments) {
     assert_eq!(segments.read().as_ref(), Ok(&after), "the journal does not contain the new entry");
 }
 
-/// Returns the number of a segment: a small one, or the largest possible one.
+/// Returns a segment number: either a small one or the maximum.
 fn number(input: &mut Input<'_>) -> u64 {
     match input.byte() {
         u8::MAX => u64::MAX,
@@ -86,9 +85,9 @@ fn any_frame(input: &mut Input<'_>, number: u64, at: u64) -> Result<Vec<u8>, Str
     journal::frame(number, at, &step)
 }
 
-/// Damages a journal at one offset. Either the damage must be detected, or the journal must have
-/// the content that it had before some write to its newest segment. Damage in older segments must
-/// be detected, or must not lose anything.
+/// Corrupts a journal at one offset. Either the corruption must be detected, or the journal must
+/// have the content that it had before some write to its newest segment. Corruption in older
+/// segments must be detected, or must not lose data.
 fn check_damage(input: &mut Input<'_>) {
     let (place, at, flip) = (input.byte(), usize::from(input.short()), input.byte());
     let segments = Segments::default();
@@ -122,14 +121,14 @@ fn check_damage(input: &mut Input<'_>) {
     }
     segments.put(*number, &bytes);
     let Ok(read) = segments.read() else { return };
-    // The last state before the newest segment is possible too.
+    // The last state before the newest segment began is also acceptable.
     let mut before = states.iter().rev().skip_while(|(of, _)| *of == newest);
     let last_before = before.next().map(|(_, state)| state);
     let of_newest = states.iter().filter(|(of, _)| *of == newest).map(|(_, state)| state);
     // If the head of the only segment is damaged, the journal seems empty. The high-water mark
     // detects this.
     let nothing = (all.len() == 1).then(Contents::default);
-    // If segments were deleted and the record of the purge is damaged, the entries are unknown.
+    // If segments were deleted and the purge record is corrupt, the entries are unknown.
     let some_went = all.first().is_some_and(|(first, _)| *first > 0);
     let is_it = |state: &Contents| {
         let no_entries = some_went && read.entries.is_empty();

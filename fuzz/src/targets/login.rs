@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use policies_auth::fuzzing::Logins;
 
-/// The maximum length of a text that is encrypted. The result has fewer than 256 characters, so one
-/// byte of the input can select any of them.
+/// The maximum plaintext length. The ciphertext stays below 256 characters, so one input byte can
+/// index any of them.
 const TEXT_BYTES_MAX: usize = 128;
 
 static LOGINS: LazyLock<Logins> = LazyLock::new(|| Logins::new().expect("a valid key"));
@@ -20,14 +20,14 @@ pub(super) fn fuzz(data: &[u8]) {
         assert!(!logins.is_state(state), "a forged state was accepted");
     }
     check_changed_state(logins, state);
-    // A session survives next to any other cookies, and targets get exactly these.
+    // A session must survive alongside any other cookies, and targets get only those others.
     let Some((session, others)) = logins.with_session(cookies) else { return };
     assert!(logins.has_session(&session), "the session was lost");
     assert_eq!(Logins::hide(&session), others);
 }
 
-/// Encrypts these bytes, and changes one character of the result. Random inputs can't test this,
-/// because they don't begin with the id of the key.
+/// Encrypts `bytes`, and changes one character of the ciphertext. Random inputs can't test this,
+/// because they don't begin with the key id.
 fn check_changed_state(logins: &Logins, bytes: &[u8]) {
     let [from_end, new, text @ ..] = bytes else { return };
     let text = &text[..text.len().min(TEXT_BYTES_MAX)];

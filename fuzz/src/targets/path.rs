@@ -22,7 +22,7 @@ pub(super) fn fuzz(data: &[u8]) {
     assert_eq!(decode(&normal), remove_dots(&decode(path)), "{path:?} became {normal:?}");
 }
 
-/// Checks that every escape is in upper case, is necessary, and is not encoded twice.
+/// Checks that every percent-escape is upper case, necessary, and not double-encoded.
 fn check_escapes(normal: &str) {
     for (at, _) in normal.match_indices('%') {
         let digits = &normal[at + 1..at + 3];

@@ -1,5 +1,5 @@
-//! Messages between nodes. Each message, and the value that the model creates from it, must survive
-//! being written and read again. The first byte selects the type of the message.
+//! Messages between nodes. Each message, and the model value created from it, must round-trip. The
+//! first byte selects the message type.
 
 use std::fmt::Debug;
 
@@ -37,7 +37,7 @@ pub(super) fn fuzz(data: &[u8]) {
     }
 }
 
-/// Reads, writes and reads a message again.
+/// Decodes a message, and checks that it round-trips.
 fn same<M: Name + Default + PartialEq + Debug>(bytes: &[u8]) -> Option<M> {
     let message = codec::decode::<M>(bytes);
     assert_eq!(message, M::decode(bytes), "a message this short can't have too many fields");

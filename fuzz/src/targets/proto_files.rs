@@ -1,7 +1,7 @@
 //! `.proto` files, as an admin stores them for the policy `transcode`.
 //!
-//! An input has the files `0.proto`, `1.proto` and so on, separated by form feeds. A zero byte and a
-//! message of a response can follow.
+//! An input has the files `0.proto`, `1.proto` and so on, separated by form feeds. A zero byte and
+//! a response message can follow.
 
 use transcode::{Format, Match, Schema};
 
@@ -10,7 +10,8 @@ use super::transcode::check_message;
 pub(super) fn fuzz(data: &[u8]) {
     let mut parts = data.splitn(2, |byte| *byte == 0);
     let (sources, message) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    // Each compilation also reads the built-in files, which is too slow for inputs of other targets.
+    // Skip inputs meant for other targets: each compilation also parses the built-in files, which
+    // is slow.
     let Some(sources) = std::str::from_utf8(sources).ok().filter(|text| text.contains("service")) else {
         return;
     };

@@ -21,7 +21,7 @@ pub(super) fn fuzz(data: &[u8]) {
     }
 }
 
-/// A record can be opened only with its own key, and is unchanged.
+/// A record must open only with its own key, and must yield the original payload.
 fn record(input: &mut Input<'_>) {
     let (key, other, at, flip) = (input.part(), input.part(), usize::from(input.short()), input.byte());
     let payload = input.0;
@@ -34,8 +34,7 @@ fn record(input: &mut Input<'_>) {
     }
     let sealed = fuzzing::seal_record(key, payload);
     assert_eq!(fuzzing::open_record(key, &sealed), Ok(payload));
-    // The checksum covers the key and then the payload. With a key of another length, both could be
-    // the same bytes.
+    // The checksum covers key and payload concatenated, so only keys of equal length are compared.
     if key.len() == other.len() && key.iter().zip(other).filter(|(one, other)| one != other).count() == 1 {
         assert!(fuzzing::open_record(other, &sealed).is_err(), "the record opens with another key");
     }
@@ -59,7 +58,7 @@ fn entry(bytes: &[u8]) {
     }
 }
 
-/// Every committed entry is applied. Afterwards the store must contain the same as the memory.
+/// Applies every committed entry. The store must then match the in-memory state.
 fn log(input: &mut Input<'_>) {
     let mut machine = Machine::default();
     for index in 1.. {
@@ -79,7 +78,7 @@ fn log(input: &mut Input<'_>) {
     assert_eq!(restarted.records(), records, "the store differs from the memory");
 }
 
-/// Records that can be loaded must survive being written and loaded again.
+/// Records that can be loaded must round-trip.
 fn state(input: &mut Input<'_>) {
     let mut machine = Machine::default();
     while !input.is_empty() {
@@ -134,7 +133,7 @@ fn frames(input: &mut Input<'_>) {
     }
 }
 
-/// A file of two slots, with or without valid checksums.
+/// Checks a high-water file of two slots, with or without valid checksums.
 fn high_water(input: &mut Input<'_>) {
     let sealed = input.byte() & 1 != 0;
     let mut file = input.0.to_vec();

@@ -1,6 +1,5 @@
-//! The stream of a target. For accepted responses, httparse, which hyper uses, must find the same
-//! end of the head. The first byte of an input is the size of the pieces in which the rest, the
-//! stream, arrives.
+//! Response parsing. For accepted responses, httparse, which hyper uses, must find the same end of
+//! the head. The first input byte is the read size, and the rest is the target's byte stream.
 
 use bytes::BytesMut;
 use gateway_core::message::h1;
@@ -40,8 +39,8 @@ pub(super) fn fuzz(data: &[u8]) {
     }
 }
 
-/// Reads response heads from these pieces of a target's stream. Returns `true` if the final head is
-/// complete, and `None` if a head is invalid.
+/// Parses response heads from successive reads. Returns `true` if the final head is complete, and
+/// `None` if a head is invalid.
 fn response_heads<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Option<bool> {
     let (mut buf, mut lines) = (BytesMut::new(), h1::lines::Lines::default());
     for piece in pieces {

@@ -1,6 +1,6 @@
-//! Signing requests of nodes that want to join. An input is a complete signing request (DER), or
-//! only its signed part. The target signs such a part itself, so that the fuzzer also gets past the
-//! check of the signature.
+//! Certificate signing requests (CSRs) of joining nodes. An input is a complete CSR (DER), or only
+//! its signed part. The fuzz target then adds the signature, so that the fuzzer gets past signature
+//! verification.
 
 use std::sync::LazyLock;
 
@@ -51,7 +51,7 @@ fn signed(info: &[u8]) -> Vec<u8> {
     element(SEQUENCE, &[&info[..], &ECDSA_SHA256, &signature].concat())
 }
 
-/// A DER element with this tag.
+/// Encodes a DER element.
 fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = u16::try_from(content.len()).unwrap_or(u16::MAX).to_be_bytes();
     let mut element = match content.len() {

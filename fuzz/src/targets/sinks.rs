@@ -15,7 +15,8 @@ pub(super) fn fuzz(data: &[u8]) {
     check_spool(&mut Input(data));
 }
 
-/// A spool can be read to its end whatever its files contain, and then has only new records.
+/// A spool with arbitrary file contents must be readable to its end, and then yield only new
+/// records.
 fn check_spool(input: &mut Input<'_>) {
     let (files, folder) = (Arc::new(MemoryFiles::default()), Path::new("/spool"));
     files.put(&folder.join("confirmed"), input.part());
@@ -28,7 +29,7 @@ fn check_spool(input: &mut Input<'_>) {
         bytes.extend(input.long_part());
         files.put(&fuzzing::path(folder, number), &bytes);
     }
-    // The position of the confirmed records can leave no number for another segment.
+    // Opening fails if the confirmed position has exhausted the segment numbers.
     let Ok(mut spool) = Spool::open(files, folder) else { return };
     spool.read(usize::MAX).expect("files in memory");
     spool.confirm().expect("files in memory");

@@ -23,7 +23,7 @@ pub(super) fn fuzz(data: &[u8]) {
     }
 }
 
-/// A summary that can be read can be added up, and the sum can be stored.
+/// A readable summary must be mergeable, and the merged result must be storable.
 fn check_summary(bytes: &[u8]) {
     let Ok(summary) = Summary::decode(bytes, Parts::ALL) else { return };
     let mut sum = Sum::default();
@@ -39,7 +39,7 @@ fn check_summary(bytes: &[u8]) {
     assert_eq!(twice.summary(summary.from_s, summary.to_s, Parts::ALL), again);
 }
 
-/// An archive can be opened whatever its files contain, and keeps new records.
+/// An archive with arbitrary file contents must open, and must retain new records.
 fn check_archive(input: &mut Input<'_>, is_sealed: bool) {
     let (files, folder) = (Arc::new(MemoryFiles::default()), Path::new(FOLDER).join(SERIES.name));
     while !input.is_empty() {

@@ -1,8 +1,8 @@
-//! Join tokens, admin tokens, API keys and sessions of the console. Each must survive being printed
-//! and parsed again, and must be rejected with one changed character. The first two bytes of an
-//! input are the position and the new value of this character. The rest is the text, or random
-//! bytes for a new token. The text is also read as `Accept-Encoding`, as for the files of the
-//! console.
+//! Join tokens, admin tokens, API keys and console sessions. Each must round-trip through its
+//! string form, and must be rejected if one character changes. The first two input bytes are the
+//! position and new value of that character. The rest is the token string, or random bytes for a
+//! new token. The string is also parsed as an `Accept-Encoding` header, as for the console's static
+//! files.
 
 use base::hex;
 use http::{HeaderValue, Request};
@@ -83,7 +83,7 @@ fn check_generated(bytes: &[u8], at: usize, to: u8) {
         let damaged = damaged(&key, at, to);
         damaged.iter().for_each(|other| assert!(!model::key::is_well_formed(other), "{other} for {key}"));
     }
-    // A text with the format of a token and a valid checksum.
+    // A string in token format with a valid checksum.
     for prefix in ["gwj1", "gwa1"] {
         let mut token = format!("{prefix}.").into_bytes();
         token.extend(bytes);
@@ -93,7 +93,7 @@ fn check_generated(bytes: &[u8], at: usize, to: u8) {
     }
 }
 
-/// No headers make a session, and a session is invalid after any change.
+/// Fuzzer input must never be a valid session, nor may a modified real session.
 fn check_session(bytes: &[u8], at: usize, to: u8) {
     let founding = Founding {
         cluster_id: String::new(),

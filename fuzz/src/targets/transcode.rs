@@ -1,7 +1,7 @@
 //! Requests for a gRPC service, and its responses, as the policy `transcode` converts them.
 //!
-//! A request is its path and query, a line break, and its body. Each input is also read as a message
-//! of a response, as a stream of messages, and as the details of an error.
+//! A request is its path and query, a line break, and its body. Each input is also parsed as a
+//! response message, as a message stream, and as error details.
 
 use std::sync::LazyLock;
 
@@ -60,7 +60,7 @@ pub(super) fn check_message(call: &Call, message: &[u8], is_whole: bool) {
     for has_defaults in [false, true] {
         let Ok(json) = to_json(call, &frame(message), has_defaults, usize::MAX) else { continue };
         assert!(serde_json::from_slice::<IgnoredAny>(&json).is_ok(), "a message becomes JSON");
-        // The library writes these as `null` in a `FloatValue` or a `DoubleValue`.
+        // prost-reflect writes NaN and infinity as `null` in a `FloatValue` or `DoubleValue`.
         let is_finite = !json.windows(3).any(|word| word == b"NaN" || word == b"Inf");
         if is_whole
             && is_finite
@@ -94,7 +94,7 @@ fn to_frames(call: &Call, query: &str, body: &[u8]) -> Option<Vec<u8>> {
     call.request(query, "application/json", body, options, budget).ok()
 }
 
-/// Converts a response that arrives in parts of this size.
+/// Converts a response that arrives in chunks of `size` bytes.
 fn to_json(call: &Call, frames: &[u8], has_defaults: bool, size: usize) -> Result<Vec<u8>, InvalidReply> {
     let (mut reply, mut json) = (call.reply(Format::List, has_defaults, BYTES_MAX), Vec::new());
     for part in frames.chunks(size) {

@@ -47,7 +47,7 @@ fn check_messages(target: &str, body: &[u8]) {
     }
 }
 
-/// Checks that the validator decides the same about a `serde_json::Value`.
+/// Checks that validating a `serde_json::Value` gives the same verdict.
 fn compare(schema: &[u8], body: &[u8], violations: &[Violation]) {
     let text = String::from_utf8_lossy(schema);
     let (Ok(schema), Ok(body)) =
@@ -55,7 +55,7 @@ fn compare(schema: &[u8], body: &[u8], violations: &[Violation]) {
     else {
         return;
     };
-    // These have rules of our own. A reference could also take long without a budget.
+    // Skip keywords for which our rules differ. Without a budget, references could also be slow.
     let has_own_keyword = ["openapi", "format", "pattern", "content", "ref", "Ref", "<<", "\\"];
     let is_own = |violation: &Violation| {
         ["twice", "spelled", "complex"].iter().any(|word| violation.expected.contains(word))

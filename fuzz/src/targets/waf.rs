@@ -30,7 +30,7 @@ static PROGRAM: LazyLock<Arc<Program>> = LazyLock::new(|| {
     Arc::new(Program::compile(&rules, &Settings::new(1)).expect("supported rules"))
 });
 
-/// Runs the rules in turns of this work.
+/// Runs the rules, with a work budget of `turn` per step.
 fn run_rules(request: &Request, turn: usize, scratch: &mut Scratch) -> Vec<rules::Finding> {
     let mut inspection = Inspection::new(PROGRAM.clone(), [].into(), 5).with_work_factor(usize::MAX);
     inspection.begin(Phase::Head);
@@ -82,7 +82,7 @@ pub(super) fn fuzz(data: &[u8]) {
     };
     let Some(request) = read(content_type, &String::from_utf8_lossy(target), body) else { return };
     inspect(&request, false);
-    // The second run knows the states of the regexes and the recent names.
+    // The second run reuses the cached regex states and recent names.
     let mut scratch = Scratch::default();
     let paused = run_rules(&request, 70, &mut scratch);
     assert_eq!(paused, run_rules(&request, usize::MAX, &mut scratch), "pauses change the findings");

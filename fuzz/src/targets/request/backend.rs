@@ -28,8 +28,8 @@ const KEYS: &str = r#"{"keys": [{"kty": "EC", "crv": "P-256", "kid": "k",
     "x": "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
     "y": "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0"}]}"#;
 
-/// Locked while the server works. hyper answers an invalid request before it returns the error, so
-/// without this lock the next input would get the blame.
+/// Held while the server handles a request. hyper responds to an invalid request before it returns
+/// the error, so without this lock the failure would be blamed on the next input.
 static WORKING: Mutex<()> = Mutex::new(());
 
 /// Waits until the server has checked all requests that it has answered.
@@ -85,7 +85,8 @@ async fn serve(listener: TcpListener, address: SocketAddr) {
     }
 }
 
-/// A body may end early, since the client may leave. But its chunks and trailers must be valid.
+/// A body may be truncated, because the client may disconnect. Its chunks and trailers must still
+/// be valid.
 fn check_body_error(error: &hyper::Error) {
     let kind = error.source().and_then(|source| source.downcast_ref()).map(io::Error::kind);
     let is_invalid = matches!(kind, Some(ErrorKind::InvalidInput | ErrorKind::InvalidData));
@@ -151,7 +152,7 @@ fn create_page() -> Response<Body> {
     response
 }
 
-/// Returns the body of the request, so that the fuzzer also chooses bodies of responses.
+/// Echoes the request body, so that the fuzzer also controls response bodies.
 fn echo(head: &Parts, body: Bytes) -> Response<Body> {
     let trailers = HeaderMap::from_iter([("grpc-status".parse().expect("a valid name"), 0.into())]);
     let mut response = Response::new(Full::new(body).with_trailers(async { Some(Ok(trailers)) }).boxed());

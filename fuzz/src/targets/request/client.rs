@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-/// The first bytes of a connection in HTTP/2.
+/// The HTTP/2 connection preface.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Much longer than any response takes. libFuzzer has a shorter limit of its own.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,10 +23,10 @@ const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// Sends these bytes, closes the sending side, and returns all bytes that the gateway sends.
+/// Sends `bytes`, half-closes the connection, and returns everything that the gateway sends.
 pub(super) fn send(gateway: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut response = Vec::new();
-    // The gateway waits for the rest of a preface until its timeout for headers.
+    // After a partial preface, the gateway would wait until its header timeout.
     if PREFACE.starts_with(bytes) {
         return response;
     }
@@ -77,7 +77,7 @@ fn encode_request(request: &[u8]) -> Vec<u8> {
         push_string(&mut block, parts.next().unwrap_or_default());
         push_string(&mut block, parts.next().unwrap_or_default());
     }
-    // Windows of 1 GiB, so that no response waits for flow control.
+    // Flow-control windows of 1 GiB, so that no response is blocked.
     let mut bytes = PREFACE.to_vec();
     bytes.extend(encode_frame(SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0]));
     bytes.extend(encode_frame(WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]));
