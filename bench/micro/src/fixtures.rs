@@ -53,8 +53,8 @@ pub(crate) fn config_with_routes(count: usize) -> Config {
     config
 }
 
-/// Returns the route with this number. Ten routes share a host, with exact paths, prefixes and
-/// templates. Some also have methods.
+/// Returns the route with index `number`. Every ten routes share a host, and mix exact paths,
+/// prefixes and templates. Some also match methods.
 pub(crate) fn route(number: usize) -> Value {
     let path = match number % 10 {
         0 => json!({"prefix": "/"}),
@@ -74,7 +74,7 @@ pub(crate) fn host(route: usize) -> String {
     format!("host-{}.example", route / 10)
 }
 
-/// Returns an order as JSON. Each item has 63 bytes.
+/// Returns a JSON order with `items` items of 63 bytes each.
 pub(crate) fn json_order(items: usize) -> String {
     let item = |id: usize| {
         format!(r#"{{"id":{},"name":"pen","price":19.90,"stock":true,"tag":"blue"}}"#, 100 + id % 900)

@@ -27,7 +27,7 @@ impl Bench {
         self.arguments.iter().any(|argument| argument == option)
     }
 
-    /// Returns the arguments that are numbers.
+    /// Returns the numeric arguments.
     pub(crate) fn numbers(&self) -> Vec<usize> {
         self.arguments.iter().filter_map(|argument| argument.parse().ok()).collect()
     }
@@ -77,8 +77,7 @@ impl Bench {
     }
 }
 
-/// Calls a slow `step` this many times, and at least once. Returns the shortest time and the last
-/// result.
+/// Calls a slow `step` `calls` times, at least once. Returns the shortest time and the last result.
 pub(crate) fn time_fastest<T>(calls: usize, mut step: impl FnMut() -> T) -> (Duration, T) {
     let mut time_once = || {
         let start = Instant::now();

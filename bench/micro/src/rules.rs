@@ -1,4 +1,4 @@
-//! Rule sets and requests for the benchmarks of the firewall.
+//! Rule sets and requests for the WAF benchmarks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ pub(crate) fn field(name: &str, value: &str) -> Field {
     Field { name: name.into(), value: value.into() }
 }
 
-/// Returns the request of a browser.
+/// Returns a typical browser request.
 pub(crate) fn request(method: &str, target: &str) -> Request {
     let query = target.split_once('?').map_or("", |(_, query)| query);
     let query =
@@ -72,9 +72,9 @@ pub(crate) fn post(syntax: Syntax, media_type: &str, raw: String, arguments: Vec
 /// The result of an inspection.
 pub(crate) struct Outcome {
     pub(crate) findings: usize,
-    /// True if the inspection ended because the request needed too much work.
+    /// True if the inspection was aborted because it exceeded the work limit.
     pub(crate) is_too_much: bool,
-    /// The time that the firewall estimates for its work.
+    /// The WAF's own estimate of the inspection time.
     pub(crate) estimate: Duration,
 }
 

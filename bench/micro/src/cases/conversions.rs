@@ -5,7 +5,7 @@ use formats::{Form, Xml};
 
 use crate::harness::Bench;
 
-/// Returns an order with this number of items. Each has about 60 bytes.
+/// Returns an XML order with `items` items of about 60 bytes each.
 fn order(items: usize) -> String {
     let item =
         |id: usize| format!("\n  <item id=\"{}\"><name>pen</name><price>19.90</price></item>", 100 + id);

@@ -7,7 +7,7 @@ use traffic::{By, Counts, Parts, Query, Record, Sum, Summary};
 
 use crate::harness::{Bench, print_bytes, print_time, resident_bytes, time_fastest};
 
-/// A node with this traffic.
+/// The shape of the traffic on one node.
 struct Load {
     requests_per_s: u64,
     routes: u64,
@@ -24,7 +24,7 @@ fn skewed(rng: &mut Rng, end: u64) -> u64 {
 fn record(number: u64, load: &Load, ids: &[Vec<u32>; 2], rng: &mut Rng) -> Record {
     let route = skewed(rng, load.routes);
     let consumer = (route * 7 + skewed(rng, load.callers) * 13) % load.consumers;
-    // About log-normal, with a median of 4 ms.
+    // Approximately log-normal, with a median of 4 ms.
     let spread = (0..6).map(|_| rng.below(1_000)).sum::<u64>() as f64 / 1_000.0 - 3.0;
     #[allow(clippy::cast_possible_truncation, reason = "the duration is short")]
     let duration_us = (4_000.0 * (1.4 * spread).exp()) as u64;
@@ -41,7 +41,7 @@ fn record(number: u64, load: &Load, ids: &[Vec<u32>; 2], rng: &mut Rng) -> Recor
     }
 }
 
-/// Counts the requests of a minute, and returns the time for each.
+/// Counts one minute of requests. Also returns the time per request.
 fn count_minute(load: &Load, minute: u64) -> (Counts, Duration) {
     let mut counts = Counts::new(&["timeout"]);
     let ids = [

@@ -1,7 +1,7 @@
-//! Searches for expressions that take longer than their cost says.
+//! Searches for expressions that run longer than their cost predicts.
 //!
-//! Prints the expressions and values with the longest time for a unit of cost, which should be
-//! about 200 ns.
+//! Prints the expressions and values with the highest time per unit of cost, which should be about
+//! 200 ns.
 
 use std::cmp::Reverse;
 
@@ -33,7 +33,7 @@ fn values() -> Vec<(&'static str, String)> {
     let text = |part: &str, count: usize| format!("\"{}\"", part.repeat(count));
     let list = |element: &str, count: usize| format!("[{}]", vec![element; count].join(","));
     let members: Vec<String> = (0..500).map(|index| format!("\"a-long-name-{index:04}\":{index}")).collect();
-    // A fixed sequence that looks random.
+    // A deterministic pseudo-random sequence.
     let bits = (0..20_000_u32).map(|index| index.wrapping_mul(2_654_435_761) >> 13 & 1);
     let mixed: String = bits.map(|bit| if bit == 0 { 'a' } else { 'b' }).collect();
     vec![

@@ -1,4 +1,4 @@
-//! Running conditions, mappings and edits of JSON.
+//! Evaluating conditions, mappings and JSON edits.
 
 use expression::{COST_ON_HELPER, Edit, Facts, Name, Program, Scope, Value};
 

@@ -1,4 +1,4 @@
-//! The time for a decision of a rate limit, and the memory for up to a million keys.
+//! The time per rate limit decision, and the memory for up to a million keys.
 
 use std::num::NonZeroU64;
 
@@ -27,15 +27,15 @@ pub(super) fn run(bench: &Bench) {
     }
 }
 
-/// Makes this number of decisions on each thread.
+/// Makes `decisions` rate limit decisions on each thread.
 fn decide(limiter: &Limiter, rule: Rule, keys: u64, threads: u64, decisions: u32) {
     std::thread::scope(|scope| {
         for thread in 0..threads {
             scope.spawn(move || {
                 let mut number = thread * 7_919;
                 for decision in 0..u64::from(decisions) {
-                    // Keys in random order, and a new time for each hundredth decision, as in a
-                    // gateway worker.
+                    // Uses keys in random order, and updates the time every 100 decisions, like a
+                    // worker.
                     number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
                     let now_us = NOW_US + decision / 100;
                     limiter.acquire(digest((number >> 33) % keys), rule, 1, now_us, &mut false);

@@ -27,13 +27,13 @@ const CLIENTS: usize = 4;
 #[derive(Clone, Copy)]
 struct Windows {
     length_us: u64,
-    /// The number of windows that are ignored at the beginning.
+    /// The number of initial windows that are ignored.
     warm_up: u64,
-    /// The number of windows that count.
+    /// The number of measured windows.
     measured: u64,
 }
 
-/// Limits all requests to this number per window.
+/// Sets a rate limit of `requests` per window for all traffic.
 fn limit(cluster: &Cluster, requests: u32, windows: Windows) {
     let per = format!("{}ms", windows.length_us / 1_000);
     let document = json!({
@@ -100,8 +100,8 @@ impl Counts {
     }
 }
 
-/// Sends requests at this total rate per second to these nodes. Returns the counts of the windows
-/// after the warm-up.
+/// Sends `rate` requests per second in total to `proxies`. Returns the counts per window, excluding
+/// the warm-up.
 fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Windows) -> Counts {
     let stop = Arc::<AtomicBool>::default();
     let clients = proxies.iter().flat_map(|proxy| std::iter::repeat_n(*proxy, CLIENTS)).enumerate();
@@ -136,7 +136,7 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
     counted
 }
 
-/// Sends this many requests to all nodes within 50 ms, and returns the number of admitted ones.
+/// Sends a burst to all nodes within 50 ms. Returns the number of admitted requests.
 fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
     const PARTS: usize = 10;
     let clients = proxies.len() * CLIENTS;

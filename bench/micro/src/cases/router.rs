@@ -20,7 +20,7 @@ pub(super) fn run(bench: &Bench) {
     let headers = header_map(&BROWSER_HEADERS);
     for count in bench.size(vec![10, 10_000, 100_000], vec![10, 100]) {
         let plan = compile(&config_with_routes(count));
-        // The first route of the host in the middle.
+        // The first route of the middle host.
         let first = count / 20 * 10;
         let middle = host(first);
         for (name, path) in [
@@ -36,7 +36,7 @@ pub(super) fn run(bench: &Bench) {
         bench.measure(&format!("{count} routes: unknown host"), || {
             assert!(!has_route(&plan, "nobody.example", "/", &headers));
         });
-        // With many routes, each request reads memory that is not in the processor's caches.
+        // With many routes, each request causes CPU cache misses.
         let mut number = 0;
         let next_request = || {
             number = (number + 7_919 * 10) % count;

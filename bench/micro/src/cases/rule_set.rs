@@ -1,4 +1,4 @@
-//! The time that a firewall rule set needs for usual requests and for large bodies.
+//! The time that a WAF rule set needs for typical requests and for large bodies.
 //!
 //! Arguments: `[ARCHIVE] [LEVEL …]`, for example `coreruleset-4.28.0.tar.gz 1`. The default
 //! paranoia levels are 1, 2 and 4.
@@ -13,7 +13,7 @@ use crate::{
     rules::{Outcome, compile, field, inspect, post, read_rules, request},
 };
 
-/// Texts that are repeated to fill a large body.
+/// Fragments that are repeated to fill a large body.
 #[rustfmt::skip]
 const PARTS: [&str; 16] = [
     "a", "1", " ", "'", "\\", "%", "&lt;", "/*", ";a", "(", "é", "x=x ", "or 1 ", "$(a", "<a ", "a,(b'c\"d;",

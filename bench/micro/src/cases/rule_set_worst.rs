@@ -1,4 +1,4 @@
-//! Searches for the values for which a firewall rule set needs the most time, as an attacker would.
+//! Searches for the worst-case inputs of a WAF rule set, as an attacker would.
 //!
 //! Arguments: `[ARCHIVE] [LEVEL [TRIES]]`, for example `coreruleset-4.28.0.tar.gz 1 1000`. The
 //! numbers in the example are the defaults. Each value has 64 KB.
@@ -37,7 +37,7 @@ pub(super) fn run(bench: &Bench) {
         time_fastest(calls, || inspect(&program, &request, &mut scratch))
     };
     let mut rng = Rng::new(1, 0);
-    // Attacks end early, so the slowest values look harmless.
+    // Inspection stops early on a detected attack, so the slowest values look harmless.
     let mut slowest: Vec<(Duration, String)> = Vec::new();
     for _ in 0..tries {
         let parts = 1 + rng.below(4);

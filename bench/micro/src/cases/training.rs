@@ -43,7 +43,7 @@ struct Kind {
     /// The total number of requests.
     requests: usize,
     method: Method,
-    /// The paths, which are requested in turn.
+    /// The request paths, used round-robin.
     paths: &'static [&'static str],
     headers: HeaderMap,
     body_bytes: usize,

@@ -76,7 +76,7 @@ impl Clients {
         if wire == Wire::Http2 { http2(stream).await } else { http1(stream).await }
     }
 
-    /// Sends this kind of traffic to the node, and returns the number of failed requests.
+    /// Sends one kind of traffic to the node. Returns the number of failed requests.
     pub(super) async fn run(&self, kind: &Kind) -> usize {
         let (left, failed) = (Cell::new(kind.requests), Cell::new(0));
         let send_all = async |mut client: Client| {
@@ -106,7 +106,7 @@ impl Clients {
 }
 
 impl Client {
-    /// Sends a request, and returns the status of the response, or `None` if it is incomplete.
+    /// Sends a request. Returns the response status, or `None` if the response is incomplete.
     async fn send(&mut self, kind: &Kind, path: &str) -> Option<StatusCode> {
         let uri =
             if matches!(self, Self::Http2(_)) { format!("https://{HOST}{path}") } else { path.to_owned() };

@@ -38,7 +38,7 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Inf
     Ok(response)
 }
 
-/// Starts both origins, and returns their addresses. They end with the process.
+/// Starts both origins and returns their addresses. They run until the process exits.
 pub(super) fn start() -> [SocketAddr; 2] {
     let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has ports"));
     let addresses = listeners.each_ref().map(|listener| listener.local_addr().expect("the socket is bound"));
@@ -59,7 +59,7 @@ async fn serve(listener: TcpListener, is_http2: bool) {
         stream.set_nodelay(true).expect("configure the socket");
         tokio::spawn(async move {
             let (io, service) = (TokioIo::new(stream), service_fn(answer));
-            // The node reports failed connections.
+            // Errors are ignored here, because the node reports failed connections.
             if is_http2 {
                 let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(io, service).await;
             } else {
