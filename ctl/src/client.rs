@@ -26,7 +26,7 @@ use self::{addresses::Addresses, context::Context};
 use crate::failure::Failure;
 
 /// The connect timeout for one node.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node's default timeout for a change, plus a margin for the network.
 const NODE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The maximum length of a socket path in bytes (unix(7)).
@@ -50,7 +50,7 @@ enum Transport {
 }
 
 /// The reason why an attempt to send a request failed.
-enum Attempt {
+enum AttemptError {
     /// The request was not sent.
     Unreachable(String),
     /// The request was sent, so the node may have executed it.
@@ -219,7 +219,7 @@ impl Client {
         }
         let write = call.method != Method::GET;
         if write {
-            call.headers.push((HeaderName::from_static("idempotency-key"), random_text()?));
+            call.headers.push((HeaderName::from_static("idempotency-key"), random_hex()?));
             if self.timeout < NODE_TIMEOUT && !call.path.contains("timeout=") {
                 let separator = if call.path.contains('?') { '&' } else { '?' };
                 let timeout = model::duration::format(node_timeout(self.timeout));
@@ -232,7 +232,7 @@ impl Client {
         for address in &order {
             let attempt = async {
                 let response = self.attempt(address, &call).await?;
-                read(response).await.map_err(|reason| Attempt::Broken(format!("{address}: {reason}")))
+                read(response).await.map_err(|reason| AttemptError::Broken(format!("{address}: {reason}")))
             };
             match tokio::time::timeout(self.timeout, attempt).await {
                 Ok(Ok(Err(failure))) if failure.code == "removed" && order.len() > 1 => {
@@ -243,11 +243,11 @@ impl Client {
                     self.addresses.record_success(address);
                     return answer;
                 }
-                Ok(Err(Attempt::Unreachable(reason))) => {
+                Ok(Err(AttemptError::Unreachable(reason))) => {
                     self.addresses.record_failure(address);
                     reasons.push(reason);
                 }
-                Ok(Err(Attempt::Broken(reason))) => {
+                Ok(Err(AttemptError::Broken(reason))) => {
                     sent = true;
                     reasons.push(reason);
                     break;
@@ -271,10 +271,10 @@ impl Client {
         Err(failure)
     }
 
-    async fn attempt(&self, address: &str, call: &RawCall) -> Result<Response<Incoming>, Attempt> {
+    async fn attempt(&self, address: &str, call: &RawCall) -> Result<Response<Incoming>, AttemptError> {
         match &self.transport {
             Transport::Network { token, tls, .. } => {
-                let unreachable = |what: String| Attempt::Unreachable(format!("{address}: {what}"));
+                let unreachable = |what: String| AttemptError::Unreachable(format!("{address}: {what}"));
                 let host = host(address).ok_or_else(|| unreachable("not HOST:PORT".into()))?;
                 let name = ServerName::try_from(host.to_owned()).map_err(|e| unreachable(e.to_string()))?;
                 let connect = async {
@@ -282,7 +282,7 @@ impl Client {
                     stream.set_nodelay(true)?;
                     tls.connect(name, stream).await
                 };
-                let stream = tokio::time::timeout(CONNECT, connect)
+                let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
                     .await
                     .map_err(|_| unreachable("the connection was not established in time".into()))?
                     .map_err(|error| unreachable(hint::connection_error(&error)))?;
@@ -292,7 +292,7 @@ impl Client {
                 let at = path.display().to_string();
                 let stream = UnixStream::connect(path)
                     .await
-                    .map_err(|error| Attempt::Unreachable(format!("{at}: {error}")))?;
+                    .map_err(|error| AttemptError::Unreachable(format!("{at}: {error}")))?;
                 request(stream, "localhost", None, call).await
             }
         }
@@ -332,9 +332,9 @@ async fn request(
     authority: &str,
     token: Option<&str>,
     call: &RawCall,
-) -> Result<Response<Incoming>, Attempt> {
-    let broken = |what: String| Attempt::Broken(format!("{authority}: {what}"));
-    let unreachable = |what: String| Attempt::Unreachable(format!("{authority}: {what}"));
+) -> Result<Response<Incoming>, AttemptError> {
+    let broken = |what: String| AttemptError::Broken(format!("{authority}: {what}"));
+    let unreachable = |what: String| AttemptError::Unreachable(format!("{authority}: {what}"));
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| unreachable(error.to_string()))?;
@@ -368,7 +368,7 @@ pub(crate) fn host(address: &str) -> Option<&str> {
 }
 
 /// Returns 32 random hexadecimal digits.
-pub(crate) fn random_text() -> Result<String, Failure> {
+pub(crate) fn random_hex() -> Result<String, Failure> {
     let mut bytes = [0_u8; 16];
     rustls::crypto::aws_lc_rs::default_provider()
         .secure_random

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use crate::{cli::Cli, failure::Failure};
 
 fn main() -> ExitCode {
-    cli::complete::answer();
+    cli::complete::complete_if_requested();
     let cli = match Cli::from_line(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {

@@ -25,8 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const CLUSTER_OPTIONS: [&str; 3] = ["--context", "--socket", "--address"];
 
 /// Prints the suggestions and exits, if a completion script started this process.
-pub(crate) fn answer() {
-    CompleteEnv::with_factory(|| with_names(Cli::command(), None)).var(VARIABLE).complete();
+pub(crate) fn complete_if_requested() {
+    CompleteEnv::with_factory(|| add_name_completion(Cli::command(), None)).var(VARIABLE).complete();
 }
 
 /// Returns the completion script for this shell.
@@ -44,7 +44,7 @@ pub(crate) fn script(shell: clap_complete::Shell) -> Result<String, Failure> {
 
 /// Adds completion to all arguments that are names of objects. `kind` is the kind of the enclosing
 /// command, for example routes for subcommands of `route`.
-fn with_names(command: Command, kind: Option<Kind>) -> Command {
+fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
     let kind = Kind::ALL.into_iter().find(|kind| command_name(*kind) == command.get_name()).or(kind);
     // `add` takes a new name, so existing names are not suggested.
     let kind = kind.filter(|_| command.get_name() != "add");
@@ -58,14 +58,14 @@ fn with_names(command: Command, kind: Option<Kind>) -> Command {
     };
     command
         .mut_args(|argument| match named(argument.get_id().as_str()) {
-            Some(kind) => argument.add(ArgValueCompleter::new(move |start: &OsStr| names(kind, start))),
+            Some(kind) => argument.add(ArgValueCompleter::new(move |start: &OsStr| fetch_name_candidates(kind, start))),
             None => argument,
         })
-        .mut_subcommands(|command| with_names(command, kind))
+        .mut_subcommands(|command| add_name_completion(command, kind))
 }
 
 /// Returns the names of objects that begin with `start`. Returns nothing if no node responds.
-fn names(kind: Kind, start: &OsStr) -> Vec<CompletionCandidate> {
+fn fetch_name_candidates(kind: Kind, start: &OsStr) -> Vec<CompletionCandidate> {
     let Some(start) = start.to_str() else { return Vec::new() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let page = runtime.ok().and_then(|runtime| {
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn existing_names_are_completed() {
-        let root = with_names(Cli::command(), None);
+        let root = add_name_completion(Cli::command(), None);
         let completes = |path: &[&str], argument: &str| {
             let command = path.iter().fold(&root, |command, name| command.find_subcommand(name).unwrap());
             let argument = command.get_arguments().find(|found| found.get_id() == argument).unwrap();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 /// The data directory of a node that runs as a service.
 const SERVICE_DIR: &str = "/var/lib/phalanx";
 /// The default data directory of `gwnode`.
-const DEFAULT: &str = "./phalanx-data";
+const DEFAULT_DATA_DIR: &str = "./phalanx-data";
 
 /// Returns the data directory from `PHALANX_DATA`, which containers set.
 fn from_environment() -> Option<PathBuf> {
@@ -16,7 +16,7 @@ fn from_environment() -> Option<PathBuf> {
 pub(crate) fn data() -> PathBuf {
     let exists = |folder: &&str| Path::new(folder).exists();
     from_environment()
-        .unwrap_or_else(|| [DEFAULT, SERVICE_DIR].into_iter().find(exists).unwrap_or(DEFAULT).into())
+        .unwrap_or_else(|| [DEFAULT_DATA_DIR, SERVICE_DIR].into_iter().find(exists).unwrap_or(DEFAULT_DATA_DIR).into())
 }
 
 /// Returns the admin socket of the local node, if this user can connect. Never searches the working

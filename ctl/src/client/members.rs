@@ -11,11 +11,11 @@ use crate::failure::Failure;
 
 /// Stores the member addresses in the user's contexts for this cluster. Errors are ignored, because
 /// the command itself has succeeded.
-pub(crate) async fn learn(client: &Client, status: &ClusterStatus) {
-    let _ = try_learn(client, status).await;
+pub(crate) async fn update_contexts(client: &Client, status: &ClusterStatus) {
+    let _ = try_update_contexts(client, status).await;
 }
 
-async fn try_learn(client: &Client, status: &ClusterStatus) -> Result<(), Failure> {
+async fn try_update_contexts(client: &Client, status: &ClusterStatus) -> Result<(), Failure> {
     // A removed node's member list is stale.
     if status.removed {
         return Ok(());

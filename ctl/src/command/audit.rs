@@ -45,7 +45,7 @@ impl Audit {
 }
 
 /// Formats the source address of the request.
-fn sender(action: &Action) -> String {
+fn format_source(action: &Action) -> String {
     match (action.tool, action.address.as_str()) {
         (Tool::Cluster, _) => "the cluster".to_owned(),
         (_, "") => "local socket".to_owned(),
@@ -60,7 +60,7 @@ fn describe(report: &AuditReport, now_ms: u64) -> String {
         .column("NUMBER", |event| event.number)
         .column("TIME", |event| format_time(event.at_ms, now_ms))
         .column("BY", |event| &event.author)
-        .column("FROM", |event| sender(&event.action))
+        .column("FROM", |event| format_source(&event.action))
         .column("REQUEST", |event| &event.action.request)
         .column("OBJECTS", subject)
         .column("REVISION", |event| optional(event.revision))
@@ -70,7 +70,7 @@ fn describe(report: &AuditReport, now_ms: u64) -> String {
 fn describe_refused(report: &RefusalReport, now_ms: u64) -> String {
     let table = Columns::new(&report.items)
         .column("TIME", |attempt| format_time(attempt.at_ms, now_ms))
-        .column("FROM", |attempt| sender(&attempt.action))
+        .column("FROM", |attempt| format_source(&attempt.action))
         .column("REQUEST", |attempt| &attempt.action.request)
         .column("REASON", |attempt| attempt.reason.replace('_', " "))
         .column("TOKEN OF", |attempt| &attempt.author)

@@ -29,7 +29,7 @@ Examples:
   gwctl cache purge --prefix https://api.example/products/ --soft")]
     Purge {
         #[command(flatten)]
-        names: Names,
+        names: PurgeSelection,
         /// Serve the stale responses while they are revalidated.
         #[arg(long)]
         soft: bool,
@@ -48,7 +48,7 @@ Examples:
 /// The responses to purge.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
-pub(crate) struct Names {
+pub(crate) struct PurgeSelection {
     /// Purge all responses with this tag. Servers send tags in `Cache-Groups` or `Surrogate-Key`.
     #[arg(long, value_name = "TAG")]
     tag: Vec<String>,
@@ -69,7 +69,7 @@ impl Command {
         let client = global.client()?;
         match self {
             Self::Purge { names, soft, wait } => {
-                let Names { tag: tags, url: urls, prefix: prefixes, route: routes } = names;
+                let PurgeSelection { tag: tags, url: urls, prefix: prefixes, route: routes } = names;
                 let request = PurgeRequest { tags, urls, prefixes, routes, soft };
                 let purged =
                     client.send(Call::new(&PurgeCache {}, &request, &wait.parameters(global))).await?;

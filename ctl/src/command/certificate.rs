@@ -13,7 +13,7 @@ use crate::{
     failure::Failure,
     global::Global,
     input::field,
-    output::{self, table::join_texts},
+    output::{self, table::join_strings},
 };
 
 /// Commands for certificates.
@@ -147,7 +147,7 @@ Examples:
         let leaf = &spec["leaf"];
         let own = &spec["hosts"];
         vec![
-            join_texts(if own.is_null() { &leaf["hosts"] } else { own }),
+            join_strings(if own.is_null() { &leaf["hosts"] } else { own }),
             leaf["not_after_s"].as_u64().map(format_date).unwrap_or_default(),
             if spec["default"] == true { "yes".to_owned() } else { String::new() },
             leaf["subject"].as_str().unwrap_or_default().to_owned(),

@@ -47,14 +47,14 @@ fn format_plan(applied: &WriteResult) -> String {
         total => {
             let words = format_counts(counts, "to ", "");
             let steps = steps(&applied.steps, counts, |_| true);
-            let reroutes = reroutes(&applied.reroutes);
+            let reroutes = format_reroutes(&applied.reroutes);
             format!("{steps}{reroutes}{total} to change at revision {}: {words}\n", applied.revision)
         }
     }
 }
 
 /// Lists the recent requests that would match a different route.
-fn reroutes(reroutes: &[Reroute]) -> String {
+fn format_reroutes(reroutes: &[Reroute]) -> String {
     if reroutes.is_empty() {
         return String::new();
     }

@@ -15,7 +15,7 @@ use model::api::{Explain, GetCluster, GetConsole, GetSession, Operation, ROLE_HE
 use tokio::net::TcpListener;
 
 use crate::{
-    client::{Client, RawCall, random_text},
+    client::{Client, RawCall, random_hex},
     failure::Failure,
     global::Global,
     output,
@@ -76,13 +76,13 @@ impl Console {
         let proxy = Rc::new(Proxy {
             client,
             hosts: [format!("127.0.0.1:{port}"), format!("localhost:{port}")],
-            prefix: format!("/{}", random_text()?),
+            prefix: format!("/{}", random_hex()?),
             is_read_only: self.read_only,
             context: global.context_name(),
         });
         let address = format!("http://127.0.0.1:{port}{}/console/", proxy.prefix);
         output::write(&format!("{address}\n"))?;
-        let has_browser = !self.no_browser && open(&address);
+        let has_browser = !self.no_browser && open_browser(&address);
         output::note(match has_browser {
             true => "Press Ctrl-C to stop the console.",
             false => "Open this address in a browser. Press Ctrl-C to stop the console.",
@@ -108,7 +108,7 @@ async fn serve(listener: TcpListener, proxy: Rc<Proxy>, checks_user: bool) {
                 let proxy = proxy.clone();
                 async move {
                     Ok::<_, Infallible>(match is_allowed {
-                        true => proxy.answer(request).await,
+                        true => proxy.handle_request(request).await,
                         false => refuse(
                             StatusCode::FORBIDDEN,
                             "another user has opened this console. To share one: gwctl console --no-browser",
@@ -124,7 +124,7 @@ async fn serve(listener: TcpListener, proxy: Rc<Proxy>, checks_user: bool) {
 }
 
 /// Opens the address in the browser of this desktop. Returns false if there is none.
-fn open(address: &str) -> bool {
+fn open_browser(address: &str) -> bool {
     let program = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
     let has_desktop = cfg!(target_os = "macos")
         || ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
@@ -145,7 +145,7 @@ fn refuse(status: StatusCode, reason: &str) -> Response<Full<Bytes>> {
 }
 
 impl Proxy {
-    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn handle_request(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         if !host.is_some_and(|host| self.hosts.iter().any(|known| known == host)) {
             return refuse(StatusCode::MISDIRECTED_REQUEST, "this address belongs to gwctl console");
@@ -183,14 +183,14 @@ impl Proxy {
             return refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large, or the connection broke");
         };
         match self.client.forward(RawCall { method, path, headers, body: body.to_bytes() }).await {
-            Ok(response) if is_session => self.name_context(response).map(Full::new),
+            Ok(response) if is_session => self.add_context_name(response).map(Full::new),
             Ok(response) => response.map(Full::new),
             Err(failure) => refuse(StatusCode::BAD_GATEWAY, &failure.to_string()),
         }
     }
 
     /// Adds the context name to the session description.
-    fn name_context(&self, mut response: Response<Bytes>) -> Response<Bytes> {
+    fn add_context_name(&self, mut response: Response<Bytes>) -> Response<Bytes> {
         let session = serde_json::from_slice::<Session>(response.body());
         let named = session.map(|session| Session { context: self.context.clone(), ..session });
         if let Ok(body) = named.and_then(|session| serde_json::to_vec(&session)) {

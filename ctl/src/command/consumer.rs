@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_texts};
+use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_strings};
 
 /// The options for a consumer.
 #[derive(Debug, Args)]
@@ -36,7 +36,7 @@ Examples:
 
     fn cells(spec: &Value) -> Vec<String> {
         let disabled = if spec["disabled"] == true { "yes" } else { "" };
-        vec![join_texts(&spec["groups"]), disabled.to_owned()]
+        vec![join_strings(&spec["groups"]), disabled.to_owned()]
     }
 }
 

@@ -49,7 +49,7 @@ impl Explain {
         let document = self.file.as_deref().map(input::document).transpose()?;
         let request = ExplainRequest { method: self.method, url: self.url, host, headers, document };
         let explanation = global.client()?.call_with(&api::Explain {}, &request).await?;
-        output::print(global.output, &explanation, text)
+        output::print(global.output, &explanation, format_explanation)
     }
 }
 
@@ -90,7 +90,7 @@ pub(super) fn check_url(url: &str, has_host: bool) -> Result<(), Failure> {
     if fits { Ok(()) } else { Err(Failure::usage(format!("{url:?} is not a URL with a host")).hint(hint)) }
 }
 
-fn text(explanation: &Explanation) -> String {
+fn format_explanation(explanation: &Explanation) -> String {
     let table = Columns::new(&explanation.candidates)
         .column("ROUTE", |candidate| &candidate.route)
         .column("MATCH", |candidate| candidate.index)
@@ -102,7 +102,7 @@ fn text(explanation: &Explanation) -> String {
         (None, Some(tcp), _) => {
             format!("tcp-route {tcp} forwards the connection without decrypting it. Without that route:")
         }
-        (None, None, Some(route)) => format!("{route} -> {}", outcome(explanation)),
+        (None, None, Some(route)) => format!("{route} -> {}", format_outcome(explanation)),
         (None, None, None) => format!("no route matches{reason}"),
     };
     format!(
@@ -112,8 +112,8 @@ fn text(explanation: &Explanation) -> String {
         explanation.revision,
         sanitize(&verdict),
         dropped_headers(&explanation.dropped_headers),
-        policies(&explanation.policies),
-        steps(&explanation.steps),
+        format_policies(&explanation.policies),
+        format_steps(&explanation.steps),
         table.text(),
         omitted_rows(explanation.candidates_left_out),
     )
@@ -132,7 +132,7 @@ fn dropped_headers(names: &[String]) -> String {
 }
 
 /// Describes the outcome of a request that matches a route.
-fn outcome(explanation: &Explanation) -> String {
+fn format_outcome(explanation: &Explanation) -> String {
     let ends =
         |policy: &&ExplainedPolicy| matches!(policy.result, PolicyResult::Refuses | PolicyResult::Answers);
     let Some(last) = explanation.policies.iter().find(ends) else {
@@ -145,12 +145,12 @@ fn outcome(explanation: &Explanation) -> String {
 }
 
 /// Formats the policies of a route with their decisions.
-fn policies(policies: &[ExplainedPolicy]) -> String {
+fn format_policies(policies: &[ExplainedPolicy]) -> String {
     if policies.is_empty() {
         return String::new();
     }
     let why =
-        |policy: &ExplainedPolicy| join(policy.caller.iter().map(caller).chain(policy.why.clone()), "; ");
+        |policy: &ExplainedPolicy| join(policy.caller.iter().map(format_caller).chain(policy.why.clone()), "; ");
     let table = Columns::new(policies)
         .column("POLICY", |policy| &policy.name)
         .column("TYPE", |policy| &policy.kind)
@@ -159,7 +159,7 @@ fn policies(policies: &[ExplainedPolicy]) -> String {
     format!("\n{}", table.text())
 }
 
-fn caller(caller: &ExplainedCaller) -> String {
+fn format_caller(caller: &ExplainedCaller) -> String {
     let mut text = match (&caller.consumer, &caller.subject) {
         (Some(consumer), _) => format!("the caller is {consumer}"),
         (None, Some(subject)) => format!("the caller is the subject {subject}"),
@@ -172,7 +172,7 @@ fn caller(caller: &ExplainedCaller) -> String {
 }
 
 /// Formats the steps of a `compose` route in a valid execution order.
-fn steps(steps: &[ExplainedStep]) -> String {
+fn format_steps(steps: &[ExplainedStep]) -> String {
     if steps.is_empty() {
         return String::new();
     }
@@ -211,12 +211,12 @@ mod tests {
             writes: false,
             policies: Vec::new(),
         };
-        let text = steps(&[step("user", &[], 1), step("items", &["user"], 100)]);
+        let text = format_steps(&[step("user", &[], 1), step("items", &["user"], 100)]);
         let rows: Vec<Vec<&str>> =
             text.lines().skip(2).map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[0], ["user", "shop", "GET", "/user", "-", "1", "-", "-"]);
         assert_eq!(rows[1], ["items", "shop", "GET", "/items", "user", "up", "to", "100", "-", "optional"]);
-        assert_eq!(steps(&[]), "");
+        assert_eq!(format_steps(&[]), "");
     }
 
     #[test]
@@ -234,10 +234,10 @@ mod tests {
             r#"{"revision":1,"host":"a","path":"/","route":"r","action":"respond with 200","candidates":[]}"#,
         )
         .unwrap();
-        assert!(text(&explanation).contains("r -> respond with 200"));
+        assert!(format_explanation(&explanation).contains("r -> respond with 200"));
         explanation.policies =
             vec![policy("staff", PolicyResult::Refuses), policy("rules", PolicyResult::NotReached)];
-        let text = text(&explanation);
+        let text = format_explanation(&explanation);
         assert!(text.contains("r -> refused by the policy staff with 401 (token_expired)"), "{text}");
         assert!(text.contains("the token has expired 5 min ago"), "{text}");
     }
@@ -249,9 +249,9 @@ mod tests {
             groups: vec![Name::new("gold").unwrap()],
             ..Default::default()
         };
-        assert_eq!(caller(&known), "the caller is the subject 7f in gold");
+        assert_eq!(format_caller(&known), "the caller is the subject 7f in gold");
         known.consumer = Some(Name::new("acme").unwrap());
-        assert_eq!(caller(&known), "the caller is acme in gold");
+        assert_eq!(format_caller(&known), "the caller is acme in gold");
     }
 
     #[test]

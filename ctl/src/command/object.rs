@@ -173,7 +173,7 @@ pub(crate) async fn list_with(
 }
 
 /// Fetches the latest version of an object. Returns `None` if it does not exist.
-async fn read_newest(client: &Client, kind: Kind, name: &str) -> Result<Option<api::Object>, Failure> {
+async fn fetch_latest(client: &Client, kind: Kind, name: &str) -> Result<Option<api::Object>, Failure> {
     let get = GetObject { kind, name: parse_name(name)? };
     match client.send(Call::new(&get, &NoBody, &linearizable())).await {
         Ok(object) => Ok(Some(object)),

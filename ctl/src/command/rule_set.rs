@@ -46,9 +46,9 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
             Self::Set(SetRules { set, skip_unsupported }) => {
-                let mut files = collect(&set.files)?;
+                let mut files = collect_files(&set.files)?;
                 if skip_unsupported {
-                    for rule in skip(&mut files)? {
+                    for rule in disable_unsupported(&mut files)? {
                         output::note(&format!("left out: {rule}"));
                     }
                 }
@@ -61,7 +61,7 @@ impl Command {
 }
 
 /// Collects the files of a rule set from archives, directories and single files.
-fn collect(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let mut files = BTreeMap::new();
     for path in paths {
         if [".tar.gz", ".tgz"].iter().any(|ending| path.ends_with(ending)) {
@@ -78,7 +78,7 @@ fn collect(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
             return Err(Failure::usage(message));
         } else {
             let mut found = BTreeMap::new();
-            files::add(path, is_rules, &mut found)?;
+            files::add(path, is_rule_file, &mut found)?;
             files.extend(found.into_iter().map(|(name, text)| (Files::name_of(&name).unwrap_or(name), text)));
         }
     }
@@ -90,13 +90,13 @@ fn collect(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
 
 /// True for rule files and the word lists that they refer to. CRS directories also contain
 /// unrelated files.
-fn is_rules(name: &str) -> bool {
+fn is_rule_file(name: &str) -> bool {
     let is_own = !name.contains('/') && (name.ends_with(".conf") || name.ends_with(".data"));
     is_own || Files::name_of(name).is_some()
 }
 
 /// Disables all unsupported rules, and returns a problem for each.
-fn skip(texts: &mut BTreeMap<String, String>) -> Result<Vec<Problem>, Failure> {
+fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Problem>, Failure> {
     let mut files = Files::default();
     texts.iter().for_each(|(name, text)| files.insert(name.clone(), text.clone()));
     let settings = Settings { last_phase: Phase::ResponseBody, skips_unsupported: true, ..Settings::new(4) };
@@ -136,13 +136,13 @@ mod tests {
         let own = dir.path().join("own.conf");
         std::fs::write(&own, "own").unwrap();
         let paths = [&crs, &own].map(|path| path.to_string_lossy().into_owned());
-        let files = collect(&paths).unwrap();
+        let files = collect_files(&paths).unwrap();
         let names: Vec<&String> = files.keys().collect();
         assert_eq!(
             names,
             ["crs-setup.conf.example", "own.conf", "rules/REQUEST-901.conf", "rules/words.data"]
         );
-        let error = collect(&[crs.join("util").to_string_lossy().into_owned() + "/x.zip"]).unwrap_err();
+        let error = collect_files(&[crs.join("util").to_string_lossy().into_owned() + "/x.zip"]).unwrap_err();
         assert!(error.to_string().contains(".tar.gz"), "{error}");
     }
 
@@ -150,10 +150,10 @@ mod tests {
     fn rules_that_are_not_supported_can_be_left_out() {
         let rules = "SecRule IP:x \"@rx a\" \"id:1\"\nSecRule ARGS \"@rx b\" \"id:2\"";
         let mut files = BTreeMap::from([("own.conf".to_owned(), rules.to_owned())]);
-        let skipped = skip(&mut files).unwrap();
+        let skipped = disable_unsupported(&mut files).unwrap();
         assert_eq!(skipped.len(), 1);
         assert!(skipped[0].to_string().starts_with("own.conf:1: rule 1: "), "{}", skipped[0]);
         assert_eq!(files[SKIPPED], "SecRuleRemoveById 1\n");
-        assert_eq!(skip(&mut files).unwrap(), []);
+        assert_eq!(disable_unsupported(&mut files).unwrap(), []);
     }
 }

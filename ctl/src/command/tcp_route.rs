@@ -18,7 +18,7 @@ use crate::{
     input::field,
     output::{
         self,
-        table::{Columns, join_texts, omitted_rows},
+        table::{Columns, join_strings, omitted_rows},
     },
     text::sanitize,
 };
@@ -117,9 +117,9 @@ Examples:
     fn cells(spec: &Value) -> Vec<String> {
         let listeners = match spec["listeners"].as_array() {
             None => model::tcp_route::PROXY_TLS.to_owned(),
-            Some(_) => join_texts(&spec["listeners"]),
+            Some(_) => join_strings(&spec["listeners"]),
         };
-        vec![listeners, join_texts(&spec["hosts"]), upstreams(spec)]
+        vec![listeners, join_strings(&spec["hosts"]), upstreams(spec)]
     }
 }
 

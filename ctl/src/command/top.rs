@@ -65,7 +65,7 @@ async fn watch(client: &Client, mut state: State) -> std::io::Result<()> {
         let request: Request = state.request();
         let mut loading = pin!(async move {
             sleep_until(due).await;
-            load::answer(client, &request).await
+            load::fetch(client, &request).await
         });
         loop {
             screen.draw(|frame| draw::screen(frame, &mut state))?;

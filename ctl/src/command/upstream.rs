@@ -116,7 +116,7 @@ Examples:
         field::put_option(spec, &["tls", "sni"], &self.tls_sni);
         field::put_option(spec, &["tls", "ca"], self.tls_ca.as_deref().map(read).transpose()?);
         field::put_option(spec, &["retry", "attempts"], self.retries);
-        let conditions: Vec<Value> = self.retry_on.iter().map(|on| condition(on)).collect();
+        let conditions: Vec<Value> = self.retry_on.iter().map(|on| parse_retry_condition(on)).collect();
         field::put_option(spec, &["retry", "on"], conditions);
         field::put_option(spec, &["hedge", "after"], &self.hedge_after);
         field::put_option(spec, &["hedge", "max"], self.hedge_max);
@@ -189,7 +189,7 @@ Examples:
 }
 
 /// Parses a retry condition. Status codes become JSON numbers.
-fn condition(text: &str) -> Value {
+fn parse_retry_condition(text: &str) -> Value {
     text.parse::<u16>().map_or_else(|_| json!(text), |status| json!(status))
 }
 

@@ -7,12 +7,12 @@ use serde_json::{Map, Value, json};
 use crate::failure::Failure;
 
 /// Lists whose items have an identifying field, as pairs of list name and field name.
-const IDENTIFIED: [(&str, &str); 3] =
+const IDENTIFYING_FIELDS: [(&str, &str); 3] =
     [("targets", "address"), ("upstreams", "upstream"), ("mirror", "upstream")];
 
 /// Returns the identifying field of the objects in this list, if there is one.
 pub(crate) fn identifier(list: &str) -> Option<&'static str> {
-    IDENTIFIED.into_iter().find(|(name, _)| *name == list).map(|(_, field)| field)
+    IDENTIFYING_FIELDS.into_iter().find(|(name, _)| *name == list).map(|(_, field)| field)
 }
 
 /// Returns the object in this field. Creates it if the field is missing or has another type.
@@ -76,7 +76,7 @@ pub(crate) fn set(spec: &mut Value, path: &str, value: Value) -> Result<(), Fail
 
 /// Adds a value to the list at `path`, unless the list already contains it.
 pub(crate) fn add(spec: &mut Value, path: &str, value: Value) -> Result<(), Failure> {
-    let value = match identifier(last_name(path)) {
+    let value = match identifier(last_key(path)) {
         Some(identifier) if value.is_string() => json!({ identifier: value }),
         _ => value,
     };
@@ -98,14 +98,14 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
     let mut at = &mut *spec;
     let mut rest = path;
     loop {
-        let (part, next) = part(at, rest);
+        let (part, next) = split_first_key(at, rest);
         let index = index(at, part);
         if next.is_empty() && value.is_none() {
             return match (at, index) {
                 (Value::Object(fields), _) => fields.remove(part).map(drop).ok_or_else(missing),
                 (Value::Array(items), Some(index)) if index < items.len() => {
                     items.remove(index);
-                    not_empty(
+                    check_not_empty(
                         items,
                         path.trim_end_matches(']').trim_end_matches(part).trim_end_matches(['[', '.']),
                     )
@@ -127,18 +127,18 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
         return Err(Failure::usage(format!("{path} is not a list")).hint(format!("use --remove {path}")));
     };
     let before = items.len();
-    let identifier = identifier(last_name(path));
+    let identifier = identifier(last_key(path));
     items.retain(|item| item != value && identifier.is_none_or(|field| item[field] != *value));
     if items.len() == before {
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         return Err(Failure::not_found(format!("{path} does not contain {text}")));
     }
-    not_empty(items, path)
+    check_not_empty(items, path)
 }
 
 /// Fails if the last value of a list was removed. A route without hosts matches all hosts, and a
 /// route without policies admits all clients. Users who remove a single value rarely want that.
-fn not_empty(items: &[Value], list: &str) -> Result<(), Failure> {
+fn check_not_empty(items: &[Value], list: &str) -> Result<(), Failure> {
     match items.is_empty() {
         true => Err(Failure::usage(format!("this is the last value of {list}"))
             .hint(format!("to remove the whole list: --remove {list}"))),
@@ -149,7 +149,7 @@ fn not_empty(items: &[Value], list: &str) -> Result<(), Failure> {
 /// Returns the field at `path`, and creates it if it is missing. `whole` is the complete path for
 /// error messages.
 fn find<'a>(at: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Value, Failure> {
-    let (name, rest) = part(at, path);
+    let (name, rest) = split_first_key(at, path);
     if name.is_empty() {
         return Err(Failure::usage(format!("{whole:?} is not the path of a field"))
             .hint("write a path as timeout.request or targets[0].weight"));
@@ -170,7 +170,7 @@ fn find<'a>(at: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Value,
 
 /// Splits a path into its first key and the rest. Keys such as header names and target addresses
 /// may contain dots, so the longest existing key wins.
-fn part<'a>(at: &Value, path: &'a str) -> (&'a str, &'a str) {
+fn split_first_key<'a>(at: &Value, path: &'a str) -> (&'a str, &'a str) {
     if let Some((name, rest)) = path.strip_prefix('[').and_then(|path| path.split_once(']')) {
         return (name, rest.strip_prefix('.').unwrap_or(rest));
     }
@@ -200,11 +200,11 @@ fn index(list: &Value, name: &str) -> Option<usize> {
 
 /// Returns the value of the identifying field of a list item.
 fn name_of_item(item: &Value) -> Option<&str> {
-    IDENTIFIED.iter().find_map(|(_, field)| item[*field].as_str())
+    IDENTIFYING_FIELDS.iter().find_map(|(_, field)| item[*field].as_str())
 }
 
 /// Returns the last key of a path.
-fn last_name(path: &str) -> &str {
+fn last_key(path: &str) -> &str {
     path.rsplit('.').next().unwrap_or(path)
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn join_items(items: impl IntoIterator<Item = String>) -> String {
 }
 
 /// Formats a JSON array of strings for a table cell.
-pub(crate) fn join_texts(list: &Value) -> String {
+pub(crate) fn join_strings(list: &Value) -> String {
     join_items(list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned))
 }
 

@@ -66,7 +66,7 @@ impl Backup {
             false => {
                 let check = format!(
                     "To check the file: gwnode restore --check {file}{}\n",
-                    self.encryption.key_option()
+                    self.encryption.restore_option()
                 );
                 output::write(&(summary(&file.to_string(), bytes, encrypted, &secrets) + &check))?;
             }

@@ -137,7 +137,7 @@ impl Join {
                 "this continues in the background: `gwctl cluster status` shows when the node is a voter",
             )
         })?;
-        members::learn(&client, &status).await;
+        members::update_contexts(&client, &status).await;
         output::print(global.output, &status, |status| {
             let result = match joined.was_member {
                 true => "was already a member. To join a restored cluster, it needs an empty data directory",

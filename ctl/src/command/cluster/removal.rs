@@ -21,7 +21,7 @@ pub(super) async fn leave(client: &Client) -> Result<(), Failure> {
 
 /// Removes a member from the cluster, and its address from this user's contexts.
 pub(super) async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
-    let mut status = status::fetch_and_learn(global).await?;
+    let mut status = status::fetch_and_update_contexts(global).await?;
     let member = status.members.iter().position(|member| member.id == id).map(|at| status.members.remove(at));
     let (client, removal) = (global.client()?, RemoveMember { id });
     if let Some(member) = &member {
@@ -29,7 +29,7 @@ pub(super) async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
     }
     // If the node is no longer listed, this waits until its earlier removal is complete.
     client.call(&removal).await.map_err(explain_timeout)?;
-    members::learn(&client, &status).await;
+    members::update_contexts(&client, &status).await;
     let address = member.as_ref().map_or("", |member| &member.admin);
     let is_confirmed = client.is_local() || is_confirmed_by_second_node(&client, &removal, address).await?;
     if member.is_none() && !status.leaving.contains(&id) {

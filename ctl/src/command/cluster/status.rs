@@ -26,24 +26,24 @@ const STABLE_FOR: Duration = Duration::from_secs(5);
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Fetches the status, and updates the addresses in this user's contexts.
-pub(super) async fn fetch_and_learn(global: &Global) -> Result<ClusterStatus, Failure> {
+pub(super) async fn fetch_and_update_contexts(global: &Global) -> Result<ClusterStatus, Failure> {
     let client = global.client()?;
     let status = fetch(&client).await?;
-    members::learn(&client, &status).await;
+    members::update_contexts(&client, &status).await;
     Ok(status)
 }
 
 /// Prints all members.
 pub(crate) async fn list_members(global: &Global) -> Result<(), Failure> {
-    let status = fetch_and_learn(global).await?;
+    let status = fetch_and_update_contexts(global).await?;
     output::print_list(global.output, &status.members, |_| table(&status))
 }
 
 /// Prints the state of the cluster and its members. Fails if the cluster refuses changes.
 pub(crate) async fn run(global: &Global) -> Result<(), Failure> {
-    let status = fetch_and_learn(global).await?;
+    let status = fetch_and_update_contexts(global).await?;
     print(global, &status)?;
-    refuses_changes(&status).map_or(Ok(()), Err)
+    change_refusal(&status).map_or(Ok(()), Err)
 }
 
 /// Waits up to `timeout` until all members are healthy and have installed the current
@@ -57,7 +57,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
     let until = Instant::now() + timeout;
     let (mut healthy_since, mut revision) = (None, None);
     loop {
-        let result = fetch_and_learn(global).await;
+        let result = fetch_and_update_contexts(global).await;
         if result.as_ref().is_err_and(|failure| matches!(failure.exit, AUTH | USAGE)) {
             return result.map(drop);
         }
@@ -90,7 +90,7 @@ fn is_complete(status: &ClusterStatus, revision: Revision) -> bool {
 }
 
 /// Returns the reason why the cluster refuses changes, or `None` if it accepts them.
-fn refuses_changes(status: &ClusterStatus) -> Option<Failure> {
+fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
     if status.quorum && !status.removed {
         return None;
     }
@@ -119,15 +119,15 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
             status.term,
             status.revision,
             status.feature_level,
-            notes(status),
+            format_notes(status),
             table(status),
-            problems(status),
+            format_problems(status),
         )
     })
 }
 
 /// Formats notes on a freeze, an unconfirmed change, unfinished removals and pending features.
-fn notes(status: &ClusterStatus) -> String {
+fn format_notes(status: &ClusterStatus) -> String {
     let mut notes = String::new();
     if let Some(freeze) = &status.freeze {
         notes += &format!("The config is frozen by {}: {}\n", sanitize(&freeze.by), sanitize(&freeze.reason));
@@ -146,7 +146,7 @@ fn notes(status: &ClusterStatus) -> String {
 }
 
 /// Lists the problems of unhealthy members after an empty line.
-fn problems(status: &ClusterStatus) -> String {
+fn format_problems(status: &ClusterStatus) -> String {
     let mut lines = String::new();
     for MemberStatus { id, name, health, problem, .. } in &status.members {
         if !problem.is_empty() {
@@ -216,7 +216,7 @@ mod tests {
             "node_id": 1, "quorum": true, "tolerates": 0, "revision": 7, "members": [],
             "unconfirmed": 7, "leaving": [5],
         });
-        let notes = notes(&serde_json::from_value(status).unwrap());
+        let notes = format_notes(&serde_json::from_value(status).unwrap());
         assert!(
             notes.contains("Revision 7 will be reverted") && notes.contains("removal of node 5"),
             "{notes}"
@@ -233,7 +233,7 @@ mod tests {
         .unwrap();
         assert_eq!(summary(&status), "Cluster 2/3 healthy, tolerates 1 failure");
         assert_eq!(table(&status).lines().count(), 4);
-        assert!(refuses_changes(&status).is_none());
+        assert!(change_refusal(&status).is_none());
         assert!(!is_complete(&status, status.revision));
     }
 
@@ -245,7 +245,7 @@ mod tests {
         }))
         .unwrap();
         assert_eq!(
-            notes(&status),
+            format_notes(&status),
             "The config is frozen by ann: a migration\n\
              New features wait until these are upgraded and running: node 2, node 3\n"
         );
@@ -260,9 +260,9 @@ mod tests {
             });
             serde_json::from_value(status).unwrap()
         };
-        assert!(refuses_changes(&status(true, false, false)).is_none());
+        assert!(change_refusal(&status(true, false, false)).is_none());
         for refusing in [status(false, false, false), status(false, true, false), status(true, false, true)] {
-            assert_eq!(refuses_changes(&refusing).unwrap().exit, crate::failure::UNAVAILABLE, "{refusing:?}");
+            assert_eq!(change_refusal(&refusing).unwrap().exit, crate::failure::UNAVAILABLE, "{refusing:?}");
         }
         assert!(summary(&status(false, true, false)).ends_with("electing a leader"));
     }

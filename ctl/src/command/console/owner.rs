@@ -16,8 +16,8 @@ pub(super) fn is_same_user(server: SocketAddr, client: SocketAddr) -> bool {
 
 fn is_same_user_in(table: &str, server: SocketAddr, client: SocketAddr) -> bool {
     let (server, client) = (format(server), format(client));
-    let listener = user(table, &server, "00000000:0000");
-    user(table, &client, &server).is_some_and(|user| user == ROOT || Some(user) == listener)
+    let listener = find_socket_owner(table, &server, "00000000:0000");
+    find_socket_owner(table, &client, &server).is_some_and(|user| user == ROOT || Some(user) == listener)
 }
 
 /// Formats an address as the kernel's socket table does (proc_net(5)).
@@ -31,7 +31,7 @@ fn format(address: SocketAddr) -> String {
 }
 
 /// Returns the user id that owns the socket with these addresses.
-fn user<'t>(table: &'t str, local: &str, remote: &str) -> Option<&'t str> {
+fn find_socket_owner<'t>(table: &'t str, local: &str, remote: &str) -> Option<&'t str> {
     table.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
         // Skip closed sockets: they have no inode, and are listed as owned by root.
         [_, from, to, _, _, _, _, user, _, inode, ..] if from == local && to == remote && inode != "0" => {

@@ -9,7 +9,7 @@ use model::{
 };
 use tempfile::TempPath;
 
-use super::{command_name, parse_name, read_newest};
+use super::{command_name, parse_name, fetch_latest};
 use crate::{
     client::{Call, Client},
     command::{Wait, changes::report},
@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub(crate) struct Edit {
     /// Kind of the object, such as `route` or `upstream`.
-    #[arg(value_parser = kind)]
+    #[arg(value_parser = parse_kind)]
     kind: Kind,
     /// Name of the object.
     name: String,
@@ -38,7 +38,7 @@ impl Edit {
 }
 
 /// Parses a kind that can be edited, in singular or plural.
-fn kind(text: &str) -> Result<Kind, String> {
+fn parse_kind(text: &str) -> Result<Kind, String> {
     let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Key);
     let asked = text.replace('-', "_");
     kinds.clone().find(|kind| kind.singular() == asked || kind.plural() == asked).ok_or_else(|| {
@@ -57,7 +57,7 @@ pub(super) async fn run(
     wait: &Wait,
 ) -> Result<(), Failure> {
     let put = PutObject { kind, name: parse_name(name)? };
-    let object = read_newest(client, kind, name).await?;
+    let object = fetch_latest(client, kind, name).await?;
     let object = object.ok_or_else(|| {
         Failure::not_found(format!("there is no {} {name}", command_name(kind)))
             .hint(format!("`gwctl {} list` shows all", command_name(kind)))
@@ -85,7 +85,7 @@ pub(super) async fn run(
     };
     match applied.await {
         Ok(applied) => report(global, &applied),
-        Err(failure) => Err(keep(failure, file, &format!("{} set {name}", command_name(kind)), revision)),
+        Err(failure) => Err(save_edits(failure, file, &format!("{} set {name}", command_name(kind)), revision)),
     }
 }
 
@@ -117,7 +117,7 @@ fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath)
 
 /// Keeps the edited text in a file, and explains how to apply it. `set` is the command that applies
 /// a file to the object.
-fn keep(mut failure: Failure, file: TempPath, set: &str, revision: u64) -> Failure {
+fn save_edits(mut failure: Failure, file: TempPath, set: &str, revision: u64) -> Failure {
     let path = match file.keep() {
         Ok(path) => path.display().to_string(),
         Err(error) => {
@@ -146,7 +146,7 @@ mod tests {
     fn the_edited_text_is_returned_and_kept_on_failure() {
         let (text, path) = run_editor("sed -i s/a/b/", "orders", "a: 1\n").unwrap();
         assert_eq!(text, "b: 1\n");
-        let kept = keep(Failure::refused("wrong"), path, "route set orders", 7).hint.unwrap();
+        let kept = save_edits(Failure::refused("wrong"), path, "route set orders", 7).hint.unwrap();
         assert!(kept.contains("--if-match 7"), "{kept}");
         let file = kept.split_whitespace().find(|word| word.starts_with('/')).unwrap().trim_end_matches(':');
         assert_eq!(std::fs::read_to_string(file).unwrap(), "b: 1\n");
@@ -157,8 +157,8 @@ mod tests {
     #[test]
     fn kinds_are_read_in_singular_and_plural() {
         for text in ["tcp-route", "tcp-routes", "tcp_route"] {
-            assert_eq!(kind(text), Ok(Kind::TcpRoute));
+            assert_eq!(parse_kind(text), Ok(Kind::TcpRoute));
         }
-        assert!(kind("key").unwrap_err().contains("tcp-route"));
+        assert!(parse_kind("key").unwrap_err().contains("tcp-route"));
     }
 }

@@ -7,7 +7,7 @@ use model::{
 };
 use serde_json::{Value, json};
 
-use super::{Spec, command_name, linearizable, parse_name, read_newest};
+use super::{Spec, command_name, linearizable, parse_name, fetch_latest};
 use crate::{
     client::{Call, Client},
     command::{Confirm, Wait},
@@ -79,13 +79,13 @@ impl Fields {
 
 /// The state of an object before the change.
 #[derive(Debug, Clone, Default)]
-struct Before {
+struct PreviousObject {
     spec: Option<Value>,
     /// The revision that last changed the object, if known.
     changed: Option<u64>,
 }
 
-impl From<Option<Object>> for Before {
+impl From<Option<Object>> for PreviousObject {
     fn from(object: Option<Object>) -> Self {
         object.map_or_else(Self::default, |object| Self {
             changed: Some(object.changed.0),
@@ -145,17 +145,17 @@ impl<S: Spec> Put<S> {
         global: &Global,
         client: &Client,
         name: &str,
-        file: Option<Before>,
+        file: Option<PreviousObject>,
         add: bool,
     ) -> Result<Call<WriteResult>, Failure> {
         let is_whole = file.is_some();
         let before = match file {
             Some(file) => file,
-            None if add => Before::default(),
-            None => read_newest(client, S::KIND, name).await?.into(),
+            None if add => PreviousObject::default(),
+            None => fetch_latest(client, S::KIND, name).await?.into(),
         };
         if !is_whole && let (Some(wanted), Some(changed)) = (self.if_match, before.changed) {
-            unchanged_since(wanted, changed, S::KIND, name)?;
+            check_unchanged_since(wanted, changed, S::KIND, name)?;
         }
         let spec = self.changed(name, before.spec)?;
         let put = PutObject { kind: S::KIND, name: parse_name(name)? };
@@ -174,22 +174,22 @@ impl<S: Spec> Put<S> {
         global: &Global,
         client: &Client,
         name: &str,
-        file: Option<Before>,
+        file: Option<PreviousObject>,
         add: bool,
     ) -> Result<Call<WriteResult>, Failure> {
         // Fetch the revision first. If it is still current when the document is applied, both
         // objects are unchanged.
         let list = ListObjects { limit: Some(1), ..ListObjects::new(S::KIND) };
         let base = client.send(Call::new(&list, &NoBody, &linearizable())).await?.revision;
-        let object = read_newest(client, S::KIND, name).await?;
-        let upstream = read_newest(client, Kind::Upstream, name).await?;
+        let object = fetch_latest(client, S::KIND, name).await?;
+        let upstream = fetch_latest(client, Kind::Upstream, name).await?;
         for (kind, there) in [(S::KIND, &object), (Kind::Upstream, &upstream)] {
             if add && there.is_some() {
                 return Err(already_exists(kind, name));
             }
         }
         if let (Some(wanted), Some(object)) = (file.as_ref().and_then(|file| file.changed), &object) {
-            unchanged_since(wanted, object.changed.0, S::KIND, name)?;
+            check_unchanged_since(wanted, object.changed.0, S::KIND, name)?;
         }
         let spec = self.changed(name, file.unwrap_or_else(|| object.into()).spec)?;
         let mut pool = upstream.map_or_else(|| json!({}), |upstream| upstream.spec);
@@ -208,7 +208,7 @@ fn already_exists(kind: Kind, name: &str) -> Failure {
 }
 
 /// Fails if the object was last changed at another revision than `wanted`.
-fn unchanged_since(wanted: u64, changed: u64, kind: Kind, name: &str) -> Result<(), Failure> {
+fn check_unchanged_since(wanted: u64, changed: u64, kind: Kind, name: &str) -> Result<(), Failure> {
     if wanted == changed {
         return Ok(());
     }
@@ -218,11 +218,11 @@ fn unchanged_since(wanted: u64, changed: u64, kind: Kind, name: &str) -> Result<
 
 /// Reads an object from a file. The file contains either only its fields, or the output of `get -o
 /// yaml` or `get -o json`.
-fn from_file(file: &str, kind: Kind, name: &str) -> Result<Before, Failure> {
+fn from_file(file: &str, kind: Kind, name: &str) -> Result<PreviousObject, Failure> {
     let refused = |what: String| Failure::refused(format!("{file}: {what}"));
     let value = input::parse(file)?;
     if !["kind", "name", "spec"].into_iter().all(|field| value.get(field).is_some()) {
-        return Ok(Before { spec: Some(value), changed: None });
+        return Ok(PreviousObject { spec: Some(value), changed: None });
     }
     let object: Object = serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
     if object.kind != kind {
@@ -231,5 +231,5 @@ fn from_file(file: &str, kind: Kind, name: &str) -> Result<Before, Failure> {
     }
     // A revision from the file only applies if the file describes the same object.
     let changed = (object.name.as_str() == name).then_some(object.changed.0);
-    Ok(Before { spec: Some(object.spec), changed })
+    Ok(PreviousObject { spec: Some(object.spec), changed })
 }

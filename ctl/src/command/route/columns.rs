@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::output::table::{join_items, join_texts};
+use crate::output::table::{join_items, join_strings};
 
 /// Returns the cells for hosts, paths, methods, policies and the action.
 pub(super) fn cells(spec: &Value) -> Vec<String> {
@@ -12,10 +12,10 @@ pub(super) fn cells(spec: &Value) -> Vec<String> {
         methods.extend(method.as_str().map(str::to_owned).filter(|method| !methods.contains(method)));
     }
     vec![
-        join_texts(&spec["hosts"]),
+        join_strings(&spec["hosts"]),
         join_items(matches().map(|one| path(&one["path"]))),
         join_items(methods),
-        join_texts(&spec["policies"]),
+        join_strings(&spec["policies"]),
         action(spec),
     ]
 }

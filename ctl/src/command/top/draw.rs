@@ -155,7 +155,7 @@ fn keys(state: &State) -> String {
 }
 
 /// Formats the recent rates of a row as a sparkline, scaled to the highest rate.
-fn trend(rates: &VecDeque<f64>) -> String {
+fn format_sparkline(rates: &VecDeque<f64>) -> String {
     const BARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
     let top = rates.iter().copied().fold(0.0, f64::max);
     let bar = |rate: &f64| {
@@ -187,11 +187,11 @@ fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
     head.insert(3, Line::default());
     head.push(Line::raw(note_heading(&state.scope)));
     let lines = rows.iter().map(|row| {
-        let is_bad = row.is_out || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
+        let is_bad = row.is_unhealthy || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
         let mut cells = vec![Line::raw(if is_bad { "!" } else { "" }), Line::raw(sanitize(&row.name))];
         cells
             .extend(columns.iter().map(|column| right((column.cell)(row).unwrap_or_else(|| "-".to_owned()))));
-        cells.insert(3, right(state.trends.get(&row.name).map(trend).unwrap_or_default()));
+        cells.insert(3, right(state.trends.get(&row.name).map(format_sparkline).unwrap_or_default()));
         cells.push(Line::raw(sanitize(&row.note)));
         widgets::Row::new(cells).style(if is_bad { BAD } else { Style::new() })
     });

@@ -134,11 +134,11 @@ pub(super) struct Row {
     /// For a route: its busiest consumer. For a target or a node: its state.
     pub(super) note: String,
     /// True for a target or node that is not healthy.
-    pub(super) is_out: bool,
+    pub(super) is_unhealthy: bool,
 }
 
 /// Fetches the data for a request from the admin API.
-pub(super) async fn answer(client: &Client, request: &Request) -> Result<Loaded, Failure> {
+pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, Failure> {
     let loading = async {
         match request {
             Request::Table(scope) => snapshot(client, scope).await.map(Loaded::Snapshot),
@@ -246,7 +246,7 @@ fn traffic_row(row: &TrafficRow, seconds: f64) -> Row {
         p99_ms: row.ms.map(|ms| ms.p99),
         average_ms: row.average_ms,
         note: busiest.unwrap_or_default(),
-        is_out: false,
+        is_unhealthy: false,
     }
 }
 
@@ -256,17 +256,17 @@ fn target_row(target: &TargetHealth, traffic: Row) -> Row {
         name: format!("{} {}", target.upstream, target.target),
         id: target.upstream.to_string(),
         note: target.why.as_ref().map_or_else(|| state.clone(), |why| format!("{state}: {why}")),
-        is_out: target.state != "in_use",
+        is_unhealthy: target.state != "in_use",
         ..traffic
     }
 }
 
 fn node_row(node: &MemberStatus, traffic: Row) -> Row {
-    let is_out = node.health != "healthy";
+    let is_unhealthy = node.health != "healthy";
     let note = match node.installed {
-        _ if is_out => node.health.clone(),
+        _ if is_unhealthy => node.health.clone(),
         Some(revision) => format!("{}, revision {revision}", node.role),
         None => node.role.clone(),
     };
-    Row { name: format!("{} ({})", node.name, node.id), id: node.id.to_string(), note, is_out, ..traffic }
+    Row { name: format!("{} ({})", node.name, node.id), id: node.id.to_string(), note, is_unhealthy, ..traffic }
 }

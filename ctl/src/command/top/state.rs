@@ -152,7 +152,7 @@ impl State {
         };
         self.snapshot.rows.sort_by(|one, other| {
             // Unhealthy targets have no requests, but must stay visible at the top.
-            let by_state = other.is_out.cmp(&one.is_out);
+            let by_state = other.is_unhealthy.cmp(&one.is_unhealthy);
             by_state.then(size(other).total_cmp(&size(one))).then_with(|| one.name.cmp(&other.name))
         });
     }

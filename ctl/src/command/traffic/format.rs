@@ -209,7 +209,7 @@ pub(super) fn comparison(compared: &TrafficComparison) -> String {
         0 if routes.iter().all(|route| route.after.requests == 0) => {
             text.push_str("no requests to compare yet; they count from the next full minute\n");
         }
-        0 if routes.iter().any(is_doubtful) => {
+        0 if routes.iter().any(has_error_rate_risen) => {
             text.push_str("there are more errors, but too few requests to be sure\n");
         }
         0 => text.push_str("no route has become worse\n"),
@@ -229,7 +229,7 @@ pub(super) fn comparison(compared: &TrafficComparison) -> String {
 }
 
 /// True if the error rate rose by more than 10 points. With few requests, this may be noise.
-fn is_doubtful(ComparedRoute { before, after, .. }: &ComparedRoute) -> bool {
+fn has_error_rate_risen(ComparedRoute { before, after, .. }: &ComparedRoute) -> bool {
     let errors = |side: &ComparedSide| side.errors as f64 / side.requests.max(1) as f64;
     errors(after) > errors(before) + 0.1
 }
@@ -250,7 +250,7 @@ fn compared_row(compared: &ComparedRoute) -> [String; 8] {
         errors(after),
         p99(before),
         p99(after),
-        worse.or(is_doubtful(compared).then_some("maybe")).unwrap_or_default().to_owned(),
+        worse.or(has_error_rate_risen(compared).then_some("maybe")).unwrap_or_default().to_owned(),
     ]
 }
 

@@ -50,7 +50,7 @@ impl Encryption {
     }
 
     /// Returns the `gwnode restore` option that decrypts the backup, with a leading space.
-    pub(super) fn key_option(&self) -> String {
+    pub(super) fn restore_option(&self) -> String {
         match &self.passphrase_file {
             Some(file) => format!(" --passphrase-file {file}"),
             None if self.encrypt_to.is_empty() => String::new(),

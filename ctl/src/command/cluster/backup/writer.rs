@@ -26,7 +26,7 @@ impl Output {
     /// Starts a backup on standard output if `file` is `-`, otherwise in a temporary file next to
     /// `file`.
     pub(super) fn create(file: &Path, encryptor: Option<Encryptor>) -> io::Result<Self> {
-        let create = || tempfile::Builder::new().prefix(".backup-").tempfile_in(folder(file));
+        let create = || tempfile::Builder::new().prefix(".backup-").tempfile_in(parent_dir(file));
         let destination = Destination { file: (file != Path::new("-")).then(create).transpose()?, bytes: 0 };
         match encryptor {
             Some(encryptor) => encryptor.wrap_output(destination).map(Self::Encrypted),
@@ -71,6 +71,6 @@ impl Write for Destination {
     }
 }
 
-fn folder(file: &Path) -> &Path {
+fn parent_dir(file: &Path) -> &Path {
     file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
