@@ -130,12 +130,12 @@ impl<'m> Manifests<'m> {
                 node.list("matches").iter().map(|node| condition(kind, node, &mut rule)).collect::<Vec<_>>();
             let matches = if matches.is_empty() { vec![Condition::new(Path::ANY)] } else { matches };
             for (index, condition) in matches.into_iter().enumerate() {
-                let mut rule = Rule { is_extra: index > 0, ..rule.clone() };
+                let mut rule = Rule { is_synthetic: index > 0, ..rule.clone() };
                 rule.conditions = vec![Condition { scheme, ..condition }];
                 self.filters(route, node, &mut rule);
                 let forwards =
                     ["upstream", "upstreams"].iter().any(|field| rule.treatment.action.contains_key(*field));
-                if !forwards && !rule.treatment.answers() {
+                if !forwards && !rule.treatment.responds_directly() {
                     rule.treatment.action.clear();
                     // The Gateway API requires a 500 for rules without backends.
                     rule.treatment.action.insert("respond".to_owned(), json!({"status": 500}));

@@ -71,7 +71,7 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
     rules.sort_by(|(one, _), (other, _)| other.cmp(one));
     let rules = order::settle(rules.into_iter().map(|(_, rule)| rule).collect(), &mut kong.output);
     kong.output.add_rules(rules);
-    kong.plugins_of_consumers();
+    kong.apply_consumer_plugins();
     kong.certificates();
     Ok(kong.output.finish())
 }

@@ -163,7 +163,7 @@ impl Node {
 }
 
 /// A list or map that is still being parsed.
-struct Open {
+struct OpenCollection {
     node: Node,
     /// The last key of a map, whose value comes next.
     key: Option<String>,
@@ -173,7 +173,7 @@ struct Open {
 #[derive(Default)]
 struct Builder {
     file: Arc<str>,
-    open: Vec<Open>,
+    open: Vec<OpenCollection>,
     done: Vec<Node>,
     anchors: HashMap<usize, Node>,
     values: usize,
@@ -182,7 +182,7 @@ struct Builder {
 impl Builder {
     fn add(&mut self, event: Event<'_>, position: &SourcePosition) -> Result<(), String> {
         let node = |content| Node { position: position.clone(), content };
-        let open = |content, anchor| Open { node: node(content), key: None, anchor };
+        let open = |content, anchor| OpenCollection { node: node(content), key: None, anchor };
         match event {
             Event::Scalar { value: text, style, anchor_id: anchor, .. } => {
                 let is_plain = matches!(style, ScalarStyle::Plain { .. });
@@ -205,7 +205,7 @@ impl Builder {
                 self.begin(open(Content::Map(Vec::new()), anchor))
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
-                let Some(Open { mut node, anchor, .. }) = self.open.pop() else { return Ok(()) };
+                let Some(OpenCollection { mut node, anchor, .. }) = self.open.pop() else { return Ok(()) };
                 if let Content::Map(fields) = &mut node.content {
                     merge(fields);
                 }
@@ -215,7 +215,7 @@ impl Builder {
         }
     }
 
-    fn begin(&mut self, open: Open) -> Result<(), String> {
+    fn begin(&mut self, open: OpenCollection) -> Result<(), String> {
         if self.open.len() >= DEPTH_MAX {
             return Err(format!("values are nested more than {DEPTH_MAX} levels deep"));
         }

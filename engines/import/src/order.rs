@@ -52,7 +52,7 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
     }
     rules.retain(|rule| !rule.conditions.is_empty());
     rules.sort_by_key(|rule| rule.rank);
-    sort_expressions(&mut rules);
+    pad_regexes(&mut rules);
     merge(rules)
 }
 
@@ -68,7 +68,7 @@ fn merge(rules: Vec<Rule>) -> Vec<Rule> {
         };
         match merged.iter_mut().find(is_same) {
             Some(other) => {
-                other.is_extra &= rule.is_extra;
+                other.is_synthetic &= rule.is_synthetic;
                 let new =
                     rule.conditions.into_iter().filter(|condition| !other.conditions.contains(condition));
                 let new: Vec<Condition> = new.collect();
@@ -163,13 +163,13 @@ impl Conflict {
         }
         if let (Path::Inside(inside), Path::Below(below)) = (&winner.path, &loser.path)
             && inside == below
-            && winner.has_same_others(&loser)
+            && winner.equals_except_path(&loser)
         {
             // Phalanx sees the same prefix in both, so the loser keeps only the exact path.
             let exact = Condition { path: Path::Exact(below.clone()), ..loser.clone() };
             rules[self.loser].conditions.remove(self.conditions.1);
             if let Some(mut copy) = narrow(&rules[self.loser], &loser, exact) {
-                copy.is_extra = rules[self.loser].is_extra || !rules[self.loser].conditions.is_empty();
+                copy.is_synthetic = rules[self.loser].is_synthetic || !rules[self.loser].conditions.is_empty();
                 rules.push(copy);
             }
             return;
@@ -202,9 +202,9 @@ impl Conflict {
         let mut rest = Rule { conditions: vec![condition], ..loser.clone() };
         rest.hosts.retain(|host| *host != self.host);
         if !rest.hosts.is_empty() {
-            rest.is_extra |= !loser.conditions.is_empty();
+            rest.is_synthetic |= !loser.conditions.is_empty();
             rules.push(rest);
-        } else if loser.conditions.is_empty() && !loser.is_extra {
+        } else if loser.conditions.is_empty() && !loser.is_synthetic {
             let text = format!(
                 "`{}` got no requests, because `{}` took them. It is left out",
                 loser.name, winner.name
@@ -240,7 +240,7 @@ fn is_preferred(one: &Condition, other: &Condition) -> bool {
 }
 
 fn copy(rule: &Rule) -> Rule {
-    Rule { is_extra: true, ..rule.clone() }
+    Rule { is_synthetic: true, ..rule.clone() }
 }
 
 /// Returns a copy of the rule with the condition `to`, which is more specific than `from`. Returns
@@ -272,9 +272,9 @@ fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
 fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Condition> {
     let is_within = match (&winner.path, &specific.path) {
         (one, other) if one == other => true,
-        (Path::Below(_) | Path::Inside(_), Path::Below(path) | Path::Exact(path)) => winner.path.takes(path),
+        (Path::Below(_) | Path::Inside(_), Path::Below(path) | Path::Exact(path)) => winner.path.matches(path),
         (Path::Below(start) | Path::Inside(start), Path::Inside(path)) => {
-            Path::Below(start.clone()).takes(path)
+            Path::Below(start.clone()).matches(path)
         }
         _ => false,
     };
@@ -308,7 +308,7 @@ fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
     };
     *path = Path::Regex(regex::escape(old) + rest);
     rule.treatment.rewrite =
-        Rewrite::Parts(format!("{}{slash}{}", text::without_expressions(new), text::group("1")));
+        Rewrite::Parts(format!("{}{slash}{}", text::escape_template(new), text::group("1")));
     Some(())
 }
 
@@ -318,7 +318,7 @@ fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
     let mut text = condition.path.to_regex();
     if let Path::Below(path) = &condition.path {
         let longer =
-            |other: &Condition| other.path == Path::Longer(path.clone()) && other.has_same_others(&condition);
+            |other: &Condition| other.path == Path::Longer(path.clone()) && other.equals_except_path(&condition);
         if let Some(longer) = conditions.iter().position(longer) {
             conditions[longer].path = Path::Regex(Path::Start(path.clone()).to_regex());
             conditions.remove(at);
@@ -332,7 +332,7 @@ fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
 }
 
 /// Pads regexes where necessary to preserve their order, because Phalanx prefers the longest one.
-fn sort_expressions(rules: &mut [Rule]) {
+fn pad_regexes(rules: &mut [Rule]) {
     for at in (0..rules.len()).rev() {
         for index in 0..rules[at].conditions.len() {
             let (rule, condition) = (&rules[at], &rules[at].conditions[index]);

@@ -50,8 +50,8 @@ impl Output {
     }
 
     /// Returns a name that no object of this kind has yet.
-    fn free_name(&self, kind: Kind, wish: &str) -> String {
-        let name = match text::name(wish) {
+    fn unique_name(&self, kind: Kind, preferred_name: &str) -> String {
+        let name = match text::name(preferred_name) {
             name if name.is_empty() => kind.singular().replace('_', "-"),
             name => name,
         };
@@ -61,16 +61,16 @@ impl Output {
     }
 
     /// Adds an object and returns its name. A name that is taken gets a numeric suffix.
-    pub(crate) fn add(&mut self, kind: Kind, wish: &str, value: Value, comments: Vec<String>) -> String {
-        let name = self.free_name(kind, wish);
+    pub(crate) fn add(&mut self, kind: Kind, preferred_name: &str, value: Value, comments: Vec<String>) -> String {
+        let name = self.unique_name(kind, preferred_name);
         self.objects.insert((kind, name.clone()), Object { value, comments });
         name
     }
 
     /// Adds a TCP route, and includes it in the route count.
-    pub(crate) fn add_tcp_route(&mut self, wish: &str, value: Value, position: &SourcePosition) {
+    pub(crate) fn add_tcp_route(&mut self, preferred_name: &str, value: Value, position: &SourcePosition) {
         self.routes += 1;
-        self.add(Kind::TcpRoute, wish, value, vec![position.to_string()]);
+        self.add(Kind::TcpRoute, preferred_name, value, vec![position.to_string()]);
     }
 
     /// Reports something that works differently than in the old gateway.
@@ -84,8 +84,8 @@ impl Output {
     }
 
     /// Adds a policy to a rule. Rules with equal policies share one: see [`Output::share`].
-    pub(crate) fn attach(&mut self, rule: &mut Rule, wish: &str, policy: Value, position: &SourcePosition) {
-        rule.treatment.policies.push(self.share(Kind::Policy, wish, policy, position));
+    pub(crate) fn attach(&mut self, rule: &mut Rule, preferred_name: &str, policy: Value, position: &SourcePosition) {
+        rule.treatment.policies.push(self.share(Kind::Policy, preferred_name, policy, position));
     }
 
     /// Adds an object, or reuses an equal one with the same base name. Returns the name of the
@@ -93,17 +93,17 @@ impl Output {
     pub(crate) fn share(
         &mut self,
         kind: Kind,
-        wish: &str,
+        preferred_name: &str,
         value: Value,
         position: &SourcePosition,
     ) -> String {
-        let start = text::name(wish);
+        let start = text::name(preferred_name);
         let same = |((of, name), object): &(&(Kind, String), &Object)| {
             *of == kind && name.starts_with(&start) && object.value == value
         };
         match self.objects.iter().find(same) {
             Some(((_, name), _)) => name.clone(),
-            None => self.add(kind, wish, value, vec![position.to_string()]),
+            None => self.add(kind, preferred_name, value, vec![position.to_string()]),
         }
     }
 
@@ -163,9 +163,9 @@ impl Output {
     }
 
     /// Adds a command for a certificate whose files are on the machine of the old gateway.
-    pub(crate) fn add_certificate(&mut self, wish: &str, chain: &str, key: &str, options: &str) {
+    pub(crate) fn add_certificate(&mut self, preferred_name: &str, chain: &str, key: &str, options: &str) {
         let (chain, key) = (text::shell(chain), text::shell(key));
-        self.set_certificate(wish, &format!(" --chain {chain} --key {key}{options}"));
+        self.set_certificate(preferred_name, &format!(" --chain {chain} --key {key}{options}"));
     }
 
     /// Adds a command that orders an ACME certificate for these hosts.
@@ -179,8 +179,8 @@ impl Output {
         self.set_certificate(&hosts[0], &format!(" --acme{options}"));
     }
 
-    fn set_certificate(&mut self, wish: &str, options: &str) {
-        let wish = self.free_name(Kind::Certificate, wish);
+    fn set_certificate(&mut self, preferred_name: &str, options: &str) {
+        let preferred_name = self.unique_name(Kind::Certificate, preferred_name);
         if self.script.iter().any(|command| command.ends_with(options)) {
             return;
         }
@@ -188,7 +188,7 @@ impl Output {
             let start = format!("gwctl certificate set {name} ");
             self.script.iter().any(|command| command.starts_with(&start))
         };
-        let names = std::iter::once(wish.clone()).chain((2..).map(|number| format!("{wish}-{number}")));
+        let names = std::iter::once(preferred_name.clone()).chain((2..).map(|number| format!("{preferred_name}-{number}")));
         let name = names.into_iter().find(|name| !is_taken(name)).unwrap_or_default();
         self.script.push(format!("gwctl certificate set {name}{options}"));
     }

@@ -81,7 +81,7 @@ impl Path {
     }
 
     /// True if the path matches.
-    pub(crate) fn takes(&self, path: &str) -> bool {
+    pub(crate) fn matches(&self, path: &str) -> bool {
         let rest =
             |start: &str| path.strip_prefix(start).map(|rest| (rest.is_empty(), rest.starts_with('/')));
         match self {
@@ -103,7 +103,7 @@ impl Path {
             Self::Start(start) => other.start().starts_with(start),
             // Such a regex also matches every extension of a matching path.
             Self::Regex(whole) if whole.ends_with(".*") && !whole.contains(['$', '\\']) => {
-                self.takes(&other.start())
+                self.matches(&other.start())
             }
             _ => false,
         }
@@ -138,14 +138,14 @@ impl Path {
         let (one, two) = (self.plain_start(), other.plain_start());
         match (self, other) {
             _ if !one.starts_with(two) && !two.starts_with(one) => false,
-            (Self::Exact(path), condition) | (condition, Self::Exact(path)) => condition.takes(path),
+            (Self::Exact(path), condition) | (condition, Self::Exact(path)) => condition.matches(path),
             (Self::Below(one) | Self::Inside(one), Self::Below(two) | Self::Inside(two)) => {
-                Self::Below(one.clone()).takes(two) || Self::Below(two.clone()).takes(one)
+                Self::Below(one.clone()).matches(two) || Self::Below(two.clone()).matches(one)
             }
             (Self::Longer(longer), Self::Below(below) | Self::Inside(below))
             | (Self::Below(below) | Self::Inside(below), Self::Longer(longer)) => {
-                let longer_takes = Self::Longer(longer.clone()).takes(below);
-                Self::Below(below.clone()).takes(longer) && below != longer || longer_takes
+                let longer_matches = Self::Longer(longer.clone()).matches(below);
+                Self::Below(below.clone()).matches(longer) && below != longer || longer_matches
             }
             _ => {
                 let (one, two) = (self.start(), other.start());
@@ -196,11 +196,11 @@ mod tests {
     proptest! {
         #[test]
         fn paths_that_fit_both_conditions_overlap(one in path(), other in path(), text in "(/[ab]{1,3}){1,3}/?") {
-            if one.takes(&text) && other.takes(&text) {
+            if one.matches(&text) && other.matches(&text) {
                 prop_assert!(one.may_overlap(&other), "{:?} {:?} {}", one, other, text);
             }
             let regex = regex::Regex::new(&format!(r"\A(?:{})\z", one.to_regex())).unwrap();
-            prop_assert_eq!(regex.is_match(&text), one.takes(&text), "{:?} {}", one, text);
+            prop_assert_eq!(regex.is_match(&text), one.matches(&text), "{:?} {}", one, text);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
     regex::Regex::new(found).ok()?;
     let flags = if ignores_case { "(?i)" } else { "" };
-    if has_choice(found) {
+    if has_alternation(found) {
         return Some(format!("{flags}.*(?:{found}).*"));
     }
     let (start, rest) = match found.strip_prefix('^') {
@@ -29,11 +29,11 @@ pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
 pub(crate) fn from_start(found: &str) -> Option<String> {
     let anchored =
         if found.starts_with('^') { Cow::Borrowed(found) } else { Cow::Owned(format!("^{found}")) };
-    if has_choice(found) { whole(&format!("^(?:{found})"), false) } else { whole(&anchored, false) }
+    if has_alternation(found) { whole(&format!("^(?:{found})"), false) } else { whole(&anchored, false) }
 }
 
 /// True if the expression has a `|` outside of groups and classes.
-fn has_choice(pattern: &str) -> bool {
+fn has_alternation(pattern: &str) -> bool {
     let (mut depth, mut in_class, mut is_escaped) = (0_usize, false, false);
     for char in pattern.chars() {
         match char {

@@ -29,7 +29,7 @@ pub(crate) struct Rule {
     /// `refused`.
     pub(crate) excluded: Vec<Path>,
     /// True if the importer added this route, so it is left out of the route count.
-    pub(crate) is_extra: bool,
+    pub(crate) is_synthetic: bool,
     /// True if the user will edit the route later. No other route may then stand in for it, even
     /// one that currently behaves the same.
     pub(crate) is_draft: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Problem {
     pub(crate) text: String,
     /// True if forwarding to the old gateway is no workaround, because the old gateway would see
     /// the address of Phalanx instead of the client's.
-    pub(crate) needs_client: bool,
+    pub(crate) needs_client_address: bool,
 }
 
 /// A condition for requests.
@@ -97,7 +97,7 @@ pub(crate) enum Rewrite {
 
 impl Treatment {
     /// True if the route responds directly instead of forwarding.
-    pub(crate) fn answers(&self) -> bool {
+    pub(crate) fn responds_directly(&self) -> bool {
         self.action.contains_key("respond") || self.action.contains_key("redirect")
     }
 }
@@ -110,7 +110,7 @@ impl Rule {
 
     /// Closes the route until the user has solved a problem.
     pub(crate) fn close(&mut self, position: &SourcePosition, text: impl Into<String>) {
-        self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client: false });
+        self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client_address: false });
     }
 
     /// Closes the route, reporting the problem at the route's own position.
@@ -128,8 +128,8 @@ impl Rule {
     }
 
     /// Closes the route without falling back to the old gateway.
-    pub(crate) fn close_fully(&mut self, position: &SourcePosition, text: impl Into<String>) {
-        self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client: true });
+    pub(crate) fn close_without_fallback(&mut self, position: &SourcePosition, text: impl Into<String>) {
+        self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client_address: true });
     }
 
     /// Returns the host patterns, or the wildcard if there are none.
@@ -139,7 +139,7 @@ impl Rule {
 
     /// Returns the path rewrite. Closed routes and direct responses have none.
     pub(crate) fn rewrite(&self) -> &Rewrite {
-        if self.problems.is_empty() && !self.treatment.answers() {
+        if self.problems.is_empty() && !self.treatment.responds_directly() {
             &self.treatment.rewrite
         } else {
             &Rewrite::None
@@ -205,7 +205,7 @@ impl Condition {
     }
 
     /// True if both have the same conditions apart from the path.
-    pub(crate) fn has_same_others(&self, other: &Self) -> bool {
+    pub(crate) fn equals_except_path(&self, other: &Self) -> bool {
         Self { path: Path::ANY, ..self.clone() } == Self { path: Path::ANY, ..other.clone() }
     }
 

@@ -43,7 +43,7 @@ pub(crate) fn literal(text: &str) -> String {
 }
 
 /// Escapes a string for a template field, so that braces are not read as expressions.
-pub(crate) fn without_expressions(text: &str) -> String {
+pub(crate) fn escape_template(text: &str) -> String {
     // A value that is JSON contains no expressions.
     let is_json = serde_json::from_str::<serde_json::Value>(text).is_ok();
     if is_json { text.to_owned() } else { text.replace('{', "{{").replace('}', "}}") }
@@ -56,9 +56,9 @@ pub(crate) fn group(name: &str) -> String {
 
 /// Translates a replacement path in which `$1` to `$9` are capture groups. Returns `None` if it has
 /// other variables or no leading slash.
-pub(crate) fn with_groups(path: &str) -> Option<String> {
+pub(crate) fn translate_replacement(path: &str) -> Option<String> {
     let mut parts = path.split('$');
-    let mut text = without_expressions(parts.next().filter(|start| start.starts_with('/'))?);
+    let mut text = escape_template(parts.next().filter(|start| start.starts_with('/'))?);
     for part in parts {
         let (number, rest) = part.split_at_checked(1)?;
         number.parse::<u8>().ok().filter(|number| *number > 0)?;
@@ -113,7 +113,7 @@ mod tests {
             assert_eq!(literal(text), want);
         }
         assert_eq!((shell("/a/b.pem"), shell("a'; rm")), ("/a/b.pem".to_owned(), r"'a'\''; rm'".to_owned()));
-        assert_eq!(without_expressions("{a} b"), "{{a}} b");
-        assert_eq!(without_expressions(r#"{"a":1}"#), r#"{"a":1}"#);
+        assert_eq!(escape_template("{a} b"), "{{a}} b");
+        assert_eq!(escape_template(r#"{"a":1}"#), r#"{"a":1}"#);
     }
 }

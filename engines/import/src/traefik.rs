@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The response timeout of imported routes. Traefik has none.
-const RESPONSE_MAX: &str = "1h";
+const RESPONSE_TIMEOUT: &str = "1h";
 
 /// The advice for routers in `tcp` and `udp`.
 const TCP_ADVICE: &str = "only routers for HTTP are imported. For TCP, see `gwctl tcp-route add`";
@@ -142,7 +142,7 @@ impl Traefik<'_> {
         let mut rules: Vec<Rule> = Vec::new();
         for alternative in alternatives {
             let condition = Condition { scheme, ..alternative.condition };
-            let mut rule = Rule { hosts: alternative.hosts, is_extra: !rules.is_empty(), ..base.clone() };
+            let mut rule = Rule { hosts: alternative.hosts, is_synthetic: !rules.is_empty(), ..base.clone() };
             rule.conditions = vec![condition];
             if router.at(&["tls", "certresolver"]).is_some() {
                 self.output.order_certificate(&rule.hosts, &router.position);
@@ -155,7 +155,7 @@ impl Traefik<'_> {
             }
             if !alternative.addresses.is_empty() {
                 let text = "`ClientIP` in the rule of the router: use the policy `ip`";
-                rule.close_fully(&router.position, text);
+                rule.close_without_fallback(&router.position, text);
             }
             if let Some(service) = router.text("service") {
                 self.service(service, &mut rule);
@@ -176,10 +176,10 @@ impl Traefik<'_> {
         let advice = "For client certificates, use `gwctl certificate set --client-ca` and the policy `client-certificate`";
         match self.tls.at(&["options", &name]) {
             Some(options) if is_tls(router) && options.get("clientauth").is_some() => {
-                rule.close_fully(&options.position, format!("the TLS options have `clientAuth`. {advice}"));
+                rule.close_without_fallback(&options.position, format!("the TLS options have `clientAuth`. {advice}"));
             }
             None if name != "default" => {
-                rule.close_fully(
+                rule.close_without_fallback(
                     &router.position,
                     format!("the TLS options `{name}` are in another file. {advice}"),
                 );
@@ -254,7 +254,7 @@ impl Traefik<'_> {
         };
         let targets: Vec<Value> = addresses.iter().zip(balancer.list("servers")).map(target).collect();
         upstream.insert("targets".to_owned(), Value::Array(targets));
-        upstream.insert("timeout".to_owned(), json!({"response": RESPONSE_MAX}));
+        upstream.insert("timeout".to_owned(), json!({"response": RESPONSE_TIMEOUT}));
         if let Some(tls) = upstream.get_mut("tls").and_then(Value::as_object_mut) {
             let transport = balancer.text("serverstransport").map(str::to_ascii_lowercase);
             let transport = transport.and_then(|name| self.http.at(&["serverstransports", &name]));

@@ -37,7 +37,7 @@ impl Manifests<'_> {
             listeners.iter().filter_map(|listener| listener.at(&["tls", "frontendValidation"]));
         for check in of_gateways.chain(of_listeners) {
             let text = "for client certificates, use `gwctl certificate set --client-ca` and the policy `client-certificate`";
-            rule.close_fully(&check.position, text);
+            rule.close_without_fallback(&check.position, text);
         }
         for (kind, policy) in &self.objects {
             let Some(spec) = policy.get("spec") else { continue };

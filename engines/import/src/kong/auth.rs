@@ -8,7 +8,7 @@ use crate::{SourcePosition, field::put, node::Node, rule::Rule};
 
 /// The credentials that a route accepts.
 #[derive(Debug, Default)]
-pub(super) struct Logins {
+pub(super) struct AuthPlugins {
     /// The policies of each plugin. A request needs one accepted credential for each plugin.
     plugins: Vec<Vec<String>>,
     /// The anonymous consumer of each plugin that has one.
@@ -18,7 +18,7 @@ pub(super) struct Logins {
     position: Option<SourcePosition>,
 }
 
-impl Logins {
+impl AuthPlugins {
     /// Adds a plugin with its policies. A single accepted credential is enough.
     pub(super) fn add(&mut self, policies: Vec<String>, config: &Node) {
         self.plugins.push(policies);
@@ -29,7 +29,7 @@ impl Logins {
 }
 
 impl Kong<'_> {
-    pub(super) fn key_auth(&mut self, position: &SourcePosition, config: &Node, logins: &mut Logins) {
+    pub(super) fn key_auth(&mut self, position: &SourcePosition, config: &Node, auth_plugins: &mut AuthPlugins) {
         let mut names = config.texts("key_names");
         if names.is_empty() {
             names.push("apikey".to_owned());
@@ -45,16 +45,16 @@ impl Kong<'_> {
         if config.flag("key_in_body") == Some(true) {
             self.output.report_change(position, "API keys in bodies are not accepted (`key_in_body`)");
         }
-        logins.add(policies, config);
-        logins.keys.push("key-auth");
+        auth_plugins.add(policies, config);
+        auth_plugins.keys.push("key-auth");
     }
 
-    pub(super) fn basic_auth(&mut self, position: &SourcePosition, config: &Node, logins: &mut Logins) {
+    pub(super) fn basic_auth(&mut self, position: &SourcePosition, config: &Node, auth_plugins: &mut AuthPlugins) {
         let hide = config.flag("hide_credentials").unwrap_or(false);
         let policy = json!({"type": "basic", "hide": hide});
         let policy = self.output.share(Kind::Policy, "basic", policy, position);
-        logins.add(vec![policy], config);
-        logins.keys.push("basic-auth");
+        auth_plugins.add(vec![policy], config);
+        auth_plugins.keys.push("basic-auth");
     }
 
     /// Returns whether unauthenticated requests pass, given the plugins' anonymous consumers. Kong
@@ -76,8 +76,8 @@ impl Kong<'_> {
     }
 
     /// Adds the policies that check credentials to the route.
-    pub(super) fn require(&mut self, logins: Logins, rule: &mut Rule) {
-        let Logins { plugins, anonymous, keys, position: Some(position) } = logins else { return };
+    pub(super) fn require(&mut self, auth_plugins: AuthPlugins, rule: &mut Rule) {
+        let AuthPlugins { plugins, anonymous, keys, position: Some(position) } = auth_plugins else { return };
         let Some(allows_anonymous) = self.allows_anonymous(&anonymous) else {
             let text =
                 "the anonymous consumer has groups or plugins. Use the policies `any-of` and `authorize`";
@@ -130,7 +130,7 @@ impl Kong<'_> {
     }
 
     /// Applies the plugins of consumers. A plugin without an equivalent disables the consumer.
-    pub(super) fn plugins_of_consumers(&mut self) {
+    pub(super) fn apply_consumer_plugins(&mut self) {
         for plugin in self.plugins.clone() {
             let Some(consumer) = plugin.consumer() else { continue };
             let position = &plugin.node.position;
@@ -152,8 +152,8 @@ impl Kong<'_> {
                 };
                 let policies = self.limits.values().flatten().filter(is_rate);
                 let policies: Value = policies.map(|policy| (policy.clone(), limits.clone())).collect();
-                let (wish, group) = (format!("{name}-limits"), json!({"policies": policies}));
-                let group = self.output.add(Kind::Group, &wish, group, vec![position.to_string()]);
+                let (preferred_name, group) = (format!("{name}-limits"), json!({"policies": policies}));
+                let group = self.output.add(Kind::Group, &preferred_name, group, vec![position.to_string()]);
                 self.output.edit(Kind::Consumer, &name, |consumer| {
                     // Prepend the group, because the first group with a limit wins.
                     let groups = consumer["groups"].as_array().cloned().unwrap_or_default();

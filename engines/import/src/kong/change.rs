@@ -10,7 +10,7 @@ use crate::{
     field::put,
     node::Node,
     rule::{Headers, Rewrite, Rule},
-    text::{literal, milliseconds, without_expressions},
+    text::{literal, milliseconds, escape_template},
 };
 
 /// Splits `name:value`.
@@ -27,7 +27,7 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> Vec<St
     headers.remove.extend(removed.iter().map(|name| name.to_ascii_lowercase()));
     let mut unknown = Vec::new();
     let mut set = |values: &mut BTreeMap<String, String>, name: String, value: &str, text: String| {
-        match template(value) {
+        match translate_template(value) {
             None => drop(values.insert(name, text)),
             Some(Some(expression)) => drop(values.insert(name, expression)),
             Some(None) => unknown.push(name),
@@ -44,7 +44,7 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> Vec<St
         set(&mut headers.set, name, &value, text);
     }
     for (name, value) in pairs(config, "append", "headers") {
-        set(&mut headers.add, name, &value, without_expressions(&value));
+        set(&mut headers.add, name, &value, escape_template(&value));
     }
     unknown.extend(pairs(config, "rename", "headers").into_iter().map(|(name, _)| name));
     headers.remove.extend(unknown.iter().cloned());
@@ -53,7 +53,7 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> Vec<St
 
 /// Translates a value with a template such as `$(consumer.username)`. Returns `None` if there is no
 /// template, and `Some(None)` if the template has no equivalent.
-fn template(value: &str) -> Option<Option<String>> {
+fn translate_template(value: &str) -> Option<Option<String>> {
     let (before, rest) = value.split_once("$(")?;
     let expression = rest.strip_suffix(')').filter(|_| before.is_empty()).and_then(|name| {
         let name = name.trim();
@@ -68,7 +68,7 @@ fn template(value: &str) -> Option<Option<String>> {
 }
 
 /// True if the plugin changes a part of the message that is not a header.
-fn changes(config: &Node, part: &str) -> bool {
+fn changes_part(config: &Node, part: &str) -> bool {
     let verbs = ["add", "append", "remove", "rename", "replace", "allow"];
     verbs.iter().any(|verb| config.get(verb).is_some_and(|verb| !verb.list(part).is_empty()))
 }
@@ -79,10 +79,10 @@ impl Kong<'_> {
             let text = format!("targets don't get the header `{name}`: its value has no equivalent");
             self.output.report_change(position, text);
         }
-        if changes(config, "body") {
+        if changes_part(config, "body") {
             rule.close(position, "this change of the body: use the policy `transform`");
         }
-        if changes(config, "querystring") {
+        if changes_part(config, "querystring") {
             let removed = config.get("remove").map(|remove| remove.texts("querystring")).unwrap_or_default();
             let added = pairs(config, "add", "querystring").into_iter().map(|(name, value)| {
                 let text = format!("{{request.query[?{}].orValue({})}}", literal(&name), literal(&value));
@@ -115,7 +115,7 @@ impl Kong<'_> {
 
     pub(super) fn change_response(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let unknown = change_headers(config, "response", &mut rule.treatment.response);
-        if !unknown.is_empty() || changes(config, "json") {
+        if !unknown.is_empty() || changes_part(config, "json") {
             self.output
                 .report_change(position, "this change of responses is left out: use the policy `transform`");
         }
@@ -132,7 +132,7 @@ impl Kong<'_> {
             let text = format!("the origin `{wrong}` can't be read. Replace variables before the import");
             return rule.close(position, text);
         }
-        let origins: Vec<Value> = origins.iter().map(|text| origin(text, credentials)).collect();
+        let origins: Vec<Value> = origins.iter().map(|text| translate_origin(text, credentials)).collect();
         let methods = match config.texts("methods") {
             methods if methods.is_empty() => {
                 ["GET", "HEAD", "PUT", "PATCH", "POST", "DELETE", "OPTIONS", "TRACE"]
@@ -218,7 +218,7 @@ impl Kong<'_> {
 }
 
 /// Translates a CORS origin. Kong treats it as a regex if it contains non-URL characters.
-fn origin(text: &str, credentials: bool) -> Value {
+fn translate_origin(text: &str, credentials: bool) -> Value {
     let is_url = |char: char| char.is_ascii_alphanumeric() || ":/.-_[]".contains(char);
     match text {
         // Browsers reject `*` with credentials, so Kong reflects the request's origin.

@@ -6,7 +6,7 @@ use rustls_pki_types::{SubjectPublicKeyInfoDer, pem::PemObject};
 use serde_json::{Value, json};
 use x509_parser::{prelude::FromDer, public_key::PublicKey, x509::SubjectPublicKeyInfo};
 
-use super::{Kong, auth::Logins, identity};
+use super::{Kong, auth::AuthPlugins, identity};
 use crate::{
     SourcePosition,
     node::Node,
@@ -18,7 +18,7 @@ use crate::{
 const SECRET_BYTES_MIN: usize = 32;
 
 impl Kong<'_> {
-    pub(super) fn jwt(&mut self, plugin: &Node, config: &Node, rule: &mut Rule, logins: &mut Logins) {
+    pub(super) fn jwt(&mut self, plugin: &Node, config: &Node, rule: &mut Rule, auth_plugins: &mut AuthPlugins) {
         let position = &plugin.position;
         let root = self.root;
         let consumers = root.list("consumers").iter().flat_map(|consumer| {
@@ -30,7 +30,7 @@ impl Kong<'_> {
             |(consumer, credential)| Some((self.consumers.get(&identity(consumer))?.clone(), credential));
         let credentials: Vec<(String, &Node)> = consumers.filter_map(named).collect();
         if credentials.is_empty() {
-            return self.provider(position, config, rule, logins);
+            return self.provider(position, config, rule, auth_plugins);
         }
         if config.text("key_claim_name").is_some_and(|claim| claim != "iss") {
             return rule
@@ -45,12 +45,12 @@ impl Kong<'_> {
                 Err(reason) => return rule.close(&credential.position, reason),
             }
         }
-        logins.add(policies, config);
+        auth_plugins.add(policies, config);
     }
 
     /// Accepts tokens from the identity provider that the user specified. Many files have no
     /// credentials, because those exist only in Kong's database.
-    fn provider(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule, logins: &mut Logins) {
+    fn provider(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule, auth_plugins: &mut AuthPlugins) {
         let Some(issuer) = self.issuer.clone() else {
             let text = "the file has no `jwt_secrets`. Export it with its consumers, or name your identity provider \
                         with `--issuer URL`";
@@ -61,7 +61,7 @@ impl Kong<'_> {
         );
         self.output.report_change(position, text);
         let policy = self.token_policy(&issuer, config, position);
-        logins.add(vec![self.output.share(Kind::Policy, "jwt", policy, position)], config);
+        auth_plugins.add(vec![self.output.share(Kind::Policy, "jwt", policy, position)], config);
     }
 
     /// Returns the policy for the tokens of one credential.

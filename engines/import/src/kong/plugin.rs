@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::{Kong, auth::Logins, is_named, reference};
+use super::{Kong, auth::AuthPlugins, is_named, reference};
 use crate::{node::Node, rule::Rule};
 
 /// The object that a plugin is attached to.
@@ -115,14 +115,14 @@ impl<'k> Kong<'k> {
                 chosen.insert(plugin.name, *plugin);
             }
         }
-        let mut logins = Logins::default();
+        let mut auth_plugins = AuthPlugins::default();
         for plugin in chosen.into_values() {
-            self.apply(&plugin, rule, &mut logins);
+            self.apply(&plugin, rule, &mut auth_plugins);
         }
-        self.require(logins, rule);
+        self.require(auth_plugins, rule);
     }
 
-    fn apply(&mut self, plugin: &Plugin<'k>, rule: &mut Rule, logins: &mut Logins) {
+    fn apply(&mut self, plugin: &Plugin<'k>, rule: &mut Rule, auth_plugins: &mut AuthPlugins) {
         let config = plugin.config();
         let position = &plugin.node.position;
         match plugin.name {
@@ -140,9 +140,9 @@ impl<'k> Kong<'k> {
                     "`trigger` and `echo` have no equivalent. Use a second route with a condition",
                 );
             }
-            "key-auth" => self.key_auth(position, &config, logins),
-            "basic-auth" => self.basic_auth(position, &config, logins),
-            "jwt" => self.jwt(plugin.node, &config, rule, logins),
+            "key-auth" => self.key_auth(position, &config, auth_plugins),
+            "basic-auth" => self.basic_auth(position, &config, auth_plugins),
+            "jwt" => self.jwt(plugin.node, &config, rule, auth_plugins),
             "acl" => self.acl(position, &config, rule),
             "rate-limiting" => self.rate_limiting(plugin, &config, rule),
             "request-size-limiting" => self.size_limit(position, &config, rule),

@@ -90,7 +90,7 @@ impl<'k> Kong<'k> {
         if rule.treatment.action.is_empty() {
             rule.close(&route.position, "the route has no service in this file");
         }
-        self.by_path(route, service, &rule, &condition)
+        self.build_path_rules(route, service, &rule, &condition)
     }
 
     /// Translates all conditions except the path.
@@ -118,7 +118,7 @@ impl<'k> Kong<'k> {
         condition
     }
 
-    fn by_path(
+    fn build_path_rules(
         &self,
         route: &Node,
         service: Option<&Node>,
@@ -129,7 +129,7 @@ impl<'k> Kong<'k> {
         let is_stripped = route.flag("strip_path") != Some(false);
         let paths = route.texts("paths");
         // A plugin may have replaced the whole path.
-        let keeps_path = rule.treatment.rewrite == Rewrite::None && !rule.treatment.answers();
+        let keeps_path = rule.treatment.rewrite == Rewrite::None && !rule.treatment.responds_directly();
         let joins_segments = route.text("path_handling") == Some("v1") && !base.is_empty() && keeps_path;
         let mut rule = rule.clone();
         if joins_segments
@@ -147,7 +147,7 @@ impl<'k> Kong<'k> {
             return vec![(Priority::new(route, None, self.expects_tilde()), rule)];
         }
         let rules = paths.iter().enumerate().map(|(at, text)| {
-            let mut rule = Rule { is_extra: at > 0, ..rule.clone() };
+            let mut rule = Rule { is_synthetic: at > 0, ..rule.clone() };
             let (is_stripped, base) = if keeps_path { (is_stripped, base.as_str()) } else { (false, "") };
             let (path, rewrite) = match is_regex(text, self.expects_tilde()) {
                 true => regex(text.trim_start_matches('~'), is_stripped, base, &mut rule),
@@ -199,7 +199,7 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
     let covers_all = found.ends_with('$') || found.ends_with(".*") || found.ends_with(".+");
     let (found, rest) = (found.trim_start_matches('^'), text::group("rest"));
     let parts = |regex: String, new: String| {
-        (Path::Regex(regex), Rewrite::Parts(text::without_expressions(base) + &new))
+        (Path::Regex(regex), Rewrite::Parts(text::escape_template(base) + &new))
     };
     match (is_stripped, base.is_empty()) {
         (false, true) => (Path::Regex(whole), Rewrite::None),

@@ -50,7 +50,7 @@ impl Kong<'_> {
         };
         let mut upstream = address.upstream();
         if let Some(balanced) = self.find_upstream(&address.host) {
-            upstream.extend(self.pool(balanced));
+            upstream.extend(self.translate_pool(balanced));
         }
         let tls = upstream.get_mut("tls").and_then(Value::as_object_mut);
         if let Some(tls) = tls {
@@ -106,7 +106,7 @@ impl Kong<'_> {
     }
 
     /// Translates the targets, the balancing and the health checks of an upstream.
-    fn pool(&self, upstream: &Node) -> Map<String, Value> {
+    fn translate_pool(&self, upstream: &Node) -> Map<String, Value> {
         let mut fields = Map::new();
         let own = self
             .root

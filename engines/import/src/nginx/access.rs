@@ -17,7 +17,7 @@ impl<'n> Nginx<'n> {
         if scope.text("satisfy") == "any" && (realm.is_some() || scope.one("auth_request").is_some()) {
             let text = "`satisfy any` accepts an address or a login. Use two routes, or a policy `authorize` with both";
             let position = scope.one("satisfy").map_or(&rule.position, |satisfy| &satisfy.position).clone();
-            rule.close_fully(&position, text);
+            rule.close_without_fallback(&position, text);
         }
         if let Some(realm) = realm {
             let file = scope.text("auth_basic_user_file");
@@ -69,7 +69,7 @@ impl<'n> Nginx<'n> {
                 // An earlier `allow` may contain this range, and would win.
                 ("deny", _) => {
                     let text = "this `deny` follows an `allow`. In a policy `ip`, `deny` always wins";
-                    return rule.close_fully(&directive.position, text);
+                    return rule.close_without_fallback(&directive.position, text);
                 }
                 _ => {}
             }
@@ -102,7 +102,7 @@ impl<'n> Nginx<'n> {
             return rule
                 .close(&request.position, format!("the location `{path}` for `auth_request` is missing"));
         };
-        let url = inner.with_constants(pass.first());
+        let url = inner.expand_constants(pass.first());
         let Some(address) = reply::address(url.split('$').next().unwrap_or_default()) else {
             return rule.close(
                 &pass.position,

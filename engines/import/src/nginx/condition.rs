@@ -55,7 +55,7 @@ impl<'n> Nginx<'n> {
                     if host.as_ref().is_some_and(|host| !rule.patterns().any(|own| host::covers(own, host))) {
                         continue;
                     }
-                    let mut other = Rule { is_extra: true, conditions, ..rule.clone() };
+                    let mut other = Rule { is_synthetic: true, conditions, ..rule.clone() };
                     other.position = block.position.clone();
                     other.name.push_str("-if");
                     other.hosts = host.map_or(other.hosts, |host| vec![host]);

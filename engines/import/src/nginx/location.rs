@@ -52,13 +52,13 @@ enum Kind {
 pub(super) fn is_for_all(rule: &Rule) -> bool {
     let is_any = |condition: &Condition| {
         matches!(&condition.path, Path::Start(path) | Path::Below(path) if path.trim_end_matches('/').is_empty())
-            && condition.has_same_others(&Condition::new(Path::ANY))
+            && condition.equals_except_path(&Condition::new(Path::ANY))
     };
     rule.conditions.iter().any(is_any)
 }
 
 /// Parses the modifier and pattern of a location. Returns `None` for a named location.
-fn kind(location: &Directive) -> Option<(Kind, String)> {
+fn parse_location(location: &Directive) -> Option<(Kind, String)> {
     let text = location.arguments.join(" ");
     let rest = |modifier: &str| Some(text.strip_prefix(modifier)?.trim_start().to_owned());
     let insensitive = || Some((Kind::Regex { ignores_case: true }, rest("~*")?));
@@ -78,14 +78,14 @@ impl<'n> Nginx<'n> {
             self.reply(reply, &mut whole, scope);
         }
         let mut rules = self.rewrites(&mut whole, &bare, &Path::ANY, scope);
-        if whole.treatment.answers() || scope.own_one("return").is_some() {
+        if whole.treatment.responds_directly() || scope.own_one("return").is_some() {
             rules.push(whole);
             return rules;
         }
         let base = Rule { problems: whole.problems, ..base.clone() };
         let mut found = Vec::new();
         self.collect(server, "", &base, scope, &mut found);
-        close_unclear(&mut found);
+        close_ambiguous_prefixes(&mut found);
         found.sort_by_key(|location| location.rank);
         rules.extend(found.into_iter().map(|location| location.rule));
         rules
@@ -101,7 +101,7 @@ impl<'n> Nginx<'n> {
         found: &mut Vec<RankedRule>,
     ) {
         for location in block.block.iter().filter(|directive| directive.name == "location") {
-            let Some((kind, text)) = kind(location) else { continue };
+            let Some((kind, text)) = parse_location(location) else { continue };
             let mut rule = base.clone();
             rule.position = location.position.clone();
             let name = text::name(&text);
@@ -123,7 +123,7 @@ impl<'n> Nginx<'n> {
             self.content(location, &mut rule, &inner);
             rules.extend(self.rewrites(&mut rule, &bare, &path, &inner));
             if let (Path::Start(start), true) = (&path, is_proxied(location)) {
-                self.add_slash(block, start, &rule, found);
+                self.add_slash_redirect(block, start, &rule, found);
             }
             if matches!(path, Path::Start(_)) {
                 // Nested locations take precedence over their parent.
@@ -142,15 +142,15 @@ impl<'n> Nginx<'n> {
     }
 
     /// nginx redirects `/a` to `/a/` if a location `/a/` forwards requests.
-    fn add_slash(&self, block: &Directive, start: &str, rule: &Rule, found: &mut Vec<RankedRule>) {
+    fn add_slash_redirect(&self, block: &Directive, start: &str, rule: &Rule, found: &mut Vec<RankedRule>) {
         let path = start.trim_end_matches('/');
         let is_same = |location: &Directive| {
-            kind(location).is_some_and(|(kind, text)| !matches!(kind, Kind::Regex { .. }) && text == path)
+            parse_location(location).is_some_and(|(kind, text)| !matches!(kind, Kind::Regex { .. }) && text == path)
         };
         if path.is_empty() || path == start || block.all("location").any(is_same) {
             return;
         }
-        let mut redirect = Rule { is_extra: true, ..rule.clone() };
+        let mut redirect = Rule { is_synthetic: true, ..rule.clone() };
         redirect.name.push_str("-slash");
         redirect.conditions = vec![Condition::new(Path::Exact(path.to_owned()))];
         redirect.problems.clear();
@@ -171,7 +171,7 @@ impl<'n> Nginx<'n> {
 /// Closes ambiguous prefixes below a [`Class::Final`] location. Such a prefix beats that location,
 /// but loses to the server's regexes. No linear order can express both, so the prefix is closed if
 /// the server has regex locations.
-fn close_unclear(found: &mut [RankedRule]) {
+fn close_ambiguous_prefixes(found: &mut [RankedRule]) {
     let has_regex = found.iter().any(|location| location.rank.0 == Class::Regex);
     let finals = found.iter().filter(|location| location.rank.0 == Class::Final);
     let finals: Vec<(String, bool)> =
@@ -198,7 +198,7 @@ fn close_unclear(found: &mut [RankedRule]) {
 
 /// True if `location` is a regex whose paths are all matched by `outer`.
 fn is_within(location: &Directive, outer: &Path) -> bool {
-    let Some((Kind::Regex { ignores_case }, text)) = kind(location) else { return false };
+    let Some((Kind::Regex { ignores_case }, text)) = parse_location(location) else { return false };
     pattern::whole(&text, ignores_case).is_some_and(|whole| outer.covers(&Path::Regex(whole)))
 }
 

@@ -12,7 +12,7 @@ use crate::{
 /// Directives that proxy over protocols other than HTTP.
 const OTHER_PROTOCOLS: [&str; 4] = ["fastcgi_pass", "uwsgi_pass", "scgi_pass", "memcached_pass"];
 /// The advice for features that need a web server.
-const KEEP: &str = "Run a web server for it as an upstream, or import again with `--old-gateway URL`";
+const WEB_SERVER_ADVICE: &str = "Run a web server for it as an upstream, or import again with `--old-gateway URL`";
 
 /// Returns the location with a name such as `@app`.
 fn find_named_location<'n>(name: &str, scope: &Scope<'n>) -> Option<&'n Directive> {
@@ -26,7 +26,7 @@ pub(super) fn has_own_path(scope: &Scope<'_>) -> bool {
     let Some(pass) = scope.own_one("proxy_pass").filter(|pass| pass.first().contains('$')) else {
         return false;
     };
-    let url = scope.with_constants(pass.first());
+    let url = scope.expand_constants(pass.first());
     url.split_once("://").is_some_and(|(_, rest)| rest.contains(['/', '$']))
 }
 
@@ -38,7 +38,7 @@ impl<'n> Nginx<'n> {
         }
         if scope.own_one("internal").is_some() {
             // An `internal` location is not reachable by clients.
-            rule.is_extra = true;
+            rule.is_synthetic = true;
             rule.treatment.action = Map::from_iter([("respond".to_owned(), json!({"status": 404}))]);
             return;
         }
@@ -63,7 +63,7 @@ impl<'n> Nginx<'n> {
         if let Some(pass) = own("proxy_pass").or_else(|| own("grpc_pass")) {
             self.pass(pass, rule, scope);
         } else if let Some(pass) = OTHER_PROTOCOLS.iter().find_map(|name| own(name)) {
-            rule.close(&pass.position, format!("`{}` does not speak HTTP. {KEEP}", pass.name));
+            rule.close(&pass.position, format!("`{}` does not speak HTTP. {WEB_SERVER_ADVICE}", pass.name));
         } else if own("stub_status").is_some() {
             rule.close(&location.position, "nodes have metrics of their own, at `/metrics` of the admin API");
         } else if let Some(files) = own("try_files") {
@@ -72,15 +72,15 @@ impl<'n> Nginx<'n> {
             if let Some(pass) = named.and_then(|named| named.all("proxy_pass").last()) {
                 self.pass(pass, rule, scope);
             }
-            rule.close(&files.position, format!("nginx looks for files first. {KEEP}"));
+            rule.close(&files.position, format!("nginx looks for files first. {WEB_SERVER_ADVICE}"));
         } else if rule.treatment.action.is_empty() {
-            rule.close(&location.position, format!("nginx serves files here. {KEEP}"));
+            rule.close(&location.position, format!("nginx serves files here. {WEB_SERVER_ADVICE}"));
         }
     }
 
     /// Translates `proxy_pass` and similar directives.
     fn pass(&mut self, pass: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
-        let url = scope.with_constants(pass.first());
+        let url = scope.expand_constants(pass.first());
         let (without_query, keeps_query) = reply::without_query(&url);
         let server = ["$request_uri", "$uri"].iter().find_map(|path| without_query.strip_suffix(path));
         let address = reply::address(server.unwrap_or(without_query));
@@ -101,7 +101,7 @@ impl<'n> Nginx<'n> {
         rule.treatment.rewrite = match (&rule.conditions[0].path.clone(), address.path.as_str()) {
             (_, "") => Rewrite::None,
             (condition, path) if path.contains('$') => {
-                let parts = text::with_groups(path).filter(|_| condition.is_regex());
+                let parts = text::translate_replacement(path).filter(|_| condition.is_regex());
                 parts.map(Rewrite::Parts).unwrap_or_else(|| {
                     rule.close(
                         &pass.position,
@@ -149,7 +149,7 @@ impl<'n> Nginx<'n> {
         rule.treatment.host = Some(address.authority());
         for header in scope.all("proxy_set_header").into_iter().chain(scope.all("grpc_set_header")) {
             let name = header.first().to_ascii_lowercase();
-            let value = scope.with_constants(header.arguments.get(1).map_or("", String::as_str));
+            let value = scope.expand_constants(header.arguments.get(1).map_or("", String::as_str));
             if name == "host" {
                 let is_client = ["$host", "$http_host", "$host:$server_port", "$http_host:$server_port"];
                 rule.treatment.host = match value.as_str() {

@@ -13,9 +13,9 @@ use crate::{
 };
 
 /// Variables for the path of the request.
-const SAME_PATHS: [&str; 2] = ["$request_uri", "$uri"];
+const PATH_VARIABLES: [&str; 2] = ["$request_uri", "$uri"];
 /// Variables for the host of the request.
-const SAME_HOSTS: [&str; 3] = ["$host", "$http_host", "$ssl_server_name"];
+const HOST_VARIABLES: [&str; 3] = ["$host", "$http_host", "$ssl_server_name"];
 
 /// The parts of a URL in a redirect.
 struct Target<'t> {
@@ -28,14 +28,14 @@ impl<'t> Target<'t> {
     fn parse(url: &'t str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let end =
-            rest.find(['/', '?']).or_else(|| SAME_PATHS.iter().filter_map(|path| rest.find(path)).min());
+            rest.find(['/', '?']).or_else(|| PATH_VARIABLES.iter().filter_map(|path| rest.find(path)).min());
         let (host, path) = rest.split_at(end.unwrap_or(rest.len()));
         let scheme = match scheme {
             "$scheme" => None,
             "http" | "https" => Some(scheme),
             _ => return None,
         };
-        let host = if SAME_HOSTS.contains(&host) { None } else { Some(host) };
+        let host = if HOST_VARIABLES.contains(&host) { None } else { Some(host) };
         Some(Self { scheme, host, path })
     }
 }
@@ -66,7 +66,7 @@ pub(super) fn answer(reply: &Directive) -> Option<(u16, String)> {
 pub(super) fn is_to_https(reply: &Directive) -> bool {
     let Some((_, url)) = answer(reply) else { return false };
     let target = Target::parse(without_query(&url).0);
-    target.is_some_and(|to| to.scheme == Some("https") && to.host.is_none() && SAME_PATHS.contains(&to.path))
+    target.is_some_and(|to| to.scheme == Some("https") && to.host.is_none() && PATH_VARIABLES.contains(&to.path))
 }
 
 impl Nginx<'_> {
@@ -86,7 +86,7 @@ impl Nginx<'_> {
             self.output.report_change(&reply.position, text);
             status = 403;
         }
-        let text = scope.with_constants(&text);
+        let text = scope.expand_constants(&text);
         let is_redirect = matches!(status, 301 | 302 | 303 | 307 | 308);
         let action = match (is_redirect, text.contains('$')) {
             (true, false) => Some(("respond", json!({"status": status, "headers": {"location": text}}))),
@@ -104,7 +104,7 @@ impl Nginx<'_> {
         for header in scope.all("add_header") {
             let [name, text, ..] = &header.arguments[..] else { continue };
             let name = name.to_ascii_lowercase();
-            match value::translate(&scope.with_constants(text)) {
+            match value::translate(&scope.expand_constants(text)) {
                 _ if name == "content-length" => {}
                 Some(text) => drop(rule.treatment.response.set.insert(name, text)),
                 None => {
@@ -146,18 +146,18 @@ fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
         redirect["host"] = json!(host.to_ascii_lowercase());
         put(&mut redirect, "port", (port > 0).then_some(port));
     }
-    if SAME_PATHS.contains(&path) {
+    if PATH_VARIABLES.contains(&path) {
         return Some(redirect);
     }
-    let before = SAME_PATHS.iter().find_map(|same| path.strip_suffix(same));
+    let before = PATH_VARIABLES.iter().find_map(|same| path.strip_suffix(same));
     let full = match (before, &mut rule.conditions[..]) {
         // The redirect prepends a prefix to the request path.
         (Some(before), [condition]) if path::is_normal(before) && !before.contains('$') => {
             condition.path = Path::Regex(format!("(?<path>{})", condition.path.to_regex()));
-            text::without_expressions(before.trim_end_matches('/')) + &text::group("path")
+            text::escape_template(before.trim_end_matches('/')) + &text::group("path")
         }
         (None, _) if path.is_empty() => "/".to_owned(),
-        (None, [condition]) if condition.path.is_regex() || !path.contains('$') => text::with_groups(path)?,
+        (None, [condition]) if condition.path.is_regex() || !path.contains('$') => text::translate_replacement(path)?,
         _ => return None,
     };
     redirect["path"] = json!({"full": full});

@@ -9,13 +9,13 @@ use crate::{
 };
 
 /// Expressions that match every path.
-const FOR_ALL: [&str; 12] =
+const MATCH_ALL_REGEXES: [&str; 12] =
     ["^", "^/", "^.*$", ".*", "^/(.*)$", "^/(.*)", "/(.*)", "^/?(.*)$", "^(.*)$", "^(.*)", "(.*)", "^(/.*)$"];
 const ADVICE: &str = "this `rewrite` has no equivalent. Use `request.path` or `redirect` of a route";
 
 /// True if the expression of a `rewrite` matches every path.
 pub(super) fn is_for_all(rewrite: &Directive) -> bool {
-    FOR_ALL.contains(&rewrite.first())
+    MATCH_ALL_REGEXES.contains(&rewrite.first())
 }
 
 /// Returns the status and URL of a redirecting `rewrite`. The URL ends with `$is_args$args` if the
@@ -50,14 +50,14 @@ fn matching_paths(found: &str, location: &Path) -> Option<Path> {
 }
 
 /// A `rewrite` that replaces a prefix, such as `^/a/(.*)$ /b/$1`.
-struct Prefixes<'r> {
+struct PrefixRewrite<'r> {
     old: &'r str,
     new: &'r str,
     /// True if the expression matches only paths below the old prefix.
     needs_slash: bool,
 }
 
-impl<'r> Prefixes<'r> {
+impl<'r> PrefixRewrite<'r> {
     fn parse(found: &'r str, to: &'r str) -> Option<Self> {
         // Matching pairs of a regex suffix and a replacement suffix.
         const ENDS: [(&str, &str); 6] = [
@@ -116,11 +116,11 @@ fn new_path(rewrite: &Directive, location: &Path) -> Option<(Path, Rewrite, bool
     if flag != "break" || to.ends_with('?') {
         return None;
     }
-    if let Some((path, change)) = Prefixes::parse(found, to).and_then(|prefixes| prefixes.within(location)) {
+    if let Some((path, change)) = PrefixRewrite::parse(found, to).and_then(|prefixes| prefixes.within(location)) {
         let is_all = path == *location || path.is_regex();
         return Some((path, change, is_all));
     }
-    let parts = Rewrite::Parts(text::with_groups(to)?);
+    let parts = Rewrite::Parts(text::translate_replacement(to)?);
     if is_for_all(rewrite) && !to.contains('$') {
         return Some((location.clone(), parts, true));
     }
@@ -159,7 +159,7 @@ impl Nginx<'_> {
                 }
                 Some((other, false)) => {
                     let name = format!("{}-rewrite", other.name);
-                    rules.push(Rule { name, position: rewrite.position.clone(), is_extra: true, ..other });
+                    rules.push(Rule { name, position: rewrite.position.clone(), is_synthetic: true, ..other });
                 }
                 None => {
                     rule.close(&rewrite.position, ADVICE);

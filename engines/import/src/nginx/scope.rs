@@ -58,7 +58,7 @@ impl<'d> Scope<'d> {
     }
 
     /// Expands the variables to which `set` assigns a constant.
-    pub(super) fn with_constants(&self, text: &str) -> String {
+    pub(super) fn expand_constants(&self, text: &str) -> String {
         let mut text = text.to_owned();
         // The last `set` wins, and its value may refer to variables that were set earlier.
         let directives = self.blocks().flat_map(|block| block.iter().rev());

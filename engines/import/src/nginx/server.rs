@@ -179,7 +179,7 @@ impl<'n> Server<'n> {
     }
 
     /// True if requests that match no route of `other` would fall through to this server.
-    fn takes_rest_of(&self, other: &Self) -> bool {
+    fn is_fallback_for(&self, other: &Self) -> bool {
         let covers =
             |host: &String| self.hosts.iter().any(|wider| wider != host && host::covers(wider, host));
         !other.hosts.is_empty() && (self.hosts.is_empty() || other.hosts.iter().any(covers))
@@ -250,10 +250,10 @@ impl<'n> Nginx<'n> {
             };
             rules.retain(|rule| !location::is_for_all(rule) && !is_redirect(rule));
         } else if !rules.iter().any(location::is_for_all)
-            && all.iter().any(|other| other.takes_rest_of(server))
+            && all.iter().any(|other| other.is_fallback_for(server))
         {
             // Unmatched requests must not fall through to other servers.
-            let mut rest = Rule { is_extra: true, ..base };
+            let mut rest = Rule { is_synthetic: true, ..base };
             rest.name.push_str("-rest");
             rest.treatment.action = Map::from_iter([("respond".to_owned(), json!({"status": 404}))]);
             rules.push(rest);

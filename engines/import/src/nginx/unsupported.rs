@@ -4,7 +4,7 @@ use super::{Nginx, Scope};
 use crate::rule::Rule;
 
 /// Directives that can be dropped without breaking a route, each with a suggested replacement.
-const LEFT_OUT: [(&str, &str); 13] = [
+const DROPPED_DIRECTIVES: [(&str, &str); 13] = [
     ("error_page", "Use the policy `error-pages`"),
     ("proxy_cache", "Use the policy `cache`"),
     ("proxy_redirect", "Use `response.public_urls` of the route"),
@@ -20,7 +20,7 @@ const LEFT_OUT: [(&str, &str); 13] = [
     ("add_after_body", "Texts can't be added to responses"),
 ];
 /// Directives that close a route, because they change the upstream request or restrict access.
-const CLOSING: [(&str, &str); 7] = [
+const CLOSING_DIRECTIVES: [(&str, &str); 7] = [
     ("proxy_method", "Let the target accept the client's method"),
     ("proxy_set_body", "Use the policy `transform`"),
     ("more_set_input_headers", "Use `request.headers` of the route"),
@@ -34,12 +34,12 @@ impl Nginx<'_> {
     /// Reports dropped directives, and closes the rule if it depends on an unsupported one.
     pub(super) fn report_unsupported(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         let used = |name| scope.one(name).filter(|directive| !matches!(directive.first(), "off" | "default"));
-        for (name, advice) in LEFT_OUT {
+        for (name, advice) in DROPPED_DIRECTIVES {
             if let Some(directive) = used(name) {
                 self.output.report_change(&directive.position, format!("`{name}` is left out. {advice}"));
             }
         }
-        for (name, advice) in CLOSING {
+        for (name, advice) in CLOSING_DIRECTIVES {
             if let Some(directive) = used(name) {
                 rule.close(&directive.position, format!("`{name}` has no equivalent. {advice}"));
             }

@@ -49,7 +49,7 @@ impl Nginx<'_> {
             directive.name == "upstream" && directive.first().eq_ignore_ascii_case(&address.host)
         });
         if let Some(group) = group {
-            upstream.extend(self.pool(group));
+            upstream.extend(self.translate_pool(group));
         }
         if let Some(tls) = upstream.get_mut("tls").and_then(Value::as_object_mut) {
             if scope.is_on("proxy_ssl_verify") {
@@ -76,7 +76,7 @@ impl Nginx<'_> {
     }
 
     /// Translates an `upstream` block.
-    fn pool(&mut self, group: &Directive) -> Map<String, Value> {
+    fn translate_pool(&mut self, group: &Directive) -> Map<String, Value> {
         let mut fields = Map::new();
         let mut targets = Vec::new();
         for server in group.all("server").filter(|server| !server.has("down")) {

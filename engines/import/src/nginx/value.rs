@@ -1,12 +1,12 @@
 //! Values with variables.
 
-use crate::text::without_expressions;
+use crate::text::escape_template;
 
 /// Translates a value to a template with expressions. Returns `None` if a variable has no
 /// equivalent.
 pub(super) fn translate(value: &str) -> Option<String> {
     if !value.contains('$') {
-        return Some(without_expressions(value));
+        return Some(escape_template(value));
     }
     let mut text = String::new();
     let mut rest = value;

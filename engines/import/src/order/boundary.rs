@@ -27,22 +27,22 @@ pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
                 rules[at].conditions[index].path = Path::ANY;
             } else if base == *start {
                 rules[at].conditions[index].path = Path::Below(base.clone());
-                keep_longer(rules, at, with_path(Path::Longer(base)), output);
+                handle_partial_segments(rules, at, with_path(Path::Longer(base)), output);
             } else {
                 rules[at].conditions[index].path = Path::Inside(base.clone());
-                keep_exact(rules, at, &with_path(Path::Exact(base)), output);
+                preserve_exact_path(rules, at, &with_path(Path::Exact(base)), output);
             }
         }
     }
 }
 
 /// Handles the partial-segment matches of the old rule, such as `/ab` for `/a`.
-fn keep_longer(rules: &mut Vec<Rule>, at: usize, longer: Condition, output: &mut Output) {
-    let next = next(rules, at, &longer);
+fn handle_partial_segments(rules: &mut Vec<Rule>, at: usize, longer: Condition, output: &mut Output) {
+    let next = find_next_overlap(rules, at, &longer);
     let is_taken_alike = next.is_some_and(|(next, index)| {
         let (next, condition) = (&rules[next], &rules[next].conditions[index]);
         let has_paths = condition.path == Path::ANY || condition.path.covers(&longer.path);
-        next.treats_alike(&rules[at]) && has_paths && takes_the_rest(next, condition, &rules[at], &longer)
+        next.treats_alike(&rules[at]) && has_paths && covers_except_path(next, condition, &rules[at], &longer)
     });
     let next = next.map(|(next, _)| &rules[next]);
     let replaces_prefix = matches!(rules[at].rewrite(), Rewrite::Prefix(_));
@@ -70,7 +70,7 @@ fn keep_longer(rules: &mut Vec<Rule>, at: usize, longer: Condition, output: &mut
 
 /// The old prefix `/a/` does not match `/a`, but a Phalanx prefix does. So the rules that used to
 /// match `/a` get an exact condition for it.
-fn keep_exact(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut Output) {
+fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut Output) {
     let rule = rules[at].clone();
     let mut others: Vec<&Rule> = rules.iter().filter(|other| is_for_same_host(&rule, other)).collect();
     others.sort_by_key(|other| other.rank);
@@ -91,7 +91,7 @@ fn keep_exact(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut 
             copy.hosts = shared.filter(|host| *host != host::ANY).map(str::to_owned).collect();
             copies.push(copy);
         }
-        is_taken = takes_the_rest(other, condition, &rule, exact);
+        is_taken = covers_except_path(other, condition, &rule, exact);
         if is_taken {
             break;
         }
@@ -104,9 +104,9 @@ fn keep_exact(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut 
 
 /// True if `wider` covers all hosts of `rule`, and `condition` is no stricter than `wanted`,
 /// ignoring the path.
-fn takes_the_rest(wider: &Rule, condition: &Condition, rule: &Rule, wanted: &Condition) -> bool {
+fn covers_except_path(wider: &Rule, condition: &Condition, rule: &Rule, wanted: &Condition) -> bool {
     rule.patterns().all(|host| wider.patterns().any(|wider| host::covers(wider, host)))
-        && (condition.has_same_others(wanted) || condition.has_same_others(&Condition::new(Path::ANY)))
+        && (condition.equals_except_path(wanted) || condition.equals_except_path(&Condition::new(Path::ANY)))
 }
 
 fn is_for_same_host(one: &Rule, other: &Rule) -> bool {
@@ -114,7 +114,7 @@ fn is_for_same_host(one: &Rule, other: &Rule) -> bool {
 }
 
 /// Returns the indexes of the next rule after `at` and of its condition that overlaps `condition`.
-fn next(rules: &[Rule], at: usize, condition: &Condition) -> Option<(usize, usize)> {
+fn find_next_overlap(rules: &[Rule], at: usize, condition: &Condition) -> Option<(usize, usize)> {
     let others = rules.iter().enumerate();
     let others =
         others.filter(|(_, other)| other.rank > rules[at].rank && is_for_same_host(&rules[at], other));

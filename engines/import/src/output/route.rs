@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The status of closed routes.
-const CLOSED: u16 = 501;
+const CLOSED_ROUTE_STATUS: u16 = 501;
 
 impl Output {
     /// Adds a route for each rule. [`crate::order::settle`] must have sorted them.
@@ -30,7 +30,7 @@ impl Output {
     }
 
     fn add_rule(&mut self, mut rule: Rule) {
-        if !rule.is_extra {
+        if !rule.is_synthetic {
             self.routes += 1;
             self.closed += usize::from(!rule.problems.is_empty());
         }
@@ -40,8 +40,8 @@ impl Output {
             let policy = json!({"type": "authorize", "deny": deny});
             let comment =
                 format!("Requests that another route took before, although they fit `{}`.", rule.name);
-            let wish = format!("{}-not", rule.name);
-            rule.treatment.policies.push(self.add(Kind::Policy, &wish, policy, vec![comment]));
+            let preferred_name = format!("{}-not", rule.name);
+            rule.treatment.policies.push(self.add(Kind::Policy, &preferred_name, policy, vec![comment]));
         }
         let mut comments = vec![rule.position.to_string()];
         comments.append(&mut rule.notes);
@@ -84,7 +84,7 @@ impl Output {
         }
         let old = self.options.old_gateway.as_deref().and_then(Address::parse);
         let policies = action.remove("policies");
-        let field = match old.filter(|_| !rule.problems.iter().any(|problem| problem.needs_client)) {
+        let field = match old.filter(|_| !rule.problems.iter().any(|problem| problem.needs_client_address)) {
             Some(old) => {
                 let name = match self.get(Kind::Upstream, "old-gateway") {
                     Some(_) => "old-gateway".to_owned(),
@@ -109,7 +109,7 @@ impl Output {
             }
             None => {
                 route.extend(policies.map(|policies| ("policies".to_owned(), policies)));
-                route.insert("respond".to_owned(), json!({"status": CLOSED, "body": "Not available yet.\n"}));
+                route.insert("respond".to_owned(), json!({"status": CLOSED_ROUTE_STATUS, "body": "Not available yet.\n"}));
                 "respond"
             }
         };
@@ -151,7 +151,7 @@ fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
     };
     request.extend(path.map(|path| ("path".to_owned(), path)));
     // Routes that respond directly send no upstream request.
-    if !request.is_empty() && !treatment.answers() {
+    if !request.is_empty() && !treatment.responds_directly() {
         fields.insert("request".to_owned(), Value::Object(request));
     }
     if let Some(headers) = treatment.response.to_json() {

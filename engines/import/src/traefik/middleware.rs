@@ -11,7 +11,7 @@ use crate::{
     field::put,
     node::Node,
     rule::{Headers, Rule},
-    text::{burst, milliseconds, without_expressions},
+    text::{burst, milliseconds, escape_template},
 };
 
 /// The option that finds the client's address behind proxies, with its replacement.
@@ -189,7 +189,7 @@ impl Traefik<'_> {
                 match value.as_text().unwrap_or_default() {
                     "" => headers.remove.push(name.to_owned()),
                     host if name == "host" => treatment.host = Some(host.to_ascii_lowercase()),
-                    value => drop(headers.set.insert(name.to_owned(), without_expressions(value))),
+                    value => drop(headers.set.insert(name.to_owned(), escape_template(value))),
                 }
             }
         }
@@ -221,7 +221,7 @@ impl Traefik<'_> {
             ("permissionspolicy", "permissions-policy"),
         ] {
             if let Some(value) = config.text(field) {
-                set(name, without_expressions(value));
+                set(name, escape_template(value));
             }
         }
         if config.flag("sslredirect") == Some(true) {
