@@ -100,9 +100,9 @@ impl Tool {
 
 /// Installs the tools that are missing, and sets the environment of `sh` so that commands find them.
 pub(crate) fn install(sh: &Shell, tools: &[Tool]) -> Result<()> {
-    sh.create_dir(folder().join("bin"))?;
+    sh.create_dir(tools_dir().join("bin"))?;
     // Make a concurrent xtask wait, so that it does not use a partial installation.
-    let lock = File::create(folder().join("lock"))?;
+    let lock = File::create(tools_dir().join("lock"))?;
     lock.lock()?;
     set_environment(sh)?;
     for tool in tools {
@@ -117,12 +117,12 @@ pub(crate) fn can_install_helm(sh: &Shell) -> bool {
 }
 
 /// Returns the directory in which tools are installed.
-fn folder() -> PathBuf {
+fn tools_dir() -> PathBuf {
     crate::target_dir().join("tools")
 }
 
 fn set_environment(sh: &Shell) -> Result<()> {
-    let tools = folder();
+    let tools = tools_dir();
     prepend(sh, "PATH", &[tools.join("bin"), tools.join("python/bin")])?;
     sh.set_var("PYTHONPATH", tools.join("python"));
     // Python would write its bytecode into the checkout.
@@ -182,7 +182,7 @@ fn file_name(path: &str) -> &str {
 
 /// Makes a program available in `PATH`.
 fn link(program: &Path) -> Result<()> {
-    let link = folder().join("bin").join(program.file_name().context("a program has a name")?);
+    let link = tools_dir().join("bin").join(program.file_name().context("a program has a name")?);
     if link.read_link().is_ok_and(|target| target == program) {
         return Ok(());
     }
@@ -192,7 +192,7 @@ fn link(program: &Path) -> Result<()> {
 }
 
 fn announce(what: &str, source: &str) {
-    eprintln!("Installing {what} from {source} into {}", folder().display());
+    eprintln!("Installing {what} from {source} into {}", tools_dir().display());
 }
 
 fn conda(sh: &Shell, package: &str, version: &str, program: &str) -> Result<()> {
@@ -200,7 +200,7 @@ fn conda(sh: &Shell, package: &str, version: &str, program: &str) -> Result<()> 
         bail!("neither {program} nor micromamba is in PATH: install one of them");
     }
     announce(&format!("{package} {version}"), "conda-forge");
-    let (root, prefix) = (folder().join("conda"), folder().join("conda").join(package));
+    let (root, prefix) = (tools_dir().join("conda"), tools_dir().join("conda").join(package));
     let options = ["--quiet", "--yes", "--override-channels", "--channel", "conda-forge"];
     cmd!(sh, "micromamba create {options...} --root-prefix {root} --prefix {prefix} {package}={version}")
         .quiet()
@@ -210,7 +210,7 @@ fn conda(sh: &Shell, package: &str, version: &str, program: &str) -> Result<()> 
 
 fn cargo_install(sh: &Shell, name: &str, version: &str, options: &[&str]) -> Result<()> {
     announce(&format!("{name} {version}, which takes a few minutes to compile,"), "crates.io");
-    let root = folder();
+    let root = tools_dir();
     // A debug build is enough, because these tools mostly wait for other programs.
     cmd!(sh, "cargo install --quiet --locked --force --debug --root {root} {options...} {name}@{version}")
         .env("CARGO_PROFILE_DEV_DEBUG", "false")
@@ -224,7 +224,7 @@ fn pip(sh: &Shell) -> Result<()> {
         debian::unpack(sh, &["python3-minimal", "python3"])?;
         link(&debian::find("usr/bin/python3")?)?;
     }
-    let packages = folder().join("python");
+    let packages = tools_dir().join("python");
     // Compiled packages work with one version of Python only.
     let version = cmd!(sh, "python3 --version").read()?;
     let (stamp, wanted) = (packages.join("installed"), version + &sh.read_file("tests/requirements.txt")?);

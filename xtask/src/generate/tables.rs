@@ -67,7 +67,7 @@ impl<'d> Tables<'d> {
         for (name, description) in items(&types["enum"]).zip(items(&types["markdownEnumDescriptions"])) {
             let (name, description) = (text(name), text(description).replace('\n', " "));
             let summary = description.split(". ").next().unwrap_or_default();
-            table.push_str(&row(&[&format!("[`{name}`](#{name})"), &phrase(summary)]));
+            table.push_str(&row(&[&format!("[`{name}`](#{name})"), &to_cell_style(summary)]));
         }
         table
     }
@@ -82,7 +82,7 @@ impl<'d> Tables<'d> {
                 ["name", "flag", "variable", "help"].map(|key| text(&setting[key]));
             let (meaning, default) = split_default(help);
             let names = [format!("`{name}`"), format!("`--{flag}`"), format!("`{variable}`")];
-            table.push_str(&row(&[&names[0], &names[1], &names[2], &default, &phrase(meaning)]));
+            table.push_str(&row(&[&names[0], &names[1], &names[2], &default, &to_cell_style(meaning)]));
             self.listed.insert(name);
         }
         Ok(table)
@@ -104,7 +104,7 @@ impl<'d> Tables<'d> {
                 let labels = items(&metric["labels"]).map(text).collect::<Vec<_>>().join(",");
                 let cell =
                     if labels.is_empty() { format!("`{name}`") } else { format!("`{name}{{{labels}}}`") };
-                table.push_str(&row(&[&cell, &phrase(text(&metric["help"]))]));
+                table.push_str(&row(&[&cell, &to_cell_style(text(&metric["help"]))]));
             }
         }
         self.listed.extend(in_table);
@@ -148,7 +148,7 @@ fn split_default(help: &str) -> (&str, String) {
 
 /// Formats a sentence for a table cell: no final period, and a lower-case first letter unless it
 /// begins with an abbreviation.
-fn phrase(sentence: &str) -> String {
+fn to_cell_style(sentence: &str) -> String {
     let mut phrase = sentence.trim_end_matches('.').to_owned();
     if matches!(phrase.as_bytes(), [b'A'..=b'Z', b'a'..=b'z' | b' ', ..]) {
         phrase[..1].make_ascii_lowercase();

@@ -8,11 +8,11 @@ use std::{path::PathBuf, sync::Once};
 use anyhow::{Context, Result, ensure};
 use xshell::{Cmd, Shell, cmd};
 
-use super::{announce, folder, is_in_path, prepend};
+use super::{announce, tools_dir, is_in_path, prepend};
 
 /// Returns the directory into which packages are unpacked, instead of `/`.
 fn root() -> PathBuf {
-    folder().join("debian")
+    tools_dir().join("debian")
 }
 
 /// Tells the unpacked programs where their libraries, modules and fonts are.
@@ -25,8 +25,8 @@ pub(super) fn set_environment(sh: &Shell) -> Result<()> {
     sh.set_var("PHALANX_NGINX_MODULES", root.join("usr/lib/nginx/modules"));
     sh.set_var("LUA_PATH", root.join("usr/share/lua/5.1/?.lua;;"));
     sh.set_var("LUA_CPATH", libraries.join("lua/5.1/?.so;;"));
-    let fonts = folder().join("fonts.conf");
-    let (unpacked, cache) = (root.join("usr/share/fonts"), folder().join("font-cache"));
+    let fonts = tools_dir().join("fonts.conf");
+    let (unpacked, cache) = (root.join("usr/share/fonts"), tools_dir().join("font-cache"));
     let folders = format!("<dir>/usr/share/fonts</dir><dir>{}</dir>", unpacked.display());
     sh.write_file(
         &fonts,
@@ -41,7 +41,7 @@ pub(super) fn find(path: &str) -> Result<PathBuf> {
     // Some packages of Debian 12 have `bin` in place of `usr/bin`.
     let candidates = [path, path.trim_start_matches("usr/")].map(|path| root().join(path));
     candidates.into_iter().find(|path| path.exists()).with_context(|| {
-        format!("the Debian packages have no {path}: delete {}, and try again", folder().display())
+        format!("the Debian packages have no {path}: delete {}, and try again", tools_dir().display())
     })
 }
 
@@ -71,7 +71,7 @@ fn stamp(package: &str) -> PathBuf {
 fn download(sh: &Shell, packages: &[&str], dependencies: &[&str]) -> Result<()> {
     let more = if dependencies.is_empty() { "" } else { " (with dependencies)" };
     announce(&(packages.join(", ") + more), "Debian");
-    let (root, downloads) = (root(), folder().join("apt/downloads"));
+    let (root, downloads) = (root(), tools_dir().join("apt/downloads"));
     sh.remove_path(&downloads)?;
     let _inside = sh.push_dir(sh.create_dir(&downloads)?);
     apt(sh, packages)?.args(["download", "-qq"]).args(packages).args(dependencies).run()?;
@@ -93,7 +93,7 @@ fn apt<'a>(sh: &'a Shell, packages: &[&str]) -> Result<Cmd<'a>> {
         is_in_path(sh, "apt-get"),
         "it comes from the Debian packages {packages}, but there is no apt-get"
     );
-    let state = folder().join("apt");
+    let state = tools_dir().join("apt");
     sh.create_dir(state.join("lists/partial"))?;
     let options = [
         format!("Dir::State::Lists={}", state.join("lists").display()),
