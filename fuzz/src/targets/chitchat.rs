@@ -47,7 +47,7 @@ pub(super) fn fuzz(data: &[u8]) {
 /// Passes all messages to chitchat, which must keep running and must not learn of any node beyond
 /// the three.
 async fn run(messages: VecDeque<(SocketAddr, ChitchatMessage)>, is_any: bool) {
-    let line = Line { messages: Arc::new(Mutex::new(messages)), is_empty: Arc::default() };
+    let line = ReplayTransport { messages: Arc::new(Mutex::new(messages)), is_empty: Arc::default() };
     let config = ChitchatConfig {
         chitchat_id: id(ME),
         cluster_id: CLUSTER.to_owned(),
@@ -132,20 +132,20 @@ fn number(input: &mut Input<'_>) -> u64 {
 /// A transport that delivers the messages to chitchat, and discards the messages that chitchat
 /// sends.
 #[derive(Clone)]
-struct Line {
+struct ReplayTransport {
     messages: Arc<Mutex<VecDeque<(SocketAddr, ChitchatMessage)>>>,
     is_empty: Arc<Notify>,
 }
 
 #[async_trait]
-impl Transport for Line {
+impl Transport for ReplayTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         Ok(Box::new(self.clone()))
     }
 }
 
 #[async_trait]
-impl Socket for Line {
+impl Socket for ReplayTransport {
     async fn send(&mut self, _: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         assert!(message.serialize_to_vec().len() <= BODY_BYTES_MAX, "the reply is too large for a datagram");
         Ok(())

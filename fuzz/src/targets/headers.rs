@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Version, header};
 use crate::Input;
 
 /// Hop-by-hop headers (RFC 9110, section 7.6.1), and similar headers that some proxies use.
-const HOP: [&str; 8] = [
+const HOP_BY_HOP: [&str; 8] = [
     "connection",
     "keep-alive",
     "proxy-connection",
@@ -22,7 +22,7 @@ const HOP: [&str; 8] = [
     "upgrade",
 ];
 /// Headers that state the client's identity.
-const CLAIMS: [&str; 21] = [
+const IDENTITY_HEADERS: [&str; 21] = [
     "client-cert",
     "client-cert-chain",
     "forwarded",
@@ -68,7 +68,7 @@ const CLAIM_PREFIXES: [&str; 20] = [
     "x-tls-client",
 ];
 /// Protected headers about the client's address and connection, which a trusted proxy may send.
-const OF_CLIENT_CONNECTION: [&str; 26] = [
+const CLIENT_CONNECTION_HEADERS: [&str; 26] = [
     "forwarded",
     "true-client-ip",
     "x-client-ip",
@@ -102,7 +102,7 @@ const ALIASED: [&str; 6] =
 /// Headers that control the framing of a message.
 const FRAMING: [&str; 2] = ["content-length", "transfer-encoding"];
 /// Headers that are not allowed in any trailers (RFC 9110, section 6.5.1).
-const OF_HEADS: [&str; 2] = ["content-length", "trailer"];
+const NEVER_IN_TRAILERS: [&str; 2] = ["content-length", "trailer"];
 /// Headers that are not allowed in the trailers of a request (RFC 9110, section 6.5.1).
 const NEVER_IN_REQUEST_TRAILERS: [&str; 15] = [
     "authorization",
@@ -146,8 +146,8 @@ fn read(lines: &[u8]) -> HeaderMap {
     headers
 }
 
-fn is_claim(name: &str) -> bool {
-    CLAIMS.contains(&name) || CLAIM_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+fn is_identity_header(name: &str) -> bool {
+    IDENTITY_HEADERS.contains(&name) || CLAIM_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Returns the name as seen by a server that treats every non-alphanumeric character as a hyphen.
@@ -159,9 +159,9 @@ fn alias(name: &str) -> Option<String> {
 
 fn is_forbidden(name: &str, trust: Trust) -> bool {
     match alias(name) {
-        Some(plain) => is_claim(&plain) || ALIASED.contains(&&*plain),
-        None if OF_CLIENT_CONNECTION.contains(&name) => !trust.addresses,
-        None => !trust.identity && is_claim(name),
+        Some(plain) => is_identity_header(&plain) || ALIASED.contains(&&*plain),
+        None if CLIENT_CONNECTION_HEADERS.contains(&name) => !trust.addresses,
+        None => !trust.identity && is_identity_header(name),
     }
 }
 
@@ -174,7 +174,7 @@ fn tokens(headers: &HeaderMap) -> Vec<String> {
 
 /// True if this option in `Connection` removes the header with the same name.
 fn removes_header(token: &str) -> bool {
-    !is_claim(token) && !ALIASED.contains(&token) && !["keep-alive", "close", "upgrade"].contains(&token)
+    !is_identity_header(token) && !ALIASED.contains(&token) && !["keep-alive", "close", "upgrade"].contains(&token)
 }
 
 /// Checks that each header in `left` is also in `all`, with the same values.
@@ -192,7 +192,7 @@ fn request(before: &HeaderMap, trust: Trust) {
     assert_eq!(upgrade, tokens.iter().any(|token| token == "upgrade") && before.contains_key("upgrade"));
     assert!(!trailers || before.contains_key("te"));
     for name in before.keys().map(HeaderName::as_str) {
-        let hop = HOP.contains(&name) && !(upgrade && name == "upgrade");
+        let hop = HOP_BY_HOP.contains(&name) && !(upgrade && name == "upgrade");
         let named = removes_header(name) && tokens.iter().any(|token| token == name);
         let is_removed = hop || named || is_forbidden(name, trust) || name == "expect";
         assert_eq!(after.contains_key(name), !is_removed, "{name}, {trust:?}, of {before:?}");
@@ -228,8 +228,8 @@ fn trailers(before: &HeaderMap) {
     headers::clean_trailers(&mut after);
     assert_is_subset(&after, before);
     for name in before.keys().map(HeaderName::as_str) {
-        let of_head = OF_HEADS.contains(&name) || NEVER_IN_REQUEST_TRAILERS.contains(&name);
-        let is_removed = HOP.contains(&name) || of_head || is_claim(name) || alias(name).is_some();
+        let of_head = NEVER_IN_TRAILERS.contains(&name) || NEVER_IN_REQUEST_TRAILERS.contains(&name);
+        let is_removed = HOP_BY_HOP.contains(&name) || of_head || is_identity_header(name) || alias(name).is_some();
         assert_eq!(after.contains_key(name), !is_removed, "{name} in trailers");
     }
 }
@@ -239,7 +239,7 @@ fn response_trailers(before: &HeaderMap) {
     headers::clean_response_trailers(&mut after);
     assert_is_subset(&after, before);
     for name in before.keys().map(HeaderName::as_str) {
-        let is_removed = HOP.contains(&name) || OF_HEADS.contains(&name);
+        let is_removed = HOP_BY_HOP.contains(&name) || NEVER_IN_TRAILERS.contains(&name);
         assert_eq!(after.contains_key(name), !is_removed, "{name} in a response's trailers");
     }
 }
@@ -253,7 +253,7 @@ fn response(before: &HeaderMap, upgrade: bool) {
         let stays = name == "proxy-authenticate" || upgrade && name == "upgrade";
         let named = removes_header(name) && tokens.iter().any(|token| token == name);
         let alias = alias(name).is_some_and(|plain| FRAMING.contains(&&*plain));
-        let is_removed = !stays && (HOP.contains(&name) || named || alias);
+        let is_removed = !stays && (HOP_BY_HOP.contains(&name) || named || alias);
         assert_eq!(after.contains_key(name), !is_removed, "{name} in a response");
     }
     let lengths: Vec<_> = before.get_all(header::CONTENT_LENGTH).iter().collect();

@@ -37,7 +37,7 @@ pub(super) fn fuzz(data: &[u8]) {
     let (message, end) = message(stream).expect("the stream contains a complete message");
     assert_eq!(read, end, "bytes after the ClientHello were read, or too few");
     if let Some(host) = host {
-        let named = named(&message).expect("the ClientHello contains a host name");
+        let named = find_server_name(&message).expect("the ClientHello contains a host name");
         // rustls removes the dot at the end of an absolute name.
         let named = named.strip_suffix(b".").unwrap_or(&named);
         assert!(named.eq_ignore_ascii_case(host.as_bytes()), "the host name is {named:?} and not {host}");
@@ -76,7 +76,7 @@ fn message(stream: &[u8]) -> Option<(Vec<u8>, usize)> {
 
 /// Returns the SNI host name (extension 0) of a ClientHello (RFC 8446, section 4.1.2; RFC 6066,
 /// section 3).
-fn named(message: &[u8]) -> Option<Vec<u8>> {
+fn find_server_name(message: &[u8]) -> Option<Vec<u8>> {
     // Skips the header of the message, the version and the random number.
     let mut rest = message.get(4 + 2 + 32..)?;
     let mut part = |of_length: usize| {

@@ -101,7 +101,7 @@ fn check_damage(input: &mut Input<'_>) {
         }
         let Some(step) = next_step(input, &model) else { continue };
         segments.write(SEGMENT_BYTES, std::slice::from_ref(&step)).expect("a valid step is accepted");
-        play(&mut model, &step);
+        apply_step(&mut model, &step);
         let read = segments.read().expect("the written journal can be read");
         // The vote is stored as a message, so its value is taken from the journal.
         assert_eq!((&read.purged, &read.entries), (&model.purged, &model.entries));
@@ -129,13 +129,13 @@ fn check_damage(input: &mut Input<'_>) {
     // detects this.
     let nothing = (all.len() == 1).then(Contents::default);
     // If segments were deleted and the purge record is corrupt, the entries are unknown.
-    let some_went = all.first().is_some_and(|(first, _)| *first > 0);
-    let is_it = |state: &Contents| {
-        let no_entries = some_went && read.entries.is_empty();
+    let has_deleted_segments = all.first().is_some_and(|(first, _)| *first > 0);
+    let matches_read = |state: &Contents| {
+        let no_entries = has_deleted_segments && read.entries.is_empty();
         (&state.vote, &state.purged) == (&read.vote, &read.purged)
             && (no_entries || state.entries == read.entries)
     };
-    let possible = of_newest.chain(last_before).chain(&nothing).any(is_it);
+    let possible = of_newest.chain(last_before).chain(&nothing).any(matches_read);
     assert!(possible, "after damage in segment {number}, the content is {read:?}, which it never was before");
     assert!(
         *number == newest || read == model,
@@ -161,7 +161,7 @@ fn next_step(input: &mut Input<'_>, model: &Contents) -> Option<Step> {
     })
 }
 
-fn play(model: &mut Contents, step: &Step) {
+fn apply_step(model: &mut Contents, step: &Step) {
     match step {
         Step::Vote(..) => {}
         Step::Entry(id, body) => model.entries.push((*id, body.clone())),

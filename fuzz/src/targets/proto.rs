@@ -26,19 +26,19 @@ pub(super) fn fuzz(data: &[u8]) {
         4 => entry(bytes),
         5 => membership(bytes),
         6 => append(bytes),
-        7 => one::<wire::SnapshotChunk>(bytes),
-        8 => one::<forward::ChangeRequest>(bytes),
+        7 => check_round_trip::<wire::SnapshotChunk>(bytes),
+        8 => check_round_trip::<forward::ChangeRequest>(bytes),
         9 => cluster_change_request(bytes),
-        10 => one::<forward::ForwardReply>(bytes),
-        11 => one::<peer::JoinRequest>(bytes),
-        12 => one::<peer::JoinReply>(bytes),
+        10 => check_round_trip::<forward::ForwardReply>(bytes),
+        11 => check_round_trip::<peer::JoinRequest>(bytes),
+        12 => check_round_trip::<peer::JoinReply>(bytes),
         13 => vote(bytes),
         _ => others(bytes),
     }
 }
 
 /// Decodes a message, and checks that it round-trips.
-fn same<M: Name + Default + PartialEq + Debug>(bytes: &[u8]) -> Option<M> {
+fn round_trip<M: Name + Default + PartialEq + Debug>(bytes: &[u8]) -> Option<M> {
     let message = codec::decode::<M>(bytes);
     assert_eq!(message, M::decode(bytes), "a message this short can't have too many fields");
     let message = message.ok()?;
@@ -49,12 +49,12 @@ fn same<M: Name + Default + PartialEq + Debug>(bytes: &[u8]) -> Option<M> {
 }
 
 /// Checks a message that has no type in the model.
-fn one<M: Name + Default + PartialEq + Debug>(bytes: &[u8]) {
-    let _: Option<M> = same(bytes);
+fn check_round_trip<M: Name + Default + PartialEq + Debug>(bytes: &[u8]) {
+    let _: Option<M> = round_trip(bytes);
 }
 
 fn change(bytes: &[u8]) {
-    let Some(message) = same::<command::Change>(bytes) else { return };
+    let Some(message) = round_trip::<command::Change>(bytes) else { return };
     let Ok(change) = Change::try_from(message.clone()) else { return };
     let written = command::Change::from(&change);
     assert_eq!(written, message, "the model changes the message");
@@ -62,7 +62,7 @@ fn change(bytes: &[u8]) {
 }
 
 fn response(bytes: &[u8]) {
-    let Some(message) = same::<command::Response>(bytes) else { return };
+    let Some(message) = round_trip::<command::Response>(bytes) else { return };
     let Ok(outcome) = ResponseOutcome::try_from(message.clone()) else { return };
     let written = match &outcome {
         ResponseOutcome::Change(outcome) => command::Response::from(outcome),
@@ -75,7 +75,7 @@ fn response(bytes: &[u8]) {
 }
 
 fn request(bytes: &[u8]) {
-    let Some(message) = same::<command::Request>(bytes) else { return };
+    let Some(message) = round_trip::<command::Request>(bytes) else { return };
     if let Ok(request) = raft::Request::try_from(message) {
         assert_eq!(raft::Request::try_from(command::Request::from(&request)), Ok(request));
     }
@@ -88,7 +88,7 @@ fn cluster_change(json: &[u8]) {
 }
 
 fn entry(bytes: &[u8]) {
-    same::<wire::Entry>(bytes).into_iter().for_each(one_entry);
+    round_trip::<wire::Entry>(bytes).into_iter().for_each(one_entry);
 }
 
 fn one_entry(message: wire::Entry) {
@@ -98,31 +98,31 @@ fn one_entry(message: wire::Entry) {
 }
 
 fn append(bytes: &[u8]) {
-    let message = same::<wire::AppendRequest>(bytes);
+    let message = round_trip::<wire::AppendRequest>(bytes);
     message.into_iter().flat_map(|message| message.entries).for_each(one_entry);
 }
 
 fn cluster_change_request(bytes: &[u8]) {
-    let message = same::<forward::ClusterChangeRequest>(bytes);
+    let message = round_trip::<forward::ClusterChangeRequest>(bytes);
     message.into_iter().for_each(|message| cluster_change(&message.change));
 }
 
 fn membership(bytes: &[u8]) {
-    let Some(message) = same::<wire::StoredMembership>(bytes) else { return };
+    let Some(message) = round_trip::<wire::StoredMembership>(bytes) else { return };
     if let Ok(written) = fuzzing::wire_membership_again(message) {
         assert_eq!(fuzzing::wire_membership_again(written.clone()), Ok(written));
     }
 }
 
 fn vote(bytes: &[u8]) {
-    if let Some(message) = same::<wire::Vote>(bytes) {
+    if let Some(message) = round_trip::<wire::Vote>(bytes) {
         assert_eq!(fuzzing::wire_vote_again(message), message);
     }
 }
 
 /// Reads the bytes as each of these types.
 macro_rules! each {
-    ($bytes:expr; $($message:ty),* $(,)?) => { $(one::<$message>($bytes);)* };
+    ($bytes:expr; $($message:ty),* $(,)?) => { $(check_round_trip::<$message>($bytes);)* };
 }
 
 fn others(bytes: &[u8]) {

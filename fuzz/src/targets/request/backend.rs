@@ -30,11 +30,11 @@ const KEYS: &str = r#"{"keys": [{"kty": "EC", "crv": "P-256", "kid": "k",
 
 /// Held while the server handles a request. hyper responds to an invalid request before it returns
 /// the error, so without this lock the failure would be blamed on the next input.
-static WORKING: Mutex<()> = Mutex::new(());
+static REQUEST_LOCK: Mutex<()> = Mutex::new(());
 
 /// Waits until the server has checked all requests that it has answered.
 pub(super) fn wait_for_checks() {
-    drop(WORKING.lock());
+    drop(REQUEST_LOCK.lock());
 }
 
 /// Starts a server that discards everything, and returns its address.
@@ -77,7 +77,7 @@ async fn serve(listener: TcpListener, address: SocketAddr) {
         tokio::spawn(async move {
             let mut connection = pin!(connection);
             poll_fn(|cx| {
-                let _working = WORKING.lock();
+                let _guard = REQUEST_LOCK.lock();
                 connection.as_mut().poll(cx)
             })
             .await;
