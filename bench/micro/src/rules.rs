@@ -73,7 +73,7 @@ pub(crate) fn post(syntax: Syntax, media_type: &str, raw: String, arguments: Vec
 pub(crate) struct Outcome {
     pub(crate) findings: usize,
     /// True if the inspection was aborted because it exceeded the work limit.
-    pub(crate) is_too_much: bool,
+    pub(crate) exceeded_work_limit: bool,
     /// The WAF's own estimate of the inspection time.
     pub(crate) estimate: Duration,
 }
@@ -81,7 +81,7 @@ pub(crate) struct Outcome {
 /// Inspects the head and the body of a request.
 pub(crate) fn inspect(program: &Arc<Program>, request: &Request, scratch: &mut Scratch) -> Outcome {
     let mut inspection = Inspection::new(program.clone(), [].into(), 5);
-    let is_too_much = [Phase::Head, Phase::Body].into_iter().any(|phase| {
+    let exceeded_work_limit = [Phase::Head, Phase::Body].into_iter().any(|phase| {
         inspection.begin(phase);
         let mut progress = Progress::More;
         while progress == Progress::More {
@@ -90,5 +90,5 @@ pub(crate) fn inspect(program: &Arc<Program>, request: &Request, scratch: &mut S
         progress == Progress::TooMuch
     });
     let estimate = Duration::from_nanos(inspection.work() as u64);
-    Outcome { findings: inspection.findings().len(), is_too_much, estimate }
+    Outcome { findings: inspection.findings().len(), exceeded_work_limit, estimate }
 }

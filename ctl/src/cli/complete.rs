@@ -58,7 +58,9 @@ fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
     };
     command
         .mut_args(|argument| match named(argument.get_id().as_str()) {
-            Some(kind) => argument.add(ArgValueCompleter::new(move |start: &OsStr| fetch_name_candidates(kind, start))),
+            Some(kind) => {
+                argument.add(ArgValueCompleter::new(move |start: &OsStr| fetch_name_candidates(kind, start)))
+            }
             None => argument,
         })
         .mut_subcommands(|command| add_name_completion(command, kind))

@@ -15,8 +15,9 @@ fn from_environment() -> Option<PathBuf> {
 /// Returns the most likely data directory of the node on this machine.
 pub(crate) fn data() -> PathBuf {
     let exists = |folder: &&str| Path::new(folder).exists();
-    from_environment()
-        .unwrap_or_else(|| [DEFAULT_DATA_DIR, SERVICE_DIR].into_iter().find(exists).unwrap_or(DEFAULT_DATA_DIR).into())
+    from_environment().unwrap_or_else(|| {
+        [DEFAULT_DATA_DIR, SERVICE_DIR].into_iter().find(exists).unwrap_or(DEFAULT_DATA_DIR).into()
+    })
 }
 
 /// Returns the admin socket of the local node, if this user can connect. Never searches the working

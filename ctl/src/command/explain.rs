@@ -149,8 +149,9 @@ fn format_policies(policies: &[ExplainedPolicy]) -> String {
     if policies.is_empty() {
         return String::new();
     }
-    let why =
-        |policy: &ExplainedPolicy| join(policy.caller.iter().map(format_caller).chain(policy.why.clone()), "; ");
+    let why = |policy: &ExplainedPolicy| {
+        join(policy.caller.iter().map(format_caller).chain(policy.why.clone()), "; ")
+    };
     let table = Columns::new(policies)
         .column("POLICY", |policy| &policy.name)
         .column("TYPE", |policy| &policy.kind)

@@ -169,7 +169,8 @@ impl Conflict {
             let exact = Condition { path: Path::Exact(below.clone()), ..loser.clone() };
             rules[self.loser].conditions.remove(self.conditions.1);
             if let Some(mut copy) = narrow(&rules[self.loser], &loser, exact) {
-                copy.is_synthetic = rules[self.loser].is_synthetic || !rules[self.loser].conditions.is_empty();
+                copy.is_synthetic =
+                    rules[self.loser].is_synthetic || !rules[self.loser].conditions.is_empty();
                 rules.push(copy);
             }
             return;
@@ -272,7 +273,9 @@ fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
 fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Condition> {
     let is_within = match (&winner.path, &specific.path) {
         (one, other) if one == other => true,
-        (Path::Below(_) | Path::Inside(_), Path::Below(path) | Path::Exact(path)) => winner.path.matches(path),
+        (Path::Below(_) | Path::Inside(_), Path::Below(path) | Path::Exact(path)) => {
+            winner.path.matches(path)
+        }
         (Path::Below(start) | Path::Inside(start), Path::Inside(path)) => {
             Path::Below(start.clone()).matches(path)
         }
@@ -317,8 +320,9 @@ fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
     let condition = conditions[at].clone();
     let mut text = condition.path.to_regex();
     if let Path::Below(path) = &condition.path {
-        let longer =
-            |other: &Condition| other.path == Path::Longer(path.clone()) && other.equals_except_path(&condition);
+        let longer = |other: &Condition| {
+            other.path == Path::Longer(path.clone()) && other.equals_except_path(&condition)
+        };
         if let Some(longer) = conditions.iter().position(longer) {
             conditions[longer].path = Path::Regex(Path::Start(path.clone()).to_regex());
             conditions.remove(at);

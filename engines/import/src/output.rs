@@ -61,7 +61,13 @@ impl Output {
     }
 
     /// Adds an object and returns its name. A name that is taken gets a numeric suffix.
-    pub(crate) fn add(&mut self, kind: Kind, preferred_name: &str, value: Value, comments: Vec<String>) -> String {
+    pub(crate) fn add(
+        &mut self,
+        kind: Kind,
+        preferred_name: &str,
+        value: Value,
+        comments: Vec<String>,
+    ) -> String {
         let name = self.unique_name(kind, preferred_name);
         self.objects.insert((kind, name.clone()), Object { value, comments });
         name
@@ -84,7 +90,13 @@ impl Output {
     }
 
     /// Adds a policy to a rule. Rules with equal policies share one: see [`Output::share`].
-    pub(crate) fn attach(&mut self, rule: &mut Rule, preferred_name: &str, policy: Value, position: &SourcePosition) {
+    pub(crate) fn attach(
+        &mut self,
+        rule: &mut Rule,
+        preferred_name: &str,
+        policy: Value,
+        position: &SourcePosition,
+    ) {
         rule.treatment.policies.push(self.share(Kind::Policy, preferred_name, policy, position));
     }
 
@@ -188,7 +200,8 @@ impl Output {
             let start = format!("gwctl certificate set {name} ");
             self.script.iter().any(|command| command.starts_with(&start))
         };
-        let names = std::iter::once(preferred_name.clone()).chain((2..).map(|number| format!("{preferred_name}-{number}")));
+        let names = std::iter::once(preferred_name.clone())
+            .chain((2..).map(|number| format!("{preferred_name}-{number}")));
         let name = names.into_iter().find(|name| !is_taken(name)).unwrap_or_default();
         self.script.push(format!("gwctl certificate set {name}{options}"));
     }

@@ -110,7 +110,11 @@ impl Rule {
 
     /// Closes the route until the user has solved a problem.
     pub(crate) fn close(&mut self, position: &SourcePosition, text: impl Into<String>) {
-        self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client_address: false });
+        self.problems.push(Problem {
+            position: position.clone(),
+            text: text.into(),
+            needs_client_address: false,
+        });
     }
 
     /// Closes the route, reporting the problem at the route's own position.
@@ -129,7 +133,11 @@ impl Rule {
 
     /// Closes the route without falling back to the old gateway.
     pub(crate) fn close_without_fallback(&mut self, position: &SourcePosition, text: impl Into<String>) {
-        self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client_address: true });
+        self.problems.push(Problem {
+            position: position.clone(),
+            text: text.into(),
+            needs_client_address: true,
+        });
     }
 
     /// Returns the host patterns, or the wildcard if there are none.

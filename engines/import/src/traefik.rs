@@ -176,7 +176,10 @@ impl Traefik<'_> {
         let advice = "For client certificates, use `gwctl certificate set --client-ca` and the policy `client-certificate`";
         match self.tls.at(&["options", &name]) {
             Some(options) if is_tls(router) && options.get("clientauth").is_some() => {
-                rule.close_without_fallback(&options.position, format!("the TLS options have `clientAuth`. {advice}"));
+                rule.close_without_fallback(
+                    &options.position,
+                    format!("the TLS options have `clientAuth`. {advice}"),
+                );
             }
             None if name != "default" => {
                 rule.close_without_fallback(

@@ -174,7 +174,9 @@ fn tokens(headers: &HeaderMap) -> Vec<String> {
 
 /// True if this option in `Connection` removes the header with the same name.
 fn removes_header(token: &str) -> bool {
-    !is_identity_header(token) && !ALIASED.contains(&token) && !["keep-alive", "close", "upgrade"].contains(&token)
+    !is_identity_header(token)
+        && !ALIASED.contains(&token)
+        && !["keep-alive", "close", "upgrade"].contains(&token)
 }
 
 /// Checks that each header in `left` is also in `all`, with the same values.
@@ -229,7 +231,8 @@ fn trailers(before: &HeaderMap) {
     assert_is_subset(&after, before);
     for name in before.keys().map(HeaderName::as_str) {
         let of_head = NEVER_IN_TRAILERS.contains(&name) || NEVER_IN_REQUEST_TRAILERS.contains(&name);
-        let is_removed = HOP_BY_HOP.contains(&name) || of_head || is_identity_header(name) || alias(name).is_some();
+        let is_removed =
+            HOP_BY_HOP.contains(&name) || of_head || is_identity_header(name) || alias(name).is_some();
         assert_eq!(after.contains_key(name), !is_removed, "{name} in trailers");
     }
 }

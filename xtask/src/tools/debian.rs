@@ -8,7 +8,7 @@ use std::{path::PathBuf, sync::Once};
 use anyhow::{Context, Result, ensure};
 use xshell::{Cmd, Shell, cmd};
 
-use super::{announce, tools_dir, is_in_path, prepend};
+use super::{announce, is_in_path, prepend, tools_dir};
 
 /// Returns the directory into which packages are unpacked, instead of `/`.
 fn root() -> PathBuf {

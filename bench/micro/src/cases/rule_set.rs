@@ -66,8 +66,9 @@ pub(super) fn run(bench: &Bench) {
         print_time(&format!("compile level {level}"), time);
         let mut scratch = Scratch::default();
         for (name, request) in &requests {
-            let Outcome { findings, is_too_much, estimate } = inspect(&program, request, &mut scratch);
-            let refused = if is_too_much { ", too much work" } else { "" };
+            let Outcome { findings, exceeded_work_limit, estimate } =
+                inspect(&program, request, &mut scratch);
+            let refused = if exceeded_work_limit { ", too much work" } else { "" };
             let name = format!("{name:32} estimate {estimate:.1?}, {findings} findings{refused}");
             bench.measure(&name, || inspect(&program, request, &mut scratch));
         }

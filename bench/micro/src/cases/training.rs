@@ -8,7 +8,7 @@ mod origin;
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use client::{Clients, Wire};
+use client::{ClientProtocol, Clients};
 use http::{HeaderMap, HeaderValue, Method};
 use phalanx_tests::{Cluster, gwnode, node::free_port, until};
 use serde_json::{Value, json};
@@ -34,8 +34,8 @@ const MISSING: &str = "/pages/404";
 const BODY: &[u8] = &[b'a'; 1 << 20];
 
 /// A kind of traffic.
-struct Kind {
-    wire: Wire,
+struct Workload {
+    protocol: ClientProtocol,
     /// The number of concurrent connections.
     clients: usize,
     /// The number of concurrent requests per connection.
@@ -49,15 +49,20 @@ struct Kind {
     body_bytes: usize,
 }
 
-impl Kind {
-    fn get(wire: Wire, requests: usize, paths: &'static [&'static str]) -> Self {
-        let streams = if wire == Wire::Http2 { 8 } else { 1 };
+impl Workload {
+    fn get(protocol: ClientProtocol, requests: usize, paths: &'static [&'static str]) -> Self {
+        let streams = if protocol == ClientProtocol::Http2 { 8 } else { 1 };
         let (method, headers) = (Method::GET, HeaderMap::new());
-        Self { wire, clients: 16, streams, requests, method, paths, headers, body_bytes: 0 }
+        Self { protocol, clients: 16, streams, requests, method, paths, headers, body_bytes: 0 }
     }
 
-    fn post(wire: Wire, requests: usize, paths: &'static [&'static str], body_bytes: usize) -> Self {
-        Self { method: Method::POST, clients: 4, body_bytes, ..Self::get(wire, requests, paths) }
+    fn post(
+        protocol: ClientProtocol,
+        requests: usize,
+        paths: &'static [&'static str],
+        body_bytes: usize,
+    ) -> Self {
+        Self { method: Method::POST, clients: 4, body_bytes, ..Self::get(protocol, requests, paths) }
     }
 
     /// Adds the headers of a browser.
@@ -69,27 +74,28 @@ impl Kind {
 
 /// Returns all kinds of traffic. Common requests occur more often. Rare ones are included so that
 /// the optimizer does not treat their code as unused.
-fn kinds() -> Vec<Kind> {
+fn workloads() -> Vec<Workload> {
     let routes = &["/template/7/items/9", "/regex/42", "/a/b/c/d", "/exact?of=query", "/moved", "/fixed"];
     let policies = &["/keys", "/limited", "/cors", "/ids", "/compressed", "/few", "/office", MISSING, "/all"];
-    let mut kinds = vec![
-        Kind::get(Wire::Plain, 30_000, &["/"]),
-        Kind::get(Wire::Tls, 15_000, &["/"]),
-        Kind::get(Wire::Http2, 30_000, &["/"]),
-        Kind::get(Wire::PlainOnce, 6_000, &["/"]),
-        Kind::get(Wire::TlsOnce, 1_500, &["/"]),
-        Kind::get(Wire::Plain, 4_000, &["/over-http2"]),
-        Kind::get(Wire::Http2, 4_000, &["/over-http2"]),
+    let mut workloads = vec![
+        Workload::get(ClientProtocol::Plain, 30_000, &["/"]),
+        Workload::get(ClientProtocol::Tls, 15_000, &["/"]),
+        Workload::get(ClientProtocol::Http2, 30_000, &["/"]),
+        Workload::get(ClientProtocol::PlainOnce, 6_000, &["/"]),
+        Workload::get(ClientProtocol::TlsOnce, 1_500, &["/"]),
+        Workload::get(ClientProtocol::Plain, 4_000, &["/over-http2"]),
+        Workload::get(ClientProtocol::Http2, 4_000, &["/over-http2"]),
     ];
-    for wire in [Wire::Plain, Wire::Tls, Wire::Http2] {
-        kinds.push(Kind::get(wire, 5_000, &["/", "/list?page=2&sort=name"]).with_browser_headers());
-        kinds.push(Kind::get(wire, 1_200, routes).with_browser_headers());
-        kinds.push(Kind::get(wire, 2_700, policies).with_browser_headers());
-        kinds.push(Kind::post(wire, 2_000, &["/form"], 2_000).with_browser_headers());
-        kinds.push(Kind { clients: 4, ..Kind::get(wire, 150, &["/large"]) });
-        kinds.push(Kind::post(wire, 150, &["/upload"], 1 << 20));
+    for protocol in [ClientProtocol::Plain, ClientProtocol::Tls, ClientProtocol::Http2] {
+        workloads
+            .push(Workload::get(protocol, 5_000, &["/", "/list?page=2&sort=name"]).with_browser_headers());
+        workloads.push(Workload::get(protocol, 1_200, routes).with_browser_headers());
+        workloads.push(Workload::get(protocol, 2_700, policies).with_browser_headers());
+        workloads.push(Workload::post(protocol, 2_000, &["/form"], 2_000).with_browser_headers());
+        workloads.push(Workload { clients: 4, ..Workload::get(protocol, 150, &["/large"]) });
+        workloads.push(Workload::post(protocol, 150, &["/upload"], 1 << 20));
     }
-    kinds
+    workloads
 }
 
 fn document(origins: [SocketAddr; 2]) -> Value {
@@ -151,12 +157,16 @@ pub(super) fn run(bench: &Bench) {
     let key: HeaderValue =
         issued["key"].as_str().expect("a key is issued").parse().expect("a key is a header's value");
     let clients = Clients::new(cluster.nodes[0].proxy, tls, certificate.cert.der().clone());
-    for mut kind in kinds() {
-        (kind.clients, kind.requests) = bench.size((kind.clients, kind.requests), (1, kind.paths.len()));
+    for mut workload in workloads() {
+        (workload.clients, workload.requests) =
+            bench.size((workload.clients, workload.requests), (1, workload.paths.len()));
         // Some routes need the key, and the others ignore it.
-        kind.headers.insert("x-api-key", key.clone());
-        let failed = runtime.block_on(clients.run(&kind));
-        println!("{:6} requests, {:?}, {} {:?}", kind.requests, kind.wire, kind.method, kind.paths);
+        workload.headers.insert("x-api-key", key.clone());
+        let failed = runtime.block_on(clients.run(&workload));
+        println!(
+            "{:6} requests, {:?}, {} {:?}",
+            workload.requests, workload.protocol, workload.method, workload.paths
+        );
         assert_eq!(failed, 0, "requests failed");
     }
     assert!(cluster.nodes[0].stop().success(), "the node shuts down gracefully");

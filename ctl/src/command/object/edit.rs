@@ -9,7 +9,7 @@ use model::{
 };
 use tempfile::TempPath;
 
-use super::{command_name, parse_name, fetch_latest};
+use super::{command_name, fetch_latest, parse_name};
 use crate::{
     client::{Call, Client},
     command::{Wait, changes::report},
@@ -85,7 +85,9 @@ pub(super) async fn run(
     };
     match applied.await {
         Ok(applied) => report(global, &applied),
-        Err(failure) => Err(save_edits(failure, file, &format!("{} set {name}", command_name(kind)), revision)),
+        Err(failure) => {
+            Err(save_edits(failure, file, &format!("{} set {name}", command_name(kind)), revision))
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use model::{
 };
 use serde_json::{Value, json};
 
-use super::{Spec, command_name, linearizable, parse_name, fetch_latest};
+use super::{Spec, command_name, fetch_latest, linearizable, parse_name};
 use crate::{
     client::{Call, Client},
     command::{Confirm, Wait},

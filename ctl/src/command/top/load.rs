@@ -268,5 +268,11 @@ fn node_row(node: &MemberStatus, traffic: Row) -> Row {
         Some(revision) => format!("{}, revision {revision}", node.role),
         None => node.role.clone(),
     };
-    Row { name: format!("{} ({})", node.name, node.id), id: node.id.to_string(), note, is_unhealthy, ..traffic }
+    Row {
+        name: format!("{} ({})", node.name, node.id),
+        id: node.id.to_string(),
+        note,
+        is_unhealthy,
+        ..traffic
+    }
 }

@@ -29,7 +29,12 @@ impl AuthPlugins {
 }
 
 impl Kong<'_> {
-    pub(super) fn key_auth(&mut self, position: &SourcePosition, config: &Node, auth_plugins: &mut AuthPlugins) {
+    pub(super) fn key_auth(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        auth_plugins: &mut AuthPlugins,
+    ) {
         let mut names = config.texts("key_names");
         if names.is_empty() {
             names.push("apikey".to_owned());
@@ -49,7 +54,12 @@ impl Kong<'_> {
         auth_plugins.keys.push("key-auth");
     }
 
-    pub(super) fn basic_auth(&mut self, position: &SourcePosition, config: &Node, auth_plugins: &mut AuthPlugins) {
+    pub(super) fn basic_auth(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        auth_plugins: &mut AuthPlugins,
+    ) {
         let hide = config.flag("hide_credentials").unwrap_or(false);
         let policy = json!({"type": "basic", "hide": hide});
         let policy = self.output.share(Kind::Policy, "basic", policy, position);

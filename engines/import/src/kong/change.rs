@@ -10,7 +10,7 @@ use crate::{
     field::put,
     node::Node,
     rule::{Headers, Rewrite, Rule},
-    text::{literal, milliseconds, escape_template},
+    text::{escape_template, literal, milliseconds},
 };
 
 /// Splits `name:value`.

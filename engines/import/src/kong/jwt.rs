@@ -18,7 +18,13 @@ use crate::{
 const SECRET_BYTES_MIN: usize = 32;
 
 impl Kong<'_> {
-    pub(super) fn jwt(&mut self, plugin: &Node, config: &Node, rule: &mut Rule, auth_plugins: &mut AuthPlugins) {
+    pub(super) fn jwt(
+        &mut self,
+        plugin: &Node,
+        config: &Node,
+        rule: &mut Rule,
+        auth_plugins: &mut AuthPlugins,
+    ) {
         let position = &plugin.position;
         let root = self.root;
         let consumers = root.list("consumers").iter().flat_map(|consumer| {
@@ -50,7 +56,13 @@ impl Kong<'_> {
 
     /// Accepts tokens from the identity provider that the user specified. Many files have no
     /// credentials, because those exist only in Kong's database.
-    fn provider(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule, auth_plugins: &mut AuthPlugins) {
+    fn provider(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+        auth_plugins: &mut AuthPlugins,
+    ) {
         let Some(issuer) = self.issuer.clone() else {
             let text = "the file has no `jwt_secrets`. Export it with its consumers, or name your identity provider \
                         with `--issuer URL`";

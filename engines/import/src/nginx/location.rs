@@ -145,7 +145,8 @@ impl<'n> Nginx<'n> {
     fn add_slash_redirect(&self, block: &Directive, start: &str, rule: &Rule, found: &mut Vec<RankedRule>) {
         let path = start.trim_end_matches('/');
         let is_same = |location: &Directive| {
-            parse_location(location).is_some_and(|(kind, text)| !matches!(kind, Kind::Regex { .. }) && text == path)
+            parse_location(location)
+                .is_some_and(|(kind, text)| !matches!(kind, Kind::Regex { .. }) && text == path)
         };
         if path.is_empty() || path == start || block.all("location").any(is_same) {
             return;

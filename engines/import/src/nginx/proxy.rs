@@ -12,7 +12,8 @@ use crate::{
 /// Directives that proxy over protocols other than HTTP.
 const OTHER_PROTOCOLS: [&str; 4] = ["fastcgi_pass", "uwsgi_pass", "scgi_pass", "memcached_pass"];
 /// The advice for features that need a web server.
-const WEB_SERVER_ADVICE: &str = "Run a web server for it as an upstream, or import again with `--old-gateway URL`";
+const WEB_SERVER_ADVICE: &str =
+    "Run a web server for it as an upstream, or import again with `--old-gateway URL`";
 
 /// Returns the location with a name such as `@app`.
 fn find_named_location<'n>(name: &str, scope: &Scope<'n>) -> Option<&'n Directive> {

@@ -66,7 +66,9 @@ pub(super) fn answer(reply: &Directive) -> Option<(u16, String)> {
 pub(super) fn is_to_https(reply: &Directive) -> bool {
     let Some((_, url)) = answer(reply) else { return false };
     let target = Target::parse(without_query(&url).0);
-    target.is_some_and(|to| to.scheme == Some("https") && to.host.is_none() && PATH_VARIABLES.contains(&to.path))
+    target.is_some_and(|to| {
+        to.scheme == Some("https") && to.host.is_none() && PATH_VARIABLES.contains(&to.path)
+    })
 }
 
 impl Nginx<'_> {
@@ -157,7 +159,9 @@ fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
             text::escape_template(before.trim_end_matches('/')) + &text::group("path")
         }
         (None, _) if path.is_empty() => "/".to_owned(),
-        (None, [condition]) if condition.path.is_regex() || !path.contains('$') => text::translate_replacement(path)?,
+        (None, [condition]) if condition.path.is_regex() || !path.contains('$') => {
+            text::translate_replacement(path)?
+        }
         _ => return None,
     };
     redirect["path"] = json!({"full": full});

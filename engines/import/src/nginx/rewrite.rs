@@ -116,7 +116,9 @@ fn new_path(rewrite: &Directive, location: &Path) -> Option<(Path, Rewrite, bool
     if flag != "break" || to.ends_with('?') {
         return None;
     }
-    if let Some((path, change)) = PrefixRewrite::parse(found, to).and_then(|prefixes| prefixes.within(location)) {
+    if let Some((path, change)) =
+        PrefixRewrite::parse(found, to).and_then(|prefixes| prefixes.within(location))
+    {
         let is_all = path == *location || path.is_regex();
         return Some((path, change, is_all));
     }
@@ -159,7 +161,12 @@ impl Nginx<'_> {
                 }
                 Some((other, false)) => {
                     let name = format!("{}-rewrite", other.name);
-                    rules.push(Rule { name, position: rewrite.position.clone(), is_synthetic: true, ..other });
+                    rules.push(Rule {
+                        name,
+                        position: rewrite.position.clone(),
+                        is_synthetic: true,
+                        ..other
+                    });
                 }
                 None => {
                     rule.close(&rewrite.position, ADVICE);

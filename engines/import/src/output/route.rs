@@ -109,7 +109,10 @@ impl Output {
             }
             None => {
                 route.extend(policies.map(|policies| ("policies".to_owned(), policies)));
-                route.insert("respond".to_owned(), json!({"status": CLOSED_ROUTE_STATUS, "body": "Not available yet.\n"}));
+                route.insert(
+                    "respond".to_owned(),
+                    json!({"status": CLOSED_ROUTE_STATUS, "body": "Not available yet.\n"}),
+                );
                 "respond"
             }
         };

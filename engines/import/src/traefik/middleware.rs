@@ -11,7 +11,7 @@ use crate::{
     field::put,
     node::Node,
     rule::{Headers, Rule},
-    text::{burst, milliseconds, escape_template},
+    text::{burst, escape_template, milliseconds},
 };
 
 /// The option that finds the client's address behind proxies, with its replacement.

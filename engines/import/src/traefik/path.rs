@@ -40,10 +40,7 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
             if !rest.is_empty() && !rest.starts_with('/') {
                 return None;
             }
-            rule.treatment
-                .request
-                .set
-                .insert("x-forwarded-prefix".to_owned(), text::escape_template(prefix));
+            rule.treatment.request.set.insert("x-forwarded-prefix".to_owned(), text::escape_template(prefix));
             rest.to_owned()
         }
     };
@@ -63,7 +60,8 @@ fn replace_by_regex(config: &Node, matched: &Path, rule: &mut Rule) -> Option<()
     if rule.treatment.rewrite != Rewrite::None || old != start || pattern::literal_start(old) != *start {
         return None;
     }
-    let new = text::translate_replacement(&config.text("replacement")?.replace("$$", "$").replace("${1}", "$1"))?;
+    let new =
+        text::translate_replacement(&config.text("replacement")?.replace("$$", "$").replace("${1}", "$1"))?;
     rule.conditions.first_mut()?.path = Path::Regex(format!("{old}(.*)"));
     rule.treatment.rewrite = Rewrite::Parts(new);
     Some(())

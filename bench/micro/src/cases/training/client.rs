@@ -16,13 +16,13 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::Kind;
+use super::Workload;
 
 const HOST: &str = "traffic.example";
 
 /// The protocol of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wire {
+pub(super) enum ClientProtocol {
     /// HTTP/1.1.
     Plain,
     /// HTTP/1.1 with a new connection for each request.
@@ -62,40 +62,40 @@ impl Clients {
         Self { plain, tls, connector, connector_http2: TlsConnector::from(Arc::new(config)) }
     }
 
-    async fn connect(&self, wire: Wire) -> Client {
-        let (to, connector) = match wire {
-            Wire::Plain | Wire::PlainOnce => (self.plain, None),
-            Wire::Tls | Wire::TlsOnce => (self.tls, Some(&self.connector)),
-            Wire::Http2 => (self.tls, Some(&self.connector_http2)),
+    async fn connect(&self, protocol: ClientProtocol) -> Client {
+        let (to, connector) = match protocol {
+            ClientProtocol::Plain | ClientProtocol::PlainOnce => (self.plain, None),
+            ClientProtocol::Tls | ClientProtocol::TlsOnce => (self.tls, Some(&self.connector)),
+            ClientProtocol::Http2 => (self.tls, Some(&self.connector_http2)),
         };
         let stream = TcpStream::connect(to).await.expect("the node listens");
         stream.set_nodelay(true).expect("set TCP_NODELAY");
         let Some(connector) = connector else { return http1(stream).await };
         let name = ServerName::try_from(HOST).expect("a valid host name");
         let stream = connector.connect(name, stream).await.expect("the TLS handshake succeeds");
-        if wire == Wire::Http2 { http2(stream).await } else { http1(stream).await }
+        if protocol == ClientProtocol::Http2 { http2(stream).await } else { http1(stream).await }
     }
 
     /// Sends one kind of traffic to the node. Returns the number of failed requests.
-    pub(super) async fn run(&self, kind: &Kind) -> usize {
-        let (left, failed) = (Cell::new(kind.requests), Cell::new(0));
+    pub(super) async fn run(&self, workload: &Workload) -> usize {
+        let (left, failed) = (Cell::new(workload.requests), Cell::new(0));
         let send_all = async |mut client: Client| {
             while let Some(number) = left.get().checked_sub(1) {
                 left.set(number);
-                let path = kind.paths[number % kind.paths.len()];
-                let status = client.send(kind, path).await;
+                let path = workload.paths[number % workload.paths.len()];
+                let status = client.send(workload, path).await;
                 let is_good = status.is_some_and(|status| status.as_u16() < 400 || path == super::MISSING);
                 failed.set(failed.get() + usize::from(!is_good));
-                if matches!(kind.wire, Wire::PlainOnce | Wire::TlsOnce) {
-                    client = self.connect(kind.wire).await;
+                if matches!(workload.protocol, ClientProtocol::PlainOnce | ClientProtocol::TlsOnce) {
+                    client = self.connect(workload.protocol).await;
                 }
             }
         };
         let mut running = Vec::new();
-        for _ in 0..kind.clients {
-            match self.connect(kind.wire).await {
+        for _ in 0..workload.clients {
+            match self.connect(workload.protocol).await {
                 Client::Http2(client) => {
-                    running.extend((0..kind.streams).map(|_| send_all(Client::Http2(client.clone()))));
+                    running.extend((0..workload.streams).map(|_| send_all(Client::Http2(client.clone()))));
                 }
                 client => running.push(send_all(client)),
             }
@@ -107,14 +107,14 @@ impl Clients {
 
 impl Client {
     /// Sends a request. Returns the response status, or `None` if the response is incomplete.
-    async fn send(&mut self, kind: &Kind, path: &str) -> Option<StatusCode> {
+    async fn send(&mut self, workload: &Workload, path: &str) -> Option<StatusCode> {
         let uri =
             if matches!(self, Self::Http2(_)) { format!("https://{HOST}{path}") } else { path.to_owned() };
-        let body = Full::new(Bytes::from_static(super::BODY).slice(..kind.body_bytes));
+        let body = Full::new(Bytes::from_static(super::BODY).slice(..workload.body_bytes));
         let mut request = Request::new(body);
-        *request.method_mut() = kind.method.clone();
+        *request.method_mut() = workload.method.clone();
         *request.uri_mut() = uri.parse().ok()?;
-        *request.headers_mut() = kind.headers.clone();
+        *request.headers_mut() = workload.headers.clone();
         let answer = match self {
             Self::Http1(client) => {
                 request.headers_mut().insert(header::HOST, HeaderValue::from_static(HOST));
