@@ -1,18 +1,17 @@
-//! Conditions of clients, answered from a stored response (RFC 9110, section 13).
+//! Evaluates conditional requests against a stored response (RFC 9110, section 13).
 
 use http::{HeaderMap, header};
 
 use crate::date;
 
-/// True if the request has a condition that only the target can check: it protects a change against
-/// other changes.
+/// True if the request has a precondition against lost updates, which only the target can evaluate.
 #[must_use]
 pub fn is_for_target(request: &HeaderMap) -> bool {
     request.contains_key(header::IF_MATCH) || request.contains_key(header::IF_UNMODIFIED_SINCE)
 }
 
-/// True if the client already has this response, so that it gets a 304. `If-None-Match` goes before
-/// `If-Modified-Since` (RFC 9110, section 13.2.2).
+/// True if the client already has this response and should get a 304. `If-None-Match` takes
+/// precedence over `If-Modified-Since` (RFC 9110, section 13.2.2).
 #[must_use]
 pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
     let mut tags = request.get_all(header::IF_NONE_MATCH).iter().peekable();
@@ -28,13 +27,12 @@ pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
     changed_s.is_some_and(|changed_s| changed_s <= since_s)
 }
 
-/// Returns an ETag without the mark for weak ones, which doesn't count here (RFC 9110, section
-/// 8.8.3.2).
+/// Strips `W/` from an ETag, for weak comparison (RFC 9110, section 8.8.3.2).
 fn strip_weak_prefix(tag: &[u8]) -> &[u8] {
     tag.strip_prefix(b"W/").unwrap_or(tag)
 }
 
-/// The members of a list of ETags. A tag may contain commas.
+/// Splits a list of ETags. A tag may contain commas.
 fn members(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut is_quoted = false;
     let members = line.split(move |byte| {

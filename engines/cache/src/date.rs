@@ -25,7 +25,7 @@ fn parse_seconds(text: &str) -> Option<u64> {
     Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
 }
 
-/// Reads a date with a wrong day of the week. That day adds nothing to the date.
+/// Parses a date whose weekday is wrong. The weekday is redundant, so it is ignored.
 fn with_right_day(text: &str) -> Option<u64> {
     let (day, rest) = text.split_at(text.find([',', ' '])?);
     let short = |day: &'static str| &day[..3];
@@ -42,12 +42,12 @@ fn with_right_day(text: &str) -> Option<u64> {
 #[must_use]
 pub fn format(seconds: u64) -> Option<HeaderValue> {
     let time = UNIX_EPOCH.checked_add(Duration::from_secs(seconds))?;
-    // Later years have more digits than the format.
+    // The format only allows four-digit years.
     let has_four_digits = seconds < 253_402_300_800;
     HeaderValue::try_from(has_four_digits.then(|| httpdate::fmt_http_date(time))?).ok()
 }
 
-/// Writes names of days and months with one capital letter, and `GMT` with three.
+/// Normalizes the case: capitalized day and month names, and `GMT` in upper case.
 fn in_usual_case(text: &str) -> String {
     let mut is_inside = false;
     let usual = text.chars().map(|character| {
@@ -61,8 +61,7 @@ fn in_usual_case(text: &str) -> String {
     }
 }
 
-/// Returns the date in this header. `None` if there is none, or if it is not valid. A date in two
-/// lines is not valid.
+/// Returns the date in this header, or `None` if the header is missing, invalid or repeated.
 pub(crate) fn of_header(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     let mut lines = headers.get_all(name).iter();
     let (Some(first), None) = (lines.next(), lines.next()) else { return None };

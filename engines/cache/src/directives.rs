@@ -5,7 +5,7 @@ use sfv::{BareItem, Dictionary, ListEntry, Parser};
 
 /// The header with directives for caches between the target and its clients (RFC 9213).
 const CDN_CACHE_CONTROL: HeaderName = HeaderName::from_static("cdn-cache-control");
-/// Larger numbers count as this one (RFC 9111, section 1.2.2).
+/// Larger values are clamped to this one (RFC 9111, section 1.2.2).
 pub(crate) const SECONDS_MAX: u32 = 1 << 31;
 /// No known directive has a longer name, in bytes.
 const NAME_BYTES_MAX: usize = 32;
@@ -39,7 +39,7 @@ impl Directives {
                 rest = after;
                 match member {
                     Some(member) => found.add_text(member),
-                    // Quotes without an end can hide anything.
+                    // An unterminated quote could hide any directive, so assume `no-store`.
                     None => found.no_store = true,
                 }
             }
@@ -47,8 +47,8 @@ impl Directives {
         found
     }
 
-    /// Reads the directives for this cache: a valid `CDN-Cache-Control` replaces `Cache-Control`
-    /// (RFC 9213, section 2.2). Returns `true` if it does.
+    /// Parses the directives for this cache. A valid `CDN-Cache-Control` overrides `Cache-Control`
+    /// (RFC 9213, section 2.2); the returned flag is `true` in that case.
     pub(crate) fn for_shared_cache(headers: &HeaderMap) -> (Self, bool) {
         match Self::from_cdn(headers) {
             Some(found) => (found, true),
@@ -85,14 +85,14 @@ impl Directives {
         self.add(name, value.and_then(parse_seconds));
     }
 
-    /// Adds a directive. `seconds` is `None` if its value is missing or no number.
+    /// Adds a directive. `seconds` is `None` if its value is missing or not a number.
     fn add(&mut self, name: &[u8], seconds: Option<u32>) {
         let mut buffer = [0; NAME_BYTES_MAX];
         let Some(lowercase) = buffer.get_mut(..name.len()) else { return };
         lowercase.copy_from_slice(name);
         lowercase.make_ascii_lowercase();
-        // A duration that is not valid, or that has two values, makes a response stale (RFC 9111,
-        // section 4.2.1).
+        // An invalid duration, or two conflicting ones, make the response stale (RFC 9111, section
+        // 4.2.1).
         let add_seconds = |to: &mut Option<u32>| {
             let seconds = seconds.unwrap_or(0);
             *to = Some(if to.is_some_and(|known| known != seconds) { 0 } else { seconds });

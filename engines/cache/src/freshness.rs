@@ -22,12 +22,12 @@ pub enum Source {
     Expires,
     /// The policy.
     Policy,
-    /// The time since the last change.
+    /// A heuristic based on `Last-Modified`.
     Heuristic,
 }
 
 impl Source {
-    /// Describes the source for people.
+    /// Returns a human-readable description.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -44,16 +44,15 @@ impl Source {
 pub struct Freshness {
     /// When the response was received, in milliseconds since the Unix epoch.
     pub received_ms: u64,
-    /// The age that the response had then, in seconds.
+    /// The age of the response when it was received, in seconds.
     pub initial_age_s: u32,
-    /// Up to this age, the response is fresh, in seconds.
+    /// The freshness lifetime, in seconds.
     pub lifetime_s: u32,
-    /// How many seconds after that it can be used while it is validated in the background (RFC 5861,
-    /// section 3).
+    /// The `stale-while-revalidate` window after the lifetime, in seconds (RFC 5861, section 3).
     pub while_revalidate_s: u32,
-    /// How many seconds after that it can be used if the target fails (RFC 5861, section 4).
+    /// The `stale-if-error` window after the lifetime, in seconds (RFC 5861, section 4).
     pub if_error_s: u32,
-    /// The statement that decided about the lifetime.
+    /// Where the lifetime came from.
     pub source: Source,
 }
 
@@ -93,7 +92,7 @@ impl Freshness {
         }
     }
 
-    /// True if the response can be used now because the target fails.
+    /// True if the response may still be served when the target fails (`stale-if-error`).
     #[must_use]
     pub fn covers_error(&self, now_ms: u64) -> bool {
         self.age_s(now_ms).saturating_sub(self.lifetime_s) < self.if_error_s

@@ -10,7 +10,7 @@ use crate::{
     variant,
 };
 
-/// Responses whose last change was long ago are not fresh for longer than this, in seconds.
+/// The maximum heuristic freshness lifetime, in seconds.
 const HEURISTIC_S_MAX: u64 = 24 * 60 * 60;
 
 /// How to handle responses that set cookies.
@@ -28,19 +28,18 @@ pub enum Cookies {
 /// The settings of a cache.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Rules {
-    /// How many seconds responses with a status are fresh if the target does not say it. Must not have 206
-    /// and 304, which are never stored.
+    /// The lifetime by status, in seconds, for responses without explicit freshness. Must not
+    /// contain 206 or 304, which are never stored.
     pub ttl: Vec<(StatusCode, u32)>,
     /// True if `ttl` and the two durations below override the target's headers.
     pub overrides: bool,
     /// True if responses are the same for all callers.
     pub is_public: bool,
-    /// The part of the time since the last change for which a response is fresh, if nothing else
-    /// applies.
+    /// The heuristic freshness lifetime, as a fraction of the time since `Last-Modified`.
     pub heuristic: f64,
-    /// For how many seconds stale responses are used while they are validated.
+    /// The `stale-while-revalidate` window, in seconds.
     pub while_revalidate_s: u32,
-    /// For how many seconds stale responses are used if the target fails.
+    /// The `stale-if-error` window, in seconds.
     pub if_error_s: u32,
     /// How responses that set cookies are handled.
     pub cookies: Cookies,
@@ -51,7 +50,7 @@ pub struct Rules {
 pub struct Storable {
     /// How long it can be used.
     pub freshness: Freshness,
-    /// True if callers who identify themselves may get it too (RFC 9111, section 3.5).
+    /// True if it may also be served to requests with credentials (RFC 9111, section 3.5).
     pub is_public: bool,
 }
 
@@ -64,13 +63,13 @@ macro_rules! reasons {
         }
 
         impl Unstorable {
-            /// Returns a word for the reason, for `Cache-Status`.
+            /// Returns the token for this reason in `Cache-Status`.
             #[must_use]
             pub fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $word,)* }
             }
 
-            /// Describes the reason for people.
+            /// Returns a human-readable description.
             #[must_use]
             pub fn describe(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
@@ -86,29 +85,29 @@ reasons! {
     NoStore => "no-store", "the target sends `Cache-Control: no-store`";
     /// The response is for one caller.
     Private => "private", "the target sends `Cache-Control: private`";
-    /// The gateway has computed a part of the request or response from the caller.
+    /// An expression made a part of the request or response depend on the caller.
     Personal => "personal", "an expression of the route or of a policy reads `caller` or `request.headers`";
     /// The cache does not handle requests of this kind.
     Request => "request", "the request has a body, Upgrade, If-Match, If-Unmodified-Since or a method override";
-    /// Copies are stored for each caller, and the caller is not known.
+    /// The cache is partitioned by caller, and the caller is unknown.
     UnknownCaller => "unknown-caller", "no policy has found the consumer, group or subject that `by` names";
     /// The response is a stream of events.
     EventStream => "event-stream", "the response is a stream of server-sent events";
     /// The response sets cookies.
     Cookies => "set-cookie", "the response sets a cookie, and the policy has `set_cookie: pass`";
-    /// The request said who sends it.
+    /// The request had a credential or a cookie.
     Identified => "identified", "the request has a credential or cookie, and the target does not send `public`";
-    /// The response depends on something that can't be compared.
+    /// The response has `Vary: *`, or varies on too many headers.
     Varies => "vary", "the response depends on more than the cache can compare (`Vary`)";
     /// The response has no freshness lifetime.
     NoLifetime => "no-lifetime", "neither the target nor the policy says how long the response is fresh";
-    /// It could not be used even once.
+    /// The response is already stale and can't be revalidated.
     Stale => "stale", "the response is already stale, and has neither an ETag nor Last-Modified";
     /// The body is larger than the policy allows.
     TooLarge => "too-large", "the body is larger than `max`";
-    /// The response has more tags than a purge can find.
+    /// The response has too many tags, or an invalid one.
     Tags => "tags", "the response has more than 256 tags, or a tag that is malformed or longer than 1 KiB";
-    /// The end of the body can't be recognized.
+    /// The body is close-delimited, so truncation can't be detected.
     Unframed => "unframed", "the body ends with its connection, so it could be incomplete";
     /// The body was incomplete.
     Incomplete => "incomplete", "the target has not sent the whole body";
@@ -120,7 +119,7 @@ reasons! {
 
 impl Rules {
     /// Decides whether the response to a GET request may be stored. `needs_consent` is true if the
-    /// request said who sends it and the copy is not only for this caller.
+    /// request has credentials and the stored response would be shared with other callers.
     ///
     /// # Errors
     /// The reason why the response must not be stored.
@@ -208,8 +207,7 @@ impl Rules {
         })
     }
 
-    /// Returns for how long a stale response can be used while it is validated, and if the target
-    /// fails.
+    /// Returns the `stale-while-revalidate` and `stale-if-error` windows, in seconds.
     fn stale_limits(&self, said: &Directives) -> (u32, u32) {
         let by_policy = (self.while_revalidate_s, self.if_error_s);
         if self.overrides {
@@ -218,17 +216,17 @@ impl Rules {
         if said.no_cache || said.must_revalidate || said.proxy_revalidate {
             return (0, 0);
         }
-        // `s-maxage` forbids stale responses (RFC 9111, section 5.2.2.10), unless the same target
-        // allows them.
+        // `s-maxage` forbids serving stale responses (RFC 9111, section 5.2.2.10), unless the
+        // target explicitly allows it.
         let by_policy = if said.s_maxage.is_some() { (0, 0) } else { by_policy };
         (said.stale_while_revalidate.unwrap_or(by_policy.0), said.stale_if_error.unwrap_or(by_policy.1))
     }
 }
 
-/// True if a response with this status answers other requests too. The excluded ones are parts,
-/// answers to conditions, or errors that can be caused by a header that other requests lack. Otherwise
-/// a client could make a page unavailable for all others (H. V. Nguyen, L. Lo Iacono, H. Federrath,
-/// "Your Cache Has Fallen: Cache-Poisoned Denial-of-Service Attack", 2019).
+/// True if a response with this status may be reused for other requests. This excludes partial
+/// content, responses to conditional requests, and errors that a request header can trigger.
+/// Otherwise one client could make a page unavailable for everyone (H. V. Nguyen, L. Lo Iacono, H.
+/// Federrath, "Your Cache Has Fallen: Cache-Poisoned Denial-of-Service Attack", 2019).
 pub fn may_have_status(status: StatusCode) -> bool {
     !status.is_informational()
         && !matches!(
@@ -250,8 +248,8 @@ fn is_known(status: StatusCode) -> bool {
     status.canonical_reason().is_some()
 }
 
-/// True if responses with this status can be stored without a statement of the target (RFC 9110,
-/// section 15.1). 206 is missing, because parts are not stored.
+/// True if responses with this status can be stored without explicit freshness (RFC 9110, section
+/// 15.1). 206 is omitted, because partial content is never stored.
 fn is_heuristically_cacheable(status: StatusCode) -> bool {
     matches!(status.as_u16(), 200 | 203 | 204 | 300 | 301 | 308 | 404 | 405 | 410 | 414 | 501)
 }

@@ -1,13 +1,13 @@
-//! Languages of pages and clients (RFC 9110, sections 8.5 and 12.5.4).
+//! Language negotiation (RFC 9110, sections 8.5 and 12.5.4).
 
 use base::weight;
 use http::{HeaderMap, header};
 
-/// Returns the language of a response if it can answer all requests that prefer this language, however
-/// they list the others. `request` is the request that caused the response.
+/// Returns the response's language if the response can be reused for every request that prefers
+/// this language. `request` is the original request.
 #[must_use]
 pub fn of_response(request: &HeaderMap, response: &HeaderMap) -> Option<Box<str>> {
-    // Otherwise the page could contain something that only this client has sent.
+    // A malformed `Accept-Language` could be reflected in the page, so don't share it.
     languages(request)?;
     let mut lines = response.get_all(header::CONTENT_LANGUAGE).iter();
     let (Some(line), None) = (lines.next(), lines.next()) else { return None };

@@ -1,4 +1,4 @@
-//! Parts of a stored response for clients that ask for a range (RFC 9110, section 14).
+//! Serves range requests from a stored response (RFC 9110, section 14).
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ pub enum Part {
     Whole,
     /// The client gets these bytes, with the status 206.
     Bytes(Range<u64>),
-    /// The body is shorter than the client thinks, which is the status 416.
+    /// The range lies outside the body; the client gets a 416.
     Unsatisfiable,
 }
 
@@ -22,7 +22,7 @@ pub fn requested(request: &HeaderMap, response: &HeaderMap, length: u64) -> Part
     let mut lines = request.get_all(header::RANGE).iter();
     let (Some(line), None) = (lines.next(), lines.next()) else { return Part::Whole };
     if let Some(condition) = request.get(header::IF_RANGE) {
-        // Only a strong ETag proves that the client has other parts of the same bytes.
+        // `If-Range` needs a strong ETag: only that guarantees byte-identical content.
         let is_strong = condition.as_bytes().starts_with(b"\"");
         if !is_strong || response.get(header::ETAG) != Some(condition) {
             return Part::Whole;

@@ -20,7 +20,7 @@ pub enum Forwarded {
     VaryMiss,
     /// The stored response was stale.
     Stale,
-    /// The client wanted a new response, or must not get the stored one.
+    /// The client asked for a fresh response, or may not be served the stored one.
     Request,
 }
 
@@ -43,19 +43,19 @@ pub enum CacheStatus {
     /// The stored response was used. It is fresh for this many seconds, or stale if the number is
     /// negative.
     Hit {
-        /// The seconds that are left.
+        /// The remaining freshness lifetime, in seconds.
         ttl_s: i64,
     },
     /// The request was sent to the target.
     Forwarded {
         /// Why it was sent.
         why: Forwarded,
-        /// The status of the target's response, if the client gets another one.
+        /// The target's status, if it differs from the status sent to the client.
         status: Option<u16>,
         /// Whether the response was stored, or why not. `None` if that was not tried.
         stored: Option<Result<(), Unstorable>>,
     },
-    /// The response is that to the request of another client.
+    /// The request was collapsed with another client's request and shares its response.
     Collapsed,
 }
 

@@ -1,11 +1,11 @@
-//! Tags of responses, by which purges find them.
+//! Cache tags, which let a purge select responses.
 
 use http::{HeaderMap, HeaderName};
 use sfv::{BareItem, List, ListEntry, Parser};
 
 use crate::judge::Unstorable;
 
-/// The header whose tags clients see too (RFC 9875).
+/// The standard tag header, which is also passed on to clients (RFC 9875).
 const CACHE_GROUPS: HeaderName = HeaderName::from_static("cache-groups");
 /// The maximum number of tags of a response.
 const TAGS_MAX: usize = 256;
@@ -40,7 +40,8 @@ pub fn read(headers: &HeaderMap, names: &[HeaderName]) -> Result<Vec<String>, Un
     if is_long { Err(Unstorable::Tags) } else { Ok(tags) }
 }
 
-/// Returns the name in a member of `Cache-Groups`. The RFC demands quotes, but targets forget them.
+/// Returns the group name in a `Cache-Groups` member. The RFC requires quotes, but targets often
+/// omit them.
 fn group_name(member: &ListEntry) -> Option<&str> {
     let ListEntry::Item(item) = member else { return None };
     match &item.bare_item {
@@ -63,7 +64,7 @@ pub fn add_stored(tags: &mut Vec<String>, stored: &[String]) -> Result<(), Unsto
     if tags.len() > TAGS_MAX { Err(Unstorable::Tags) } else { Ok(()) }
 }
 
-/// Removes the tags that clients don't see.
+/// Removes the tag headers that are hidden from clients.
 pub fn remove(headers: &mut HeaderMap, names: &[HeaderName]) {
     for name in names.iter().filter(|name| **name != CACHE_GROUPS) {
         headers.remove(name);

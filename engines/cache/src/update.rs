@@ -3,28 +3,28 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-/// The number of names from which stored headers don't grow. Each 304 can bring new names.
+/// Caps the number of stored header names, because each 304 can add new ones.
 const NAMES_MAX: usize = 1_000;
 
-/// Headers of a 304 that say nothing about the stored body (RFC 9111, section 3.2).
+/// Headers that a 304 must not update in the stored response (RFC 9111, section 3.2).
 const NOT_UPDATED: [HeaderName; 3] =
     [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::CONTENT_RANGE];
-/// Conditions and ranges of clients. They are answered by the cache, not by the target.
+/// The client's conditional and range headers, which the cache evaluates itself.
 const OF_CLIENT: [HeaderName; 4] =
     [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_RANGE, header::RANGE];
 
-/// True if the client wants a part of the response, or only a changed one.
+/// True for a conditional or range request.
 #[must_use]
 pub fn has_conditions(request: &HeaderMap) -> bool {
     OF_CLIENT.iter().any(|name| request.contains_key(name))
 }
 
-/// Removes the client's conditions and range from a request whose response the cache wants whole.
+/// Removes the conditional and range headers, so that the target sends the full response.
 pub fn remove_conditions(request: &mut HeaderMap) {
     OF_CLIENT.iter().for_each(|name| drop(request.remove(name)));
 }
 
-/// Asks for the response only if it differs from the stored one.
+/// Makes the request conditional, using the validators of the stored response.
 pub fn add_validators(request: &mut HeaderMap, stored: &HeaderMap) {
     remove_conditions(request);
     for (from, to) in
@@ -43,8 +43,8 @@ pub fn is_strong(tag: &HeaderValue) -> bool {
     tag.as_bytes().starts_with(b"\"")
 }
 
-/// True if a 304 is about the stored response. Another strong ETag belongs to another response.
-/// A 304 also confirms nothing if it would let the stored headers grow beyond a limit.
+/// True if a 304 validates the stored response. It doesn't if it has a different strong ETag, or if
+/// merging it would exceed the limit on stored headers.
 #[must_use]
 pub fn confirms(stored: &HeaderMap, not_modified: &HeaderMap) -> bool {
     if stored.keys_len() >= NAMES_MAX && not_modified.keys().any(|name| !stored.contains_key(name)) {
@@ -60,12 +60,12 @@ pub fn confirms(stored: &HeaderMap, not_modified: &HeaderMap) -> bool {
 #[must_use]
 pub fn merged(stored: &HeaderMap, not_modified: &HeaderMap) -> HeaderMap {
     let mut merged = stored.clone();
-    // The old age belongs to the old date.
+    // The stored `Age` was relative to the old `Date`.
     merged.remove(header::AGE);
     for name in not_modified.keys().filter(|name| !NOT_UPDATED.contains(name)) {
         merged.remove(name);
         for value in not_modified.get_all(name) {
-            // No map is full, because `confirms` limits the stored one.
+            // Can't fail, because `confirms` limits the number of stored headers.
             let _ = merged.try_append(name, value.clone());
         }
     }

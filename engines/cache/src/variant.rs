@@ -28,8 +28,8 @@ pub fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
             }
         }
     }
-    // Many targets forget these two. Then clients would get an encoding that they can't read, or a
-    // page of one site would block the pages of all others (Fetch standard, section 3.3).
+    // Many targets omit these two from `Vary`. Clients would then get an encoding that they can't
+    // decode, or CORS headers meant for another origin (Fetch standard, section 3.3).
     if response.contains_key(header::CONTENT_ENCODING) {
         add(header::ACCEPT_ENCODING);
     }
@@ -103,8 +103,8 @@ fn write_list(line: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Reduces `Accept-Encoding` to the encodings that targets commonly offer, in a fixed order. So a page
-/// has a few variants, and not one for each spelling. Returns an empty text if none of them is accepted.
+/// Reduces `Accept-Encoding` to the common encodings in a fixed order, which limits the number of
+/// variants of a page. Returns an empty string if the client accepts none of them.
 #[must_use]
 pub fn common_encodings(request: &HeaderMap) -> Cow<'static, str> {
     let is_accepted = |name: &str| {
