@@ -1,4 +1,4 @@
-//! Operations that can only take access away. They are possible while the config is frozen.
+//! Operations that can only revoke access. They are allowed while the config is frozen.
 
 use std::collections::BTreeSet;
 
@@ -39,8 +39,8 @@ impl Config {
     }
 }
 
-/// True if a policy only gets more entries in `deny`. In all types of policies, this list names
-/// requests to refuse.
+/// True if the only change is additional entries in `deny`, which is a deny list in every policy
+/// type.
 fn only_denies_more(mut old: Policy, mut new: Policy) -> bool {
     let take = |policy: &mut Policy| match policy.body.remove("deny") {
         Some(Value::Array(entries)) => entries.iter().map(Value::to_string).collect(),

@@ -68,7 +68,7 @@ pub struct Objects {
     pub revision: Revision,
     /// At most `limit` objects (1,000 by default, and 10,000 at most).
     pub items: Vec<Object>,
-    /// The number of objects that fit the parameter `q`, on all pages.
+    /// The number of objects that match the parameter `q`, on all pages.
     #[serde(default)]
     pub total: usize,
     /// Pass this name as `after` to get the next page. Missing on the last page, and with `sort`.
@@ -218,7 +218,7 @@ pub struct RevocationRequest {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FilesRequest {
-    /// The texts of the files, by their names.
+    /// The file contents, by file name.
     pub files: BTreeMap<String, String>,
 }
 

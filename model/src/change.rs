@@ -33,8 +33,8 @@ pub enum Op {
         /// The name of the object.
         name: Name,
     },
-    /// Set the revision that created the object. Of two equally specific routes, the older one gets a
-    /// request, so a route that is restored needs its old age.
+    /// Set the object's creation revision. The older of two equally specific routes wins, so a
+    /// restored route needs its original creation revision.
     SetCreated {
         /// The kind of the object.
         kind: Kind,

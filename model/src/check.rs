@@ -1,8 +1,8 @@
 //! Validates a change before it is proposed, and reports all violations with their paths.
 //!
-//! There is one module for each kind of object. In addition, `references` finds references to
-//! missing objects, `overlap` finds routes that take the same requests, and `alias` finds aliases that
-//! are not unique.
+//! There is one module for each kind of object. In addition, `references` finds dangling
+//! references, `overlap` finds routes that match the same requests, and `alias` finds duplicate
+//! aliases.
 
 mod alias;
 mod balance;

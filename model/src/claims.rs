@@ -1,8 +1,7 @@
-//! An index of the requests and connections that routes take, to quickly find routes that take the
-//! same ones.
+//! An index of the requests and connections that each route matches, for overlap detection.
 //!
-//! The index also gets routes that are not checked yet. Their claims are a product of two lists, so
-//! entries beyond the allowed length of a list are left out.
+//! Routes are indexed before they are validated. Their claims are the cross product of two lists,
+//! so entries beyond a list's maximum length are ignored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,9 +30,8 @@ pub(crate) struct Claim<'r> {
     pub scheme: Option<Scheme>,
 }
 
-/// The names of routes by the hashes of their claims. [`crate::Config`] updates this index with
-/// each route, so that a new route must only be compared with routes that may take the same
-/// requests.
+/// Route names by claim hash. [`crate::Config`] keeps this index up to date, so that a new route
+/// only needs to be compared with routes that may match the same requests.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Claims(OrdSet<(u64, Name)>);
 
@@ -109,8 +107,8 @@ pub(crate) fn match_key(matching: &Match) -> impl Hash + Eq {
     (path_key(matching), matching.listener, matching.port, methods, headers, &matching.query)
 }
 
-/// Hashes with a random key that is the same for the whole process. So clients cannot provoke
-/// collisions, and equal configurations have equal claims.
+/// Hashes with a random per-process key, so that clients cannot provoke collisions while equal
+/// configurations still have equal claims.
 fn hash_with_random_key(value: &impl Hash) -> u64 {
     static RANDOM_KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     RANDOM_KEY.hash_one(value)

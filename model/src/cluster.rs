@@ -51,8 +51,8 @@ pub struct Cluster {
     pub leaving: BTreeMap<NodeId, String>,
     /// Earlier peppers by their numbers. API keys that were issued with them are still valid.
     pub old_peppers: BTreeMap<u32, Secret<String>>,
-    /// The highest level of all log entries so far. It never decreases, because logs and snapshots
-    /// may still contain these entries.
+    /// The highest feature level of any log entry so far. It never decreases, because logs and
+    /// snapshots may still contain these entries.
     pub feature_level: FeatureLevel,
     /// If set, the configuration cannot be changed.
     pub freeze: Option<ConfigFreeze>,
@@ -90,7 +90,7 @@ pub struct Founding {
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// The name of the node, for people.
+    /// The human-readable name of the node.
     pub name: String,
     /// `host:port` at which the other nodes reach this node, for Raft (TCP) and gossip (UDP).
     pub address: String,
@@ -131,8 +131,8 @@ pub enum Role {
 }
 
 impl Role {
-    /// True if the role may see the values in the config that can be credentials, and the content of
-    /// clients' requests.
+    /// True if the role may see config values that can be credentials, and the content of client
+    /// requests.
     pub fn may_see_values(self) -> bool {
         self >= Self::Operator
     }
@@ -223,8 +223,8 @@ pub enum ClusterChange {
         /// The new secrets.
         secrets: MemberSecrets,
     },
-    /// Rotate all secrets of the cluster: the CA, the pepper and the secrets of members. Join
-    /// tokens are deleted, because they name the old CA.
+    /// Rotate all secrets of the cluster: the CA, the pepper and the member secrets. Join tokens
+    /// are deleted, because they pin the old CA.
     ReplaceSecrets {
         /// The new CA's certificate, PEM.
         ca_certificate: String,
@@ -268,7 +268,7 @@ pub enum ClusterChange {
     },
     /// Allow changes to the configuration again.
     Unfreeze,
-    /// The change of the config that made this revision stays, although it had to be confirmed.
+    /// Confirm the config change of this revision, so that it is not reverted.
     Confirm {
         /// The revision.
         revision: Revision,
@@ -283,7 +283,7 @@ pub enum ClusterChange {
 }
 
 impl ClusterChange {
-    /// True if applying the change twice does no harm, so that its outcome need not be stored.
+    /// True if the change is idempotent, so that its outcome need not be stored.
     pub fn is_repeatable(&self) -> bool {
         matches!(self, Self::Purge { .. })
     }
@@ -296,13 +296,13 @@ pub enum ClusterOutcome {
     Done,
     /// The node is a member with this id.
     Admitted(NodeId),
-    /// This is the number of the newest purge.
+    /// The purges were recorded. The value is the sequence number of the last one.
     Purged(u64),
     /// The change was refused. The members and secrets are unchanged.
     Refused {
         /// The error code.
         code: Code,
-        /// The reason, for people.
+        /// The human-readable reason.
         reason: String,
     },
 }
@@ -349,7 +349,7 @@ impl Cluster {
                 ClusterOutcome::Done
             }
             ClusterChange::Release { node_ids, secrets } => {
-                // The second of two consecutive leaders may propose the same release again.
+                // After a leader change, the new leader may propose the same release again.
                 let leaving = self.leaving.len();
                 self.leaving.retain(|id, _| !node_ids.contains(id));
                 if self.leaving.len() < leaving {
@@ -407,7 +407,7 @@ impl Cluster {
                 self.freeze = None;
                 ClusterOutcome::Done
             }
-            // Not a part of this state.
+            // These changes are applied outside `Cluster`.
             ClusterChange::Purge { .. } | ClusterChange::Confirm { .. } | ClusterChange::Record => {
                 ClusterOutcome::Done
             }
@@ -436,9 +436,8 @@ impl Cluster {
         self.ticket_secret = Some(secrets.tickets.clone());
     }
 
-    /// Deletes old peppers that no API key uses. `used` contains the numbers of the peppers in use.
-    /// The last old pepper always stays, because a key that was issued shortly before the
-    /// replacement may be stored after it.
+    /// Deletes old peppers whose numbers are not in `used`. The newest old pepper is always kept,
+    /// because an API key issued just before the rotation may be stored after it.
     pub fn forget_old_peppers(&mut self, used: &BTreeSet<u32>) {
         let last = self.old_peppers.last_key_value().map(|(number, _)| *number);
         self.old_peppers.retain(|number, _| Some(*number) == last || used.contains(number));
@@ -485,7 +484,7 @@ impl Cluster {
         ClusterOutcome::Admitted(id)
     }
 
-    /// Returns an error if another node than `except` already has this address.
+    /// Returns an error if a node other than `except` already has this address.
     fn check_address(&self, address: &str, except: Option<NodeId>) -> Option<ClusterOutcome> {
         let mut others = self.nodes.iter().filter(|(id, _)| Some(**id) != except);
         let (other, _) = others.find(|(_, other)| other.address == address)?;

@@ -103,8 +103,8 @@ pub struct Config {
     pub(crate) group_aliases: Aliases,
 }
 
-/// Evaluates an expression with the map that has the objects of a kind. API keys have no such map,
-/// so they need an expression of their own.
+/// Evaluates an expression with the object map for a kind. API keys are stored differently, so they
+/// need a separate expression.
 macro_rules! with_objects {
     ([$($config:tt)+], $kind:expr, $map:ident => $use:expr, keys => $keys:expr) => {
         match $kind {
@@ -167,7 +167,7 @@ impl Config {
         Ok(())
     }
 
-    /// Adds an existing object to the index of its kind, or removes it from there.
+    /// Adds an existing object to the index for its kind, or removes it from the index.
     fn change_indexes(
         &mut self,
         kind: Kind,
@@ -219,7 +219,7 @@ impl Config {
         self.names_after(kind, "").collect()
     }
 
-    /// Returns the sorted names that follow this text, skipping unreadable objects.
+    /// Returns the names that sort after `after`, in order, skipping unreadable objects.
     pub fn names_after<'c>(&'c self, kind: Kind, after: &str) -> Box<dyn Iterator<Item = Name> + 'c> {
         let names = (Bound::Excluded(after), Bound::Unbounded);
         with_objects!([&self], kind, map => map.names_after(after),

@@ -1,6 +1,6 @@
-//! Hides the values in the config that can be credentials from users with the role viewer. The field
-//! decides, and not the name that a user has chosen
-//! ([ADR 0084](../../docs/adr/0084-viewers-see-structure.md)).
+//! Redacts config values that can be credentials for users with the role viewer. Redaction depends
+//! on the field, not on names chosen by users ([ADR
+//! 0084](../../docs/adr/0084-viewers-see-structure.md)).
 
 mod literals;
 
@@ -9,11 +9,11 @@ use serde_json::Value;
 pub use self::literals::{hide_in_expression, hide_in_path, hide_in_template, hide_in_urls};
 use crate::{Kind, Violation};
 
-/// The text that viewers see instead of a credential. Objects that contain it are refused, because
-/// the credential would be lost.
+/// The placeholder that viewers see instead of a credential. Objects that contain it are refused,
+/// because storing them would overwrite the credential.
 pub const HIDDEN: &str = "<hidden from viewers>";
 
-/// A name that contains any of these texts belongs to a credential.
+/// Substrings that mark a name as a credential.
 const PARTS: [&str; 13] = [
     "authorization",
     "authentication",
@@ -29,7 +29,7 @@ const PARTS: [&str; 13] = [
     "signature",
     "token",
 ];
-/// A name that contains any of these words belongs to a credential, for example `x-auth-user`.
+/// Whole words that mark a name as a credential, as in `x-auth-user`.
 const WORDS: [&str; 10] = ["auth", "cred", "creds", "key", "pass", "pin", "pwd", "sid", "sig", "sign"];
 
 /// Returns true if a header, cookie or query parameter with this name usually contains a
@@ -48,7 +48,7 @@ pub fn hide(kind: Kind, spec: &mut Value) {
     each_text(&mut vec![kind.plural()], false, spec, &mut |_, text, shown| *text = shown);
 }
 
-/// True if the name or the form of a hidden value shows that it is a credential.
+/// True if the name or format of a redacted value clearly indicates a credential.
 pub(crate) fn has_evident_credential(kind: Kind, mut spec: Value) -> bool {
     let mut is_found = false;
     each_text(&mut vec![kind.plural()], false, &mut spec, &mut |path, text, shown| {
@@ -61,8 +61,8 @@ pub(crate) fn has_evident_credential(kind: Kind, mut spec: Value) -> bool {
     is_found
 }
 
-/// Calls `visit` with the path of each text, the text, and the text for viewers. Paths have the names of
-/// fields, but no positions in lists. `is_item` is true for an element of a list.
+/// Calls `visit` with the path, the value and the redacted value of each string. Paths contain
+/// field names but no list indexes. `is_item` is true for a list element.
 fn each_text<'v>(
     path: &mut Vec<&'v str>,
     is_item: bool,
@@ -86,8 +86,8 @@ fn each_text<'v>(
     }
 }
 
-/// Returns the text of a field as viewers see it. The first pattern that matches decides, so fields in
-/// which users choose the names come first.
+/// Returns a field's value as viewers see it. The first matching pattern wins, so fields with
+/// user-chosen keys come first.
 fn for_viewers(path: &[&str], is_item: bool, text: &str) -> String {
     let hide_all: fn(&str) -> String = |_| HIDDEN.to_owned();
     let hide: fn(&str) -> String = match path {

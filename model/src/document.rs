@@ -1,4 +1,4 @@
-//! The configuration document: all objects in one YAML or JSON text, as people write it.
+//! The configuration document: all objects in one YAML or JSON file, as users write it.
 //!
 //! Documents are parsed strictly: unknown fields and wrong types are errors with a path. Stored
 //! objects are parsed leniently, because they may come from a newer version (see
@@ -31,7 +31,7 @@ pub(crate) const VERSION: u64 = 1;
 /// The maximum size of a document in bytes. It is enough for about 200,000 routes.
 pub const DOCUMENT_BYTES_MAX: usize = 64 << 20;
 
-/// The commands for objects that are not part of a document, by their plurals.
+/// The commands that manage the kinds that documents can't contain, by plural kind name.
 const COMMANDS: [(&str, &str); 6] = [
     ("keys", "gwctl key create"),
     ("certificates", "gwctl certificate add"),
@@ -65,7 +65,7 @@ pub struct InvalidObject {
 /// Validates the fields and types of an object strictly, and returns its canonical JSON. Otherwise
 /// returns all errors, with paths that begin with `path`, and the valid parts of the object.
 pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, InvalidObject> {
-    // The size limits the work of all further checks, so they get nothing of a larger object.
+    // The size limit bounds the cost of later checks, so an oversized object is not passed on.
     let (doc, bytes_max) = (canonical(value), kind.bytes_max());
     if doc.len() > bytes_max {
         let message = format!("has {} bytes, but may have at most {bytes_max}", doc.len());
@@ -88,7 +88,7 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         Kind::Sink => reader::read::<Sink>(path, value).map(drop),
     };
     read.map_err(|(violations, rest)| InvalidObject { violations, rest: canonical(&rest) })?;
-    // JSON does not escape this text, so a search in the canonical JSON is enough for most objects.
+    // The placeholder needs no JSON escapes, so a substring search rules out most objects.
     if std::str::from_utf8(&doc).is_ok_and(|text| text.contains(credential::HIDDEN)) {
         return Err(InvalidObject { violations: credential::hidden(path, value), rest: doc });
     }
@@ -163,7 +163,7 @@ impl Document {
             }
         }
         if violations.len() >= VIOLATIONS_MAX {
-            // The remaining objects were not parsed. Return none, so that they do not seem to be
+            // Parsing stopped early. Return no objects, so that the unparsed ones don't seem
             // missing.
             violations.truncate(VIOLATIONS_MAX);
             document = Self::default();

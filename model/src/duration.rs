@@ -50,7 +50,7 @@ pub fn format(duration: Duration) -> String {
     format!("{}{unit}", ms / unit_ms)
 }
 
-/// A duration as a text, for `#[serde(with = "model::duration::Text")]`.
+/// A duration as a string, for `#[serde(with = "model::duration::Text")]`.
 #[derive(Debug)]
 pub struct Text;
 
@@ -97,7 +97,7 @@ impl OptionalText {
         }
     }
 
-    /// Reads a duration that is there.
+    /// Deserializes a duration as `Some`.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
         Text::deserialize(from).map(Some)
     }

@@ -27,7 +27,7 @@ pub enum Tool {
     Cluster,
 }
 
-/// A request to the admin API, as the node saw it that has received it.
+/// A request to the admin API, as seen by the receiving node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Action {
     /// The method and path, for example `POST /v1/apply`.
@@ -107,7 +107,7 @@ impl ClusterChange {
     }
 }
 
-/// An action of an admin that was done.
+/// A completed admin action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
     /// The number of the event. Numbers have no gaps.

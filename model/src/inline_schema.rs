@@ -1,7 +1,7 @@
 //! JSON Schemas for types that have their own notation, such as durations and names.
 
-/// Implements `JsonSchema` for a type. The schema is repeated wherever the type is used, so that
-/// editors show its examples next to the description of the field.
+/// Implements `JsonSchema` for a type. The schema is inlined wherever the type is used, so that
+/// editors show its examples next to the field's description.
 macro_rules! inline_schema {
     ($type:ty, $name:literal, $schema:tt) => {
         impl schemars::JsonSchema for $type {

@@ -46,7 +46,7 @@ const RANDOM_DIGITS: usize = 30;
 /// The number of digits of the checksum.
 const CHECK_DIGITS: usize = 6;
 
-/// The digits in the order of their values.
+/// The base62 alphabet.
 const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// The number of random bytes for [`generate`]. With 64 bytes, fewer than 30 are usable only once

@@ -107,8 +107,8 @@ impl Kind {
         }
     }
 
-    /// True if documents contain objects of this kind. The cluster remembers old versions of these
-    /// objects only: a revoked key must not become valid again, and old secrets must not be kept.
+    /// True if documents contain objects of this kind. Only these kinds have a history: a revoked
+    /// key must not become valid again, and old secrets must not be retained.
     pub fn is_in_documents(self) -> bool {
         DOCUMENT_KINDS.contains(&self)
     }

@@ -13,8 +13,8 @@ use crate::{Entry, Name, Revision};
 /// The objects of one kind, sorted by name. A persistent map: a clone is cheap, and shares its
 /// memory with the original.
 ///
-/// The map does not know the type `T`, so all kinds share one copy of its code. With a copy for each
-/// kind, the B-tree was a fifth of the code of this crate.
+/// The map is type-erased to avoid monomorphization, which made the B-tree a fifth of this crate's
+/// compiled code.
 pub struct Objects<T> {
     map: OrdMap<Name, Arc<dyn AnyEntry>>,
     kind: PhantomData<fn() -> T>,
@@ -114,7 +114,7 @@ impl<T: 'static> Objects<T> {
         self.map.keys()
     }
 
-    /// Returns the names that follow this text.
+    /// Returns the names that sort after `after`.
     pub(crate) fn names_after<'a>(&'a self, after: &str) -> Box<dyn Iterator<Item = Name> + 'a> {
         let range = self.map.range::<_, str>((Bound::Excluded(after), Bound::Unbounded));
         Box::new(range.map(|(name, _)| name.clone()))

@@ -1,4 +1,4 @@
-//! Regular expressions for the JSON Schema of the config. They match every text that
+//! Regular expressions for the JSON Schema of the config. They match every string that
 //! [`crate::check`] accepts, and reject most others.
 
 pub(crate) const HOST: &str =

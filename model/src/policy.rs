@@ -1,5 +1,5 @@
-//! Policies: named settings for the treatment of requests, which routes can share. Only the data
-//! plane knows what the settings of each type mean.
+//! Policies: named request-handling settings that routes can share. Only the data plane knows what
+//! the settings of each type mean.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -21,7 +21,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Returns the first field that has this text as a value, at any depth.
+    /// Returns the first field that contains this string value, at any depth.
     pub(crate) fn field_with(&self, text: &str) -> Option<&str> {
         fn contains(value: &Value, text: &str) -> bool {
             match value {
@@ -34,19 +34,19 @@ impl Policy {
     }
 }
 
-/// What the types of policies declare about their settings. The data plane implements it. Only
-/// checks and tasks use it: applying a change never depends on it.
+/// Describes the settings of policy types. The data plane implements it. Only validation and
+/// background tasks use it: applying a change never depends on it.
 ///
 /// The methods return `None` if the type is unknown, or if the settings can't be parsed.
 pub trait PolicyCatalog {
-    /// Returns the other objects that the policy names.
+    /// Returns the objects that the policy references.
     fn references(&self, policy: &Policy) -> Option<Vec<Reference>>;
 
     /// Returns which credentials the policy accepts and issues.
     fn credentials(&self, name: &Name, policy: &Policy) -> Option<CredentialUse>;
 }
 
-/// The catalog of programs without a data plane. It knows no type.
+/// An empty catalog, for binaries without a data plane.
 #[derive(Debug, Clone, Copy)]
 pub struct NoPolicyTypes;
 
@@ -60,7 +60,7 @@ impl PolicyCatalog for NoPolicyTypes {
     }
 }
 
-/// An object that a policy names. It must exist, and can't be deleted while the policy names it.
+/// An object that a policy references. It must exist, and can't be deleted while referenced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
     /// The path of the field within the policy, such as `client.secret`.
@@ -92,7 +92,7 @@ impl Reference {
 pub struct CredentialUse {
     /// True if clients can authenticate with the API keys of consumers.
     pub accepts_api_keys: bool,
-    /// The issuer (`iss`) of the tokens that the policy accepts or issues. Revocations name it.
+    /// The issuer (`iss`) of the tokens that the policy accepts or issues, as used in revocations.
     pub issuer: Option<String>,
     /// True if the policy itself issues these tokens, to consumers.
     pub issues_tokens: bool,

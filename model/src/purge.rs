@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-/// How many purges are kept. A node that has missed older ones must drop its whole cache.
+/// The number of purges that are retained. A node that missed older ones must drop its whole cache.
 pub const PURGES_MAX: u64 = 65_536;
 
 /// Cached responses that must not be used any more.
@@ -52,18 +52,17 @@ impl Purges {
         self.kept.insert(number, purge);
     }
 
-    /// Returns the purge with this number, if it is kept.
+    /// Returns the purge with this number, if it is still retained.
     pub fn get(&self, number: u64) -> Option<&Purge> {
         self.kept.get(&number)
     }
 
-    /// Returns all kept purges with their numbers.
+    /// Returns all retained purges with their numbers.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &Purge)> {
         self.kept.iter().map(|(number, purge)| (*number, purge))
     }
 
-    /// Returns the purges after the one with this number. Returns `None` if some of them are not kept, or
-    /// if there was no such purge.
+    /// Returns the purges after `number`, or `None` if some were evicted or `number` is unknown.
     pub fn after(&self, number: u64) -> Option<Vec<Purge>> {
         let missed = self.newest.checked_sub(number)?;
         let purges: Vec<Purge> = self.kept.range(number + 1..).map(|(_, purge)| *purge).collect();

@@ -14,8 +14,8 @@ pub trait Blank: Default + PartialEq + 'static {
     const BLANK: &'static Self;
 }
 
-/// A value that is usually the default. It then takes the space of one pointer. For example, few of
-/// 100,000 routes change headers.
+/// A value that is usually the default, and then takes only one pointer of memory. For example, few
+/// of 100,000 routes change headers.
 ///
 /// It is serialized and compared like the value itself.
 #[derive(Debug, Clone)]

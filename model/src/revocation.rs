@@ -9,8 +9,8 @@ pub const REVOCATIONS_MAX: usize = 100_000;
 pub const CLAIM_BYTES_MAX: usize = 1_024;
 /// The maximum number of revocations that logouts cause. The rest is reserved for operators.
 pub const LOGOUTS_MAX: usize = 80_000;
-/// How much later than on a node a token can seem to be issued, because the clock of another issuer
-/// differs, in seconds. Revocations refuse tokens until this time after they were made.
+/// The allowed clock skew of issuers, in seconds. A revocation also covers tokens whose issue time
+/// is up to this long after it was created.
 pub const CLOCK_DIFFERENCE_S: u64 = 30;
 /// How long a revocation lasts by default, in seconds: 30 days. By then, most tokens have expired.
 pub const DEFAULT_DURATION_S: u64 = 30 * 86_400;

@@ -14,12 +14,12 @@ use crate::{Name, cluster::Secret};
 pub struct RotatingKey {
     /// The policy that uses the key.
     pub policy: Name,
-    /// What the key is for.
+    /// The purpose and algorithm of the key.
     pub algorithm: KeyAlgorithm,
     /// The key in hexadecimal digits: a private key as PKCS#8, or 32 random bytes.
     pub value: Secret<String>,
-    /// When the key is first used, in seconds since the Unix epoch. Until then, nodes and clients
-    /// only get to know it.
+    /// When the key becomes active, in seconds since the Unix epoch. Until then, it is only
+    /// distributed to nodes and clients.
     pub used_from_s: u64,
 }
 
@@ -43,7 +43,7 @@ pub enum KeyAlgorithm {
 }
 
 impl KeyAlgorithm {
-    /// How long a key is used, in seconds.
+    /// The rotation period, in seconds.
     pub(crate) fn period_s(self) -> u64 {
         match self {
             Self::ES256 | Self::RS256 => 30 * DAY_S,
@@ -51,8 +51,8 @@ impl KeyAlgorithm {
         }
     }
 
-    /// How long a key is known before it is used, in seconds. Clients keep the public keys of an
-    /// issuer for some time.
+    /// How long a key is published before it becomes active, in seconds. Clients cache the public
+    /// keys of an issuer.
     pub fn notice_s(self) -> u64 {
         match self {
             Self::ES256 | Self::RS256 => DAY_S,
@@ -60,8 +60,8 @@ impl KeyAlgorithm {
         }
     }
 
-    /// How long a key is kept after its last use, in seconds: until everything that was made with it
-    /// has expired.
+    /// How long a retired key is retained, in seconds: until all its tokens or sessions have
+    /// expired.
     pub(crate) fn kept_s(self) -> u64 {
         match self {
             Self::ES256 | Self::RS256 => TOKEN_LIFETIME_S_MAX + 3_600,
@@ -73,5 +73,5 @@ impl KeyAlgorithm {
 const DAY_S: u64 = 86_400;
 /// The longest lifetime of a token that the cluster issues, in seconds.
 pub const TOKEN_LIFETIME_S_MAX: u64 = DAY_S;
-/// The longest time for which a login session may be unused, in seconds.
+/// The maximum idle timeout of a login session, in seconds.
 pub const SESSION_IDLE_S_MAX: u64 = 30 * DAY_S;

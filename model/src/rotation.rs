@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use crate::{Config, Kind, Name, PolicyCatalog, RotatingKey, rotating_key::KeyAlgorithm};
 
-/// What the leader has to do so that all policies have their keys.
+/// The keys that the leader must create and delete.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Due {
-    /// The keys to create: for which policy, and from when each is used.
+    /// The keys to create: policy, algorithm and activation time.
     pub create: Vec<(Name, KeyAlgorithm, u64)>,
     /// The keys to delete.
     pub delete: Vec<Name>,
 }
 
-/// Returns what is due at `now_s` (seconds since the Unix epoch).
+/// Returns the key changes that are due at `now_s` (seconds since the Unix epoch).
 pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
     let mut due = Due::default();
     let mut by_policy: BTreeMap<&Name, Vec<(&Name, &RotatingKey)>> = BTreeMap::new();
@@ -22,15 +22,15 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
     }
     for (name, entry) in &config.policies {
         let Some(declared) = catalog.credentials(name, &entry.spec) else {
-            // Other nodes may understand the policy, and need its keys.
+            // Keep the keys of an unknown policy: other nodes may understand it.
             by_policy.remove(name);
             continue;
         };
         let Some(algorithm) = declared.rotating_keys else { continue };
         let mut keys = by_policy.remove(name).unwrap_or_default();
         keys.sort_by_key(|(_, key)| key.used_from_s);
-        // Keys of another algorithm are from before the policy was changed. Those that were never
-        // used are not needed.
+        // Keys for another algorithm predate a policy change. They can go if they never became
+        // active.
         let is_unused = |key: &RotatingKey| key.algorithm != algorithm && key.used_from_s > now_s;
         due.delete.extend(keys.extract_if(.., |(_, key)| is_unused(key)).map(|(id, _)| id.clone()));
         let is_usable = |key: &RotatingKey| key.algorithm == algorithm && key.used_from_s <= now_s;
@@ -46,7 +46,7 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
                 }
             }
         }
-        // A key is used until the next one is.
+        // A key is active until its successor becomes active.
         let expired =
             keys.windows(2).filter(|pair| pair[1].1.used_from_s.saturating_add(algorithm.kept_s()) <= now_s);
         due.delete.extend(expired.map(|pair| pair[0].0.clone()));
@@ -55,7 +55,7 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
     due
 }
 
-/// Ends all login sessions: deletes the keys with which they are encrypted. The leader creates new ones.
+/// Ends all login sessions by deleting their encryption keys. The leader creates new keys.
 pub fn end_sessions(config: &mut Config) {
     let keys = config.rotating_keys.iter();
     let of_sessions = keys.filter(|(_, key)| key.spec.algorithm == KeyAlgorithm::Session);

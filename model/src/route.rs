@@ -19,8 +19,7 @@ use crate::{
 pub use changes::{HeaderChanges, PathRewrite, RequestChanges, ResponseChanges};
 pub use redirect::Redirect;
 
-/// The name by which TCP routes refer to the listener of the setting `proxy_tls`. Listeners of the
-/// setting `tcp` have their own names.
+/// The name of the `proxy_tls` listener in TCP routes. The `tcp` listeners have their own names.
 pub const PROXY_TLS: &str = "proxy-tls";
 
 pub(crate) const HOSTS_MAX: usize = 64;
@@ -119,8 +118,7 @@ impl Blank for Labels {
     const BLANK: &'static Self = &BTreeMap::new();
 }
 
-/// Reads a list without spare capacity: most lists have one element, and a growing `Vec` has room
-/// for four.
+/// Deserializes a list without spare capacity: most have one element, but `Vec` allocates four.
 fn exact<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
     let mut list = Vec::deserialize(from)?;
     list.shrink_to_fit();
@@ -327,8 +325,8 @@ impl Blank for RouteTimeout {
 }
 
 impl Route {
-    /// Returns the upstreams to which the route sends requests, each with the step of a composition
-    /// that uses it. The step of other routes is an empty text.
+    /// Returns the route's upstreams, each with the name of the composition step that uses it, or
+    /// an empty string if the route is not a composition.
     pub fn calls(&self) -> impl Iterator<Item = (&str, &Name)> {
         let upstreams = self.upstream.iter().chain(self.upstreams.iter().map(|one| &one.upstream));
         let steps = self.compose.iter().flat_map(|compose| &compose.steps);
@@ -337,7 +335,7 @@ impl Route {
             .chain(steps.map(|(name, step)| (name.as_str(), &step.upstream)))
     }
 
-    /// The same as [`calls`](Self::calls), to change the upstreams.
+    /// Like [`calls`](Self::calls), but with mutable upstream names.
     pub fn calls_mut(&mut self) -> impl Iterator<Item = (&str, &mut Name)> {
         let upstreams =
             self.upstream.iter_mut().chain(self.upstreams.iter_mut().map(|one| &mut one.upstream));

@@ -1,9 +1,8 @@
-//! JSON Schemas (draft 2020-12) of what people write: config objects, and the document for `gwctl
-//! apply`.
+//! JSON Schemas (draft 2020-12) for config objects and for the document of `gwctl apply`.
 //!
-//! They are generated from the types that read the config, with the doc comments as descriptions. A
-//! schema is stricter than the reader in one point: a field without a value (`tls:`) is an error,
-//! because it is probably unfinished.
+//! They are generated from the config types, with the doc comments as descriptions. A schema is
+//! stricter than the parser in one point: a field without a value (`tls:`) is an error, because it
+//! is probably unfinished.
 
 mod tidy;
 
@@ -102,7 +101,7 @@ pub(crate) fn inline(generate: fn(&mut SchemaGenerator) -> Schema) -> Value {
     schema.to_value()
 }
 
-/// Describes a kind of object in an editor's hint.
+/// Returns the description of a kind for editor tooltips.
 fn description(kind: Kind) -> &'static str {
     match kind {
         Kind::Upstream => "Groups of servers to which routes forward requests, by name.",
@@ -128,7 +127,7 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
     let mut fields = Map::from_iter([("version".to_owned(), version)]);
     for kind in DOCUMENT_KINDS {
         let mut value = object(kind, generator, policies).to_value();
-        // All fields of these two are optional, so `acme:` is a whole object.
+        // These kinds have only optional fields, so a bare `acme:` is a valid object.
         if matches!(kind, Kind::Group | Kind::Consumer) {
             value = json!({"anyOf": [value, {"type": "null"}]});
         }
@@ -206,7 +205,7 @@ fn define(generator: &mut SchemaGenerator, name: &str, schema: Schema) -> Schema
     Schema::new_ref(format!("#{}/{name}", generator.settings().definitions_path))
 }
 
-/// `api-key` as `ApiKey`.
+/// Converts `api-key` to `ApiKey`.
 fn camel_case(name: &str) -> String {
     let capitalize = |word: &str| word[..1].to_ascii_uppercase() + &word[1..];
     name.split('-').filter(|word| !word.is_empty()).map(capitalize).collect()

@@ -121,7 +121,7 @@ pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredS
     unnamed.chain(list).collect()
 }
 
-/// True if this object has a value whose name or form shows that it is a credential.
+/// True if this object has a value whose name or format indicates a credential.
 fn has_credential(config: &Config, kind: Kind, name: &Name) -> bool {
     let spec = config.get(kind, name).and_then(|stored| serde_json::from_slice::<Value>(&stored.doc).ok());
     spec.is_some_and(|spec| credential::has_evident_credential(kind, spec))

@@ -2,7 +2,7 @@
 //!
 //! A setting is one field in a [`declare_settings!`](crate::declare_settings) struct, in the crate
 //! that uses it. Its flag, environment variable, key in the file, `--help` text and row in the docs
-//! all follow from that field (ADR 0087). This module reads only texts: `gwnode` collects them.
+//! all follow from that field (ADR 0087). This module only parses strings; `gwnode` collects them.
 
 pub mod parse;
 
@@ -69,7 +69,7 @@ pub trait Group {
     fn read(reader: &mut Reader) -> Self;
 }
 
-/// The section of a setting in `--help` and in the docs, in their order.
+/// The section of a setting in `--help` and in the docs. The variants are in display order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "`as_str` has the titles")]
 pub enum Heading {
@@ -114,13 +114,13 @@ pub struct Declaration {
     pub is_list: bool,
 }
 
-/// The texts of the settings that the user has set, by name. Only lists have several texts.
+/// The raw values that the user has set, by setting name. Only lists have several values.
 pub type Input = BTreeMap<&'static str, Vec<String>>;
 
 /// Reads groups of settings from an [`Input`].
 #[derive(Debug, Default)]
 pub struct Reader {
-    /// The texts to read.
+    /// The raw values to parse.
     pub input: Input,
     /// All errors so far. Each begins with the name of its setting.
     pub errors: Vec<String>,
@@ -155,7 +155,7 @@ impl<T: 'static> Field<T> {
         Self { name: None, read: Box::new(read) }
     }
 
-    /// Gives the setting another name than its field.
+    /// Sets a name for the setting that differs from the field name.
     pub fn named(self, name: &'static str) -> Self {
         Self { name: Some(name), ..self }
     }
@@ -186,7 +186,7 @@ pub fn list<T: 'static>(heading: Heading, parser: Parser<T>) -> Field<Vec<T>> {
     values(heading, parser, None, true)
 }
 
-/// A field with further settings.
+/// A nested group of settings.
 pub fn group<T: Group + 'static>() -> Field<T> {
     Field::new(|reader, _, _| T::read(reader))
 }
@@ -196,7 +196,7 @@ pub fn fixed<T: 'static>(value: T) -> Field<T> {
     Field::new(|_, _, _| value)
 }
 
-/// Declares a setting, and parses its texts.
+/// Declares a setting, and parses its raw values.
 fn values<T: 'static>(
     heading: Heading,
     parser: Parser<T>,

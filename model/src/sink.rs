@@ -71,7 +71,7 @@ pub enum SinkHeader {
 /// Which requests a sink gets as traces.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SinkTraces {
-    /// How many percent of all requests.
+    /// The percentage of requests to sample.
     #[serde(default = "one")]
     #[schemars(range(min = 0, max = 100))]
     pub percent: f64,

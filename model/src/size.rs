@@ -33,7 +33,7 @@ pub fn format(bytes: u64) -> String {
     format!("{}{name}", bytes / unit)
 }
 
-/// A number of bytes as a text or a bare number, for `#[serde(with = "model::size::Text")]`.
+/// A size as a string or a plain number of bytes, for `#[serde(with = "model::size::Text")]`.
 #[derive(Debug)]
 pub struct Text;
 
@@ -43,7 +43,7 @@ impl Text {
         to.serialize_str(&format(*bytes))
     }
 
-    /// Reads a bare number, or a text as [`parse`] does.
+    /// Deserializes a plain number, or a string as [`parse`] does.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
         struct Visitor;
 

@@ -1,11 +1,11 @@
-//! Path templates, such as `/users/{id}` and `/files/{path...}`, and texts with expressions.
+//! Path templates, such as `/users/{id}` and `/files/{path...}`, and strings with expressions.
 
 /// A segment of a path template.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Segment<'t> {
     /// Exactly this text.
     Literal(&'t str),
-    /// A variable for any text that is not empty.
+    /// A variable that matches one non-empty segment.
     Variable(&'t str),
     /// A variable for the rest of the path. Only the last segment can be one.
     Rest(&'t str),
@@ -101,7 +101,7 @@ pub fn without_expressions(text: &str) -> String {
     literal
 }
 
-/// Splits a text with expressions at the first `?` that is not part of one.
+/// Splits a template at the first `?` outside an expression.
 pub fn split_query(text: &str) -> (&str, Option<&str>) {
     match levels(text).find(|(_, char, level)| (*char, *level) == ('?', 0)) {
         Some((at, ..)) => (&text[..at], Some(&text[at + 1..])),
@@ -109,8 +109,7 @@ pub fn split_query(text: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Returns each character with its position, and with the number of braces around it. Characters in
-/// quotes are left out.
+/// Yields each character with its offset and brace depth. Skips string literals in expressions.
 fn levels(text: &str) -> impl Iterator<Item = (usize, char, usize)> {
     let (mut level, mut quote) = (0_usize, None);
     text.char_indices().filter_map(move |(at, char)| {

@@ -1,4 +1,4 @@
-//! Texts by name that people may also write as integers, `true` or `false`.
+//! String maps whose values may also be written as integers, `true` or `false`.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,19 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::inline_schema::inline_schema;
 
-/// Texts with expressions by name, for `#[serde(with = "model::texts::Texts")]`. YAML reads `page:
-/// 1` as a number, but its text is unambiguous. Numbers such as `1.10` would lose digits, so they
+/// A map of template strings, for `#[serde(with = "model::texts::Texts")]`. YAML parses `page: 1`
+/// as a number, which converts back without loss. Numbers such as `1.10` would lose digits, so they
 /// need quotes.
 #[derive(Debug)]
 pub struct Texts;
 
 impl Texts {
-    /// Writes all values as texts.
+    /// Serializes all values as strings.
     pub fn serialize<S: Serializer>(texts: &BTreeMap<String, String>, to: S) -> Result<S::Ok, S::Error> {
         texts.serialize(to)
     }
 
-    /// Reads texts, integers and booleans.
+    /// Deserializes strings, integers and booleans.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
         let texts = BTreeMap::<String, Text>::deserialize(from)?;
         Ok(texts.into_iter().map(|(name, text)| (name, text.0)).collect())

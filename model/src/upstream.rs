@@ -46,7 +46,7 @@ pub(crate) const HEDGES_MAX: u32 = 4;
 /// The maximum size of the CA certificates in bytes of PEM.
 pub(crate) const CA_BYTES_MAX: usize = 128 * 1024;
 pub(crate) const STREAMS: RangeInclusive<u32> = 1..=1_024;
-/// The maximum number of names that a target's certificate may have instead of the server name.
+/// The maximum number of alternative names that are accepted in a target's certificate.
 pub(crate) const NAMES_MAX: usize = 64;
 
 /// The highest priority number of a target.

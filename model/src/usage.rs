@@ -23,7 +23,7 @@ const CLOCK_LEAD_S_MAX: u64 = 7_200;
 /// The maximum number of processes of one node that have their own count. The counts of older
 /// processes are added up.
 pub const PROCESSES_MAX: usize = 4;
-/// The maximum length of each text of a key, in bytes.
+/// The maximum length of each string field in a key's usage, in bytes.
 pub const TEXT_BYTES_MAX: usize = 512;
 
 /// A process of a node, identified by its start time.
@@ -114,7 +114,7 @@ impl QuotaUsage {
 #[derive(Debug, Clone, Default)]
 pub struct Usage {
     by_key: OrdMap<u64, Arc<QuotaUsage>>,
-    /// The end of each period in seconds since the Unix epoch, with the key.
+    /// The expiry index: the end of each period in seconds since the Unix epoch, and its key.
     ends: OrdSet<(u64, u64)>,
 }
 

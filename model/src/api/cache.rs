@@ -46,8 +46,8 @@ pub struct PurgeRequest {
 /// The result of a purge.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PurgeResult {
-    /// How many purges the cluster has had. A node that has applied this number serves nothing that
-    /// was purged.
+    /// The sequence number of this purge. A node that has applied it no longer serves the purged
+    /// responses.
     pub number: u64,
     /// With `wait`: the nodes that did not apply the purge in time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -134,8 +134,8 @@ pub struct StoredVariant {
     pub vary: Vec<String>,
     /// The tags.
     pub tags: Vec<String>,
-    /// True if callers who identify themselves get it too.
+    /// True if it is also served to requests with credentials.
     pub is_public: bool,
-    /// True if a purge has made it useless.
+    /// True if it was purged.
     pub is_purged: bool,
 }

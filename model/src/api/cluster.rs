@@ -213,8 +213,8 @@ pub struct RotateSecretsResult {
     /// The members that still use a certificate of the old CA. They renew it when they become
     /// reachable.
     pub waiting: Vec<NodeId>,
-    /// The peer address of each member, including nodes that were removed during the rotation.
-    /// All members get the new secrets, so check for nodes that a thief has added.
+    /// The peer address of each member, including nodes that were removed during the rotation. All
+    /// members get the new secrets, so check for nodes that an attacker has added.
     #[serde(default)]
     pub members: BTreeMap<NodeId, String>,
     /// True if a node was removed during the rotation. It may know the new secrets.

@@ -22,7 +22,7 @@ crate::operations! {
         /// The maximum number of objects in the page. The default is 1,000.
         #[schemars(range(min = 1, max = 10_000))]
         pub limit: Option<usize>,
-        /// List only names that follow this text, such as `next` of the previous page.
+        /// List only names that sort after this string, such as `next` of the previous page.
         pub after: Option<String>,
         /// A filter. All words must match: `text`, `field:text`, `field=one,other` or `field>1`.
         pub q: Option<String>,

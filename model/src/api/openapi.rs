@@ -104,7 +104,7 @@ impl Schemas {
         if schema["type"] == "null" {
             schema = json!({"type": "string", "format": "binary"});
         } else if schema == true {
-            // Generators of clients don't accept the schema `true`.
+            // Client generators don't accept the schema `true`.
             schema = json!({"type": "object", "additionalProperties": true});
         }
         let Declaration { statuses, media_type, other_media_type, .. } = operation.declaration;

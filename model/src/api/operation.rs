@@ -100,7 +100,7 @@ pub struct Declaration {
     pub body_bytes_max: usize,
     /// True if the body contains a document or files, which need much more memory when parsed.
     pub has_document: bool,
-    /// True if `If-Match` can name the revision that the change is based on.
+    /// True if the operation accepts `If-Match` with the base revision of the change.
     pub takes_if_match: bool,
     /// True if the operation creates a secret. It ignores `Idempotency-Key`, because a repeated
     /// request would show a second secret that was never stored.
@@ -137,8 +137,7 @@ impl Declaration {
     }
 }
 
-/// An operation without its Rust types, so that the code that handles all operations is not
-/// generic.
+/// A type-erased operation, so that code that handles all operations need not be generic.
 #[derive(Debug, Clone)]
 pub struct Signature {
     /// The method, the path, the role and the limits.
@@ -160,7 +159,7 @@ impl Signature {
     }
 }
 
-/// The body of a request. Each type that serde can read is a JSON body, and unknown fields are errors.
+/// A request body. Any deserializable type is accepted as JSON, and unknown fields are errors.
 pub trait RequestBody: Serialize + JsonSchema + Sized + Send + Sync + 'static {
     /// Parses a body, or returns the error message for the client.
     fn read(body: &[u8]) -> Result<Self, String>;

@@ -1,4 +1,4 @@
-//! Reads the parameters of an operation from a request target, and writes them into one.
+//! Decodes an operation's parameters from a request target, and encodes them into one.
 
 use std::{str::FromStr, time::Duration};
 
@@ -94,7 +94,7 @@ impl From<WaitFor> for String {
     }
 }
 
-/// The decoded values of the placeholders in a path, with their names.
+/// The names and decoded values of the path parameters.
 pub type PathValues = Vec<(&'static str, String)>;
 
 fn placeholder(segment: &str) -> Option<&str> {

@@ -20,16 +20,16 @@ crate::operations! {
     GetConsole: GET "/console/", Public => 200 String, media_type = "text/html";
     /// Get a file of the web console.
     GetConsoleFile {
-        /// The digest of all files, which the page names.
+        /// The digest of all console files, as referenced by the page.
         pub version: String,
         /// The name of the file.
         pub file: String,
     }: GET "/console/{version}/{file}", Public => 200 String, media_type = "*/*";
-    /// Get a file in a folder of the web console.
+    /// Get a file in a subdirectory of the web console.
     GetConsoleModule {
-        /// The digest of all files, which the page names.
+        /// The digest of all console files, as referenced by the page.
         pub version: String,
-        /// The name of the folder.
+        /// The name of the subdirectory.
         pub folder: String,
         /// The name of the file.
         pub file: String,

@@ -1,4 +1,4 @@
-//! The JSON of `GET /v1/tap`, which shows requests as they end.
+//! The JSON of `GET /v1/tap`, which streams requests as they complete.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -67,14 +67,14 @@ pub struct TrafficPeriod {
 /// Requests and errors by route, consumer or target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficReport {
-    /// The start of the statistics. It is later than asked for if no node has older statistics, and
-    /// earlier if the time begins within a step: 10 s in the last 5 minutes, and a minute before.
+    /// The start of the statistics. It is later than requested if no node has older statistics. It
+    /// is rounded down to a step: 10 s within the last 5 minutes, and a minute before that.
     pub from_s: u64,
     /// The end of the statistics.
     pub to_s: u64,
     /// All requests of that time.
     pub total: TrafficTotal,
-    /// Routes that have become worse, the clearest changes first. Only for the time until now.
+    /// Routes that have regressed, the most significant first. Only for periods that end now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub worse: Vec<WorseRoute>,
     /// How the rows are grouped, as `route` or `label:team,consumer`.
@@ -111,8 +111,7 @@ pub struct TrafficTotal {
     pub ms: Option<Quantiles>,
 }
 
-/// Durations that 50, 95 and 99 % of the requests did not exceed, in milliseconds. They are at most
-/// 5 % off.
+/// Latency percentiles in milliseconds, accurate to 5 %.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Quantiles {
     /// 50 %.
@@ -158,7 +157,7 @@ pub enum Worse {
         /// The share now.
         to: f64,
     },
-    /// The duration that 99 % of the requests don't exceed has at least doubled.
+    /// The p99 latency has at least doubled.
     Slower {
         /// The duration before.
         from_ms: f64,
@@ -210,9 +209,9 @@ pub struct BusiestConsumer {
 /// The traffic over time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficSeries {
-    /// The beginning of the time.
+    /// The start of the period.
     pub from_s: u64,
-    /// The end of the time.
+    /// The end of the period.
     pub to_s: u64,
     /// The length of a step, in seconds.
     pub step_s: u64,
@@ -276,7 +275,7 @@ pub struct ComparedSide {
     pub requests: u64,
     /// Errors of the server.
     pub errors: u64,
-    /// The duration that 99 % of the requests did not exceed.
+    /// The p99 latency.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub p99_ms: Option<f64>,
 }

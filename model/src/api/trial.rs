@@ -76,7 +76,7 @@ pub struct Trial {
 /// A request to a target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrialCall {
-    /// The step of the composition, or an empty text for other routes.
+    /// The step of the composition, or an empty string for other routes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub step: String,
     /// The upstream.

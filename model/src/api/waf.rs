@@ -41,7 +41,7 @@ pub struct SuggestedExceptions {
     pub silent: Vec<NodeId>,
 }
 
-/// An exception that would keep rules from looking at a value.
+/// An exception that would exclude a value from inspection by some rules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SuggestedException {
     /// The policy.

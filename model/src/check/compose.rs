@@ -19,9 +19,9 @@ const BYTES_MAX: u64 = 64 << 20;
 const VALUES_MAX: usize = 64;
 /// The maximum number of requests that one request of a client can cause.
 const REQUESTS_MAX: u32 = 1_000;
-/// Reserved names: variables of expressions, and words with a meaning in logs.
+/// Reserved names: expression variables, and words that have a special meaning in logs.
 const TAKEN: [&str; 7] = ["body", "caller", "now", "request", "respond", "response", "steps"];
-/// Words of the expression language (CEL, section "Syntax").
+/// Reserved words of CEL (section "Syntax").
 const RESERVED: [&str; 21] = [
     "as",
     "break",
@@ -105,7 +105,7 @@ fn requests_max(step: &Step) -> u32 {
     step.each.as_ref().map_or(1, |each| each.max_calls)
 }
 
-/// True if the match takes requests that must not change anything (RFC 9110, section 9.2.1).
+/// True if the match accepts the safe methods GET or HEAD (RFC 9110, section 9.2.1).
 fn takes_get(matching: &Match) -> bool {
     matching.methods.is_empty() || matching.methods.iter().any(|method| matches!(&method[..], "GET" | "HEAD"))
 }
@@ -217,7 +217,7 @@ fn check_each(location: &str, each: &Each, violations: &mut Violations) {
     }
 }
 
-/// Checks the name of a member that is no path to a nested one.
+/// Checks that a member name is a plain name, not a path to a nested member.
 fn check_member(name: &str) -> Result<(), String> {
     match name.split_once('.') {
         _ if name.is_empty() => Err("must not be empty: write the name of a member, as product".to_owned()),

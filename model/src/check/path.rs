@@ -1,4 +1,4 @@
-//! Validates paths, and finds expressions for paths that no request has.
+//! Validates paths, and detects path regexes that can never match.
 
 use regex_syntax::hir::{Class, Hir, HirKind};
 
@@ -50,7 +50,7 @@ fn check_template(path: &str, is_raw: bool) -> Result<(), String> {
     template::parse(path).map(drop)
 }
 
-/// Checks a new path, which may have expressions and a query.
+/// Checks a rewritten path, which may contain expressions and a query.
 pub(super) fn check_rewrite(
     location: &str,
     rewrite: Option<&PathRewrite>,
@@ -92,7 +92,7 @@ pub(super) fn check_rewrite(
     }
 }
 
-/// Returns the digit of the first `$1` to `$9`, by which other proxies name a group.
+/// Returns the digit of the first `$1` to `$9`, the capture group syntax of other proxies.
 fn numbered_group(text: &str) -> Option<char> {
     text.split('$').skip(1).find_map(|rest| rest.chars().next().filter(|next| matches!(next, '1'..='9')))
 }
@@ -100,7 +100,7 @@ fn numbered_group(text: &str) -> Option<char> {
 /// Accepts a regular expression that matches at least one path.
 fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     text::check_regex(regex)?;
-    // The crate `regex` has just parsed the same text.
+    // Can't fail: the `regex` crate has just parsed the same pattern.
     let Ok(parsed) = regex_syntax::parse(regex) else { return Ok(()) };
     match PathMatches::from_hir(&parsed, is_raw) {
         None if PathMatches::from_hir(&parsed, true).is_some() => Err(format!(
@@ -119,12 +119,12 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     }
 }
 
-/// The parts of paths that a regular expression matches.
+/// Describes the path fragments that a regular expression can match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PathMatches {
-    /// True if it matches the empty text.
+    /// True if it matches the empty string.
     is_optional: bool,
-    /// True if it matches a text that begins with a slash.
+    /// True if it matches a string that starts with a slash.
     is_absolute: bool,
 }
 
@@ -173,7 +173,7 @@ impl PathMatches {
     }
 }
 
-/// True if a path can contain this text, in the form in which paths are compared.
+/// True if these bytes can occur in a normalised path.
 fn is_part_of_path(text: &[u8], is_raw: bool) -> bool {
     let can_occur = |window: &[u8]| {
         let digits = window.strip_prefix(b"%").and_then(|digits| str::from_utf8(digits).ok());
@@ -187,7 +187,7 @@ fn is_part_of_path(text: &[u8], is_raw: bool) -> bool {
         && (is_raw || !text.windows(2).any(|pair| pair == b"//"))
 }
 
-/// True if paths of requests can have this byte.
+/// True if this byte can occur in a request path.
 fn is_in_path(byte: u8) -> bool {
     byte.is_ascii_graphic() && !b"\\#?<>`".contains(&byte)
 }

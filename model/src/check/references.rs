@@ -61,8 +61,8 @@ fn sink_references(sink: &Sink) -> Vec<Reference> {
     secrets.chain([Reference::new("upstream", Kind::Upstream, &sink.upstream)]).collect()
 }
 
-/// Returns the references of a policy. If its settings can't be parsed, any text in them may be a
-/// name, so each of the `suspects` counts whose name occurs there.
+/// Returns a policy's references. If its settings can't be parsed, any of the `suspects` whose name
+/// occurs in them counts as referenced.
 fn policy_references(
     policy: &Policy,
     catalog: &dyn PolicyCatalog,
@@ -146,7 +146,7 @@ pub(crate) fn references_of(
     targets
 }
 
-/// Says that an object does not exist, and how to create it if that is not obvious.
+/// Formats the error for a missing object, with a hint on how to create it if needed.
 fn missing(kind: Kind, name: &Name) -> String {
     match kind {
         Kind::Secret => format!("there is no secret {name}: store it with `gwctl secret set {name}`"),
@@ -185,8 +185,8 @@ pub(super) fn check(
             }
         });
     }
-    // Existing objects can only have a dangling reference if something was deleted. Only then are
-    // all objects checked that could have one.
+    // Only a deletion can leave an existing object with a dangling reference, so the full scan is
+    // skipped otherwise.
     let referring: BTreeSet<Kind> =
         deleted.iter().flat_map(|(kind, _)| referring_kinds(*kind)).copied().collect();
     for kind in referring {

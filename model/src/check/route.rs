@@ -59,7 +59,7 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     }
 }
 
-/// Checks the changes that a route makes to all requests and responses, or to those for an upstream.
+/// Checks the request and response changes of a route, or of one of its upstreams.
 fn check_changes(
     location: &str,
     request: &RequestChanges,

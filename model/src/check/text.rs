@@ -1,4 +1,4 @@
-//! Validates texts that occur in several kinds of objects: hosts, addresses, headers and methods.
+//! Validates strings that several kinds of objects share: hosts, addresses, headers and methods.
 
 use http::{HeaderName, HeaderValue};
 
@@ -61,7 +61,7 @@ pub(super) fn check_host_pattern(text: &str) -> Result<(), String> {
     }
 }
 
-/// Accepts `host:port`, or the name of a service (RFC 2782), which begins with `_` and has no port.
+/// Accepts `host:port`, or an SRV name (RFC 2782), which begins with `_` and has no port.
 pub(super) fn check_address(text: &str) -> Result<(), String> {
     let wrong = || {
         format!(
@@ -80,8 +80,7 @@ pub(super) fn check_address(text: &str) -> Result<(), String> {
     whole(name).map_err(|_| wrong())
 }
 
-/// Headers that define the length of a message or belong to a connection (RFC 9110, section 7.6.1).
-/// Routes and policies can't change them.
+/// Framing and hop-by-hop headers (RFC 9110, section 7.6.1). Routes and policies can't change them.
 pub const PROTECTED_HEADERS: [&str; 10] = [
     "connection",
     "content-length",
@@ -112,8 +111,7 @@ pub(super) fn check_header_is_changeable(text: &str) -> Result<(), String> {
     }
 }
 
-/// True for a header that only concerns a single connection (RFC 9110, section 7.6.1), so that
-/// routes and targets never see it.
+/// True for a hop-by-hop header (RFC 9110, section 7.6.1), which routes and targets never see.
 pub(super) fn is_for_one_connection(name: &str) -> bool {
     const REMOVED: [&str; 8] = [
         "connection",

@@ -9,8 +9,7 @@ use crate::{
 };
 
 const STREAM_WINDOW: RangeInclusive<u64> = 16 << 10..=16 << 20;
-/// The maximum number of bytes that the targets may send on a connection before any client has
-/// received them.
+/// The maximum total size of the flow-control windows on one HTTP/2 connection.
 const WINDOWS_MAX: u64 = 1 << 30;
 const FRAME: RangeInclusive<u64> = 16 << 10..=1 << 20;
 const PING: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3_600);

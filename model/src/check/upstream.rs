@@ -16,7 +16,7 @@ const PERCENTS: RangeInclusive<u8> = 50..=99;
 const FLOOR: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(60);
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 pub(super) const TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(1)..=TIMEOUT_MAX;
-/// One day: the limit for the duration of an exchange, and for silence on a stream.
+/// One day: the maximum total timeout of a request, and the maximum idle timeout of a stream.
 pub(super) const TOTAL_MAX: Duration = Duration::from_secs(86_400);
 
 pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {

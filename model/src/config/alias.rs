@@ -1,4 +1,4 @@
-//! Other names of consumers and groups, such as the ids that an identity provider has for them.
+//! Aliases of consumers and groups, such as their ids at an identity provider.
 
 use std::sync::Arc;
 

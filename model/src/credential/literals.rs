@@ -6,11 +6,11 @@ use regex::{Captures, Regex};
 
 use super::HIDDEN;
 
-/// Numbers with more characters can be account numbers or codes.
+/// Longer numbers are hidden, because they could be account numbers or codes.
 const NUMBER_CHARS_MAX: usize = 5;
 
-/// A token of CEL: a comment, a raw string, another string, a string without an end, a name or
-/// number, or a symbol.
+/// A CEL token: a comment, a raw, normal or unterminated string, an identifier or number, or a
+/// symbol.
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
         r"(?s)//[^\n]*",
@@ -65,8 +65,8 @@ pub fn hide_in_template(text: &str) -> String {
     map_template(text, |_| HIDDEN.to_owned())
 }
 
-/// Hides the query values in a path, the literals in its expressions, and long words with digits. The
-/// URLs of webhooks have their tokens in such words.
+/// Hides a path's query values, the literals in its expressions, and long words with digits, which
+/// are often webhook tokens.
 pub fn hide_in_path(text: &str) -> String {
     let hide_values = |query: &str| {
         let pairs = query.split('&').map(|pair| match pair.split_once('=') {
@@ -88,7 +88,7 @@ pub fn hide_in_path(text: &str) -> String {
     })
 }
 
-/// Hides the user, the password and the query of each URL in a text.
+/// Hides the user, the password and the query of each URL in a string.
 pub fn hide_in_urls(text: &str) -> String {
     if !text.contains("://") {
         return text.to_owned();
@@ -97,7 +97,7 @@ pub fn hide_in_urls(text: &str) -> String {
     USER_INFO.replace_all(&text, format!("://{HIDDEN}@")).into_owned()
 }
 
-/// The same for a URL to which the gateway sends requests. Also hides long words with digits in its path.
+/// Like `hide_in_urls`, but also hides long words with digits in the path. For outgoing requests.
 pub(super) fn hide_in_request_url(url: &str) -> String {
     let hide = |parts: &Captures<'_>| format!("{}{}", &parts[1], hide_words(&parts[2]));
     AUTHORITY_AND_PATH.replace(&hide_in_urls(url), hide).into_owned()

@@ -1,8 +1,7 @@
-//! Deserializes JSON values and reports all errors with their paths, in words that users
-//! understand.
+//! Deserializes JSON values and reports all errors, with paths and user-friendly messages.
 //!
-//! serde stops at the first error. So the value is deserialized again without the wrong part, until
-//! no more errors are found.
+//! serde stops at the first error, so deserialization is repeated without the invalid part until no
+//! more errors are found.
 
 mod error;
 
@@ -52,7 +51,7 @@ pub(super) fn read<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, 
 struct ReadState<'v> {
     /// The path of the value in the document.
     path: &'v str,
-    /// The wrong parts, which are skipped.
+    /// The invalid values, which are skipped.
     skipped: RefCell<Vec<&'v Value>>,
     violations: RefCell<Vec<Violation>>,
 }
@@ -89,7 +88,7 @@ impl<'v> ReadState<'v> {
         })
     }
 
-    /// Adds the error and skips the wrong value from now on. Returns `false` if nothing would be
+    /// Records the error and skips the invalid value from now on. Returns `false` if nothing is
     /// left.
     fn skip(&self, error: ReadError<'v>, top: &'v Value) -> bool {
         let (path, wrong) = error.location.unwrap_or_else(|| (self.path.to_owned(), top));
@@ -135,7 +134,7 @@ impl Location<'_> {
 struct Reader<'v, 'r> {
     value: &'v Value,
     location: &'r Location<'r>,
-    /// The fields of the struct that this value is a field of.
+    /// The field names of the parent struct.
     fields: &'static [&'static str],
     state: &'r ReadState<'v>,
 }
@@ -308,7 +307,7 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
     }
 }
 
-/// A value of an enum: either a word, or a word with content such as `prefix: /orders`.
+/// An enum value: a variant name, optionally with content, as in `prefix: /orders`.
 struct Variant<'v, 'r> {
     word: &'v str,
     content: Option<&'v Value>,

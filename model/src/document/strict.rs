@@ -1,5 +1,5 @@
-//! Converts YAML and JSON to values with strict rules: duplicate keys are errors, and aliases
-//! cannot turn a small text into a huge value.
+//! Converts YAML and JSON to values strictly: duplicate keys are errors, and alias expansion is
+//! limited ("billion laughs").
 
 use std::{cell::Cell, fmt};
 
@@ -13,8 +13,8 @@ pub(super) const TOO_MANY_VALUES: &str =
 /// A deserializer with limits for the whole document.
 #[derive(Clone, Copy)]
 pub(super) struct Strict<'b> {
-    /// The remaining size. Each value costs 1, and each byte of a text costs 1. The initial size is
-    /// proportional to the length of the document.
+    /// The remaining size budget, which starts proportional to the document length. Each value
+    /// costs 1, and so does each byte of a string.
     pub(super) size: &'b Cell<usize>,
     /// The remaining number of values.
     pub(super) values: &'b Cell<usize>,

@@ -1,4 +1,4 @@
-//! Parses the text of a document. Files, folders, requests and standard input all use this module.
+//! Parses the text of a document, whether from files, directories, requests or standard input.
 
 use std::cell::Cell;
 

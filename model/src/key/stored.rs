@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::Key;
 use crate::{Name, Revision, entry::StoredObject};
 
-/// An API key of a config. Its document is written again from these fields when it is needed.
+/// An API key in compact form. Its JSON document is regenerated from these fields on demand.
 #[derive(PartialEq, Eq)]
 pub struct StoredKey {
     name: CompactString,
@@ -33,8 +33,8 @@ pub struct StoredKey {
 #[derive(Default, PartialEq, Eq)]
 struct Extra {
     label: CompactString,
-    /// The document, if the fields don't give exactly the same bytes. For example, a newer version
-    /// may have written further fields.
+    /// The original document, if regenerating it would give different bytes, for example because a
+    /// newer version added fields.
     document: Option<Arc<[u8]>>,
 }
 
@@ -167,7 +167,7 @@ impl PartialEq for ById {
 
 impl Eq for ById {}
 
-/// Compares keys by their address.
+/// Compares keys by pointer.
 #[derive(Clone)]
 struct ByAddress(Arc<StoredKey>);
 
@@ -215,9 +215,9 @@ impl Keys {
         self.0.ptr_eq(&other.0)
     }
 
-    /// Returns the differences to a newer set, in a time that is proportional to their number. A
-    /// changed key is removed and added. So is an equal key that was read again from a snapshot, so
-    /// that the old copy is freed.
+    /// Returns the differences to a newer set, in time proportional to their number. A changed key
+    /// appears as removed and added. So does an equal key that was reloaded from a snapshot, which
+    /// lets the old copy be freed.
     pub fn changes<'k>(&'k self, newer: &'k Self) -> impl Iterator<Item = KeyChange<'k>> {
         let changes = self.0.diff(&newer.0).flat_map(|item| match item {
             DiffItem::Add(_, new) => [None, Some(KeyChange::Added(&new.0))],

@@ -1,4 +1,4 @@
-//! Redirects of routes, and the check that they don't lead back to themselves.
+//! Redirects, and the detection of redirect loops.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -65,11 +65,10 @@ impl Redirect {
 }
 
 impl Route {
-    /// The scheme of the requests that this match of the route takes. Returns `None` if it takes
-    /// both.
+    /// Returns the scheme that this match accepts, or `None` for both.
     ///
-    /// A route that only redirects to another scheme leaves out the requests that already have that
-    /// scheme. It would redirect them to themselves.
+    /// A route that only redirects to another scheme excludes requests that already have that
+    /// scheme, because it would redirect them in a loop.
     pub fn scheme(&self, matching: &Match) -> Option<Scheme> {
         let redirected = || {
             let redirect = self.redirect.as_ref()?;
@@ -80,8 +79,7 @@ impl Route {
         matching.scheme.or_else(redirected)
     }
 
-    /// True if the route redirects every request of this match to the URL that was requested, and
-    /// takes it again.
+    /// True if this match always causes a redirect loop: the route redirects to the requested URL.
     pub(crate) fn redirects_to_itself(&self, matching: &Match) -> bool {
         let Some(redirect) = &self.redirect else { return false };
         let keeps_scheme = redirect

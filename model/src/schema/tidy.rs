@@ -10,8 +10,7 @@ pub(super) fn tidy(schema: &mut Schema) {
     let Some(fields) = schema.as_object_mut() else { return };
     remove_null(fields);
     shorten(fields);
-    // The types read stored configs, which may have fields of newer versions. Documents must not
-    // have unknown fields.
+    // The types accept unknown fields for forward compatibility, but documents must not have any.
     if fields.get("type").is_some_and(|kind| kind == "object") && fields.contains_key("properties") {
         fields.entry("additionalProperties").or_insert(false.into());
     }
@@ -36,8 +35,7 @@ fn shorten(fields: &mut Fields) {
     }
     // Formats such as `uint32` are not part of JSON Schema.
     fields.remove("format");
-    // Editors insert a default when a field is completed. An object with all its defaults would be
-    // in the way.
+    // Editors insert the default on autocompletion, and a whole object of defaults would be noise.
     if fields.get("default").is_some_and(|value| value.is_null() || value.is_object()) {
         fields.remove("default");
     }

@@ -16,7 +16,7 @@ pub struct SecretUse {
     pub secrets: Vec<String>,
     /// Addresses of targets, and URLs without user, path and query.
     pub addresses: BTreeSet<String>,
-    /// True if the change decides where the secrets go, or what they sign.
+    /// True if the change affects where the secrets are sent, or what they sign.
     pub is_new: bool,
 }
 

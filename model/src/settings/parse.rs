@@ -28,14 +28,14 @@ impl<T: 'static> Parser<T> {
     }
 }
 
-/// Any text that `T` can parse. `expected` completes the error "… is not".
+/// Any string that `T` can parse. `expected` completes the error "… is not".
 pub fn from_str<T: FromStr + 'static>(value_name: &'static str, expected: &'static str) -> Parser<T> {
     Parser::new(value_name, move |text| {
         text.trim().parse().map_err(|_| format!("{text:?} is not {expected}"))
     })
 }
 
-/// Any text.
+/// Any string.
 pub fn text(value_name: &'static str) -> Parser<String> {
     Parser::new(value_name, |text| Ok(text.to_owned()))
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::de::{self, Expected, Unexpected};
 use serde_json::Value;
 
-/// The maximum length of quoted texts in messages, in characters.
+/// The maximum length of a quoted string in a message, in characters.
 const QUOTED_MAX: usize = 60;
 
 /// An error, which ends one attempt to deserialize the value.
@@ -15,7 +15,7 @@ pub(super) struct ReadError<'v> {
     pub(super) message: String,
     /// The name of the missing field, if the error is a missing field.
     pub(super) missing: Option<&'static str>,
-    /// The path and the wrong value. `None` until the deserializer adds them.
+    /// The path and the invalid value. `None` until the deserializer adds them.
     pub(super) location: Option<(String, &'v Value)>,
 }
 
@@ -35,18 +35,18 @@ impl ReadError<'_> {
         describe(expected).is_some()
     }
 
-    /// The value is neither a known word nor a known word with content.
+    /// The value is not a known enum variant.
     pub(super) fn not_a_known_word(found: Unexpected<'_>, expected: &dyn Expected, words: &[&str]) -> Self {
         let known = || format!("one of {}", list(words));
         Self::new(type_error(found, &describe(expected).unwrap_or_else(known)))
     }
 
-    /// The word needs content, but has none.
+    /// The variant needs content, but has none.
     pub(super) fn missing_content(word: &str) -> Self {
         Self::new(format!("needs a value: write {{{word}: …}}"))
     }
 
-    /// The word has content, but must be written alone.
+    /// A unit variant was given content.
     pub(super) fn unexpected_content(word: &str) -> Self {
         Self::new(format!("must have no value: write only {word}"))
     }
