@@ -1,5 +1,5 @@
-//! Policy `any-of`: accepts requests with any of several credentials. The policy to which the
-//! credential of a request belongs decides alone.
+//! Policy `any-of`: accepts any of several credentials. Only the member policy that matches the
+//! request's credential is evaluated.
 
 use std::sync::Arc;
 
@@ -65,7 +65,8 @@ pub(crate) struct AnyOf {
 struct Member {
     policy: Arc<dyn Policy>,
     sources: Vec<CredentialSource>,
-    /// The credential sources of the other members. If this member decides, they stay unchecked.
+    /// The credential sources of the other members, which are not verified if this member is
+    /// chosen.
     other_sources: Vec<CredentialSource>,
     /// The headers that only other members may set.
     other_headers: Arc<[HeaderName]>,
@@ -166,7 +167,7 @@ impl Policy for AnyOf {
         let Some(member) = self.decider(exchange).or_else(|| self.login(exchange)) else {
             return self.decide_without_credential(exchange);
         };
-        // Targets must get no header and no credential that this member does not check.
+        // Strip the headers and credentials that this member does not verify.
         exchange.remove_headers(&member.other_headers);
         credential_source::remove(&member.other_sources, exchange);
         member.policy.request(exchange)
@@ -194,7 +195,7 @@ impl Policy for AnyOf {
 }
 
 impl AnyOf {
-    /// Returns the first member to which a credential of the request belongs.
+    /// Returns the first member that matches a credential in the request.
     fn decider(&self, exchange: &Exchange<'_>) -> Option<&Member> {
         let mut first: Option<usize> = None;
         for (at, member) in self.members.iter().enumerate() {
@@ -209,14 +210,14 @@ impl AnyOf {
         self.members.get(first?)
     }
 
-    /// Returns the member that asks the sender of a request without a credential to log in, if there is one.
+    /// Returns the member that would send a request without credentials to a login, if any.
     fn login(&self, exchange: &Exchange<'_>) -> Option<&Member> {
         let asks = |member: &&Member| authenticators(&member.policy).any(|one| one.asks_to_log_in(exchange));
         self.members.iter().find(asks).filter(|_| self.otherwise == Otherwise::Refuse)
     }
 
-    /// Returns the member that owns the credential in `source`. `first` is the first member that
-    /// reads this source. It also gets credentials that fit no member, so that they are refused.
+    /// Returns the member that owns the credential in `source`. Falls back to `first`, the first
+    /// member that reads this source, so that unrecognized credentials are refused.
     fn owner(&self, source: &CredentialSource, first: usize, exchange: &Exchange<'_>) -> usize {
         let rivals = (first..self.members.len()).filter(|at| self.members[*at].sources.contains(source));
         if rivals.clone().nth(1).is_none() {
@@ -225,7 +226,7 @@ impl AnyOf {
         let fit = |at: &usize| {
             self.members[*at].policy.authenticator().map_or(Fit::Foreign, |one| one.fit(exchange))
         };
-        // Of several members that fit equally well, this returns the first.
+        // On a tie, the first member wins.
         rivals.rev().max_by_key(fit).unwrap_or(first)
     }
 

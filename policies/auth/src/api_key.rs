@@ -1,5 +1,5 @@
 //! Policy `api-key`: accepts only requests with a valid API key, and sends the consumer's name to
-//! the target. Refuses requests in case of doubt.
+//! the target. Fails closed.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,7 +19,7 @@ use serde::Deserialize;
 
 use crate::identity::{self, Identity, OwnFields, WithShared};
 
-/// The shared fields that the policy lacks, because an API key has no claims.
+/// The shared fields that don't apply, because an API key has no claims.
 pub(super) const LEFT_OUT: [&str; 3] = ["consumer", "groups", "headers"];
 
 const CHALLENGE: HeaderValue = HeaderValue::from_static("ApiKey");
@@ -183,7 +183,7 @@ pub(super) fn owner<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<Cal
     if !key::FOREIGN_BYTES.contains(&credential.len()) {
         return Err(Reason::KeyMalformed);
     }
-    // A known key has the right form, so only others need the checksum.
+    // The checksum is only verified for unknown keys; a known key is well-formed.
     let known = exchange.directory.key(credential).ok_or_else(|| {
         let has_form = key::is_well_formed(credential) || key::is_foreign(credential);
         if has_form { Reason::KeyUnknown } else { Reason::KeyMalformed }
@@ -200,7 +200,7 @@ pub(super) fn owner<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<Cal
     Ok(caller)
 }
 
-/// Says why a request with this API key was refused.
+/// Explains why a request with this API key was refused.
 pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason) -> Option<String> {
     let Some(key) = exchange.directory.key(credential).map(|known| &known.stored) else {
         let text = match reason {

@@ -1,4 +1,4 @@
-//! Policy `authorize`: rules that say which callers may send which requests.
+//! Policy `authorize`: allow and deny rules on the caller and the request.
 
 mod explain;
 
@@ -23,7 +23,7 @@ use crate::identity;
 
 /// The maximum number of rules in a list, and of values in a field of a rule.
 const ENTRIES_MAX: usize = 1_000;
-/// The maximum number of methods that a request may name, with its overrides.
+/// The maximum number of methods in a request, including method overrides.
 const METHODS_MAX: usize = 4;
 
 /// Allows or denies requests by rules about the caller and the request.
@@ -191,8 +191,8 @@ impl RuleSpec {
     }
 }
 
-/// How a rule treats something that is not known: an expression that fails or is true in only some
-/// readings of the request, or a client's address that can't be read.
+/// How a rule treats an undecidable condition: an expression that fails or holds for only some
+/// interpretations of the request, or an unknown client address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Doubt {
     Matches,
@@ -215,8 +215,8 @@ impl Rule {
         self.methods.is_some() || names.any(|name| name.as_str() == "request.method")
     }
 
-    /// Returns the method that the rule sees if a target reads `method`. A rule that names HEAD does
-    /// not take HEAD for GET.
+    /// Returns the method to match against this rule. A HEAD request is also checked as GET, unless
+    /// the rule mentions HEAD explicitly.
     fn seen_method<'m>(&self, exchange: &Exchange<'_>, method: &'m str) -> &'m str {
         let names_head = || {
             self.methods.as_ref().is_some_and(|methods| methods.contains(&Method::HEAD))
@@ -257,7 +257,7 @@ impl Rule {
         self.when.as_ref().is_some_and(|program| !is_true(program)).then_some(Mismatch::When)
     }
 
-    /// True if the rule of `deny` refuses the request.
+    /// True if this `deny` rule matches the request.
     fn denies(&self, exchange: &Exchange<'_>, method: &str) -> bool {
         self.matches_scopes(exchange) && self.mismatch(exchange, method, Doubt::Matches).is_none()
     }
@@ -299,7 +299,7 @@ impl Policy for Authorize {
 struct TooManyMethods;
 
 impl Authorize {
-    /// Calls `find` with each method that a target can read in the request, until it has a result.
+    /// Calls `find` with each method that a target might act on, and returns the first result.
     fn find_for_methods<T>(
         &self,
         exchange: &Exchange<'_>,
@@ -314,7 +314,7 @@ impl Authorize {
             return Err(TooManyMethods);
         }
         let named = methods.iter().flatten().filter_map(|method| str::from_utf8(method).ok());
-        // Targets answer HEAD with their code for GET (RFC 9110, section 9.3.2).
+        // Targets usually handle HEAD with their GET handler (RFC 9110, section 9.3.2).
         Ok(named.chain((sent == "HEAD").then_some("GET")).find_map(find))
     }
 
@@ -346,8 +346,7 @@ impl Authorize {
     }
 }
 
-/// Returns the response for a refused request. The token lacks these `scopes` (RFC 6750,
-/// section 3.1).
+/// Builds the refusal. `scopes` are the scopes that the token lacks (RFC 6750, section 3.1).
 fn refusal(reason: Reason, scopes: &[Box<str>]) -> Refusal {
     let mut refusal = identity::denied(reason);
     if !scopes.is_empty() {

@@ -107,7 +107,7 @@ impl Authenticator for Basic {
     }
 }
 
-/// Returns the consumer that the user name names, if the password is an API key of that consumer.
+/// Looks up the consumer by user name, and checks that the password is one of its API keys.
 fn find_caller<'a>(exchange: &Exchange<'a>) -> Result<Caller<'a>, Reason> {
     let encoded = credential_source::find(&SOURCES, exchange).map_err(|problem| problem.with_key())?;
     let (user, password) = decode(&encoded).ok_or(Reason::KeyMalformed)?;
@@ -123,7 +123,7 @@ fn decode(encoded: &str) -> Option<(String, String)> {
     text.split_once(':').map(|(user, password)| (user.to_owned(), password.to_owned()))
 }
 
-/// Says why the user name and the key of a request were refused.
+/// Explains why a request's user name and key were refused.
 fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
     let Some((user, password)) = decode(&credential_source::find(&SOURCES, exchange).ok()?) else {
         return Some("the text behind `Basic` is not NAME:KEY in Base64".to_owned());

@@ -1,5 +1,5 @@
-//! Policy `client-certificate`: accepts only clients with a certificate from an authority that the
-//! listener trusts, and optionally only certain certificates. Refuses requests in case of doubt.
+//! Policy `client-certificate`: accepts only clients with a certificate from a CA that the listener
+//! trusts (mTLS), and optionally only certain certificates. Fails closed.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -81,8 +81,7 @@ impl PolicyType for ClientCertificatePolicy {
         if let Some(allow) = &mut spec.allow {
             check(name, allow, &mut violations);
             allow.fingerprints = allow.fingerprints.iter().map(|text| text.to_ascii_lowercase()).collect();
-            // An invalid stored subject matches no client. It must not keep the whole config from
-            // being installed.
+            // An invalid stored subject just matches no client; it must not block the whole config.
             allow.subjects =
                 allow.subjects.iter().filter_map(|text| distinguished_name::canonical(text)).collect();
         }
@@ -185,7 +184,7 @@ impl Policy for ClientCertificatePolicy {
             ConsumerBy::Fingerprint => Some(&*certificate.info.fingerprint),
         };
         let directory = exchange.directory;
-        // Common names are often written with capitals.
+        // Common names often contain upper-case letters.
         let found = text.and_then(|text| {
             directory.consumer(text).or_else(|| directory.consumer(&text.to_ascii_lowercase()))
         });

@@ -1,4 +1,4 @@
-//! Policy `forward-auth`: another service decides whether a request may pass.
+//! Policy `forward-auth`: delegates the decision to an external auth service.
 
 mod auth_request;
 mod cache;
@@ -35,7 +35,7 @@ use crate::identity::{self, ClaimedIdentity, Identity, WithShared};
 /// The maximum size of an unwanted response body that is drained, so that the connection to the
 /// service can be reused.
 const UNWANTED_BYTES_MAX: usize = 64 * 1024;
-/// How long such a body is read.
+/// The timeout for draining such a body.
 const UNWANTED_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -50,21 +50,21 @@ struct ForwardAuth {
 #[derive(Debug)]
 pub(crate) struct ForwardAuthPolicy(Arc<ForwardAuth>);
 
-/// The service that decides.
+/// The external auth service.
 #[derive(Debug)]
 struct Service {
     upstream: Name,
     uri: Uri,
-    /// The headers of the client's request that the service gets. `None`: all.
+    /// The request headers to send to the service. `None` sends all.
     send: Option<Vec<HeaderName>>,
-    /// The headers of the service's response that the target gets.
+    /// The service's response headers to copy to the forwarded request.
     take: Arc<[HeaderName]>,
-    /// The headers of the service's response that the client gets.
+    /// The service's response headers to copy to the client's response.
     client_headers: Vec<HeaderName>,
     timeout: Duration,
 }
 
-/// What the service says about an accepted request.
+/// The service's response data for an allowed request.
 #[derive(Debug)]
 struct Acceptance {
     taken: Vec<(HeaderName, HeaderValue)>,
@@ -108,7 +108,7 @@ impl Policy for ForwardAuthPolicy {
             Ok(readings) => readings,
             Err(refusal) => return policy.refuse(exchange, refusal),
         };
-        // The digest has only the sent method and path.
+        // Ambiguous requests skip the cache, whose key covers only the literal method and path.
         let decisions = policy.decisions.as_ref().filter(|_| readings.len() == 1);
         let digest = decisions.and_then(|decisions| decisions.digest(exchange));
         if let Some(known) = decisions.zip(digest).and_then(|(decisions, digest)| decisions.get(&digest)) {
@@ -133,8 +133,8 @@ impl Policy for ForwardAuthPolicy {
     }
 }
 
-/// Makes the calls until one is not accepted, and returns its outcome. If all are accepted, returns the
-/// first response, without its body.
+/// Runs the calls in order and returns the first outcome that is not an approval. If all are
+/// approved, returns the first response, without its body.
 async fn ask_in_turn(calls: Vec<impl Future<Output = Outcome>>) -> Outcome {
     let mut first = None;
     for call in calls {
@@ -148,11 +148,11 @@ async fn ask_in_turn(calls: Vec<impl Future<Output = Outcome>>) -> Outcome {
     first.ok_or(Reason::AuthUnavailable)
 }
 
-/// Reads the rest of a short body, so that the connection can be used again.
+/// Drains a short body, so that the connection can be reused.
 fn discard(body: ResponseBody) {
     if !body.is_end_stream() {
         task::spawn(Operation::Background, async move {
-            // If the body is long or slow, its connection ends.
+            // A long or slow body closes the connection instead.
             let _ = tokio::time::timeout(UNWANTED_TIME_MAX, Limited::new(body, UNWANTED_BYTES_MAX).collect())
                 .await;
         });
@@ -160,8 +160,7 @@ fn discard(body: ResponseBody) {
 }
 
 impl ForwardAuth {
-    /// Decides about a request by the response of the service. If the service allows the request,
-    /// the decision may be cached under this digest.
+    /// Applies the service's response to the request. An approval may be cached under the digest.
     fn decide(
         &self,
         exchange: &mut Exchange<'_>,
@@ -196,7 +195,7 @@ impl ForwardAuth {
         }
     }
 
-    /// Reads what the service says about the caller.
+    /// Extracts the caller's data from the service's response.
     fn read(&self, response: &Response<ResponseBody>) -> Acceptance {
         let headers = response.headers();
         let values = |name: &HeaderName| {
@@ -228,8 +227,7 @@ impl ForwardAuth {
     }
 }
 
-/// True if the service has decided against the request, for example with a redirect to a login
-/// page.
+/// True if the status is a deliberate denial, such as a redirect to a login page.
 fn is_answer(status: StatusCode) -> bool {
     status.is_redirection() || status.is_client_error()
 }

@@ -1,8 +1,8 @@
 //! The code that all authentication policies share.
 //!
 //! Such a policy has a [`WithShared`] as its config, and compiles the shared fields with
-//! `SharedFields::compile`. The resulting [`Identity`] makes a [`ClaimedIdentity`] of the claims in
-//! a credential, which can be kept for later requests, and accepts or refuses requests.
+//! `SharedFields::compile`. The resulting [`Identity`] maps a credential's claims to a cacheable
+//! [`ClaimedIdentity`], and accepts or refuses requests.
 
 mod binding;
 mod claims;
@@ -33,7 +33,7 @@ pub(super) use self::{
     fields::{OwnFields, WithShared},
 };
 
-/// When a client may try again if its credential can't be checked now, in seconds.
+/// The `Retry-After` value, in seconds, for a credential that can't be checked right now.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("5");
 
 /// The shared fields of a policy, compiled.
@@ -47,8 +47,7 @@ pub(super) struct Identity {
     header_names: Arc<[HeaderName]>,
     hides_credential: bool,
     is_shadow: bool,
-    /// The longest permitted time since a majority of the nodes confirmed the config. `None` if the
-    /// policy ignores it.
+    /// The maximum time since a quorum last confirmed the config. `None` if there is no limit.
     confirmed_within: Option<Duration>,
 }
 
@@ -58,17 +57,17 @@ impl Identity {
         &self.name
     }
 
-    /// The counts of the policy.
+    /// The policy's statistics.
     pub(super) fn stats(&self) -> &Arc<PolicyStats> {
         &self.stats
     }
 
-    /// The headers for targets that only this policy sets.
+    /// The identity headers that only this policy may set on forwarded requests.
     pub(super) fn header_names(&self) -> &[HeaderName] {
         &self.header_names
     }
 
-    /// True if refused requests pass.
+    /// True in shadow mode, where refusals are only counted.
     pub(super) fn is_shadow(&self) -> bool {
         self.is_shadow
     }
@@ -169,10 +168,10 @@ impl Identity {
     }
 }
 
-/// Returns a random id that nobody can guess.
+/// Returns a cryptographically random id.
 pub(super) fn random_id() -> String {
     let mut bytes = [0; 16];
-    // AWS-LC ends the process rather than fail to be random.
+    // AWS-LC aborts the process if its random number generator fails.
     let _ = rand::fill(&mut bytes);
     URL_SAFE_NO_PAD.encode(bytes)
 }

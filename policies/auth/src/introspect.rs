@@ -1,5 +1,5 @@
-//! Policy `introspect`: accepts only requests with a token that the identity provider confirms (RFC
-//! 7662). It is for tokens that only the provider can read.
+//! Policy `introspect`: validates opaque tokens by asking the identity provider (token
+//! introspection, RFC 7662).
 
 mod answers;
 mod spec;
@@ -35,7 +35,7 @@ use crate::{
     token::{self, Token},
 };
 
-/// The longest token, in bytes.
+/// The maximum length of a token, in bytes.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Debug)]
@@ -52,7 +52,7 @@ struct Introspect {
     credentials: Credentials,
     providers: Arc<Providers>,
     answers: Answers,
-    /// True if the log says that the provider does not answer.
+    /// True if the provider was last logged as unreachable.
     has_failed: AtomicBool,
     /// Limits log lines, because attackers can make introspections fail and succeed in turn.
     reports: LogLimit,
@@ -134,7 +134,7 @@ impl Authenticator for Introspect {
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
         let Ok(token) = credential_source::find(&self.sources, exchange) else { return Fit::Foreign };
         match token::issuer(&token) {
-            // A provider can also introspect its JWTs.
+            // JWTs from the same issuer can be introspected too.
             Some(issuer) if issuer == *self.issuer => Fit::Related,
             Some(_) => Fit::Foreign,
             None if token::is_similar(&token) => Fit::Related,
@@ -152,7 +152,7 @@ impl Authenticator for Introspect {
 }
 
 impl Introspect {
-    /// True if the request has a token, and the provider's discovery document is needed first.
+    /// True if the request has a token, but the introspection endpoint is not discovered yet.
     fn lacks_url(&self, exchange: &Exchange<'_>) -> bool {
         self.url.is_none()
             && self.provider.endpoints().is_none()
@@ -171,7 +171,8 @@ impl Introspect {
             Known::Stale(answer) => Some(answer),
             Known::Nothing => None,
         };
-        // Some providers describe a refresh token like an access token, but mark it in its own claims.
+        // Some providers introspect a refresh token like an access token; only its own claims
+        // differ.
         let own_claims = Token::read(&token).and_then(|mut token| token.claims());
         if own_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
             return self.refuse(exchange, Reason::TokenUnsupported);
@@ -191,8 +192,8 @@ impl Introspect {
             if let Ok(answer) = &answer {
                 policy.answers.insert(key, answer.clone());
             }
-            // An old answer counts only if the provider is down. Otherwise, clients could prolong the life
-            // of a token by keeping the gateway busy.
+            // Use a stale answer only if the provider is down. Otherwise, clients could extend a
+            // token's life by overloading the gateway.
             let last = last.filter(|_| matches!(answer, Err(ProviderFailure::Unreachable)));
             move |exchange: &mut Exchange<'_>| match answer {
                 Ok(answer) => policy.finish(exchange, &answer),
@@ -211,7 +212,7 @@ impl Introspect {
         Some(self.provider.request(url, &self.credentials, form))
     }
 
-    /// Writes to the log that the provider has begun or stopped to answer.
+    /// Logs when the provider becomes unreachable or recovers.
     fn report(&self, failure: Option<&ProviderFailure>) {
         let policy = self.identity.name();
         match failure {
@@ -228,7 +229,7 @@ impl Introspect {
         }
     }
 
-    /// Reads what the provider says about a token (RFC 7662, section 2.2).
+    /// Parses an introspection response (RFC 7662, section 2.2).
     fn read(&self, response: &http::Response<bytes::Bytes>) -> Result<Arc<Answer>, ProviderFailure> {
         let claims = Value::from_json(response.body().to_vec()).ok();
         let claims = claims.filter(|_| response.status() == StatusCode::OK);
@@ -253,7 +254,7 @@ impl Introspect {
         }))
     }
 
-    /// Returns why an active token is not for this gateway.
+    /// Returns the reason to refuse an active token, if there is one.
     fn problem(&self, claims: &Value) -> Option<Reason> {
         let is = |value: &Value, accepted: &str| value.as_text().as_deref() == Some(accepted);
         if claims.member("iss").is_some_and(|issuer| !is(&issuer, &self.issuer)) {
@@ -286,8 +287,7 @@ impl Introspect {
         }
     }
 
-    /// Decides while the provider can't be reached: by its last answer about the token, if that is not
-    /// too old.
+    /// Falls back to the cached answer, if not too old, while the provider is unreachable.
     fn finish_without_provider(
         &self,
         exchange: &mut Exchange<'_>,
@@ -303,7 +303,7 @@ impl Introspect {
         self.identity.refuse(exchange, token::refusal(reason))
     }
 
-    /// Says why the token of a request was refused.
+    /// Explains why a request's token was refused.
     fn explain(&self, exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
         if let Some(problem) = credential_source::explain(&self.sources, exchange, "access token") {
             return Some(problem);

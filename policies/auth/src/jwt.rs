@@ -1,5 +1,5 @@
-//! Policy `jwt`: accepts only requests with a JSON Web Token of an identity provider (RFC 7519, RFC
-//! 8725), and finds out who the caller is.
+//! Policy `jwt`: authenticates callers by a JSON Web Token from an identity provider (RFC 7519, RFC
+//! 8725).
 
 mod check;
 mod explain;
@@ -34,12 +34,12 @@ use crate::{
     token::{self, Expected, LEEWAY_S, Token, cache::CheckedToken, key_set::KeySet, verify::Problem},
 };
 
-/// How often the token of a request is checked again because the keys have changed.
+/// The maximum number of times a request's token is rechecked after key set changes.
 const CHECKS_MAX: usize = 4;
 
 #[derive(Debug)]
 struct Jwt {
-    /// Differs for each compiled policy. Checked tokens belong to one policy.
+    /// A unique id of this compiled policy, which scopes its entries in the token cache.
     number: u64,
     rules: Rules,
     identity: Identity,
@@ -61,14 +61,14 @@ struct Rules {
     reads: Vec<HeaderName>,
     /// True if a policy of this cluster issues the tokens.
     is_own_issuer: bool,
-    /// The parameters for challenges that lead clients to the metadata of the API.
+    /// The challenge parameters that point clients to the protected resource metadata.
     metadata: Option<String>,
 }
 
-/// The keys for the signatures of tokens.
+/// The keys that verify token signatures.
 #[derive(Debug)]
 enum Keys {
-    /// The config has them.
+    /// Static keys from the config.
     Config(Arc<KeySet>),
     Provider(Arc<Provider>),
 }
@@ -152,7 +152,8 @@ impl Authenticator for Jwt {
             Ok(claims) if !claims.is_from(&self.rules.expected) => Fit::Foreign,
             Ok(claims) if claims.is_for(&self.rules.expected) => Fit::Good,
             Ok(_) => Fit::Related,
-            // Otherwise, a small change would lead a refused token to a policy that accepts more.
+            // Claim malformed JWTs, or a tampered token could fall through to a more lenient
+            // policy.
             Err(_) if token::is_similar(&text) => Fit::Good,
             Err(_) => Fit::Foreign,
         }
@@ -182,10 +183,11 @@ impl Jwt {
             },
             Err(problem) => problem,
         };
-        // The reasons if the keys were fetched a moment ago, and if they can't be fetched.
+        // `too_soon` is the refusal reason if a refetch is rate-limited, `failed` if it fails.
         let (provider, seen, too_soon, failed) = match (problem, &self.rules.keys) {
             (Problem::UnknownKey(seen), Keys::Provider(provider)) => {
-                // A client must not discard a token whose key may just be newer than the known ones.
+                // The token may use a new key that isn't fetched yet, so don't make the client
+                // discard it.
                 let is_newer = self.is_newer(exchange, provider);
                 let too_soon = if is_newer { Reason::KeysUnavailable } else { Reason::TokenKeyUnknown };
                 (provider, seen, too_soon, Reason::KeysUnavailable)
@@ -216,7 +218,7 @@ impl Jwt {
         }
     }
 
-    /// True if the token of the request claims to be issued after the keys were fetched.
+    /// True if the request's token claims to have been issued after the last key fetch.
     fn is_newer(&self, exchange: &Exchange<'_>, provider: &Provider) -> bool {
         let text = credential_source::find(&self.rules.sources, exchange).ok();
         let claims = text.and_then(|text| Token::read(&text).and_then(|mut token| token.claims()).ok());

@@ -64,7 +64,7 @@ use crate::{
     token::{Claims, Expected, Token, verify::Problem},
 };
 
-/// How often a token is checked again because the keys have changed.
+/// The maximum number of times a token is rechecked after key set changes.
 const CHECKS_MAX: usize = 4;
 const NO_SESSION: HeaderValue = HeaderValue::from_static("Cookie");
 
@@ -78,13 +78,13 @@ struct Login {
     /// The gateway's credentials for requests to the provider.
     credentials: Credentials,
     scopes: String,
-    /// Further parameters for the login page of the provider, as the end of a query.
+    /// Extra authorization request parameters, as a query string suffix.
     parameters: String,
     rules: Rules,
     cookies: Cookies,
     sources: [CredentialSource; 1],
     sealer: Sealer,
-    /// The id of the newest key for sessions. It is deleted last, unless all keys are rotated at once.
+    /// The id of the newest session key. It is deleted last, unless all keys are rotated at once.
     newest_key: Option<CompactString>,
     refreshes: Refreshes,
     warnings: Warnings,
@@ -160,7 +160,7 @@ impl PolicyType for LoginPolicy {
         let path = |end: &str| format!("/.auth/{name}/{end}");
         vec![
             PolicyRoute::answered_by(name, None, &[path("callback")]).limited(),
-            // Logouts are never limited, because a refusal would keep a session alive.
+            // Logouts are never rate-limited, because a refusal would keep a session alive.
             PolicyRoute::answered_by(name, None, &[path("logout"), path("backchannel-logout")]),
         ]
     }
@@ -295,7 +295,7 @@ impl Login {
         Ok(Verdict::Pass)
     }
 
-    /// Encrypts a session for the browser. `again` is the page to return to if that is not possible.
+    /// Encrypts a session into cookies. `again` is the retry link for the error page.
     fn store(
         &self,
         exchange: &Exchange<'_>,
@@ -320,8 +320,8 @@ impl Login {
         }
     }
 
-    /// Decides about a request without a valid session. Only page navigations are redirected to the
-    /// login: a script could not follow the redirect, and would fail with an unclear error.
+    /// Handles a request without a valid session. Only page navigations are redirected to the
+    /// login: a script could not follow the redirect, and would fail with a confusing error.
     fn decide_without_session(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
@@ -357,8 +357,8 @@ impl Login {
         }))
     }
 
-    /// Checks a token of the provider, for a request of this client. Waits for new keys if necessary.
-    /// `is_type` says whether the type of the token is the right one, and `check` looks at its claims.
+    /// Verifies a token from the provider, waiting for new keys if necessary. `is_type` checks the
+    /// token's type, and `check` checks its claims.
     async fn verify(
         &self,
         token: &str,

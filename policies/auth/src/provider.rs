@@ -42,10 +42,10 @@ use self::{
 };
 use crate::token::{cache::TokenCache, key_set::KeySet};
 
-/// The shortest time between two fetches because of unknown keys, and after a fetch has failed.
+/// The minimum interval between fetches: for unknown keys, and after a failed fetch.
 const INTERVAL_MIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));
-/// Maximum number of requests that wait for a provider's answer: on a node, and from one client
-/// network. Each such request causes a request to the provider.
+/// The maximum number of requests that wait for a provider's response: per node, and per client
+/// network. Each of them causes a request to the provider.
 const ANSWER_WAITERS_MAX: (usize, usize) = (4_096, 64);
 /// The same limits for requests that wait for keys. They share one fetch, so after a key rotation
 /// all requests of a busy client wait together.
@@ -56,7 +56,7 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Where the keys of an issuer come from.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct KeySource {
-    /// The value of `iss`. Without `url`, the discovery document below it has the URL.
+    /// The value of `iss`. Without `url`, the key set URL is discovered from the issuer.
     pub(crate) issuer: Box<str>,
     /// The URL of the key set.
     pub(crate) url: Option<Box<str>>,
@@ -64,8 +64,8 @@ pub(crate) struct KeySource {
     pub(crate) ca: Option<Box<str>>,
 }
 
-/// The URLs where a provider takes requests, as its discovery document says (OpenID Connect Discovery,
-/// section 3; RFC 8414, section 2).
+/// A provider's endpoints, from its discovery document (OpenID Connect Discovery, section 3; RFC
+/// 8414, section 2).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Endpoints {
     #[serde(rename = "authorization_endpoint")]
@@ -78,27 +78,27 @@ pub(crate) struct Endpoints {
     pub(crate) userinfo: Option<Box<str>>,
     #[serde(rename = "end_session_endpoint")]
     pub(crate) end_session: Option<Box<str>>,
-    /// True if callbacks of logins name the issuer (RFC 9207).
+    /// True if login callbacks include the `iss` parameter (RFC 9207).
     #[serde(rename = "authorization_response_iss_parameter_supported", default)]
     pub(crate) names_issuer: bool,
-    /// The ways in which clients can send their credentials.
+    /// The supported client authentication methods.
     #[serde(rename = "token_endpoint_auth_methods_supported")]
     pub(crate) client_methods: Option<Vec<String>>,
 }
 
-/// A request of a policy to a provider: a form, sent with POST.
+/// A form that a policy sends to a provider with POST.
 pub(crate) struct ProviderRequest {
     pub(crate) source: KeySource,
     pub(crate) url: Box<str>,
     pub(crate) authorization: Option<HeaderValue>,
     /// The encoded form. It can contain secrets.
     pub(crate) form: String,
-    /// True if the provider may get the request twice. Such requests use kept connections.
+    /// True if the request is safe to retry. Only such requests use pooled connections.
     pub(crate) is_repeatable: bool,
     pub(crate) timeout: Duration,
 }
 
-/// Why there is no response of a provider.
+/// Why a request to a provider failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProviderFailure {
     /// The provider can't be reached, or is too slow. The log has the cause.
@@ -117,7 +117,7 @@ struct ProviderTasks {
     /// Providers whose documents must be fetched regularly.
     added: mpsc::UnboundedReceiver<Weak<Provider>>,
     requests: mpsc::Receiver<(ProviderRequest, oneshot::Sender<ProviderResponse>)>,
-    /// Tokens of the gateway itself, which must be kept current.
+    /// The gateway's own access tokens, which must be renewed.
     own_tokens: mpsc::UnboundedReceiver<Arc<OwnToken>>,
 }
 
@@ -148,7 +148,7 @@ struct Fetches {
 pub(crate) enum Refresh<F> {
     /// The keys have just changed. Check the token again.
     Changed,
-    /// Wait for this future. It returns `false` if the fetch has failed, or takes too long.
+    /// Wait for this future. It returns `false` if the fetch fails or times out.
     Wait(F),
     /// The keys were fetched a moment ago, so the token is not valid.
     TooSoon,
@@ -175,18 +175,18 @@ impl Provider {
         self.keys.load_full()
     }
 
-    /// Returns where the provider takes requests, or `None` if its discovery document is not known.
+    /// Returns the provider's endpoints, or `None` if they are not discovered yet.
     pub(crate) fn endpoints(&self) -> Option<Arc<Endpoints>> {
         self.endpoints.load_full()
     }
 
-    /// Returns a request in the name of the gateway. The provider may get it twice.
+    /// Builds a retryable request with the gateway's client credentials.
     pub(crate) fn request(&self, url: Box<str>, client: &Credentials, mut form: String) -> ProviderRequest {
         let authorization = client.add_to(&mut form, self.endpoints().as_deref());
         self.request_with(url, authorization, form)
     }
 
-    /// Returns a request with this `Authorization` header. The provider may get it twice.
+    /// Builds a retryable request with this `Authorization` header.
     pub(crate) fn request_with(
         &self,
         url: Box<str>,
@@ -300,12 +300,12 @@ pub struct Providers {
     /// The queues to the control plane. Empty if the gateway is not part of a cluster.
     logouts: OnceLock<mpsc::Sender<Logout>>,
     refreshes: OnceLock<mpsc::Sender<RefreshJob>>,
-    /// The answers to refreshes that this node has sent.
+    /// The cached responses to this node's token refreshes.
     refreshed: Answers,
     pub(crate) tokens: TokenCache,
     /// The requests that wait for a key set.
     pub(crate) waiting: Arc<Budget>,
-    /// The requests for which the gateway asks a provider something.
+    /// Limits the requests that wait for a provider's response.
     request_budget: Arc<Budget>,
 }
 
@@ -337,7 +337,7 @@ impl Providers {
         (Arc::new(providers), tasks)
     }
 
-    /// Returns the registry of the running data plane. A check gets one whose keys nobody fetches.
+    /// Returns the running data plane's registry, or an inert one when a config is only validated.
     pub(crate) fn from_context(context: BuildContext<'_>) -> Arc<Self> {
         static DETACHED: LazyLock<Arc<Providers>> = LazyLock::new(|| Providers::new().0);
         context.node_state().unwrap_or_else(|| DETACHED.clone())
@@ -350,7 +350,7 @@ impl Providers {
         client: Option<IpAddr>,
     ) -> impl Future<Output = ProviderResponse> + use<> {
         let (sender, receiver) = oneshot::channel();
-        // The thread ends the request after its timeout. This limit is for a thread that is stuck.
+        // The fetcher thread enforces the timeout. This limit only guards against a stuck thread.
         let wait_max = request.timeout + WAIT_MAX;
         let permit = self.request_budget.try_acquire(client, 1);
         // Without a permit or if the queue is full, the sender is dropped, which ends the wait.
@@ -367,8 +367,8 @@ impl Providers {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).get(source).and_then(Weak::upgrade)
     }
 
-    /// Returns the provider for this source. Its keys are fetched regularly as long as somebody
-    /// holds it.
+    /// Returns the provider for this source. Its keys are refreshed for as long as it is
+    /// referenced.
     pub(crate) fn watch(&self, source: KeySource) -> Arc<Provider> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, provider| provider.strong_count() > 0);

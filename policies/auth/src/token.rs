@@ -1,4 +1,4 @@
-//! JSON Web Tokens: their form, their head and their claims. Signatures are checked by
+//! Parses JSON Web Tokens and checks their claims. Signatures are checked by
 //! [`KeySet`](key_set::KeySet).
 
 pub(crate) mod cache;
@@ -16,25 +16,25 @@ use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use self::key_set::parse_algorithm;
 pub(crate) use self::refusal::refusal;
 
-/// The longest token, in bytes. A token of Entra with 200 groups has some 12 KiB.
+/// The maximum length of a token, in bytes. An Entra token with 200 groups has about 12 KiB.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 * 1024;
-/// How much the clocks of the provider and of this node may differ, in seconds.
+/// The allowed clock skew between the provider and this node, in seconds.
 pub(crate) const LEEWAY_S: u64 = 30;
 
-/// A token whose form and algorithm are acceptable. Its signature is not checked yet.
+/// A well-formed token with an accepted algorithm. Its signature is not verified yet.
 #[derive(Debug)]
 pub(crate) struct Token<'t> {
     pub(crate) algorithm: Algorithm,
     /// The id of the key (`kid`).
     pub(crate) key_id: Option<String>,
-    /// The part that is signed.
+    /// The signing input.
     pub(crate) message: &'t [u8],
     pub(crate) signature: Vec<u8>,
     /// The claims as JSON.
     payload: Vec<u8>,
 }
 
-/// The head of a token (RFC 7515, section 4.1).
+/// The JOSE header of a token (RFC 7515, section 4.1).
 #[derive(Deserialize)]
 struct Head {
     alg: String,
@@ -59,7 +59,7 @@ fn is_present<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
 #[derive(Debug)]
 pub(crate) struct Claims(pub(crate) Value);
 
-/// What a policy requires of the claims.
+/// The claim values that a policy requires.
 #[derive(Debug)]
 pub(crate) struct Expected {
     pub(crate) issuer: Box<str>,
@@ -110,7 +110,7 @@ impl<'t> Token<'t> {
     /// Reads the claims.
     ///
     /// # Errors
-    /// If they are no JSON object.
+    /// If the payload is not a JSON object.
     pub(crate) fn claims(&mut self) -> Result<Claims, Reason> {
         if self.payload.trim_ascii_start().first() != Some(&b'{') {
             return Err(Reason::TokenMalformed);
@@ -119,9 +119,9 @@ impl<'t> Token<'t> {
     }
 }
 
-/// True for the claims of refresh tokens of some providers, and of logout tokens and other
-/// events (RFC 8417). Such tokens can look like access tokens (RFC 8725, section 3.12), and providers
-/// confirm them as active (RFC 7662, section 2.1).
+/// True for refresh tokens of some providers, and for logout and other event tokens (RFC 8417).
+/// These can be confused with access tokens (RFC 8725, section 3.12), and introspect as active (RFC
+/// 7662, section 2.1).
 pub(crate) fn is_refresh_or_event(claims: &Value) -> bool {
     let is_refresh = |value: Value| {
         let kinds = ["refresh", "refresh_token", "offline"];
@@ -166,7 +166,7 @@ impl Claims {
             value.as_text().is_some_and(|text| expected.audience.iter().any(|one| **one == *text))
         };
         match self.0.member("aud") {
-            // Access tokens of Cognito have only the id of the client.
+            // Cognito access tokens have `client_id` instead of `aud`.
             None => self.0.member("client_id").as_ref().is_some_and(is_accepted),
             Some(audience) => match audience.elements() {
                 Some(elements) => elements.iter().any(is_accepted),
@@ -184,19 +184,18 @@ impl Claims {
     }
 }
 
-/// Returns the issuer of a JSON Web Token, or `None` for other texts.
+/// Returns the issuer of a JSON Web Token, or `None` if the string is not a JWT.
 pub(crate) fn issuer(text: &str) -> Option<String> {
     let mut token = Token::read(text).ok()?;
     Some(token.claims().ok()?.0.member("iss")?.as_text()?.into_owned())
 }
 
-/// True if a text looks like a JSON Web Token, even if it can't be read: its head is a JSON object in
-/// base64.
+/// True if a string looks like a JWT, even a malformed one: it starts with a base64 JSON object.
 pub(crate) fn is_similar(text: &str) -> bool {
     text.starts_with("eyJ") && text.contains('.')
 }
 
-/// Returns the SHA-256 digest of a text with a token, by which caches can find the token.
+/// Returns the SHA-256 digest of a token, for use as a cache key.
 pub(crate) fn digest(text: &str) -> [u8; 32] {
     let mut bytes = [0; 32];
     bytes.copy_from_slice(digest::digest(&digest::SHA256, text.as_bytes()).as_ref());
@@ -216,7 +215,7 @@ pub(crate) fn is_access_token(media_type: &str) -> bool {
     matches!(lower.strip_prefix("application/").unwrap_or(&lower), "jwt" | "at+jwt")
 }
 
-/// True if a text can be the name of a scope (RFC 6749, section 3.3).
+/// True if a string is a valid scope name (RFC 6749, section 3.3).
 pub(crate) fn is_scope(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'))
 }

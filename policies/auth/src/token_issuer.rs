@@ -26,7 +26,7 @@ use self::{
     spec::{AllTerms, Spec, Terms},
 };
 
-/// The largest request for a token, in bytes.
+/// The maximum size of a token request, in bytes.
 const FORM_BYTES_MAX: usize = 8 * 1024;
 
 #[derive(Debug)]
@@ -89,7 +89,8 @@ impl PolicyType for TokenIssuer {
             PolicyRoute::answered_by(name, Some(host), &[format!("{path}/token")]).limited(),
             PolicyRoute::document(host, &[format!("{path}/keys")], &keys::published(config, name)),
             PolicyRoute::document(host, &discovery_paths, &discovery),
-            // Mistyped requests for tokens contain credentials, which no target must get.
+            // Token requests with a mistyped path contain credentials, so they must not reach a
+            // target.
             PolicyRoute::not_found(Some(host), [PathMatch::Prefix(path)]),
         ]
     }
@@ -103,7 +104,7 @@ fn issuer(host: &str, name: &Name) -> String {
 /// Returns the issuer of the tokens of a policy, or `None` if it is not a `token-issuer` policy.
 pub(super) fn find_issuer(config: &Config, name: &Name) -> Option<String> {
     let policy = &config.policies.get(name).filter(|entry| entry.spec.kind == TokenIssuer::NAME)?.spec;
-    // Errors in the other fields are reported for that policy alone.
+    // Read only `host`: errors in other fields are reported for the issuer policy itself.
     Some(issuer(policy.body.get("host")?.as_str()?, name))
 }
 
@@ -126,7 +127,7 @@ struct Claims<'a> {
 /// Why no token is issued (RFC 6749, section 5.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TokenError {
-    /// The request has a wrong form.
+    /// The request is malformed.
     Request(&'static str),
     /// The API key is not valid. All reasons have the same response.
     Client,
@@ -173,7 +174,7 @@ impl TokenIssuer {
         let terms = self.terms(exchange.directory.consumer(consumer.as_str()).map(|(_, consumer)| consumer));
         let scope = terms.scope(&credentials::field(form, "scope")?).ok_or(TokenError::Scope)?;
         let now_s = exchange.now_s();
-        // The clock of the node that has created the first key may be ahead.
+        // Fall back to the first key, because the clock of the node that created it may be ahead.
         let signer = self.keys.iter().rfind(|key| key.used_from_s <= now_s).or(self.keys.first());
         let Some(signer) = signer else {
             // The cluster creates the first key right after the policy.
@@ -211,7 +212,7 @@ impl TokenIssuer {
     }
 }
 
-/// The facts about a token that its client gets.
+/// The token metadata in a token response.
 struct Grant {
     lifetime_s: u64,
     scope: String,

@@ -1,4 +1,4 @@
-//! Says in words which rule has decided about a request.
+//! Explains which rule decided a request.
 
 use expression::Failure;
 use model::credential;
@@ -13,7 +13,7 @@ use super::{Authorize, Doubt, Mismatch, Rule, TooManyMethods};
 const RULES_MAX: usize = 10;
 
 impl Authorize {
-    /// Says which rule decides about a request, or why none does.
+    /// Explains which rule decides the request, or why none does.
     pub(super) fn deciding_rule(&self, exchange: &Exchange<'_>) -> String {
         let refused = |method: &str| self.objection(exchange, method).map(|_| method.to_owned());
         match self.find_for_methods(exchange, refused) {
@@ -47,7 +47,7 @@ impl Authorize {
 }
 
 impl Rule {
-    /// Says why the rule does not accept a request, or returns `None` if it does.
+    /// Explains why the rule does not match a request, or returns `None` if it does.
     fn explain(&self, exchange: &Exchange<'_>, method: &str) -> Option<String> {
         if let Some(mismatch) = self.mismatch(exchange, method, Doubt::Differs) {
             return Some(self.describe(mismatch, exchange, method));
@@ -59,7 +59,7 @@ impl Rule {
         (!missing.is_empty()).then(|| format!("the token lacks the scope {missing}"))
     }
 
-    /// Says why a field differs.
+    /// Describes a mismatched field.
     fn describe(&self, mismatch: Mismatch, exchange: &Exchange<'_>, method: &str) -> String {
         match mismatch {
             Mismatch::Methods => format!("the method is {method}"),
@@ -89,7 +89,7 @@ impl Rule {
     }
 }
 
-/// Returns the text of a failure. It quotes the expression, whose literals viewers must not see.
+/// Formats a failure without the literals of its expression, which viewers must not see.
 fn without_literals(failure: &Failure) -> String {
     let text = failure.to_string();
     let Some((quote, reason)) = text.rsplit_once('`') else { return text };

@@ -1,4 +1,4 @@
-//! The request to the service that decides.
+//! Builds the subrequest to the auth service.
 
 use bytes::Bytes;
 use gateway_core::message::{
@@ -16,8 +16,8 @@ use policy::{Reason, Refusal, exchange::Exchange};
 use super::Service;
 use crate::identity;
 
-/// Headers that describe the body or the client's connection, or that make a response depend on
-/// what the client has cached. The service gets requests without a body.
+/// Headers that are not sent to the service: body, hop-by-hop and conditional headers. The
+/// subrequest has no body.
 const LEFT_OUT: [HeaderName; 14] = [
     header::CONNECTION,
     header::UPGRADE,
@@ -38,11 +38,11 @@ const NO_HOST: HeaderValue = HeaderValue::from_static("");
 const X_FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
-/// The maximum number of requests to the service for one request of a client.
+/// The maximum number of subrequests for one client request.
 const READINGS_MAX: usize = 4;
 
-/// Returns each method and path that a target can read in the request, beginning with the sent ones.
-/// Services don't know method overrides and `;` parameters, so they must accept each reading.
+/// Returns each method and path that a target might act on, the literal ones first. Auth services
+/// ignore method overrides and `;` parameters, so each such reading is checked separately.
 ///
 /// # Errors
 /// If an override is not a method, or if there are too many readings.
@@ -95,12 +95,12 @@ impl Service {
         insert(X_FORWARDED_PROTO, HeaderValue::try_from(scheme));
         insert(X_FORWARDED_URI, HeaderValue::try_from(uri));
         insert(X_REQUEST_ID, Ok(exchange.id.clone()));
-        // A trusted proxy may have set the first header. Other clients can't.
+        // `X-Forwarded-Host` is only present if a trusted proxy set it.
         let hosts = [X_FORWARDED_HOST, header::HOST].map(|name| exchange.headers.get(name));
         insert(X_FORWARDED_HOST, Ok(hosts.into_iter().flatten().next().cloned().unwrap_or(NO_HOST)));
         match exchange.client.exact() {
             Some(client) => drop(insert(X_FORWARDED_FOR, HeaderValue::try_from(client.to_string()))),
-            // The address of a proxy could have more rights than the client.
+            // Don't fall back to a proxy's address, which could be more privileged than the client.
             None => drop(headers.remove(X_FORWARDED_FOR)),
         }
         Ok(request)
@@ -116,7 +116,7 @@ impl Service {
             return headers;
         };
         let mut headers = HeaderMap::new();
-        // `Via` shows loops.
+        // `Via` is needed for loop detection.
         for name in send.iter().chain(&[header::HOST, header::VIA]) {
             headers.extend(client.get_all(name).iter().map(|value| (name.clone(), value.clone())));
         }

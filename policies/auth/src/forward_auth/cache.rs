@@ -1,4 +1,4 @@
-//! Caches the decisions by which the service has allowed requests.
+//! Caches the auth service's approvals.
 
 use std::{sync::Arc, time::Duration};
 
@@ -57,17 +57,17 @@ impl Decisions {
         Self { by, accepted: accepted.build_with_hasher(ahash::RandomState::new()) }
     }
 
-    /// Returns the digest of a request. `None` if it has no header on which the answer depends: then the
-    /// service decides by something else.
+    /// Returns the cache key of a request, or `None` if it has none of the key's headers: the
+    /// service must then have decided on something else.
     pub(super) fn digest(&self, exchange: &Exchange<'_>) -> Option<RequestDigest> {
         let mut context = Context::new(&SHA256);
         let mut has_header = false;
-        // The length in front keeps values apart.
+        // The length prefix keeps the values unambiguous.
         let mut add = |bytes: &[u8]| {
             context.update(&bytes.len().to_le_bytes());
             context.update(bytes);
         };
-        // The service always gets the address of the request's host.
+        // The service always sees the scheme and host, so they are always part of the key.
         add(exchange.arrival.scheme(exchange.headers).as_str().as_bytes());
         add(exchange.host.as_bytes());
         for part in &self.by {

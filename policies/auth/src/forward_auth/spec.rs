@@ -74,7 +74,7 @@ fn timeout_default() -> Duration {
 }
 
 impl OwnFields for Spec {
-    /// The shared fields that the policy lacks: the service says what to do with credentials.
+    /// `hide` does not apply: the service decides how credentials are handled.
     const LEFT_OUT: &'static [&'static str] = &["hide"];
 }
 

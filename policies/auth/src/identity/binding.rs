@@ -4,14 +4,14 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
 use policy::exchange::Exchange;
 
-/// What the sender of a token must prove (RFC 7800).
+/// The proof of possession that a token requires (RFC 7800).
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Binding {
     None,
     /// A client certificate with this SHA-256 fingerprint in hexadecimal digits (RFC 8705, section
     /// 3.1).
     Certificate(String),
-    /// Something that the gateway can't check.
+    /// A confirmation method that the gateway can't verify.
     Unsupported,
 }
 

@@ -1,4 +1,4 @@
-//! What the claims in a credential say about the caller.
+//! Derives the caller's identity from a credential's claims.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use policy::caller::AccessToken;
 
 use super::{Identity, binding::Binding};
 
-/// The longest header for targets, in bytes.
+/// The maximum length of an identity header, in bytes.
 const HEADER_BYTES_MAX: usize = 8 * 1024;
 /// The maximum number of groups that are read from a credential.
 const GROUPS_MAX: usize = 1_000;
@@ -38,7 +38,7 @@ pub(super) enum ConsumerClaim {
     Unreadable,
 }
 
-/// What expressions see.
+/// Exposes the claims to expressions.
 pub(super) struct ClaimFacts<'c>(pub(super) &'c Value);
 
 impl Facts for ClaimFacts<'_> {
@@ -99,7 +99,7 @@ impl Identity {
         reads_groups && claims.member("groups").is_none() && (is_elsewhere() || has_more())
     }
 
-    /// Returns the headers for targets. Those whose claims are missing are left out.
+    /// Returns the identity headers, omitting any whose claims are missing.
     fn claimed_headers(&self, claims: &Value) -> Vec<(HeaderName, HeaderValue)> {
         let value = |template: &Template| {
             let text = template.render(&ClaimFacts(claims), COST_ON_WORKER).ok()?;

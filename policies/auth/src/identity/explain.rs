@@ -1,4 +1,4 @@
-//! Says in words why a known caller is refused, or is in no group.
+//! Explains why an authenticated caller is refused, or is in no group.
 
 use expression::{COST_ON_WORKER, Value};
 use policy::{
@@ -13,8 +13,7 @@ use super::{
 };
 
 impl Identity {
-    /// Says why these claims put the caller in no group, or returns `None` if they name a group of the
-    /// config.
+    /// Explains why these claims match no configured group, or returns `None` if they match one.
     pub(crate) fn explain_groups(&self, exchange: &Exchange<'_>, claims: &Value) -> Option<String> {
         if let Err(failure) = self.groups.as_ref()?.run(&ClaimFacts(claims), COST_ON_WORKER) {
             return Some(format!("`groups` has failed: {failure}"));
@@ -27,7 +26,7 @@ impl Identity {
         })
     }
 
-    /// Says why a request with these claims was refused.
+    /// Explains why a request with these claims was refused.
     pub(crate) fn explain(
         &self,
         exchange: &Exchange<'_>,
@@ -47,7 +46,7 @@ impl Identity {
     }
 }
 
-/// Says why the caller may not be this consumer. `named` is its name or an alias.
+/// Explains why the consumer was refused. `named` is its name or an alias.
 pub(crate) fn explain_consumer(exchange: &Exchange<'_>, named: &str, reason: Reason) -> Option<String> {
     let named = quoted(named);
     Some(match reason {

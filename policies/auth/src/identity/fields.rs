@@ -15,7 +15,7 @@ use super::Identity;
 
 /// The maximum number of headers for targets.
 const HEADERS_MAX: usize = 64;
-/// A shorter time would refuse requests during a normal change of the leader.
+/// A shorter time would refuse requests during a normal leader election.
 const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
 
 /// The config fields that all authentication policies share.
@@ -93,7 +93,7 @@ impl<T: OwnFields> PolicySpec for WithShared<T> {
     }
 }
 
-/// What the expressions see.
+/// Returns the variables that the expressions can use.
 fn scope() -> Scope {
     Scope::new().value("claims")
 }

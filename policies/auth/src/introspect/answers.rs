@@ -22,7 +22,7 @@ use crate::{
     provider::{ProviderFailure, ProviderResponse},
 };
 
-/// The memory for the answers of a policy about valid tokens.
+/// The size of a policy's cache of valid tokens.
 const BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The maximum number of refused tokens that a policy caches. They have a separate cache, so that
 /// attackers can't evict the valid tokens.
@@ -33,7 +33,7 @@ const OVERHEAD_BYTES: usize = 512;
 /// Identifies a token.
 pub(super) type TokenDigest = [u8; 32];
 
-/// What the provider has said about a token.
+/// The result of introspecting a token.
 pub(super) enum Answer {
     Accepted {
         identity: ClaimedIdentity,
@@ -56,7 +56,7 @@ pub(super) enum Known {
 /// A response that several requests wait for.
 pub(super) type PendingResponse = Shared<BoxFuture<'static, Result<Arc<Response<Bytes>>, ProviderFailure>>>;
 
-/// The answers of a provider for one policy.
+/// The introspection cache of one policy.
 pub(super) struct Answers {
     durations: CacheSpec,
     accepted: Cache<TokenDigest, (Instant, Arc<Answer>), ahash::RandomState>,

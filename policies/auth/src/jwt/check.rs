@@ -40,7 +40,7 @@ impl Jwt {
             false => claims.check(&self.rules.expected, now_s),
         };
         let token = Token::read(text)?;
-        // The cluster always names its key. A thief could leave the id out to keep streams open.
+        // Require `kid`, which the cluster always sets. Without it, a stream could outlive its key.
         let own_key_id = || token.key_id.as_deref().map(CompactString::from).ok_or(Reason::TokenKeyUnknown);
         let rotating_key = self.rules.is_own_issuer.then(own_key_id).transpose()?;
         let (claims, expires_s) = token.verify(keys.as_deref(), check)?;

@@ -1,4 +1,4 @@
-//! Says in words why a token is not accepted.
+//! Explains why a token is refused.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl Jwt {
-    /// Says why the token of a request was refused.
+    /// Explains why a request's token was refused.
     pub(super) fn explain(&self, exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
         if let Some(problem) = credential_source::explain(&self.rules.sources, exchange, "access token") {
             return Some(problem);
@@ -77,13 +77,13 @@ impl Jwt {
         })
     }
 
-    /// Says why the token of an accepted request puts the caller in no group.
+    /// Explains why an accepted token puts the caller in no group.
     pub(super) fn explain_groups(&self, exchange: &Exchange<'_>) -> Option<String> {
         let (_, claims) = decode(&credential_source::find(&self.rules.sources, exchange).ok()?)?;
         self.identity.explain_groups(exchange, &claims.0)
     }
 
-    /// Says why the head of a token is not accepted.
+    /// Explains why a token's header is refused.
     fn explain_head(&self, head: &Value) -> String {
         let text = |name| head.member(name).and_then(|value| Some(value.as_text()?.into_owned()));
         let algorithm = text("alg").unwrap_or_default();
@@ -119,13 +119,13 @@ fn explain_signature(head: &Value, reason: Reason) -> String {
     }
 }
 
-/// Decodes the head and the claims of a token without any check.
+/// Decodes the header and the claims of a token without verifying them.
 fn decode(text: &str) -> Option<(Value, Claims)> {
     let mut parts = text.split('.').map(|part| Value::from_json(URL_SAFE_NO_PAD.decode(part).ok()?).ok());
     Some((parts.next()??, Claims(parts.next()??)))
 }
 
-/// Returns a claim for a sentence.
+/// Formats a claim for a message.
 fn shown(claims: &Claims, name: &str) -> String {
     let value = claims.0.member(name);
     let values = value.map(|value| value.elements().unwrap_or_else(|| vec![value]));

@@ -1,10 +1,10 @@
-//! The metadata of a protected API, by which clients find the issuer of its tokens (RFC 9728). Clients of
-//! the Model Context Protocol need it.
+//! Protected resource metadata, which lets clients discover an API's token issuer (RFC 9728).
+//! Clients of the Model Context Protocol need it.
 
 use gateway_core::message::oauth::parse_url;
 use http::{HeaderValue, Uri};
 
-/// Where the metadata of an API is.
+/// The location of an API's metadata.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct MetadataLocation {
     pub(crate) host: String,
@@ -29,8 +29,8 @@ impl MetadataLocation {
     }
 }
 
-/// Returns the parameters for challenges that lead clients to the metadata (section 5.1), and that name
-/// the scopes to ask for (RFC 6750, section 3).
+/// Returns the challenge parameters with the metadata URL (section 5.1) and the scopes to request
+/// (RFC 6750, section 3).
 pub(super) fn challenge_parameters(resource: &str, scopes: &[String]) -> Option<String> {
     let uri: Uri = resource.parse().ok()?;
     let MetadataLocation { path, .. } = MetadataLocation::from_resource(resource).ok()?;

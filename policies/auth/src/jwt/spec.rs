@@ -203,7 +203,7 @@ fn own_issuer(
     path: &str,
     violations: &mut Violations,
 ) -> Option<(Box<str>, KeyOrigin)> {
-    // Without a config, only the form is checked.
+    // Without a config, only the syntax is checked.
     let Some(config) = config else {
         return Some((Box::default(), KeyOrigin::Config(KeySet::new(Vec::new()))));
     };

@@ -1,4 +1,4 @@
-//! Finishes a login: exchanges the code of the provider for tokens, and begins the session.
+//! Completes a login: exchanges the authorization code for tokens, and starts the session.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -16,8 +16,8 @@ use super::{
 };
 use crate::provider::{ProviderRequest, ProviderResponse};
 
-/// Errors of providers that pages may show (RFC 6749, section 4.1.2.1; OpenID Connect Core, section
-/// 3.1.2.6). Anybody can write a link with another text.
+/// The provider error codes that are safe to display (RFC 6749, section 4.1.2.1; OpenID Connect
+/// Core, section 3.1.2.6). Any other text could come from a forged link.
 const KNOWN_ERRORS: [&str; 8] = [
     "access_denied",
     "account_selection_required",
@@ -41,11 +41,11 @@ impl Login {
         };
         let (sealed, code, error, issuer) = (field("state"), field("code"), field("error"), field("iss"));
         let Some(sealed) = sealed else {
-            // Providers send people back to this path after a logout.
+            // Providers also redirect to this path after a logout.
             return Ok(Verdict::respond(page::logged_out()));
         };
         let Some(state) = self.state(exchange, &sealed) else {
-            // Another attempt could end here as well, and nothing would count the attempts.
+            // Don't retry: without the state there is no attempt counter, so a retry could loop.
             let text = "This link is not valid, or too old.";
             return if self.session(exchange).is_ok() {
                 redirect("/", [])
@@ -85,7 +85,7 @@ impl Login {
             );
             let client = exchange.client.single();
             let request = login.provider.request(url, &login.credentials, form);
-            // The provider may accept a code only once.
+            // An authorization code is single-use, so the request must not be retried.
             let sending = login.providers.send(ProviderRequest { is_repeatable: false, ..request }, client);
             let login = login.clone();
             Ok(Verdict::wait(async move {
@@ -107,7 +107,7 @@ impl Login {
         session.ok_or_else(|| self.invalid(Reason::TokenMalformed))
     }
 
-    /// Stores the new session in the browser, and leads the person back to the page.
+    /// Sets the session cookies, and redirects the user back to the original page.
     fn accept_login(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,

@@ -1,5 +1,4 @@
-//! The cookies of logins. The prefix `__Host-` makes browsers keep them for one host, and accept them
-//! only from there.
+//! Login cookies. The `__Host-` prefix makes browsers bind them to a single host.
 
 use base::cookie;
 use http::{HeaderMap, HeaderValue};
@@ -10,15 +9,15 @@ use policy::credential_source::CredentialSource;
 pub(super) const PREFIX: &str = "__Host-auth-";
 /// The maximum number of cookies for one session.
 const PARTS_MAX: usize = 3;
-/// The longest name and value of a cookie together, in bytes. Browsers accept 4,096 with the attributes.
+/// The maximum size of a cookie's name and value. Browsers accept 4,096 bytes with attributes.
 const COOKIE_BYTES_MAX: usize = 4_000;
 
 /// The names of a policy's cookies.
 #[derive(Debug)]
 pub(super) struct Cookies {
-    /// For the parts of the session.
+    /// The cookies across which the session is split.
     session: [Box<str>; PARTS_MAX],
-    /// For logins in progress.
+    /// The cookie that tracks logins in progress.
     browser: Box<str>,
 }
 
@@ -28,14 +27,15 @@ impl Cookies {
         Self { session: ["1", "2", "3"].map(name), browser: name("login") }
     }
 
-    /// Returns where a request has its session.
+    /// Returns the credential source for the session cookie.
     pub(super) fn source(&self) -> CredentialSource {
         CredentialSource::Cookie(self.session[0].clone())
     }
 
     /// Returns the encrypted session of a request.
     pub(super) fn session(&self, headers: &HeaderMap) -> Option<String> {
-        // The first character is the number of parts. Others can be left from an older session.
+        // The first character is the number of parts. Extra cookies may be left from an older
+        // session.
         let (count, first) = value(headers, &self.session[0])?.split_at_checked(1)?;
         let others = self.session.get(1..count.parse().ok()?)?;
         let mut sealed = first.to_owned();

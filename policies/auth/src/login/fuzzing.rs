@@ -1,4 +1,4 @@
-//! What the fuzz target `login` needs.
+//! Helpers for the fuzz target `login`.
 
 use http::{HeaderMap, HeaderValue, header};
 use model::{Name, RotatingKey, cluster::Secret, rotating_key::KeyAlgorithm};
@@ -41,7 +41,7 @@ impl Logins {
         self.sealer.proofs(state).is_some() && self.sealer.open(Purpose::State, HOST, state).is_some()
     }
 
-    /// Encrypts a text as the state of a login.
+    /// Encrypts bytes as a login state.
     #[must_use]
     pub fn seal_state(&self, text: &[u8]) -> Option<String> {
         self.sealer.seal(Purpose::State, HOST, 1, text)

@@ -1,5 +1,5 @@
-//! Ends sessions: if a person logs out here, and if the provider says that a person has logged out
-//! (OpenID Connect Back-Channel Logout 1.0). All nodes then refuse the session.
+//! Logout, initiated by the user or by the provider (OpenID Connect Back-Channel Logout 1.0). All
+//! nodes then refuse the session.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::{
     token::{Claims, LEEWAY_S, is_expired},
 };
 
-/// The largest form with a logout token, in bytes.
+/// The maximum size of a back-channel logout form, in bytes.
 const FORM_BYTES_MAX: usize = 32 * 1024;
 /// How old a logout token may be, in seconds. An older one could end a session that began later.
 const LOGOUT_TOKEN_S_MAX: u64 = 300;
@@ -29,7 +29,7 @@ const LOGOUT_TOKEN_S_MAX: u64 = 300;
 const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
 impl Login {
-    /// Handles a request of a person who logs out: ends the session on all nodes, and at the provider.
+    /// Handles a user's logout: ends the session on all nodes, and at the provider.
     pub(super) fn log_out(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if !matches!(*exchange.method, Method::GET | Method::HEAD | Method::POST) {
             return Err(page::wrong_method(&Method::GET));
@@ -46,8 +46,8 @@ impl Login {
         }))
     }
 
-    /// Deletes the cookies, and leads the person to the provider. `is_stored` is false if copies of the
-    /// cookies may still work.
+    /// Deletes the cookies, and redirects the user to the provider. `is_stored` is false if the
+    /// revocation was not stored, so that copies of the cookies may still work.
     fn finish_logout(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
@@ -75,7 +75,7 @@ impl Login {
     /// section 2). The person returns to `back`.
     fn logout_query(&self, back: &str, id_token: Option<&str>) -> String {
         let (client, back) = (percent::encode_component(&self.client_id), percent::encode_component(back));
-        // Cognito publishes the endpoint, but shows an error for the parameters of the standard.
+        // Cognito publishes the endpoint, but rejects the standard parameters.
         if self.expected.issuer.contains("cognito-idp.") {
             return format!("client_id={client}&logout_uri={back}");
         }
@@ -83,7 +83,7 @@ impl Login {
         format!("client_id={client}&post_logout_redirect_uri={back}{hint}")
     }
 
-    /// Handles a request of the provider that ends the sessions of a person.
+    /// Handles a back-channel logout request from the provider.
     pub(super) fn log_out_by_provider(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
@@ -162,8 +162,8 @@ impl Login {
     /// Returns a revocation of the tokens that were issued until this time. It lasts until every copy of a
     /// session's cookies has expired.
     fn revocation(&self, tokens: RevokedTokens, issued_until_s: u64) -> Revocation {
-        // The expiry does not depend on the present time, so a logout token that arrives twice
-        // causes the same revocation.
+        // The expiry does not depend on the current time, so a repeated logout token produces the
+        // same revocation.
         let duration_s = LOGOUT_TOKEN_S_MAX + self.rules.idle_s + 2 * CLOCK_DIFFERENCE_S;
         Revocation {
             issuer: self.expected.issuer.to_string(),

@@ -1,4 +1,4 @@
-//! Pages for people whose login does not work. They give the reason, and a way out.
+//! Error pages for failed logins. Each shows the reason and a next step.
 
 use bytes::Bytes;
 use gateway_core::message::html;
@@ -11,7 +11,7 @@ use crate::identity;
 
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
-/// How many parts of a session the page names.
+/// The maximum number of session parts listed on the "too large" page.
 const PARTS_MAX: usize = 3;
 
 /// Returns a page with a link by which people can log in again.
@@ -39,7 +39,7 @@ fn denied(reason: Reason, title: &str, text: &str, again: &str) -> Refusal {
     refusal(Refusal::new(Code::Denied, reason, "The login has failed."), html(title, text, again))
 }
 
-/// The provider, or the key for sessions, is not available.
+/// The page for an unavailable provider or session key.
 pub(super) fn unavailable() -> Refusal {
     let text = "The identity provider can't be reached. Try again in a moment.";
     refusal(
@@ -48,13 +48,13 @@ pub(super) fn unavailable() -> Refusal {
     )
 }
 
-/// The login has ended without a session. `again` is the page to return to.
+/// The page for a failed login. `again` is the retry link.
 pub(super) fn failed(text: &str, again: &str) -> Refusal {
     denied(Reason::LoginFailed, "The login has failed", text, again)
 }
 
-/// The login would begin again and again. `problem` is the reason why the last session does not count.
-/// `None`: the browser did not even keep the cookie with which the login began.
+/// The page for a login loop. `problem` is why the last session was rejected, or `None` if the
+/// browser did not even store the login cookie.
 pub(super) fn looping(problem: Option<SessionProblem>, again: &str) -> Refusal {
     let text = match problem {
         None | Some(SessionProblem::Missing) => {
@@ -73,7 +73,7 @@ pub(super) fn looping(problem: Option<SessionProblem>, again: &str) -> Refusal {
     denied(Reason::LoginLoop, "The login does not get any further", text, again)
 }
 
-/// Browsers can't store the session.
+/// The page for a session that is too large for cookies.
 pub(super) fn too_large(session: &Session, again: &str) -> Refusal {
     let sizes = session.sizes();
     let total = sizes.iter().map(|(_, size)| size).sum::<usize>().div_ceil(1_024);
@@ -88,7 +88,7 @@ pub(super) fn too_large(session: &Session, again: &str) -> Refusal {
     denied(Reason::SessionTooLarge, "Your session is too large", &text, again)
 }
 
-/// A page of another origin has asked for a logout. The person can confirm it with a button.
+/// The page that asks the user to confirm a cross-origin logout request.
 pub(super) fn confirm_logout() -> Refusal {
     let text = "Another site has led you here. You are not logged out yet.";
     let page =
@@ -98,7 +98,7 @@ pub(super) fn confirm_logout() -> Refusal {
         .with_header(header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY"))
 }
 
-/// The cluster has not stored a logout. `provider` is the URL for the logout at the provider.
+/// The page for a logout that the cluster failed to store. `provider` is the provider's logout URL.
 pub(super) fn logout_not_stored(provider: Option<&str>) -> Refusal {
     let text = "This browser has forgotten your session, but the gateway could not store the logout. A copy of your \
                 cookies may still work. Tell the people who run this site.";
@@ -131,7 +131,7 @@ pub(super) fn redirect(to: &str) -> Option<Response<ResponseBody>> {
     Some(response)
 }
 
-/// The request has a method that its path does not support.
+/// The refusal for an unsupported method.
 pub(super) fn wrong_method(supported: &Method) -> Refusal {
     let mut refusal = Refusal::new(Code::Invalid, Reason::Invalid, "This path does not support the method.");
     refusal.headers.extend(HeaderValue::from_str(supported.as_str()).map(|value| (header::ALLOW, value)));

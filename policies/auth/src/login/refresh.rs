@@ -26,8 +26,8 @@ const BACKOFF_S: u64 = 10;
 
 /// The refreshes of a policy.
 pub(super) struct Refreshes {
-    /// The answers for requests with the old cookies. Many providers end the session if they see a refresh
-    /// token twice.
+    /// Cached responses for requests that still carry the old cookies. Many providers end the
+    /// session if a refresh token is reused.
     answers: Answers,
     /// The end of the backoff, in seconds since the Unix epoch.
     backoff_until_s: AtomicU64,
@@ -47,7 +47,7 @@ impl Refreshes {
         Self { answers: refresh::answers(), backoff_until_s: AtomicU64::new(0), is_off }
     }
 
-    /// Asks the provider about a refreshed access token, unless another request has asked already.
+    /// Queries the provider about a refreshed access token, once for all concurrent requests.
     pub(super) fn ask_once<F>(&self, access_token: &str, ask: impl FnOnce() -> F) -> Answer
     where
         F: Future<Output = Option<Arc<Response<Bytes>>>> + Send + 'static,
@@ -96,8 +96,8 @@ impl Login {
                 Ok(grant) => login.admit_refreshed(exchange, open, grant),
                 // The provider has ended the session, for example because the person was blocked.
                 Err(GrantProblem::Ended) => login.decide_without_session(exchange, SessionProblem::Ended),
-                // The provider is there, so other sessions can be refreshed. This session tries again
-                // when the answer is no longer kept.
+                // The provider is reachable, so don't back off. This session retries when the
+                // cached response expires.
                 Err(GrantProblem::Invalid) => login.admit_without_provider(exchange, open),
                 Err(GrantProblem::Unavailable) => {
                     login.refreshes.answers.invalidate(&id);

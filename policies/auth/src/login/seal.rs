@@ -1,4 +1,4 @@
-//! Encrypts the state that browsers and providers keep for the gateway: sessions, and logins in
+//! Encrypts the state that the gateway hands to browsers and providers: sessions, and logins in
 //! progress. The keys are in the config, so all nodes can decrypt it.
 
 use std::fmt;
@@ -12,18 +12,18 @@ use aws_lc_rs::{
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use model::{RotatingKey, rotating_key::KeyAlgorithm};
 
-/// Separates these keys from others that are derived in the same way.
+/// The domain separation label for key derivation.
 const DOMAIN: &[u8] = b"phalanx logins 1";
 const KEY_ID_BYTES: usize = 4;
-/// The longest encrypted text that is read, in bytes.
+/// The maximum length of a ciphertext, in bytes.
 const SEALED_BYTES_MAX: usize = 16 * 1024;
 
-/// What an encrypted text is for. It can't be used for anything else.
+/// The purpose of a ciphertext. It can't be decrypted for any other purpose.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Purpose {
     /// The session of a person.
     Session,
-    /// Recognises the browser in which a login began.
+    /// Identifies the browser in which a login began.
     Browser,
     /// A login in progress.
     State,
@@ -33,7 +33,7 @@ impl Purpose {
     const ALL: [&[u8]; 3] = [b"session", b"browser", b"state"];
 }
 
-/// The keys of a policy, in the order in which they are used.
+/// A policy's keys, in order of activation.
 #[derive(Debug, Default)]
 pub(super) struct Sealer(Vec<Key>);
 
@@ -51,9 +51,9 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Secrets of one login, which only the gateway can derive.
+/// Per-login secrets, which only the gateway can derive.
 pub(super) struct Proofs {
-    /// Proves to the provider that the gateway has begun the login (RFC 7636, section 4.1).
+    /// The PKCE code verifier (RFC 7636, section 4.1).
     pub(super) verifier: String,
     /// Binds the ID token to the login (OpenID Connect Core, section 3.1.2.1).
     pub(super) nonce: String,
@@ -73,9 +73,9 @@ impl Sealer {
         Self(keys)
     }
 
-    /// Encrypts a text for this host. Returns `None` if the cluster has not created a key yet.
+    /// Encrypts a value for this host. Returns `None` if the cluster has not created a key yet.
     pub(super) fn seal(&self, purpose: Purpose, host: &str, now_s: u64, text: &[u8]) -> Option<String> {
-        // The clock of the node that has created the first key can be ahead.
+        // Fall back to the first key, because the clock of the node that created it may be ahead.
         let key = self.0.iter().rfind(|key| key.used_from_s <= now_s).or(self.0.first())?;
         let mut nonce = [0; NONCE_LEN];
         rand::fill(&mut nonce).ok()?;
@@ -87,7 +87,7 @@ impl Sealer {
         Some(URL_SAFE_NO_PAD.encode(sealed))
     }
 
-    /// Decrypts a text, or returns `None` if it was not encrypted for this purpose and host.
+    /// Decrypts a value, or returns `None` if it was not encrypted for this purpose and host.
     pub(super) fn open(&self, purpose: Purpose, host: &str, sealed: &str) -> Option<Vec<u8>> {
         if sealed.len() > SEALED_BYTES_MAX {
             return None;
@@ -117,7 +117,7 @@ impl Sealer {
 }
 
 impl Key {
-    /// Returns `None` if the key is damaged, or for something else.
+    /// Returns `None` if the key is corrupt or not a session key.
     fn derive(key: &RotatingKey, issuer: &str, client: &str) -> Option<Self> {
         let bytes = key.bytes().filter(|_| key.algorithm == KeyAlgorithm::Session)?;
         let secret = Salt::new(HKDF_SHA256, DOMAIN).extract(&bytes);

@@ -10,18 +10,18 @@ use policy::{caller::AccessToken, revocations};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Claims that are always stored. Revocations select sessions by the first three, and the others say
-/// that the provider has left out the groups.
+/// Claims that are always stored. Revocations match on the first three; the others signal that the
+/// provider omitted the groups.
 const KEPT_CLAIMS: [&str; 5] = ["iss", "sub", "sid", "_claim_names", "hasgroups"];
-/// How long an access token is valid if the provider does not say it, in seconds.
+/// The default lifetime of an access token, in seconds.
 const TOKEN_LIFETIME_S: u64 = 3_600;
 
 /// What a session contains, and how long it lasts.
 #[derive(Debug)]
 pub(super) struct Rules {
-    /// How long a session may be unused.
+    /// The idle timeout.
     pub(super) idle_s: u64,
-    /// How long a session lasts at most.
+    /// The maximum lifetime.
     pub(super) max_s: u64,
     /// The claims to store, or `None` for all.
     pub(super) claims: Option<Vec<String>>,
@@ -31,7 +31,7 @@ pub(super) struct Rules {
     pub(super) refreshes: bool,
 }
 
-/// The session of a person. The names are short, because cookies are small.
+/// A user's login session. The serialized field names are short to keep the cookies small.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Session {
     #[serde(rename = "i")]
@@ -45,21 +45,22 @@ pub(super) struct Session {
     /// The claims of the ID token.
     #[serde(rename = "c")]
     claims: Box<RawValue>,
-    /// The other parts of the ID token. With them, the provider logs out without a confirmation.
+    /// The rest of the ID token. Given the whole token, the provider logs out without a
+    /// confirmation.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     token_parts: Option<TokenParts>,
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
     pub(super) tokens: Option<Tokens>,
-    /// The provider's id of the session (`sid`), if a refreshed ID token no longer has it. Logouts at
-    /// the provider name this id.
+    /// The provider's session id (`sid`), if a refreshed ID token no longer has it. Back-channel
+    /// logouts refer to this id.
     #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
     earlier_sid: Option<String>,
 }
 
-/// The head and the signature of a token.
+/// The header and the signature of a token.
 type TokenParts = (Box<str>, Box<str>);
 
-/// The tokens that the gateway keeps for a person.
+/// The tokens stored in a session.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Tokens {
     /// The access token, if targets get it.
@@ -75,7 +76,7 @@ pub(super) struct Tokens {
     refreshed_from_s: u64,
 }
 
-/// What a provider returns for a code or a refresh token (OpenID Connect Core, section 3.1.3.3).
+/// A successful token response (OpenID Connect Core, section 3.1.3.3).
 #[derive(Deserialize)]
 pub(super) struct Grant {
     pub(super) id_token: Option<String>,
@@ -88,7 +89,7 @@ pub(super) struct Grant {
     pub(super) other_claims: Option<Bytes>,
 }
 
-/// Reads a number of seconds. Some providers write it as a text.
+/// Deserializes a number of seconds. Some providers send it as a string.
 fn seconds<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
     let value = serde_json::Value::deserialize(value)?;
     Ok(value.as_u64().or_else(|| value.as_str()?.parse().ok()))
@@ -159,16 +160,16 @@ impl Session {
         rules.forwards_token && !self.tokens.as_ref().is_some_and(is_valid)
     }
 
-    /// Returns what the session says about the caller. Besides its claims, a revocation can select it by
-    /// its id and by the client id of the gateway.
+    /// Returns the session's caller. Revocations can match it by its claims, its session id or the
+    /// gateway's client id.
     pub(super) fn caller(&self, issuer: &str, client: &str) -> Option<AccessToken> {
         let mut token = AccessToken::new(Value::from_json(self.claims.get().to_owned()).ok()?, issuer);
         let own = [RevokedTokens::Token(self.id.to_string()), RevokedTokens::Client(client.to_owned())];
         let own = own.into_iter().chain(self.earlier_sid.clone().map(RevokedTokens::Session));
         let own = own.map(|tokens| revocations::group(issuer, &tokens));
         token.groups = token.groups.iter().copied().chain(own).collect();
-        // Revocations allow for the clock of the issuer. The session began by our own clock, so that a new
-        // login is accepted at once.
+        // Revocations allow for clock skew, but this time is from our own clock. Cancel that
+        // allowance, so that a new login is accepted at once.
         token.issued_s = self.started_s.saturating_add(CLOCK_DIFFERENCE_S - 1);
         Some(token)
     }
@@ -179,7 +180,7 @@ impl Session {
         Some(format!("{head}.{}.{signature}", URL_SAFE_NO_PAD.encode(self.claims.get())))
     }
 
-    /// Removes the parts of the ID token, which are not necessary. Returns `false` if there are none.
+    /// Drops the optional ID token parts to save space. Returns `false` if there are none.
     pub(super) fn shorten(&mut self) -> bool {
         self.token_parts.take().is_some()
     }
@@ -204,7 +205,7 @@ fn read_sid(claims: &RawValue) -> Option<String> {
     Some(Value::from_json(claims.get().to_owned()).ok()?.member("sid")?.as_text()?.into_owned())
 }
 
-/// Returns the claims that a session stores, and the rest of the ID token if these are exactly its claims.
+/// Returns the claims to store, plus the rest of the ID token if it can be rebuilt from them.
 fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<TokenParts>)> {
     let (rest, signature) = grant.id_token.as_ref()?.rsplit_once('.')?;
     let (head, payload) = rest.split_once('.')?;
@@ -220,7 +221,7 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
         return Some((to_raw_value(&claims).ok()?, None));
     }
     let claims = RawValue::from_string(payload).ok()?;
-    // Spaces around the claims are lost.
+    // Parsing trims surrounding whitespace, and then the token can't be rebuilt.
     let is_whole = claims.get().len() == length;
     Some((claims, is_whole.then(|| (head.into(), signature.into()))))
 }

@@ -1,4 +1,4 @@
-//! What the headers of a browser say about its request.
+//! Derives the site and the kind of request from a browser's headers.
 
 use gateway_core::message::{forwarded, host, oauth::is_loopback};
 use http::{HeaderName, Method, header};
@@ -6,15 +6,15 @@ use model::route::Scheme;
 use policy::exchange::Exchange;
 
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
-/// The longest path with a query to which people return after a login, in bytes.
+/// The maximum length of the return path and query after a login, in bytes.
 const RETURN_BYTES_MAX: usize = 1_024;
 
 /// The site that a browser has asked for.
 #[derive(Debug, Clone)]
 pub(super) struct Site {
-    /// The host in its normal form, without a port.
+    /// The normalized host, without a port.
     pub(super) host: String,
-    /// The beginning of its URLs, such as `https://shop.example`.
+    /// The origin, such as `https://shop.example`.
     pub(super) origin: String,
 }
 
@@ -23,8 +23,8 @@ impl Site {
     pub(super) fn new(exchange: &Exchange<'_>) -> Option<Self> {
         let authority = forwarded::requested_authority(exchange.headers)?;
         let host = host::canonical(&authority)?.into_owned();
-        // A proxy that ends TLS may be in front of the gateway, and browsers only keep the cookies over
-        // HTTPS. The exception are programs on the same machine, for tests.
+        // Assume HTTPS, which the cookies require: a proxy in front may terminate TLS. Localhost is
+        // exempt, for tests.
         let is_local = is_loopback(&host) || host.ends_with(".localhost");
         let is_plain = is_local && exchange.arrival.scheme(exchange.headers) == Scheme::Http;
         let scheme = if is_plain { "http" } else { "https" };
@@ -36,7 +36,7 @@ fn text<'e>(exchange: &'e Exchange<'_>, name: HeaderName) -> Option<&'e str> {
     exchange.headers.get(name)?.to_str().ok()
 }
 
-/// True if a person opens a page. False for requests of scripts, and for images and other parts of pages.
+/// True for a page navigation. False for requests from scripts, and for subresources.
 pub(super) fn opens_page(exchange: &Exchange<'_>) -> bool {
     match text(exchange, SEC_FETCH_MODE) {
         Some(mode) => mode == "navigate",
@@ -50,8 +50,7 @@ pub(super) fn opens_page(exchange: &Exchange<'_>) -> bool {
 
 /// Returns the path to which a person returns after a login.
 pub(super) fn return_path(exchange: &Exchange<'_>) -> String {
-    // A raw path can begin with two slashes, which browsers take for the beginning of another host.
-    // They remove the dot segment again.
+    // Browsers read a leading `//` as another host. The `/.` prefix prevents this open redirect.
     let dot = if exchange.path.starts_with("//") { "/." } else { "" };
     let path = format!("{dot}{}", exchange.path);
     match &exchange.query {

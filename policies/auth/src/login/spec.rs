@@ -17,9 +17,9 @@ use crate::{
 
 /// The maximum number of scopes, and of claims.
 const ENTRIES_MAX: usize = 64;
-/// The shortest times for a session, in seconds.
+/// The minimum idle timeout and lifetime of a session, in seconds.
 const SESSION_S_MIN: u64 = 60;
-/// The longest time that a session can last, in seconds.
+/// The maximum lifetime of a session, in seconds.
 const SESSION_S_MAX: u64 = 365 * 86_400;
 /// Parameters of a login that the gateway sets, or that would change how the provider answers.
 const RESERVED_PARAMETERS: [&str; 10] = [
@@ -147,7 +147,7 @@ impl Spec {
         let ca = self.tls.compile(&path, violations);
         let field = format!("{path}.parameters");
         let parameters = encode_parameters(&self.parameters, &RESERVED_PARAMETERS, &field, violations);
-        // Google has a parameter instead of the scope.
+        // Google uses a parameter instead of the `offline_access` scope.
         let is_offline = self.scopes.iter().any(|scope| scope == "offline_access")
             || self.parameters.get("access_type").is_some_and(|value| value == "offline");
         let credentials = self.client.credentials(&path, context.config, violations)?;

@@ -1,4 +1,4 @@
-//! Sends people to the provider, and remembers the login in the encrypted `state` of the request.
+//! Starts a login: redirects to the provider, with the login encrypted in the `state` parameter.
 
 use std::sync::Arc;
 
@@ -32,23 +32,23 @@ pub(super) struct State {
     pub(super) to: String,
     /// When the login has begun, in seconds since the Unix epoch.
     since_s: u64,
-    /// How often the person was sent to the provider in a row.
+    /// The number of consecutive redirects to the provider.
     attempt: u8,
 }
 
-/// A browser in which people log in. All its tabs share the cookie.
+/// The per-browser login cookie, which all tabs share.
 #[derive(Serialize, Deserialize)]
 struct Browser {
     id: String,
-    /// When the counted logins began, in seconds since the Unix epoch.
+    /// The start of the counting window, in seconds since the Unix epoch.
     since_s: u64,
     /// The number of successful logins since then.
     logins: u8,
 }
 
 impl Login {
-    /// Sends a person to the provider after a request for a page without a valid session. If the browser has
-    /// just logged in several times, the response is a page with the reason instead.
+    /// Redirects a page request without a valid session to the provider. If the browser has just
+    /// logged in several times, shows an error page instead to break the loop.
     pub(super) fn ask_to_log_in(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
@@ -64,8 +64,8 @@ impl Login {
         self.start(exchange, to, 1)
     }
 
-    /// Continues after a callback that does not fit the browser, or whose code was used: with the session
-    /// from another tab, or with another attempt.
+    /// Recovers from a callback that belongs to another browser or has a used code: continues with
+    /// the session from another tab, or starts another attempt.
     pub(super) fn resume(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
@@ -117,7 +117,7 @@ impl Login {
         })
     }
 
-    /// The URL to which the provider sends people back.
+    /// Returns the redirect URI.
     pub(super) fn callback_url(&self, site: &Site) -> String {
         format!("{}/.auth/{}/callback", site.origin, self.identity.name())
     }
@@ -127,7 +127,7 @@ impl Login {
         self.open(Purpose::State, exchange, sealed)
     }
 
-    /// True if the login has begun in the browser that sends this request, and not too long ago.
+    /// True if the login was started by this browser and has not expired.
     pub(super) fn fits(&self, exchange: &Exchange<'_>, state: &State) -> bool {
         exchange.now_s().saturating_sub(state.since_s) <= LOGIN_S_MAX
             && self.browser(exchange).is_some_and(|browser| browser.id == state.browser)

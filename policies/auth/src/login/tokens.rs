@@ -1,4 +1,4 @@
-//! Reads and checks what the provider says about a person: the ID token, and the claims that it lacks.
+//! Parses and verifies the provider's token response, and fetches missing claims from UserInfo.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use super::{Login, session::Grant};
 use crate::token::Claims;
 
-/// Errors of the token endpoint that are not about one session (RFC 6749, section 5.2).
+/// Token endpoint errors that are not specific to one session (RFC 6749, section 5.2).
 const GENERAL_ERRORS: [&str; 5] = [
     "invalid_client",
     "server_error",
@@ -22,7 +22,7 @@ const GENERAL_ERRORS: [&str; 5] = [
     "unsupported_grant_type",
 ];
 
-/// Why a provider grants no tokens.
+/// Why a token request failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GrantProblem {
     /// The code or refresh token was used, has expired, or was revoked.
@@ -118,21 +118,21 @@ impl Login {
         GrantProblem::Invalid
     }
 
-    /// True if the ID token lacks something that the gateway has asked for. Many providers write only the
-    /// person's id into the token (OpenID Connect Core, section 5.4).
+    /// True if the ID token lacks a claim for a requested scope. Many providers put only the user's
+    /// id into the token (OpenID Connect Core, section 5.4).
     fn lacks_claims(&self, claims: &Value) -> bool {
         let claim = |scope| match scope {
             "openid" | "offline_access" => None,
             "profile" => Some("name"),
             "phone" => Some("phone_number"),
-            // The permission for an API, as Entra and Google name them.
+            // Entra and Google use URLs as API scopes, which have no claim.
             other if other.contains("://") => None,
             other => Some(other),
         };
         self.scopes.split(' ').filter_map(claim).any(|claim| claims.member(claim).is_none())
     }
 
-    /// Asks the provider for the claims of a person (OpenID Connect Core, section 5.3).
+    /// Fetches the user's claims from the UserInfo endpoint (OpenID Connect Core, section 5.3).
     async fn ask_for_claims(
         &self,
         grant: &Grant,
@@ -151,7 +151,7 @@ impl Login {
         let response = if is_refresh { self.refreshes.ask_once(token, ask).await } else { ask().await }?;
         let more =
             Value::from_json(response.body().clone()).ok().filter(|_| response.status() == StatusCode::OK);
-        // Otherwise, these could be the claims of somebody else (section 5.3.2).
+        // The subjects must match, or the claims could belong to another user (section 5.3.2).
         let subject = |claims: &Value| Some(claims.member("sub")?.to_text()?.into_owned());
         if more.as_ref().and_then(subject).is_none_or(|one| Some(one) != subject(claims)) {
             let (policy, status) = (self.identity.name(), response.status().as_u16());

@@ -42,7 +42,7 @@ impl ClientSpec {
         if self.id.is_empty() {
             violations.add(format!("{path}.client.id"), "must not be empty".to_owned());
         }
-        // Without a config, only the form is checked.
+        // Without a config, only the syntax is checked.
         let secret = match config {
             None => "",
             Some(config) => match config.secrets.get(&self.secret) {
@@ -68,7 +68,7 @@ pub(crate) struct Credentials {
     method: Option<ClientMethod>,
 }
 
-/// Contains secrets.
+/// Omits the fields, which are secrets.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("method", &self.method).finish_non_exhaustive()

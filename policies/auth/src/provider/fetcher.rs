@@ -40,7 +40,7 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(600);
 /// The backoff after a failure.
 const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(60) };
-/// The most concurrent fetches.
+/// The maximum number of concurrent fetches.
 const FETCHES_MAX: usize = 16;
 
 /// The metrics of identity providers.
@@ -112,7 +112,7 @@ impl Providers {
     }
 }
 
-/// What all fetches share.
+/// The state that all fetches share.
 struct Fetcher {
     client: Client,
     slots: Semaphore,
@@ -159,7 +159,7 @@ async fn run(mut tasks: ProviderTasks, servers: Vec<SocketAddr>, store: Store, m
     }
 }
 
-/// Sends a request of a policy, unless nobody waits for the response any more.
+/// Sends a policy's request, unless the caller has stopped waiting.
 async fn answer(
     fetcher: Rc<Fetcher>,
     request: ProviderRequest,
@@ -178,7 +178,7 @@ async fn answer(
     let _ = sender.send(response);
 }
 
-/// What the last fetch from a provider has returned.
+/// The result of the last fetch from a provider.
 #[derive(Default)]
 struct Known {
     documents: Documents,
@@ -197,7 +197,7 @@ async fn keep_fetched(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
     }
     while let Some(provider) = provider.upgrade() {
         let delay = fetcher.refresh(&provider, &mut known).await;
-        // Holding the provider during the delay would keep it in use.
+        // Release the provider, so that it can be dropped during the delay.
         drop(provider);
         wait(&wake, delay).await;
     }
@@ -214,13 +214,13 @@ impl Fetcher {
     async fn post(&self, request: ProviderRequest) -> Result<Response<Bytes>, FetchError> {
         let issuer = request.source.issuer.clone();
         let response = self.client.post(request).await;
-        // A 400 is the right answer to a wrong code or token, which everybody can send.
+        // A 400 is not a provider failure: any client can cause it with an invalid code or token.
         let is_answer = |status: StatusCode| status.is_success() || status == StatusCode::BAD_REQUEST;
         self.metrics.count(&issuer, response.as_ref().is_ok_and(|response| is_answer(response.status())));
         response
     }
 
-    /// Uses the stored keys of a provider, and returns their age.
+    /// Loads a provider's keys from disk, and returns their age.
     fn load(&self, provider: &Provider, known: &mut Known) -> Option<Duration> {
         let now_s = clock::unix_s();
         let (documents, fetched_s) = self.store.load(&provider.source, now_s)?;
@@ -264,7 +264,7 @@ impl Fetcher {
         }
     }
 
-    /// Uses and stores fetched documents. Checked tokens stay valid if the keys have not changed.
+    /// Installs and persists fetched documents. Cached tokens stay valid if the keys are unchanged.
     fn accept(&self, provider: &Provider, documents: Documents, known: &mut Known) -> Result<(), FetchError> {
         let issuer = &*provider.source.issuer;
         provider.store_endpoints(documents.endpoints.clone());

@@ -10,8 +10,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{Providers, WAIT_MAX};
 
-/// The maximum number of revocations that wait. While the cluster has no quorum, further logouts
-/// are never stored.
+/// The capacity of the revocation queue. Without a quorum it fills up, and further logouts are
+/// lost.
 const WAITING_MAX: usize = 10_000;
 /// The shortest time between two changes.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A logout that the cluster must store.
 #[derive(Debug)]
 pub struct Logout {
-    /// Refuses the session.
+    /// The revocation of the session.
     pub revocation: Revocation,
     /// Confirms that the revocation is stored. If it is dropped, the client gets an error.
     pub stored: oneshot::Sender<()>,

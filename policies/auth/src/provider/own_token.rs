@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::{KeySource, Provider, ProviderRequest, Providers, client::Credentials};
 
-/// An access token that the thread for providers renews, as long as an upstream uses it.
+/// An access token that the fetcher thread renews for as long as an upstream uses it.
 #[derive(Debug)]
 pub(super) struct OwnToken {
     pub(super) provider: Arc<Provider>,

@@ -20,17 +20,17 @@ use tokio::sync::oneshot;
 use super::{KeySource, ProviderRequest, Providers, WAIT_MAX, client::Credentials};
 use crate::token;
 
-/// How long the answers of providers are kept, for requests with the old cookies.
+/// How long token responses are cached, for requests that still carry the old cookies.
 const ANSWER_KEPT: Duration = Duration::from_secs(60);
 /// The maximum number of cached answers.
 const ANSWERS_MAX: u64 = 10_000;
-/// How long the responsible node may take, in which it waits for the provider.
+/// The timeout for the responsible node, including its wait for the provider.
 const OTHER_NODE_TIMEOUT: Duration = Duration::from_secs(6);
-/// How long the gateway waits for new tokens, also after all requests have given up. A slow provider
-/// uses up the refresh token nevertheless, so its answer is the only way to keep the session.
+/// How long the gateway waits for new tokens, even after all requests have given up. A slow
+/// provider still consumes the refresh token, so only its response can save the session.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The answer of a provider, for which several requests can wait. `None` if there is none.
+/// A provider's response that several requests can await. Resolves to `None` on failure.
 pub(crate) type Answer = Shared<BoxFuture<'static, Option<Arc<Response<Bytes>>>>>;
 
 /// The answers of providers, by the id of the refresh.
@@ -42,8 +42,8 @@ pub(crate) fn answers() -> Answers {
     answers.build_with_hasher(ahash::RandomState::new())
 }
 
-/// Returns the answer with this id, and calls `ask` if there is none. The call continues even if
-/// all waiting requests are cancelled.
+/// Returns the cached answer with this id, or calls `ask` once (single flight). The call continues
+/// even if all waiting requests are cancelled.
 pub(crate) fn ask_once<F>(answers: &Answers, id: [u8; 32], ask: impl FnOnce() -> F) -> Answer
 where
     F: Future<Output = Option<Arc<Response<Bytes>>>> + Send + 'static,
@@ -83,7 +83,7 @@ impl TokenRefresh {
     }
 }
 
-/// What a provider has answered. It contains secrets.
+/// A provider's response to a token refresh. It contains secrets.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct TokenAnswer {
     status: u16,
@@ -96,7 +96,7 @@ impl TokenAnswer {
     }
 }
 
-/// Who refreshes the tokens of a session.
+/// The result of delegating a refresh to the responsible node.
 pub(crate) enum Refreshed {
     /// This node is responsible for the session, and must do it.
     Here,
@@ -106,12 +106,13 @@ pub(crate) enum Refreshed {
     Unreachable,
 }
 
-/// A refresh, and where its result goes.
+/// A refresh, and the channel for its result.
 pub(crate) type RefreshJob = (TokenRefresh, oneshot::Sender<Refreshed>);
 
 impl Providers {
-    /// Refreshes tokens through the node that is responsible for the session. If that fails, this node does
-    /// it only after the present tokens have expired: the other node may have done it, too.
+    /// Refreshes tokens through the node that is responsible for the session. If that fails, this
+    /// node waits until the current tokens expire, because the other node may have used the refresh
+    /// token.
     pub(crate) fn refresh(self: &Arc<Self>, refresh: TokenRefresh) -> Answer {
         let (sender, receiver) = oneshot::channel();
         let is_asked =
@@ -120,7 +121,7 @@ impl Providers {
         let answer = async move {
             let refreshed = match is_asked {
                 true => tokio::time::timeout(OTHER_NODE_TIMEOUT, receiver).await,
-                // Nobody takes the job if the gateway is not part of a cluster.
+                // There is no receiver if the gateway is not part of a cluster.
                 false => Ok(Ok(Refreshed::Here)),
             };
             match refreshed {
@@ -153,13 +154,14 @@ impl Providers {
 
     async fn send_refresh(&self, refresh: TokenRefresh) -> Option<Arc<Response<Bytes>>> {
         let TokenRefresh { provider, client, refresh_token, .. } = refresh;
-        // Other nodes can only name providers of the config, so they can't make this node send anything else.
+        // Only configured providers are accepted, so a peer can't make this node call arbitrary
+        // URLs.
         let provider = self.known(&provider)?;
         let form =
             format!("grant_type=refresh_token&refresh_token={}", percent::encode_component(&refresh_token));
         let request = provider.request(provider.endpoints()?.token.clone()?, &client, form);
         let request = ProviderRequest { is_repeatable: false, timeout: REFRESH_TIMEOUT, ..request };
-        // The client has a valid session, so it needs no limit of its own.
+        // The client has a valid session, so no per-client limit applies.
         self.send(request, None).await.ok().map(Arc::new)
     }
 

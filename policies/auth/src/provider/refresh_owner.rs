@@ -14,7 +14,7 @@ use super::{
     refresh::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh},
 };
 
-/// The maximum number of refreshes that wait. This node does further ones itself.
+/// The capacity of the refresh queue. When it is full, this node refreshes tokens itself.
 const WAITING_MAX: usize = 1_024;
 /// How long the responsible node may take. It waits up to 5 s for the provider.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(5_500);
@@ -29,7 +29,7 @@ impl Question for RefreshTokens {
     type Answer = Option<TokenAnswer>;
 }
 
-/// Makes this node take its share of the refreshes, and pass the others to their nodes.
+/// Serves this node's share of the refreshes, and forwards the rest to the responsible nodes.
 pub(crate) fn connect(providers: &Arc<Providers>, cluster: Arc<dyn Cluster>, control: &mut ControlPlane) {
     let (sender, jobs) = mpsc::channel(WAITING_MAX);
     providers.refreshes.get_or_init(|| sender);

@@ -15,7 +15,7 @@ pub(crate) struct TlsSpec {
 }
 
 impl TlsSpec {
-    /// Checks and returns the authorities. Errors are reported below this path.
+    /// Validates and returns the CA certificates. Errors are reported below this path.
     pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Option<Box<str>> {
         let ca = self.ca?;
         if let Err(error) = roots::read_trusted(&ca) {

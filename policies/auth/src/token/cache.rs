@@ -15,9 +15,9 @@ use moka::{Expiry, sync::Cache};
 use super::LEEWAY_S;
 use crate::identity::ClaimedIdentity;
 
-/// The memory for checked tokens on a node.
+/// The size of a node's token cache.
 const BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// The memory for the tokens that one worker has used last.
+/// The size of each worker's cache of recent tokens.
 const RECENT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// An estimate of the memory for each token, besides its claims.
 const OVERHEAD_BYTES: usize = 512;
@@ -60,13 +60,12 @@ thread_local! {
     static RECENT: RefCell<RecentTokens> = RefCell::default();
 }
 
-/// The tokens that a worker has used last. Finding one here saves its digest, and the counters that
-/// all workers share in the cache of the node.
+/// A per-worker cache of recent tokens. A hit avoids the SHA-256 digest and contention on the
+/// node's shared cache.
 #[derive(Default)]
 struct RecentTokens {
-    /// The text of each token, by the number of its policy and a hash of the text. Texts are only
-    /// compared if their hashes are equal, and clients can't compute the hash. So the time of a
-    /// comparison reveals nothing about other tokens.
+    /// Tokens by policy number and keyed hash. Tokens are only compared if their hashes match, and
+    /// clients can't compute the hash, so the comparison is no timing side channel.
     tokens: AHashMap<(u64, u64), (Box<str>, Arc<CheckedToken>)>,
     bytes: usize,
 }
@@ -103,7 +102,7 @@ impl Expiry<TokenDigest, Arc<CheckedToken>> for UntilExpiry {
     ) -> Option<Duration> {
         let now_s = clock::unix_s();
         let left_s = checked.expires_s.saturating_add(LEEWAY_S).saturating_sub(now_s);
-        // A provider may write any number.
+        // Capped, because `exp` can be arbitrarily large.
         Some(Duration::from_secs(left_s.min(24 * 60 * 60)))
     }
 }

@@ -53,7 +53,7 @@ pub(crate) fn is_symmetric(algorithm: Algorithm) -> bool {
 #[derive(Debug)]
 pub(crate) struct KeySet {
     keys: Box<[Key]>,
-    /// Differs for each set.
+    /// A unique id of this key set.
     version: u64,
 }
 
@@ -164,7 +164,8 @@ impl KeySet {
     /// Creates a set.
     pub(crate) fn new(keys: Vec<Key>) -> Self {
         static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
-        // Without a provider, the first check would panic. An error means that there is one already.
+        // Verification panics without a crypto provider. An error means that one is already
+        // installed.
         let _ = aws_lc::DEFAULT_PROVIDER.install_default();
         Self { keys: keys.into(), version: NEXT_VERSION.fetch_add(1, Relaxed) }
     }
@@ -174,12 +175,12 @@ impl KeySet {
         self.keys.iter().flat_map(|key| &key.verifiers).any(|(algorithm, _)| is_symmetric(*algorithm))
     }
 
-    /// Returns a number that differs for each set.
+    /// Returns the unique id of this key set.
     pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
-    /// Checks a signature. A token without the id of its key is tried with a few keys.
+    /// Verifies a signature. A token without `kid` is tried against a limited number of keys.
     pub(crate) fn verify(
         &self,
         algorithm: Algorithm,
@@ -207,7 +208,7 @@ impl KeySet {
 }
 
 impl Key {
-    /// Checks and parses a key. `known` has the ids and algorithms of the keys before.
+    /// Validates and parses a key. `known` has the ids and algorithms of the preceding keys.
     fn new(jwk: &Jwk, known: &mut HashSet<(String, Algorithm)>) -> Result<Self, &'static str> {
         if jwk.usage.as_ref().is_some_and(|usage| usage != "sig") {
             return Err("is not for signatures (`use`)");
@@ -290,7 +291,7 @@ impl Jwk {
     }
 }
 
-/// Checks a key when its set is read, so that a wrong one is reported at once.
+/// Validates a key while its set is parsed, so that an invalid key is reported early.
 fn check(
     algorithm: &'static dyn VerificationAlgorithm,
     key: &[u8],
@@ -299,7 +300,7 @@ fn check(
     ParsedPublicKey::new(algorithm, key).map(drop).map_err(|_| reason)
 }
 
-/// Decodes a member of a key. Some providers use the other alphabet of base64, or padding.
+/// Decodes a JWK member. Some providers use standard base64 or padding instead of base64url.
 fn bytes(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
     let text = member.as_ref().ok_or("lacks a member")?;
     let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");

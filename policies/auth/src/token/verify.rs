@@ -13,10 +13,10 @@ use super::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Problem {
     Refused(Reason),
-    /// The key of the token is not known. The keys had this version; `None`: there were none.
+    /// The token's key is unknown. Holds the key set version, or `None` if there was no key set.
     UnknownKey(Option<u64>),
-    /// The key that the token names has not signed it. The keys had this version. Some providers
-    /// rotate a key and keep its id.
+    /// The signature does not match the token's key. Holds the key set version, because some
+    /// providers rotate a key without changing its id.
     WrongSignature(u64),
 }
 
@@ -27,8 +27,9 @@ impl From<Reason> for Problem {
 }
 
 impl Token<'_> {
-    /// Checks the claims with this function, and then the signature, which takes longer. Returns the
-    /// claims, and the value of the function. `keys` are `None` if the keys of the provider are not known.
+    /// Checks the claims with the given function, and then the more expensive signature. Returns
+    /// the claims and the function's result. `keys` is `None` if the provider's keys are not known
+    /// yet.
     pub(crate) fn verify<T>(
         mut self,
         keys: Option<&KeySet>,
@@ -48,8 +49,7 @@ impl Token<'_> {
     }
 }
 
-/// False for HMAC if the keys are public, since everybody could sign with them, and for all other
-/// algorithms if the provider shares a secret with the gateway.
+/// Prevents algorithm confusion: HMAC needs a shared secret, and all other algorithms public keys.
 pub(crate) fn may_verify(keys: Option<&KeySet>, algorithm: Algorithm) -> bool {
     is_symmetric(algorithm) == keys.is_some_and(KeySet::is_shared)
 }

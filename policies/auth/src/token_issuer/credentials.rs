@@ -34,7 +34,7 @@ pub(super) fn check(exchange: &Exchange<'_>, form: &str) -> Result<(Name, Name),
     Ok((key.consumer.clone(), key.name()))
 }
 
-/// Returns a field of the form, or an empty text if it is missing.
+/// Returns a form field, or an empty string if it is missing.
 pub(super) fn field(form: &str, name: &str) -> Result<String, TokenError> {
     let value = parameter(Some(form), name).unwrap_or_default().into_owned();
     String::from_utf8(value).map_err(|_| TokenError::Request("The form has a value that is not UTF-8."))

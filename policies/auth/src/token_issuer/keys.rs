@@ -61,7 +61,7 @@ impl SigningKey {
         Some(Self { id: id.as_str().into(), pair, used_from_s: key.used_from_s })
     }
 
-    /// True if a signature takes too long for a worker thread.
+    /// True if signing takes too long for a worker thread.
     pub(super) fn is_slow(&self) -> bool {
         matches!(self.pair, Pair::Rs256(_))
     }
@@ -73,10 +73,10 @@ impl SigningKey {
         }
     }
 
-    /// Returns the part of a token that is signed (RFC 7515, section 5.1).
+    /// Returns the signing input of a token (RFC 7515, section 5.1).
     pub(super) fn message(&self, claims: &impl Serialize) -> String {
         let head = json!({"typ": "at+jwt", "alg": self.algorithm(), "kid": self.id});
-        // Plain data can always be written.
+        // Serializing plain data can't fail.
         let claims = serde_json::to_vec(claims).unwrap_or_default();
         format!("{}.{}", URL_SAFE_NO_PAD.encode(head.to_string()), URL_SAFE_NO_PAD.encode(claims))
     }

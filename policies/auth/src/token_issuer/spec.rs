@@ -63,12 +63,12 @@ pub(super) struct Terms {
     pub(super) lifetime_s: u64,
 }
 
-/// What the callers of an issuer get.
+/// The default and per-group token terms of an issuer.
 #[derive(Debug)]
 pub(super) struct AllTerms {
-    /// What callers get by default.
+    /// The terms for consumers without a group override.
     pub(super) default: Terms,
-    /// What the members of these groups get. The first group of a consumer counts.
+    /// The overrides by group. A consumer's first matching group wins.
     pub(super) by_group: Vec<(Name, Terms)>,
 }
 
@@ -132,7 +132,7 @@ impl Spec {
             lifetime_s: own.lifetime.unwrap_or(self.lifetime).as_secs(),
         };
         let groups = config.into_iter().flat_map(|config| &config.groups);
-        // Invalid overrides are reported by the variants of the policy for groups.
+        // Invalid overrides are reported when the policy's per-group variants are built.
         let by_group = groups.filter_map(|(group, entry)| {
             let fields = entry.spec.policies.get(name)?.clone();
             Some((group.clone(), terms(serde_json::from_value(fields.into()).ok()?)))

@@ -11,7 +11,7 @@ use crate::{
     token::key_set::{KeySet, SkippedKey},
 };
 
-/// What a provider publishes about itself.
+/// A provider's published key set and endpoints.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Documents {
     /// The key set. Empty if the provider has none.
@@ -60,7 +60,7 @@ pub(super) async fn fetch(
     let keys = match (&keys_url, at_last_url) {
         (_, Some(keys)) if keys_url == last.keys_url => keys?,
         (Some(url), _) => client.get(url, ca).await?,
-        // Such a provider has only tokens that it checks itself.
+        // A provider without a key set has only opaque tokens.
         (None, _) => Bytes::new(),
     };
     Ok(Documents { keys, keys_url, endpoints: Some(endpoints) })
@@ -70,7 +70,7 @@ pub(super) async fn fetch(
 fn read(source: &KeySource, document: &[u8]) -> Result<(Option<String>, Endpoints), FetchError> {
     let Discovery { issuer, jwks_uri, endpoints } =
         serde_json::from_slice(document).map_err(FetchError::Discovery)?;
-    // Otherwise, one provider could speak for another (section 4.3).
+    // Otherwise, one provider could impersonate another (section 4.3).
     if issuer != *source.issuer {
         return Err(FetchError::Issuer(issuer));
     }
@@ -78,7 +78,7 @@ fn read(source: &KeySource, document: &[u8]) -> Result<(Option<String>, Endpoint
     let others =
         [authorization, token, introspection, userinfo, end_session].into_iter().flatten().map(|url| &**url);
     for url in jwks_uri.as_deref().into_iter().chain(others) {
-        // A provider must not lead the gateway to services on this machine.
+        // An HTTPS issuer must not direct the gateway to plain HTTP services on localhost (SSRF).
         if source.issuer.starts_with("https:") && !url.starts_with("https:") {
             let problem = "must begin with https://, as that of the issuer";
             return Err(FetchError::Url(url.to_owned(), problem));

@@ -41,7 +41,7 @@ const BYTES_MAX: usize = 1024 * 1024;
 const VALUES_MAX: usize = 20_000;
 /// The maximum number of addresses of a host that are tried.
 const ADDRESSES_MAX: usize = 4;
-/// How long an address has to answer before the next address is tried as well.
+/// The delay before the next address is tried in parallel (Happy Eyeballs).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The maximum number of idle connections to one provider.
 const IDLE_MAX: usize = 8;
@@ -84,7 +84,7 @@ struct Destination {
 
 type Sender = http1::SendRequest<Full<Bytes>>;
 
-/// An HTTP client that keeps a few connections to each provider.
+/// An HTTP client with a small connection pool for each provider.
 pub(super) struct Client {
     resolver: RefCell<Resolver>,
     idle: RefCell<HashMap<Destination, Vec<Sender>>>,
@@ -136,7 +136,8 @@ impl Client {
         };
         let sending = async {
             if may_reuse && let Some(sender) = self.take_idle(&destination) {
-                // The provider may have just closed this connection. Then a new one is tried.
+                // The provider may have just closed this idle connection. If so, retry on a new
+                // one.
                 if let Ok(response) = self.exchange(url, &destination, sender, request.clone()).await {
                     return Ok(response);
                 }
@@ -144,7 +145,7 @@ impl Client {
             let sender = self.connect(url, &uri, ca).await?;
             self.exchange(url, &destination, sender, request).await
         };
-        // The future has the state of a TLS handshake.
+        // Boxed, because the TLS handshake state makes the future large.
         let sending = Box::pin(sending);
         let sent = tokio::time::timeout(timeout, sending).await;
         sent.unwrap_or_else(|_| Err(FetchError::Timeout(url.to_owned(), timeout)))
@@ -153,11 +154,11 @@ impl Client {
     fn take_idle(&self, destination: &Destination) -> Option<Sender> {
         let mut idle = self.idle.borrow_mut();
         let senders = idle.get_mut(destination)?;
-        // The others have ended.
+        // Skips closed connections.
         std::iter::from_fn(|| senders.pop()).find(Sender::is_ready)
     }
 
-    /// Sends a request on a connection, and keeps the connection.
+    /// Sends a request on a connection, and returns the connection to the pool.
     async fn exchange(
         &self,
         url: &str,
@@ -193,7 +194,7 @@ impl Client {
     }
 }
 
-/// Checks the number of values of a JSON document. Commas and brackets in texts count too.
+/// Limits the number of values in a JSON document. Commas and brackets in strings count too.
 fn check_values(url: &str, json: &[u8]) -> Result<(), FetchError> {
     let values = memchr::memchr3_iter(b',', b'[', b'{', json).count();
     if values > VALUES_MAX { Err(FetchError::Values(url.to_owned())) } else { Ok(()) }

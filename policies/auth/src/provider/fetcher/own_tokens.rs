@@ -25,7 +25,7 @@ const LIFETIME_S_MAX: u64 = 24 * 60 * 60;
 #[derive(Deserialize)]
 struct Grant {
     access_token: String,
-    /// In seconds. Some providers write it as a text.
+    /// In seconds. Some providers send it as a string.
     expires_in: Option<serde_json::Value>,
 }
 
@@ -44,7 +44,7 @@ pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Arc<OwnToken>) {
                 jitter(lifetime * 4 / 5)
             }
             Err(error) => {
-                // At first, the provider's discovery document may not be there yet.
+                // Don't log the first failure: the discovery document may not be fetched yet.
                 if failures > 0 && error != last_error {
                     let issuer = &*token.provider.source.issuer;
                     tracing::warn!(issuer, error, "can't get an access token for requests to targets");

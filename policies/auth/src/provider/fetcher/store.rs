@@ -33,9 +33,9 @@ struct Stored {
 }
 
 impl Store {
-    /// Creates the directory if it is missing, and removes the documents in it that are too old.
+    /// Creates the directory if it is missing, and removes expired documents.
     ///
-    /// They stay when no policy needs them any more, since a node that stops also drops its policies.
+    /// Documents of unused providers stay, because a node also drops its policies on shutdown.
     pub(super) fn new(directory: Option<PathBuf>) -> Self {
         if let Some(directory) = &directory {
             match fs::create_dir_all(directory) {
@@ -46,7 +46,7 @@ impl Store {
         Self(directory)
     }
 
-    /// Returns the documents of this source and their time, if there are some that are not too old.
+    /// Returns this source's documents and their fetch time, unless they are missing or expired.
     pub(super) fn load(&self, source: &KeySource, now_s: u64) -> Option<(Documents, u64)> {
         let bytes = fs::read(self.path(source)?).ok()?;
         let Stored { fetched_s, keys, keys_url, endpoints, .. } = serde_json::from_slice(&bytes).ok()?;
@@ -86,7 +86,7 @@ impl Store {
     }
 }
 
-/// Removes the files that were written too long ago to be used. A file that stays is harmless.
+/// Removes expired files. Errors are ignored, because a leftover file is harmless.
 fn remove_old(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let age = entry.metadata().and_then(|data| data.modified()).map(|written| written.elapsed());
