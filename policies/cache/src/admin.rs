@@ -1,4 +1,4 @@
-//! The admin operations of the cache: purges cached responses, and says what the nodes have stored.
+//! The cache's admin operations: purging and inspecting cached responses.
 
 mod explain;
 pub(crate) mod invalidation;
@@ -125,7 +125,7 @@ async fn pages(call: Call<GetStoredPages>) -> Result<StoredPages, Failure> {
     Ok(StoredPages { nodes: answers, silent })
 }
 
-/// Hides the queries of stored pages, and their tags, which targets often make from queries.
+/// Redacts the queries of stored pages, and their tags, which targets often derive from queries.
 fn hide_in_pages(pages: &mut [StoredPage]) {
     for page in &mut *pages {
         if let Some(mark) = page.url.find('?') {
@@ -135,7 +135,7 @@ fn hide_in_pages(pages: &mut [StoredPage]) {
             variant.tags = vec![HIDDEN.to_owned()];
         }
     }
-    // In the order of URLs, a viewer could find a query by adding pages before and after it.
+    // Sort after redacting: URL order would let a viewer guess a query by adding pages around it.
     pages.sort_by_cached_key(|page| serde_json::to_string(page).unwrap_or_default());
 }
 

@@ -1,5 +1,4 @@
-//! The key of a page: everything in a request that decides which response it gets, apart from the
-//! headers that the response names in `Vary`.
+//! The cache key: everything in a request that selects the response, except the `Vary` headers.
 
 pub(crate) mod query;
 
@@ -9,9 +8,8 @@ use model::{Name, route::Scheme};
 use policy::{caller::CallerFact, exchange::Exchange};
 use smallvec::SmallVec;
 
-/// Headers in which proxies tell targets how the client has addressed them. Some targets put them into
-/// links, or even answer for another path. The gateway removes the best known ones, but not all, if the
-/// client is not a trusted proxy.
+/// Headers in which proxies pass on the original URL. Some targets copy them into links, or even
+/// serve another path. For untrusted clients, the gateway strips only the best-known ones.
 const ADDRESSED: [&str; 20] = [
     "front-end-https",
     "x-forwarded-host",
@@ -51,18 +49,17 @@ impl Owner {
     }
 }
 
-/// The bytes of a key. Each part begins with its length, so that different requests never have the
-/// same bytes.
+/// An encoded key. Each part is length-prefixed, so that different requests never collide.
 pub(crate) type KeyBytes = SmallVec<[u8; 256]>;
 
-/// Writes a part.
+/// Appends a length-prefixed part.
 fn write(part: &[u8], key: &mut KeyBytes) {
     key.extend_from_slice(&u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes());
     key.extend_from_slice(part);
 }
 
-/// Returns the key for a request. `version` is the version of the rest of the route. `None` if the
-/// response would be stored for a caller, and the caller is not known.
+/// Returns the key for a request, or `None` if the cache is partitioned by caller and the caller is
+/// unknown. `version` identifies the config of the rest of the route.
 pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Option<KeyBytes> {
     let (mut key, headers) = (KeyBytes::new(), &*exchange.headers);
     key.extend_from_slice(&version.to_le_bytes());
@@ -71,7 +68,7 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     // With the port, because some targets put it into links.
     write_lines(headers, header::HOST.as_str(), &mut key);
     write(exchange.path.as_bytes(), &mut key);
-    // A query without parameters is another request than none.
+    // An empty query differs from no query.
     key.push(u8::from(exchange.query.is_some()));
     write(exchange.query.as_deref().unwrap_or_default().as_bytes(), &mut key);
     write_headers(headers, is_addressed, &mut key);
@@ -96,12 +93,13 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     Some(key)
 }
 
-/// Writes a set of groups, since a target can give each of them other data. Returns `None` if it is empty.
+/// Appends the whole set of groups, since each can affect the response. Returns `None` if it is
+/// empty.
 fn write_groups(groups: &[Name], key: &mut KeyBytes) -> Option<()> {
     let mut names: SmallVec<[&str; 8]> = groups.iter().map(Name::as_str).collect();
     names.sort_unstable();
     names.dedup();
-    // A part per name: the list ends with an empty one, which no group has as its name.
+    // One part per name, terminated by an empty part. Group names are never empty.
     names.iter().chain([&""]).for_each(|name| write(name.as_bytes(), key));
     (!names.is_empty()).then_some(())
 }
@@ -118,7 +116,7 @@ pub(crate) struct KeyUrl<'k> {
 }
 
 impl<'k> KeyUrl<'k> {
-    /// Reads the beginning of a key.
+    /// Decodes the route and URL at the start of a key.
     pub(crate) fn read(key: &'k [u8]) -> Option<Self> {
         let mut rest = key.get(8..)?;
         let byte = |rest: &mut &'k [u8]| {

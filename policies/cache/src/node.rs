@@ -27,11 +27,11 @@ use crate::{
 
 /// How often the number of purges is checked.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// All entries are compared with the purges after this many new ones, so that none is forgotten before.
+/// Sweep all entries after this many new purges, before the oldest of them is forgotten.
 const PURGES_UNCHECKED_MAX: u64 = 32_768;
 /// The maximum number of concurrent background refreshes.
 const REFRESHES_MAX: usize = 1024;
-/// How long the reason is kept why a response can't be stored, in milliseconds.
+/// How long to remember why a response could not be stored, in milliseconds.
 const UNSTORABLE_MS: u64 = 120_000;
 
 /// The cache of a node.
@@ -46,13 +46,13 @@ pub struct NodeCache {
     pub(crate) refreshes: Arc<Semaphore>,
     /// The purges that this node knows.
     pub purges: Purges,
-    /// Gets the pages that clients have changed, for the other nodes. Empty outside a cluster.
+    /// The queue of invalidated pages to announce to other nodes. Empty outside a cluster.
     pub(crate) changed_pages: OnceLock<mpsc::Sender<Mark>>,
-    /// The memory for all bodies: stored, arriving, and removed but still read by clients.
+    /// The memory budget for all bodies: stored, arriving, and evicted but still being read.
     pub(crate) memory: Arc<Memory>,
     /// How long a request waits for the response to another request.
     pub(crate) wait_ms: u64,
-    /// Ends the thread that removes purged entries. It starts when something is stored.
+    /// Dropping this stops the thread that removes purged entries. It starts with the first insert.
     maintenance: OnceLock<Option<Sender<()>>>,
 }
 
@@ -67,7 +67,7 @@ impl Default for NodeCache {
 impl NodeCache {
     /// Creates a cache.
     pub(crate) fn new(limits: &Limits, policies: InstalledPolicies) -> Self {
-        // An eighth is for bodies that arrive, or that clients still read.
+        // Reserve an eighth for bodies that are still arriving or being read.
         let bytes = limits.cache_memory;
         let bytes_max = bytes - bytes / 8;
         Self {
@@ -89,7 +89,7 @@ impl NodeCache {
         self.bytes_max > 0
     }
 
-    /// Stores a response, unless it was purged on its way.
+    /// Stores a response, unless it was purged while in flight.
     pub(crate) fn insert(self: &Arc<Self>, key: &[u8], entry: Arc<Entry>) {
         if entry.purged(&self.purges) == Purged::Hard {
             return;
@@ -103,7 +103,7 @@ impl NodeCache {
         self.maintenance.get_or_init(|| self.start_maintenance());
     }
 
-    /// Counts the memory of a page again, after its entries have grown.
+    /// Recomputes the size of a page after its entries have grown.
     pub(crate) fn weigh(&self, key: &[u8]) {
         self.store.update(key, |page| page.cloned());
     }
@@ -126,7 +126,7 @@ impl NodeCache {
                     || (is_same && now_ms + UNSTORABLE_MS / 2 < until_ms)
             }
         };
-        // Most calls change nothing, and then they need no lock for writing.
+        // Most calls change nothing, so avoid the write lock.
         if !self.is_on() || self.store.get(key).is_some_and(|page| is_kept(&page)) {
             return;
         }
@@ -153,7 +153,7 @@ impl NodeCache {
         Some(end)
     }
 
-    /// Removes everything that a purge fits.
+    /// Removes all purged entries.
     fn remove_purged(&self) {
         for (key, page) in self.store.pages() {
             for entry in page.variants().iter().filter(|entry| entry.purged(&self.purges) == Purged::Hard) {

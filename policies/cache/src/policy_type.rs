@@ -20,7 +20,7 @@ use crate::{
     spec::{Spec, TYPE_NAME},
 };
 
-/// The policy itself. Requests hold it, because its Plan may end before them.
+/// A shared handle to the policy. Requests hold it, because the Plan may be dropped first.
 #[derive(Debug)]
 pub(crate) struct CachePolicy(Arc<Cache>);
 

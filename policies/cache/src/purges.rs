@@ -1,11 +1,11 @@
-//! Purges: which stored responses must not be used any more.
+//! Tracks which stored responses were purged.
 //!
-//! A purge names a route, a URL, a prefix of paths or a tag, as a [`Mark`]. Marks are the same on all
+//! A purge selects a route, a URL, a path prefix or a tag, as a [`Mark`]. Marks are the same on all
 //! nodes.
 //!
-//! Purges are numbered in the order in which this node learns of them. A response has the number of
-//! the newest purge from before its request was sent. So a response that was under way during a purge
-//! is not used.
+//! Purges are numbered in the order in which this node learns of them. Each response records the
+//! newest purge number from before its request was sent, so a purge also covers responses in
+//! flight.
 
 pub(crate) mod address;
 
@@ -20,12 +20,12 @@ use std::{
 use gateway_core::message::path;
 use siphasher::sip128::SipHasher13;
 
-/// How many purges are remembered. Older responses are dropped when they are forgotten.
+/// The number of purges that are remembered. Responses older than a forgotten purge are dropped.
 const PURGES_MAX: usize = 65_536;
-/// A purge can name a prefix with up to this many segments.
+/// The maximum number of segments in a purge prefix.
 pub(crate) const SEGMENTS_MAX: usize = 16;
 
-/// Something that a purge can name, as a hash that is the same on all nodes.
+/// The hash of a route, URL, prefix or tag that a purge can select. It is the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Mark(pub(crate) [u8; 16]);
 
@@ -75,7 +75,7 @@ impl Mark {
     }
 }
 
-/// What happens to the responses that a purge fits.
+/// How a purge affects the matching responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PurgeKind {
     /// They are not used any more.
@@ -104,14 +104,14 @@ pub struct Purges {
 struct Known {
     /// The numbers of the newest hard and the newest soft purge for each mark.
     by_mark: HashMap<Mark, [u64; 2], ahash::RandomState>,
-    /// In the order of their numbers.
+    /// The purges, sorted by number.
     order: VecDeque<(u64, Mark)>,
     /// Responses from before this purge can't be checked any more.
     floor: u64,
 }
 
 impl Purges {
-    /// Adds a purge. After this returns, the purge counts for all requests.
+    /// Adds a purge. It applies to all requests once this returns.
     pub fn add(&self, mark: Mark, kind: PurgeKind) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let number = self.newest.load(SeqCst) + 1;
@@ -137,12 +137,13 @@ impl Purges {
         self.newest.store(number, SeqCst);
     }
 
-    /// Returns the number of the newest purge. It counts as known for requests that are sent later.
+    /// Returns the number of the newest purge. Requests sent after this call are not affected by
+    /// it.
     pub(crate) fn newest(&self) -> u64 {
         self.newest.load(SeqCst)
     }
 
-    /// Returns whether a purge after the one with the number `since` fits a response with these marks.
+    /// Checks whether a purge newer than `since` matches any of these marks.
     pub(crate) fn check(&self, marks: &[Mark], since: u64) -> Purged {
         if since == self.newest() {
             return Purged::No;

@@ -23,14 +23,14 @@ pub(crate) const TYPE_NAME: &str = "cache";
 const MIB: u64 = 1 << 20;
 /// The largest `max`.
 const BYTES_MAX: u64 = 1 << 30;
-/// A shorter time would cause needless requests during a normal change of the leader.
+/// A shorter time would cause needless requests during a normal leader election.
 const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
 
 /// The compiled settings of a policy.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) rules: Rules,
-    /// For whom copies are stored. Empty: there is one copy for all.
+    /// How the cache is partitioned. If empty, all callers share one copy.
     pub(crate) owners: Vec<Owner>,
     pub(crate) query: QueryRules,
     /// Response headers with tags.
@@ -39,8 +39,7 @@ pub(crate) struct Settings {
     pub(crate) bytes_max: u64,
     /// True if clients can ask for a new response.
     pub(crate) honors_clients: bool,
-    /// Without a confirmation of the config that is at most this old, stored responses must be validated
-    /// before each use.
+    /// Stored responses must be revalidated if the last config confirmation is older than this.
     pub(crate) confirmed_within: Option<Duration>,
     pub(crate) has_status_header: bool,
 }

@@ -1,4 +1,4 @@
-//! The memory in which responses are stored. Only this file knows the crate that holds them.
+//! The in-memory response store. It wraps the underlying cache crate.
 
 pub(crate) mod content;
 pub(crate) mod entry;
@@ -17,11 +17,11 @@ use quick_cache::{Lifecycle, OptionsBuilder, Weighter, sync::Cache};
 
 use self::entry::Page;
 
-/// The store has up to this many parts with a lock of their own. A page must fit into a part.
+/// The maximum number of shards, each with its own lock. A page must fit into one shard.
 const PARTS_MAX: usize = 8;
-/// A part has at least this many bytes.
+/// The minimum size of a shard, in bytes.
 const PART_BYTES_MIN: usize = 64 << 20;
-/// Changes of pages are spread over this many locks.
+/// The number of lock stripes for page updates.
 const CHANGES: usize = 64;
 
 /// The key of a page.
@@ -31,7 +31,7 @@ pub(crate) type Key = Box<[u8]>;
 #[derive(Debug)]
 pub(crate) struct Store {
     pages: Cache<Key, PageRef, StoredBytes, RandomState, TakeEvicted>,
-    /// Each page is changed by one thread at a time.
+    /// Striped locks that serialize the updates of each page.
     changes: [Mutex<()>; CHANGES],
     hasher: RandomState,
     evictions: AtomicU64,
@@ -44,7 +44,7 @@ pub(crate) struct PageRef(Arc<Slot>);
 #[derive(Debug)]
 struct Slot {
     page: Page,
-    /// The memory of the page when it was stored. The store needs the same number at the end.
+    /// The page's size when it was inserted. The cache needs the same weight on eviction.
     bytes: u64,
 }
 
@@ -66,7 +66,7 @@ impl Weighter<Key, PageRef> for StoredBytes {
     }
 }
 
-/// Takes pages out of the store, so that their memory is freed without a lock.
+/// Collects evicted pages, so that they are freed outside the lock.
 #[derive(Debug, Clone)]
 struct TakeEvicted;
 
@@ -83,7 +83,7 @@ impl Store {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let parts = (bytes_max / PART_BYTES_MIN).clamp(1, PARTS_MAX);
         let mut options = OptionsBuilder::new();
-        // The crate rounds up to a power of two.
+        // The crate would round the shard count up to a power of two, so round it down.
         options.shards(1 << parts.ilog2()).weight_capacity(bytes_max as u64);
         let options = options.build().expect("the capacity is set");
         Self {
@@ -102,7 +102,7 @@ impl Store {
     /// Replaces the page with this key. `change` gets the current page, and returns the new one, or
     /// `None` to remove it. No other change of this key happens in between.
     pub(crate) fn update(&self, key: &[u8], change: impl FnOnce(Option<&Page>) -> Option<Page>) {
-        // Old pages are dropped after the lock is free.
+        // Declared first, so that old pages are dropped after the lock is released.
         let (mut evicted, current);
         let lock = usize::try_from(self.hasher.hash_one(key) % CHANGES as u64).unwrap_or(0);
         let changing = self.changes[lock].lock().unwrap_or_else(PoisonError::into_inner);
@@ -121,7 +121,7 @@ impl Store {
         self.evictions.fetch_add(others as u64, Relaxed);
     }
 
-    /// Returns all pages with their keys. This takes a time that grows with their number.
+    /// Returns all pages with their keys, in linear time.
     pub(crate) fn pages(&self) -> impl Iterator<Item = (Key, PageRef)> {
         self.pages.iter()
     }

@@ -1,4 +1,4 @@
-//! Lists the stored responses of a URL, or says why there are none, for people who run the gateway.
+//! Lists the stored responses for a URL, or explains why there are none.
 
 use base::clock;
 use cache::Unstorable;
@@ -30,8 +30,8 @@ impl NodeCache {
             !has_expired && KeyUrl::read(key).is_some_and(is_wanted)
         });
         let mut pages: Vec<_> = pages.collect();
-        // Only the length decides which pages are left out. Otherwise a viewer could find a hidden query
-        // by adding pages before it.
+        // Truncate by length only. Any other order would let a viewer guess a redacted query by
+        // adding pages before it.
         pages.sort_by_key(|(key, _)| key.len());
         pages.truncate(STORED_PAGES_MAX);
         pages.sort_unstable_by(|(one, _), (other, _)| (one.len(), one).cmp(&(other.len(), other)));
@@ -93,7 +93,7 @@ impl NodeCache {
     }
 }
 
-/// Returns the name of the route that was found, and why the config keeps its responses from being cached.
+/// Returns the matched route's name, and why the config prevents caching its responses.
 fn find_obstacle(config: &Config, found: Explanation) -> (String, Option<NotStored>) {
     let Some((name, route)) = found.route.and_then(|name| config.routes.get_key_value(&name)) else {
         let why = "no route takes a GET request without headers; see `gwctl route explain`".to_owned();

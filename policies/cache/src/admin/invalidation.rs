@@ -1,6 +1,6 @@
-//! Applies purges to the cache of this node. Purges by operators come through the purge log, so that
-//! no node misses one. Pages that clients have changed are only announced to the other nodes, since
-//! a log entry for each write would be too many.
+//! Applies purges to this node's cache. Operator purges arrive through the purge log, so that no
+//! node misses one. Invalidations caused by client writes are only announced to the other nodes,
+//! because a log entry for each write would be too expensive.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -14,15 +14,13 @@ use crate::{
     purges::{Mark, PurgeKind},
 };
 
-/// The maximum number of changed pages that wait. Further ones stay in the caches of other nodes
-/// until they expire.
+/// The capacity of the invalidation queue. On overflow, other nodes keep a page until it expires.
 const WAITING_MAX: usize = 10_000;
-/// The maximum number of changed pages in one announcement. Questions have up to 16 KiB.
+/// The maximum number of pages in one announcement, which must fit into 16 KiB.
 const BATCH_MAX: usize = 256;
 /// The shortest time between two announcements.
 const INTERVAL: Duration = Duration::from_millis(10);
-/// The maximum number of announcements that wait for an answer. Nodes that don't answer must not
-/// use up memory.
+/// The maximum number of announcements in flight, so that unresponsive nodes can't exhaust memory.
 const ANNOUNCEMENTS_MAX: usize = 256;
 
 /// Makes a node drop the pages that clients have changed.

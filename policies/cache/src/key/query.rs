@@ -26,8 +26,8 @@ pub(crate) struct QueryRules {
 }
 
 impl QueryRules {
-    /// Returns the query with the parameters that count. Names are decoded, or `ten%61nt=a` could pass a
-    /// rule for `tenant` and then be removed.
+    /// Returns the query with only the keyed parameters. Names are decoded first; otherwise
+    /// `ten%61nt=a` could pass a rule for `tenant` and then be removed.
     pub(crate) fn apply<'q>(&self, query: &'q str) -> Cow<'q, str> {
         if self.ignore.is_empty() && self.only.is_empty() && !self.sort {
             return Cow::Borrowed(query);
@@ -42,7 +42,7 @@ impl QueryRules {
             return Cow::Borrowed(query);
         }
         let mut kept: Vec<&str> = query.split('&').filter(is_kept).collect();
-        // A parameter that a rule has checked must not move to where a target stops reading.
+        // Don't sort long queries: a checked parameter could move past the target's limit.
         if self.sort && kept.len() <= PARAMETERS_READ_MIN {
             // Values of the same parameter keep their order.
             kept.sort_by_cached_key(|pair| query_edit::name(pair));

@@ -38,7 +38,7 @@ const PURGES: (&str, &str) =
 const WAITING: (&str, &str) =
     ("phalanx_cache_waiting", "Requests that wait for the response to the request of another client.");
 
-/// The counts of one policy.
+/// The counters of one policy.
 #[derive(Debug, Default)]
 pub(crate) struct CacheCounts([Stripe; STRIPES]);
 
@@ -50,7 +50,7 @@ struct Stripe {
 }
 
 impl CacheCounts {
-    /// Counts what the cache has done for a request, and how many bytes it has sent from its memory.
+    /// Counts a request's outcome, and the bytes served from the cache.
     pub(crate) fn count(&self, outcome: CacheOutcome, sent_bytes: u64) {
         let stripe = &self.0[stripes::thread_number() % STRIPES];
         stripe.requests[outcome as usize].fetch_add(1, Relaxed);

@@ -1,15 +1,15 @@
-//! What the cache has done for a request, for metrics and the access log.
+//! Cache outcomes, for metrics and the access log.
 
-/// What the cache has done for a request.
+/// How the cache handled a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CacheOutcome {
-    /// A fresh response was stored.
+    /// A fresh stored response was served.
     Hit,
     /// The client got a stale response.
     Stale,
     /// The target has confirmed the stored response.
     Revalidated,
-    /// The client got the response to the request of another client.
+    /// The request was collapsed with another client's request.
     Joined,
     /// The request was forwarded.
     Miss,
@@ -18,7 +18,7 @@ pub(crate) enum CacheOutcome {
 }
 
 impl CacheOutcome {
-    /// All outcomes. The number of an outcome is its index.
+    /// All outcomes, indexed by discriminant.
     pub(crate) const ALL: [Self; 6] =
         [Self::Hit, Self::Stale, Self::Revalidated, Self::Joined, Self::Miss, Self::Bypass];
 

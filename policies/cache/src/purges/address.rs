@@ -1,4 +1,4 @@
-//! The addresses of pages, as people write them in purges.
+//! Parses the page URLs in purge requests.
 
 use gateway_core::message::{
     host,
@@ -13,7 +13,7 @@ use super::{Mark, SEGMENTS_MAX};
 pub struct PageAddress {
     /// In lower case, without a port.
     pub(crate) host: String,
-    /// The path in its normal form, and unchanged for routes with `raw_path`. At least one.
+    /// The normalized path, and the raw path for routes with `raw_path`. Never empty.
     pub(crate) paths: Vec<String>,
 }
 
@@ -50,8 +50,8 @@ impl PageAddress {
         }
     }
 
-    /// Reads a reference in the response to a request for this page, as in `Location`. Returns `None` if
-    /// it leads to another host, whose pages a target can't change (RFC 9111, section 4.4).
+    /// Resolves a URL reference in a response, such as `Location`. Returns `None` for another host,
+    /// whose pages a target must not invalidate (RFC 9111, section 4.4).
     pub(crate) fn referred(reference: &str, host: &str, path: &str) -> Option<Self> {
         let start = reference.split(['/', '?', '#']).next().unwrap_or_default();
         let url = if let Some(url) = reference.strip_prefix("//") {
@@ -76,7 +76,7 @@ impl PageAddress {
     /// The marks of all pages whose path begins with this one.
     ///
     /// # Errors
-    /// The path is not a folder, or has too many segments.
+    /// The path does not end with a slash, or has too many segments.
     pub fn folder(&self) -> Result<Vec<Mark>, String> {
         let marks = self.paths.iter().map(|path| {
             let host = &self.host;

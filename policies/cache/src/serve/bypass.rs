@@ -1,4 +1,4 @@
-//! Requests that the cache does not answer: changes, and reads whose responses are never stored.
+//! Requests that bypass the cache: writes, and reads whose responses are never stored.
 
 use std::sync::Arc;
 
@@ -24,9 +24,9 @@ use crate::{
 };
 
 impl Cache {
-    /// Lets a request pass whose method is neither GET nor HEAD.
+    /// Forwards a request whose method is neither GET nor HEAD.
     pub(super) fn bypass_method(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Verdict {
-        // Only these methods change nothing (RFC 9110, section 9.2.1). Nothing is stored for gRPC.
+        // Safe methods invalidate nothing (RFC 9110, section 9.2.1), and gRPC is never cached.
         let is_grpc = Call::from_request(exchange.method, exchange.headers).is_some();
         if !matches!(*exchange.method, Method::OPTIONS | Method::TRACE) && !is_grpc {
             exchange.hooks.on_response(Invalidate {
@@ -38,7 +38,7 @@ impl Cache {
         self.bypass(exchange, CacheStatus::Forwarded { why: Forwarded::Method, status: None, stored: None })
     }
 
-    /// Lets a GET or HEAD request pass, and keeps the reason for `gwctl cache explain`.
+    /// Forwards a GET or HEAD request, and records the reason for `gwctl cache explain`.
     pub(super) fn bypass_read(self: &Arc<Self>, exchange: &mut Exchange<'_>, reason: Unstorable) -> Verdict {
         if let Some(key) = key::key(exchange, self.effect(exchange).version, &[]) {
             self.node.remember(&key, reason, false, exchange.now_us / 1000);
@@ -77,7 +77,7 @@ impl ResponseHook for Invalidate {
         named.for_each(|page| marks.extend(page.page()));
         for mark in marks {
             self.cache.purges.add(mark, PurgeKind::Hard);
-            // If too many wait, the other nodes keep the page until it expires.
+            // If the queue is full, the other nodes keep the page until it expires.
             if let Some(others) = self.cache.changed_pages.get() {
                 let _ = others.try_send(mark);
             }

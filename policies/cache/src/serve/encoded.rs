@@ -1,4 +1,4 @@
-//! Stored bodies as `compress` policies have encoded them, so that a hit is not compressed again.
+//! Caches the output of `compress` policies, so that a hit is not compressed again.
 
 use std::{
     pin::Pin,
@@ -27,7 +27,7 @@ use crate::{
     store::{Key, content::Content, entry::Entry},
 };
 
-/// A stored body, for which a `compress` policy can find or keep an encoded form.
+/// A stored body whose compressed forms a `compress` policy can look up and cache.
 struct StoredBody {
     body: ResponseBody,
     forms: Rc<StoredForms>,
@@ -42,8 +42,8 @@ struct StoredForms {
 }
 
 impl Cache {
-    /// Lets a `compress` policy use and keep encoded forms of the body, if the response is the whole
-    /// stored one.
+    /// Lets a `compress` policy reuse and cache compressed forms, if the response has the whole
+    /// body.
     pub(super) fn offer_encoded(
         &self,
         request: &Request,

@@ -1,4 +1,4 @@
-//! Stores the responses of targets, and replaces them by stored ones.
+//! The response hook, which stores a target's response or substitutes a stored one.
 
 use std::{
     mem,
@@ -54,23 +54,23 @@ pub(super) struct StoreResponse {
     pub(super) headers: HeaderMap,
     /// When the request was sent, in milliseconds since the Unix epoch.
     pub(super) requested_ms: u64,
-    /// The newest purge that was known then.
+    /// The number of the newest purge when the request was sent.
     pub(super) known_purge: u64,
     /// The stored response that must be validated.
     pub(super) stale: Option<Arc<Entry>>,
-    /// True if the target was asked whether the stored response is still valid.
+    /// True if the request revalidates the stored response.
     pub(super) is_validation: bool,
     pub(super) why: Forwarded,
-    /// Others may wait for the response.
+    /// The shared fetch that other requests may be waiting for.
     pub(super) fetch: Option<Fetch>,
-    /// Asks again if the target confirms another response than the stored one.
+    /// The unconditional retry, in case a 304 does not match the stored response.
     pub(super) repeat: Option<Repeat>,
     pub(super) repeated: Option<Repeated>,
-    /// True if no client gets the response.
+    /// True for a background refresh, which has no client.
     pub(super) is_in_background: bool,
 }
 
-/// The facts about a response that may be stored.
+/// The metadata of a storable response.
 struct Accepted {
     storable: Storable,
     vary: Vec<HeaderName>,
@@ -124,7 +124,7 @@ impl ResponseHook for StoreResponse {
 }
 
 impl StoreResponse {
-    /// True if the target has not seen the conditions and the range of the client.
+    /// True if the client's conditional and range headers were not forwarded to the target.
     fn has_hidden_conditions(&self) -> bool {
         (self.is_validation || self.fetch.is_some()) && update::has_conditions(&self.headers)
     }
@@ -133,7 +133,7 @@ impl StoreResponse {
         self.fetch.iter().for_each(|fetch| fetch.notify(progress.clone()));
     }
 
-    /// Records what the cache has done.
+    /// Records the cache outcome.
     fn finish(
         &self,
         response: &mut Response<ResponseBody>,
@@ -160,7 +160,7 @@ impl StoreResponse {
         stale.covers_error(&self.policy.node.purges, now_ms).then_some(stale)
     }
 
-    /// Uses the stored response, which the target has confirmed.
+    /// Serves the stored response after a successful revalidation.
     fn confirm(
         mut self: Box<Self>,
         response: &mut Response<ResponseBody>,
@@ -209,7 +209,7 @@ impl StoreResponse {
     ) {
         let accepted = self.judge(response, now_ms);
         let settings = &self.policy.settings;
-        // A response that only one client gets keeps its cookies, or nobody could log in.
+        // An uncached response keeps its cookies, or logins would break.
         if accepted.is_ok() && settings.rules.cookies == Cookies::Strip {
             response.headers_mut().remove(header::SET_COOKIE);
         }
@@ -224,7 +224,7 @@ impl StoreResponse {
                 {
                     self.policy.node.remove(&self.request.key, stale);
                 }
-                // Another request can have no credential.
+                // `Identified` is specific to this request: another one may have no credential.
                 let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
                 self.policy.node.remember(&self.request.key, reason, is_for_all, now_ms);
                 self.notify(Progress::NotShared);
@@ -265,12 +265,12 @@ impl StoreResponse {
         let mut vary = vary.ok_or(Unstorable::Varies)?;
         let mut tags = tags::read(headers, &settings.tags)?;
         if let Some(confirmed) = confirmed {
-            // The body is the same, so it depends on the same headers, whatever the 304 omits.
+            // The body is unchanged, so the stored `Vary` still applies even if the 304 omits it.
             vary.retain(|name| !confirmed.vary.contains(name));
             vary.splice(..0, confirmed.vary.iter().cloned());
             tags::add_stored(&mut tags, &confirmed.tags)?;
         }
-        // The target may have read another spelling, so the response depends on that header too.
+        // The target may treat `x_a` like `x-a`, so vary on such spellings too.
         let others: Vec<HeaderName> = other_spellings(&self.headers, &vary).cloned().collect();
         vary.extend(others);
         let marks = Mark::of_response(self.route.as_str(), &self.url.0, &self.url.1, &tags);
@@ -313,7 +313,7 @@ impl StoreResponse {
         })
     }
 
-    /// Stores a response. A task reads its body, so that it does not depend on the client.
+    /// Stores a response. A separate task reads the body, independently of the client.
     fn store(mut self: Box<Self>, response: &mut Response<ResponseBody>, accepted: Accepted, now_ms: u64) {
         let (memory, bytes_max) = (self.policy.node.memory.reserve(None), self.policy.settings.bytes_max);
         let content = Content::arriving(response.body().size_hint().exact());
@@ -350,8 +350,8 @@ impl StoreResponse {
     }
 }
 
-/// True if a response that is not stored shows that the target does not send the stored page any more.
-/// Errors of the target do not, nor errors that one request can cause, such as 400 and 429.
+/// True if this unstorable response makes the stored page obsolete. Server errors don't, and
+/// neither do errors that a single request can cause, such as 400 and 429.
 fn replaces_page(status: StatusCode, reason: Unstorable) -> bool {
     !status.is_server_error() && (reason != Unstorable::Status || status == StatusCode::UNAUTHORIZED)
 }

@@ -1,5 +1,5 @@
-//! Decides about a request: answers it with a stored response, waits for the response to another
-//! request, or lets it pass to the target.
+//! Cache lookup: serves a stored response, waits for another request's fetch, or forwards the
+//! request to the target.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -35,7 +35,7 @@ use crate::{
 enum StoredResponse {
     /// The client gets this response.
     Usable(Arc<Entry>, Usable),
-    /// The target must confirm this response.
+    /// This response must be revalidated.
     Stale(Arc<Entry>, Forwarded),
     Nothing(Forwarded),
 }
@@ -52,7 +52,7 @@ impl Cache {
         }
     }
 
-    /// Records what the cache has done for a request.
+    /// Records the cache outcome of a request.
     pub(super) fn count(&self, exchange: &mut Exchange<'_>, outcome: CacheOutcome, sent_bytes: u64) {
         self.counts.count(outcome, sent_bytes);
         exchange.hooks.log_fields.set_text(super::OUTCOME, outcome.as_str());
@@ -94,7 +94,7 @@ impl Cache {
                 false => fetches.find(&key).map(FetchRole::Later),
             };
             match role {
-                // The response may have arrived since the look into the store.
+                // The response may have been stored since the lookup.
                 Some(FetchRole::First(first)) => fetch = Some(first),
                 Some(FetchRole::Later(other)) if request.may_wait(now_ms) => {
                     return Ok(self.wait(request, other, now_ms));
@@ -119,16 +119,16 @@ impl Cache {
         let Some(entry) = page.find(exchange.headers, request.needs_consent) else {
             return StoredResponse::Nothing(match page.variants() {
                 [] => Forwarded::UriMiss,
-                // It is only for requests that don't say who sends them.
+                // A variant matches, but may not be served to requests with credentials.
                 variants if variants.iter().any(|entry| entry.fits(exchange.headers)) => Forwarded::Request,
                 _ => Forwarded::VaryMiss,
             });
         };
         let usable = match entry.purged(&self.node.purges) {
-            // The entry stays until the next response replaces it. It shows that the page is public, so
-            // clients with cookies wait for one fetch too.
+            // Keep the entry until it is replaced. It shows that the page is public, so that
+            // requests with cookies are collapsed too.
             Purged::Hard => return StoredResponse::Nothing(Forwarded::UriMiss),
-            // A purge ends the freshness, but never lets a response be used for longer.
+            // A soft purge makes the response stale, but never extends its use.
             Purged::Soft => match entry.freshness.at(now_ms) {
                 Usable::Fresh(_) => Usable::WhileRevalidating(0),
                 stale => stale,
@@ -151,7 +151,7 @@ impl Cache {
         }
     }
 
-    /// True if the response can be for others too, as far as that is known before it arrives.
+    /// True if the response is likely to be shareable, judging by the request and the stored page.
     fn may_share(&self, request: &Request, page: Option<&Page>, now_ms: u64) -> bool {
         let newest = page.and_then(|page| page.variants().first());
         let is_private =
@@ -166,7 +166,7 @@ impl Cache {
         has_consent && !is_private && !is_used_once
     }
 
-    /// Answers a request with a stored response. Returns `None` if its beginning is gone.
+    /// Serves a stored response. Returns `None` if the start of its body was already dropped.
     fn answer(
         &self,
         exchange: &mut Exchange<'_>,
@@ -201,8 +201,8 @@ impl Cache {
         Verdict::respond(response)
     }
 
-    /// Has a stale response validated in the background, unless that happens already. Returns `false`
-    /// if the node has too many such requests.
+    /// Starts a background revalidation, unless one is running. Returns `false` if the node has too
+    /// many of them.
     fn refresh(self: &Arc<Self>, exchange: &Exchange<'_>, request: &Request, entry: &Arc<Entry>) -> bool {
         let key = [&request.key[..], &entry.selected_by].concat();
         let FetchRole::First(fetch) = self.node.fetches.join(&key) else { return true };
@@ -234,7 +234,7 @@ impl Cache {
         true
     }
 
-    /// Lets a request pass to the target, and registers a hook that stores the response.
+    /// Forwards a request to the target, and registers a hook that stores the response.
     fn forward(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
@@ -248,7 +248,7 @@ impl Cache {
         let is_validation = *exchange.method == Method::GET && stale.as_deref().is_some_and(has_validator);
         match &stale {
             Some(stale) if is_validation => update::add_validators(exchange.headers, &stale.headers),
-            // The client may have the response already, but others need all of it.
+            // A shared fetch needs the full response, even if this client has a copy.
             _ if fetch.is_some() => update::remove_conditions(exchange.headers),
             _ => {}
         }
@@ -291,8 +291,8 @@ fn has_validator(entry: &Entry) -> bool {
     entry.headers.contains_key(header::ETAG) || entry.headers.contains_key(header::LAST_MODIFIED)
 }
 
-/// True if others can get the response to this request too. A client that wants a range of a page that
-/// is not stored may not want to wait for all of it.
+/// True if other requests may share this fetch. A range request for an uncached page is not shared,
+/// because its client should not have to wait for the whole body.
 fn can_be_shared(exchange: &Exchange<'_>, stale: Option<&Entry>) -> bool {
     *exchange.method == Method::GET
         && (stale.is_some_and(has_validator) || !exchange.headers.contains_key(header::RANGE))

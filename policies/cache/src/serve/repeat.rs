@@ -1,7 +1,7 @@
-//! Asks a target again without conditions, after it has confirmed another response than the stored one.
+//! Retries a request unconditionally after a 304 that does not match the stored response.
 //!
-//! This happens if the targets of an upstream have different versions of a page: its response came from
-//! one target, and another target answers the condition.
+//! This happens if the targets of an upstream have different versions of a page, and revalidation
+//! reaches a different target than the original request.
 
 use std::{cell::Cell, fmt, mem, pin::Pin, rc::Rc};
 
@@ -15,7 +15,7 @@ use policy::{
 
 use super::Cache;
 
-/// A request that is sent only if it is needed.
+/// A prepared retry, which is sent only if needed.
 pub(super) struct Repeat {
     request: Pin<Box<dyn Future<Output = ()>>>,
     response: Rc<Cell<Option<Repeated>>>,
@@ -24,7 +24,7 @@ pub(super) struct Repeat {
 /// The response to a repeated request.
 pub(super) struct Repeated {
     pub(super) response: Response<ResponseBody>,
-    /// False if the gateway has made the response.
+    /// False if the gateway generated the response.
     pub(super) is_from_target: bool,
 }
 
@@ -41,7 +41,7 @@ impl fmt::Debug for Repeated {
 }
 
 impl Repeat {
-    /// Prepares the request of an exchange without its conditions.
+    /// Prepares a copy of the request without conditional headers.
     pub(super) fn prepare(policy: &Cache, exchange: &Exchange<'_>) -> Self {
         let (mut headers, response) = (exchange.headers.clone(), Rc::default());
         update::remove_conditions(&mut headers);
@@ -56,7 +56,7 @@ impl Repeat {
     }
 }
 
-/// Takes the response before its body is read.
+/// Captures the response before its body is read.
 struct TakeResponse(Rc<Cell<Option<Repeated>>>);
 
 impl fmt::Debug for TakeResponse {

@@ -17,25 +17,26 @@ use crate::{
 #[derive(Debug, Clone)]
 pub(super) struct Request {
     pub(super) key: KeyBytes,
-    /// True if the request says who sends it, and the copy is not only for this caller.
+    /// True if the request has credentials and the cache entry would be shared with other callers.
     pub(super) needs_consent: bool,
-    /// Until when the request waits for others, in milliseconds since the Unix epoch.
+    /// The deadline for waiting on other fetches, in milliseconds since the Unix epoch.
     pub(super) waits_until_ms: u64,
     pub(super) waits: usize,
     /// The response for which the request has waited, if it is another variant or was purged.
     pub(super) other: Option<Arc<Entry>>,
     /// The number of the newest purge when the request arrived.
     pub(super) known_purge: u64,
-    /// Set if the request has waited for a purged response: the number of the newest purge that the
-    /// response is known to have survived. Requests with the same number share the next fetch.
+    /// Set after waiting for a response that was then purged: the newest purge number that the
+    /// response survived. Requests with the same number share the next fetch.
     pub(super) purged_after: Option<u64>,
     /// True if a `compress` policy may compress the response.
     pub(super) is_compressed: bool,
 }
 
 impl Cache {
-    /// Returns how this policy and the rest of the route change messages. The settings of the policy count
-    /// too: after someone has removed `public`, the pages that it has allowed must not be used.
+    /// Returns how this policy and the rest of the route change messages. This includes the
+    /// policy's own settings: once `public` is removed, the pages stored under it must not be
+    /// served.
     pub(super) fn effect(&self, exchange: &Exchange<'_>) -> Effect {
         exchange.remaining.effect(&self.name).and(Effect { version: self.version, is_personal: false })
     }
@@ -59,7 +60,7 @@ impl Cache {
         {
             return Err(Unstorable::Request);
         }
-        // The target does not get them, so they don't make the response personal.
+        // The target never sees these cookies, so they can't personalize the response.
         exchange.directory.remove_private_cookies(exchange.headers);
         if let Some(query) = &exchange.query {
             let counted = self.settings.query.apply(query);
@@ -68,7 +69,7 @@ impl Cache {
             }
         }
         if exchange.headers.contains_key(header::ACCEPT_ENCODING) {
-            // The target gets the same value, so that it can't answer to more than is compared.
+            // Forward the normalized value too, so that the response depends only on what is keyed.
             match HeaderValue::try_from(&*variant::common_encodings(exchange.headers)) {
                 Ok(value) if !value.is_empty() => {
                     drop(exchange.headers.insert(header::ACCEPT_ENCODING, value))
@@ -90,7 +91,7 @@ impl Cache {
         })
     }
 
-    /// True if the request says who sends it, and its response could be stored for others.
+    /// True if the request has credentials, and its response could be stored for other callers.
     fn needs_consent(&self, exchange: &Exchange<'_>) -> bool {
         let has = |name| exchange.headers.contains_key(name);
         if exchange.remaining.has_login() || has(header::COOKIE) {
@@ -98,7 +99,8 @@ impl Cache {
         }
         let is_own_copy = self.settings.owners.iter().any(key::Owner::is_caller);
         match &exchange.caller {
-            // The key has the caller. But nobody has checked a credential that is only for the target.
+            // The key includes the caller, but not an unverified `Authorization` meant for the
+            // target.
             Some(caller) if is_own_copy => has(header::AUTHORIZATION) && !caller.has_checked_authorization,
             Some(_) => true,
             None => exchange.certificate.is_some() || exchange.headers.keys().any(headers::identifies_client),
@@ -106,8 +108,8 @@ impl Cache {
     }
 }
 
-/// True if a target can take the request for one with another method. The key has no such header, so its
-/// value does not matter: a target could refuse even `get`.
+/// True if the request has a method override. The key does not include it, so any value counts: a
+/// target could refuse even `get`.
 fn overrides_method(exchange: &Exchange<'_>) -> bool {
     exchange.headers.keys().any(reading::is_method_override)
         || reading::methods(exchange.method.as_str(), exchange.query.as_deref(), exchange.headers).len() > 1

@@ -1,4 +1,4 @@
-//! Requests that wait for the response to another request.
+//! Request collapsing: requests that wait for another request's fetch.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// How often a request waits. A fetch can end without a response for others.
+/// The maximum number of fetches that a request waits for. A fetch may yield nothing shareable.
 const WAITS_MAX: usize = 8;
 
 impl Request {
@@ -36,13 +36,13 @@ impl Request {
         if let Some(newest) = page.and_then(|page| page.variants().first()).or(self.other.as_ref()) {
             variant::write_values(&newest.vary, headers, &mut key);
         }
-        // The body of the purged response may still arrive, under the key without this number.
+        // Use a new key, because the fetch of the purged response may still be running.
         key.extend(self.purged_after.into_iter().flat_map(u64::to_le_bytes));
         key
     }
 
-    /// True if a purge forbids this response for the request. A purge that came after the request does
-    /// not, or a page that is purged often would never be shared.
+    /// True if the response was purged before this request arrived. Later purges are ignored, or a
+    /// frequently purged page would never be shared.
     fn must_refetch(&self, entry: &Entry, purges: &Purges) -> bool {
         entry.checked.load(Relaxed) < self.known_purge && entry.purged(purges) != Purged::No
     }
@@ -63,7 +63,8 @@ impl Cache {
         Verdict::wait(async move {
             let progress = tokio::time::timeout(left, waiting).await.unwrap_or(Some(Progress::NotShared));
             move |exchange: &mut Exchange<'_>| {
-                // Without progress, the fetch has ended with its client, or its response is already stored.
+                // No progress means that the fetch was cancelled, or that its response is already
+                // stored.
                 match progress.and_then(|progress| policy.join(exchange, &mut request, progress)) {
                     Some(verdict) => Ok(verdict),
                     None => policy.decide(exchange, request),

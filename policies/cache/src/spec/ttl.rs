@@ -35,8 +35,8 @@ impl Ttl {
         matches!(self, Self::ByStatus(durations) if durations.is_empty())
     }
 
-    /// Returns the seconds for each status. An exact status overrides its class. A class leaves out
-    /// the errors that one client can cause for all others, such as 400.
+    /// Returns the TTL in seconds for each status. An exact status overrides its class. A class
+    /// excludes errors that would let one client poison the cache, such as 400.
     pub(super) fn compile(&self, path: &str, violations: &mut Violations) -> Vec<(StatusCode, u32)> {
         let durations = match self {
             Self::Plain(duration) => {

@@ -1,4 +1,4 @@
-//! Bodies of stored responses. A body can be read while it still arrives.
+//! Bodies of stored responses. A body can be read while it is still arriving.
 
 mod reader;
 
@@ -22,25 +22,25 @@ use policy::ResponseBody;
 
 pub(crate) use self::reader::Reader;
 
-/// The longest part of a stored body, in bytes.
+/// The maximum size of a body chunk, in bytes.
 const PART_BYTES_MAX: usize = 64 * 1024;
-/// Shorter parts are joined, because each of them needs memory of its own.
+/// Smaller chunks are merged, to reduce the per-chunk overhead.
 const PART_BYTES_MIN: usize = 4 * 1024;
-/// If a body is not stored, this many bytes of it wait for its slowest reader.
+/// The buffer size for the slowest reader of a body that is not stored.
 const WINDOW_BYTES: u64 = 256 * 1024;
 
-/// A part of a body, with its position.
+/// A body chunk, with its offset.
 type Part = (u64, Bytes);
 
 /// The body of a response that is stored, or will be.
 #[derive(Debug, Default)]
 pub(crate) struct Content {
-    /// The length, if the target has announced it.
+    /// The length, if the target has declared it.
     announced: Option<u64>,
     /// The parts of a complete body.
     complete: OnceLock<Complete>,
     arriving: Mutex<Arriving>,
-    /// The same body as `compress` policies have encoded it.
+    /// Compressed forms of this body, produced by `compress` policies.
     pub(crate) encoded: EncodedForms,
 }
 
@@ -52,7 +52,7 @@ struct Complete {
     _memory: Option<Permit>,
 }
 
-/// The parts that have arrived.
+/// A body that is still arriving.
 #[derive(Debug, Default)]
 struct Arriving {
     parts: VecDeque<Part>,
@@ -61,12 +61,12 @@ struct Arriving {
     trailers: Option<HeaderMap>,
     /// Set when no more parts arrive.
     end: Option<End>,
-    /// Why the body is not stored. Then parts are dropped when everyone has read them.
+    /// Why the body is not stored. If set, chunks are dropped once all readers have read them.
     passing: Option<Unstorable>,
-    /// The positions of the readers, and who waits.
+    /// The offset and waker of each reader.
     readers: Vec<Option<(u64, Option<Waker>)>>,
     writer: Option<Waker>,
-    /// The memory for parts that are left after the end.
+    /// The memory permit for chunks that are still unread when the body ends.
     memory: Option<Permit>,
 }
 
@@ -84,8 +84,8 @@ impl Arriving {
         self.readers.iter_mut().flatten().filter_map(|(_, waker)| waker.take()).for_each(Waker::wake);
     }
 
-    /// Drops the parts that everyone has read, if the body is not stored. Returns the number of bytes
-    /// that are left, or `None` if nobody reads them.
+    /// Drops the chunks that all readers have read, if the body is not stored. Returns the number
+    /// of buffered bytes, or `None` if there are no readers.
     fn drop_read_parts(&mut self) -> Option<u64> {
         let slowest = self.readers.iter().flatten().map(|(position, _)| *position).min()?;
         while self.parts.front().is_some_and(|(start, part)| start + part.len() as u64 <= slowest) {
@@ -102,7 +102,7 @@ fn part_at(parts: &[Part], position: u64) -> Option<Bytes> {
 }
 
 impl Content {
-    /// Creates a body that will arrive.
+    /// Creates an empty body that is yet to be filled.
     pub(crate) fn arriving(announced: Option<u64>) -> Arc<Self> {
         Arc::new(Self { announced, ..Self::default() })
     }
@@ -126,7 +126,7 @@ impl Content {
         }
     }
 
-    /// Returns all of the body. Returns `None` if its beginning is gone.
+    /// Returns the whole body, or `None` if its start was already dropped.
     pub(crate) fn whole(self: &Arc<Self>) -> Option<ResponseBody> {
         match self.single() {
             Some(bytes) => Some(ResponseBody::full(bytes)),
@@ -138,8 +138,8 @@ impl Content {
         self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a reader of the bytes from `start` to `end`. Returns `None` if the beginning is gone,
-    /// because the body is not stored.
+    /// Returns a reader of the bytes from `start` to `end`, or `None` if the body is not stored and
+    /// its start was already dropped.
     pub(crate) fn reader(self: &Arc<Self>, start: u64, end: Option<u64>) -> Option<Reader> {
         let mut reader =
             Reader { content: self.clone(), slot: None, position: start, end, has_sent_trailers: false };
@@ -171,7 +171,7 @@ impl Content {
         bytes_max: u64,
         mut memory: Permit,
     ) -> Result<(), Unstorable> {
-        // Also ends the readers if the task is dropped before the end.
+        // Also notifies the readers if the task is cancelled.
         let _guard = EndOnDrop(self);
         while let Some(frame) = body.frame().await {
             let Ok(frame) = frame else { return Err(Unstorable::Incomplete) };
@@ -184,7 +184,7 @@ impl Content {
                 }
             };
             while !data.is_empty() {
-                // A copy, because the buffer of the connection can be much larger.
+                // Copy, so that the chunk does not pin the connection's larger read buffer.
                 let part = Bytes::copy_from_slice(&data.split_to(data.len().min(PART_BYTES_MAX)));
                 self.push(part, bytes_max, &mut memory).await?;
             }
@@ -291,7 +291,7 @@ pub(crate) fn copy_headers(headers: &HeaderMap, is_kept: impl Fn(&HeaderName) ->
     copy
 }
 
-/// Joins short parts, and removes spare memory.
+/// Merges small chunks, and frees spare capacity.
 fn joined(parts: VecDeque<Part>) -> Box<[Part]> {
     let length: usize = parts.iter().map(|(_, part)| part.len()).sum();
     if parts.len() <= 1 || length / parts.len() >= PART_BYTES_MIN {
@@ -324,7 +324,7 @@ impl Drop for EndOnDrop<'_> {
         arriving.end.get_or_insert(End::Broken);
         arriving.wake_readers();
         if self.0.complete.get().is_some() {
-            // The list has a slot for each client that has joined the fetch.
+            // Free the list, which has a slot for each client that joined the fetch.
             arriving.readers = Vec::new();
         }
     }

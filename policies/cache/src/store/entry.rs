@@ -20,11 +20,11 @@ use crate::purges::{Mark, Purged, Purges};
 
 /// The maximum number of variants of a page.
 const VARIANTS_MAX: usize = 16;
-/// Roughly the memory of a page besides its key and entries, in bytes.
+/// The approximate overhead of a page besides its key and entries, in bytes.
 const PAGE_BYTES: usize = 256;
-/// Roughly the memory of an entry besides its texts and body, in bytes.
+/// The approximate overhead of an entry besides its strings and body, in bytes.
 const ENTRY_BYTES: usize = size_of::<Entry>() + size_of::<Content>() + 384;
-/// Roughly the memory of a slot in a map of headers, in bytes.
+/// The approximate size of a `HeaderMap` slot, in bytes.
 const HEADER_BYTES: usize = 112;
 
 /// A stored response. Its body may still arrive.
@@ -34,18 +34,17 @@ pub(crate) struct Entry {
     pub(crate) headers: HeaderMap,
     pub(crate) content: Arc<Content>,
     pub(crate) freshness: Freshness,
-    /// True if callers who identify themselves may get it too.
+    /// True if it may also be served to requests with credentials.
     pub(crate) is_public: bool,
-    /// The request headers on which the response depends, and their values in a form that can be
-    /// compared.
+    /// The `Vary` header names, and the original request's normalized values for them.
     pub(crate) vary: Box<[HeaderName]>,
     pub(crate) selected_by: Box<[u8]>,
     /// The language of the body, if all clients that prefer it can get the response.
     pub(crate) language: Option<Box<str>>,
     pub(crate) marks: Arc<[Mark]>,
-    /// The tags, for people.
+    /// The tags, for display only.
     pub(crate) tags: Arc<[String]>,
-    /// The number of the newest purge that has been compared with the marks.
+    /// The number of the newest purge that this entry was checked against.
     pub(crate) checked: AtomicU64,
 }
 
@@ -57,25 +56,25 @@ pub(crate) enum Page {
     /// The last response could not be stored.
     Unstorable {
         reason: Unstorable,
-        /// Until when the reason counts, in milliseconds since the Unix epoch.
+        /// When the reason expires, in milliseconds since the Unix epoch.
         until_ms: u64,
-        /// True if the reason holds for all requests, so that none waits for the response to another.
+        /// True if the reason applies to all requests, which disables request collapsing.
         is_for_all: bool,
     },
 }
 
 impl Entry {
-    /// True if the response answers a request with these headers.
+    /// True if this variant matches a request with these headers.
     pub(crate) fn fits(&self, request: &HeaderMap) -> bool {
         if self.vary.is_empty() {
             return true;
         }
-        // A target can take `x_tenant` for the `X-Tenant` in its `Vary`.
+        // A target may treat `x_tenant` like the `X-Tenant` in its `Vary`.
         headers::other_spellings(request, &self.vary).next().is_none()
             && variant::fits(&self.vary, &self.selected_by, self.language.as_deref(), request)
     }
 
-    /// Returns whether a purge fits the response.
+    /// Checks whether the response was purged.
     pub(crate) fn purged(&self, purges: &Purges) -> Purged {
         let newest = purges.newest();
         let found = purges.check(&self.marks, self.checked.load(Relaxed));
@@ -100,8 +99,8 @@ impl Entry {
         ENTRY_BYTES + headers + self.selected_by.len() + marks + tags + body
     }
 
-    /// Returns the response for a request with this method and these headers. Returns `None` if the
-    /// beginning of the body is gone.
+    /// Builds the response for a request with this method and these headers. Returns `None` if the
+    /// start of the body was already dropped.
     pub(crate) fn respond(
         &self,
         method: &Method,
@@ -113,7 +112,7 @@ impl Entry {
         headers.insert(header::AGE, HeaderValue::from(self.freshness.age_s(now_ms)));
         let mut status = self.status;
         let mut body = None;
-        // Conditions and ranges count only for a successful response (RFC 9110, section 13.2.1).
+        // Conditions and ranges apply only to a successful response (RFC 9110, section 13.2.1).
         if status.is_success() && condition::is_unchanged(request, &self.headers) {
             status = StatusCode::NOT_MODIFIED;
             headers.remove(header::CONTENT_LENGTH);
@@ -166,7 +165,7 @@ fn insert(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     }
 }
 
-/// True for the headers that are stored. `Cache-Status` tells what another cache has done for one request.
+/// True if this header is stored. `Cache-Status` is not, because it describes a single request.
 pub(crate) fn is_stored_header(name: &HeaderName) -> bool {
     !matches!(*name, header::AGE | header::TRAILER)
         && *name != CACHE_STATUS

@@ -1,4 +1,4 @@
-//! Responses that are on their way to the cache, and the requests that wait for them.
+//! In-flight fetches, and the requests that wait for them.
 
 use std::{
     collections::HashMap,
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::{Key, entry::Entry};
 
-/// Fetches are spread over this many locks.
+/// The number of lock shards.
 const SHARDS: usize = 16;
 
 /// The state of a fetch that other requests wait for.

@@ -13,7 +13,7 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::{Complete, Content, End, part_at};
 
-/// Reads a body that is complete or arrives.
+/// Reads a body that is complete or still arriving.
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(super) content: Arc<Content>,
