@@ -22,7 +22,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![Endpoint::new(explain), Endpoint::new(exceptions)]
 }
 
-/// Asks what firewalls have found in the request with this id.
+/// Requests the findings for the request with this id.
 #[derive(Serialize, Deserialize)]
 struct GetAttacks {
     request_id: String,
@@ -97,7 +97,7 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
     Ok(SuggestedExceptions { items: merged(answers.into_values().flatten()), silent })
 }
 
-/// Hides the value in which the firewall has found something.
+/// Redacts the matched value of a finding.
 fn hide_in_finding(finding: &mut ReportedFinding) {
     hide_in_target(&mut finding.target);
     let message = finding.has_macros.then_some(&mut finding.message);
@@ -108,8 +108,8 @@ fn hide_in_finding(finding: &mut ReportedFinding) {
     }
 }
 
-/// Hides the name in a target such as `ARGS:comment`, if the name is itself the inspected value or
-/// is no usual name of a field.
+/// Redacts the name in a target such as `ARGS:comment`, if the name is itself the inspected value
+/// or doesn't look like a field name.
 fn hide_in_target(target: &mut String) {
     let Some((variable, name)) = target.split_once(':') else { return };
     let is_usual = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.[]".contains(&byte));

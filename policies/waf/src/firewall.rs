@@ -23,15 +23,15 @@ pub(crate) struct Waf {
     pub(crate) attacks: Arc<AttackLog>,
 }
 
-/// What finds attacks.
+/// The detection engine.
 #[derive(Debug, Clone)]
 pub(crate) enum Engine {
-    /// The rules that need no rule set.
+    /// The built-in rules.
     BuiltIn,
     Rules(Arc<Program>),
 }
 
-/// Exceptions, in the form for each engine.
+/// The exceptions, compiled for each engine.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Exceptions {
     pub built_in: Arc<[::waf::Exception]>,

@@ -30,10 +30,10 @@ use crate::{
     log,
 };
 
-/// Headers for parts and charsets of a response. Without them, nothing in it can hide from the rules.
+/// Request headers that are stripped, because ranges or charsets could hide a leak from the rules.
 const HIDING_HEADERS: [header::HeaderName; 3] = [header::RANGE, header::IF_RANGE, header::ACCEPT_CHARSET];
 
-/// The log field with the first rule that has found something.
+/// The log field with the first matching rule.
 pub(crate) const RULE: LogField = LogField::Number("waf");
 /// The log field with the score of the request.
 pub(crate) const SCORE: LogField = LogField::Number("score");
@@ -73,7 +73,8 @@ impl Policy for Waf {
 type Next = fn(&Waf, &mut Exchange<'_>, Inspection) -> Result<Verdict, Refusal>;
 
 impl Waf {
-    /// Inspects a part of the request, here or on a helper thread, and then continues with `next`.
+    /// Inspects a part of the request, inline or on a helper thread, and then continues with
+    /// `next`.
     fn inspect(
         &self,
         exchange: &mut Exchange<'_>,
@@ -91,7 +92,7 @@ impl Waf {
                 return next(self, exchange, inspection);
             }
         }
-        // The policy lives as long as its Plan, and the computation may live longer.
+        // Cloned, because the inspection may outlive the Plan that owns the policy.
         let rest = Arc::new(self.clone());
         Ok(Verdict::wait(async move {
             let outcome = inspection.complete(rest.clone(), part).await;
@@ -115,8 +116,8 @@ impl Waf {
         exchange: &mut Exchange<'_>,
         mut inspection: Inspection,
     ) -> Result<Verdict, Refusal> {
-        // The body of a refused request is not read. But the other rules still see its head, so that the
-        // explanation has all of their findings.
+        // Skip the body of a refused request, but still run the remaining rules on its head, so
+        // that the explanation has all findings.
         let is_refused = !self.is_shadow && (inspection.obstacle.is_some() || inspection.is_denied(self));
         if is_refused || exchange.body.is_none() {
             return self.inspect(exchange, inspection, Part::Rest, Self::finish);
@@ -137,8 +138,8 @@ impl Waf {
         }
     }
 
-    /// Returns the part of the request that comes after its head, or the number of bytes of the body that
-    /// are needed to decide this.
+    /// Returns the part to inspect after the head, or `Err` with the number of body bytes needed to
+    /// decide.
     fn body_part(
         &self,
         exchange: &Exchange<'_>,
@@ -184,7 +185,7 @@ impl Waf {
         }
         if let Some(unclear) = check_compression(headers, upload, &inspection.request) {
             inspection.fail(self, unclear);
-            // With an exception, the content is still inspected.
+            // If an exception covers this, there is no obstacle and the content is still inspected.
             if inspection.obstacle.is_some() {
                 return Ok(Part::Rest);
             }
@@ -287,14 +288,14 @@ fn is_compressed(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Returns the reason why a compressed body is refused although it could be decompressed.
+/// Returns the reason to refuse a compressed body, even though it could be decompressed.
 fn check_compression(headers: &HeaderMap, upload: &Upload, request: &Request) -> Option<Unclear> {
     let encoding = headers.get(header::CONTENT_ENCODING).filter(|_| is_compressed(headers))?;
     // A few bytes of Brotli can take more than 5 ms, in which the decoder can't yield.
     if encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"br") {
         return Some(Unclear::Unsupported("its body is compressed with Brotli; use gzip or zstd"));
     }
-    // Many frameworks ignore `Content-Encoding`, and would find a field in a comment of gzip.
+    // Many frameworks ignore `Content-Encoding`, and would parse a field hidden in a gzip comment.
     let has_two_readings = match request.body_syntax().ok()? {
         Syntax::Form | Syntax::Multipart => true,
         Syntax::None => Syntax::guess(upload.beginning()) != Syntax::None,
@@ -313,12 +314,12 @@ fn copy_head(exchange: &Exchange<'_>) -> Request {
         method: exchange.method.as_str(),
         path: exchange.path,
         query: exchange.query.as_deref(),
-        // Requests of HTTP/2 have the same form here.
+        // HTTP/2 requests are presented to the rules as HTTP/1.1.
         protocol: "HTTP/1.1",
         client_address: &client_address,
     };
     let headers = exchange.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
-    // The gateway has removed this header, and rules would miss it.
+    // The gateway has removed `Transfer-Encoding`, but rules expect it.
     let is_chunked = exchange.body.is_some() && !exchange.headers.contains_key(header::CONTENT_LENGTH);
     Request::copy_head(head, headers.chain(is_chunked.then_some(("transfer-encoding", &b"chunked"[..]))))
 }

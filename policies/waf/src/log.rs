@@ -1,4 +1,4 @@
-//! What the firewalls of a node have found.
+//! The log of a node's WAF findings.
 
 mod counts;
 mod tune;
@@ -33,7 +33,7 @@ const FINDINGS_MAX: usize = 10_000;
 /// The last findings of a node, and their counts. Requests add to it without a lock.
 #[derive(Debug, Default)]
 pub struct AttackLog {
-    /// A ring: a new finding replaces the oldest one. Empty until there is a finding.
+    /// A ring buffer, allocated with the first finding.
     slots: OnceLock<Box<[ArcSwapOption<Entry>]>>,
     /// The number of findings so far.
     next: AtomicUsize,
@@ -85,7 +85,7 @@ impl AttackLog {
         self.uninspected.fetch_add(1, Relaxed);
     }
 
-    /// Counts searches by regular expressions.
+    /// Counts regex searches.
     pub(super) fn count_searches(&self, count: u64) {
         self.searches.fetch_add(count, Relaxed);
     }
@@ -118,7 +118,7 @@ impl AttackLog {
     }
 }
 
-/// Hides values that have the name of a credential, or contain one, as `?token=x`.
+/// Redacts values whose name indicates a credential, or that contain such a name, as in `?token=x`.
 fn hide_secrets(finding: &mut ReportedFinding) {
     let is_secret = finding.target.split_once(':').is_some_and(|(_, name)| credential::is_credential(name));
     // Messages can quote the value.

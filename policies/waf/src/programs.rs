@@ -1,4 +1,4 @@
-//! Compiled rule sets. All policies with the same rules share one, and the memory for its searches.
+//! Compiled rule sets. Policies with the same rules share one program and its scratch memory.
 
 use std::{
     cell::RefCell,
@@ -9,7 +9,7 @@ use ::waf::rules::{Files, Phase, Problem, Program, RuleSet, Scratch, Settings};
 use gateway_core::support::packed;
 use model::FileSet;
 
-/// The highest level of paranoia, which has all rules.
+/// The highest paranoia level, which enables all rules.
 pub(super) const PARANOIA_MAX: u8 = 4;
 /// The maximum number of errors that are reported for a rule set.
 const PROBLEMS_MAX: usize = 20;
@@ -22,7 +22,7 @@ pub(super) struct Use {
     pub has_responses: bool,
 }
 
-/// A program that some policy may still have.
+/// A cached program, which a policy may still be using.
 struct Known {
     set: Arc<FileSet>,
     usage: Use,
@@ -32,9 +32,9 @@ struct Known {
 /// The programs of this process.
 static PROGRAMS: Mutex<Vec<Known>> = Mutex::new(Vec::new());
 
-/// Returns the program of a rule set, which is compiled if no policy has it yet. The errors are sentences.
+/// Returns the cached program for a rule set, or compiles it. Errors are messages for users.
 pub(super) fn program(set: &Arc<FileSet>, usage: Use) -> Result<Arc<Program>, Vec<String>> {
-    // Others wait here for the same program, in place of compiling it a second time.
+    // The lock is held while compiling, so that the same program is not compiled twice.
     let mut programs = PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner);
     programs.retain(|known| known.program.strong_count() > 0);
     let mut same = programs.iter().filter(|known| known.usage == usage && known.set.packed == set.packed);
@@ -46,7 +46,7 @@ pub(super) fn program(set: &Arc<FileSet>, usage: Use) -> Result<Arc<Program>, Ve
     Ok(program)
 }
 
-/// Compiles all rules of a set, to find its errors. Returns them as sentences.
+/// Compiles all rules of a set, and returns its error messages.
 pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
     compile(set, Use { paranoia: PARANOIA_MAX, has_responses: true }).map(drop)
 }
@@ -67,17 +67,17 @@ fn compile(set: &FileSet, usage: Use) -> Result<Program, Vec<String>> {
 }
 
 thread_local! {
-    /// The memory for the programs that this thread uses.
+    /// This thread's scratch memory for each program.
     static SCRATCHES: RefCell<Vec<(Weak<Program>, Scratch)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs a computation with the memory that this thread has for the program.
+/// Calls `compute` with this thread's scratch memory for the program.
 pub(super) fn with_scratch<T>(program: &Arc<Program>, compute: impl FnOnce(&mut Scratch) -> T) -> T {
     SCRATCHES.with_borrow_mut(|scratches| {
         scratches.retain(|(known, _)| known.strong_count() > 0);
         let is_same =
             |(known, _): &(Weak<Program>, Scratch)| std::ptr::eq(known.as_ptr(), Arc::as_ptr(program));
-        // Taken out of the list, so that the next inspection does not get what a panic has left.
+        // Remove the scratch while in use, so that a panic can't leave corrupt state in the list.
         let (known, mut scratch) = match scratches.iter().position(is_same) {
             Some(at) => scratches.swap_remove(at),
             None => (Arc::downgrade(program), Scratch::default()),

@@ -63,7 +63,7 @@ struct ExceptionSpec {
 }
 
 impl ExceptionSpec {
-    /// Returns the exception for the rules that need no rule set.
+    /// Converts the exception for the built-in rules.
     fn built_in(&self) -> Result<Exception, String> {
         match (&self.rules, &self.tag) {
             (Some(rules), None) if !rules.is_empty() => Exception::for_rules(rules, self.target.as_deref()),
@@ -85,7 +85,7 @@ impl ExceptionSpec {
         exception.map_err(|problem| problem.message)
     }
 
-    /// Returns the part of an exception for a rule set that is about rules of the policy itself.
+    /// Returns the part of a rule set exception that applies to the policy's own rules.
     fn for_own_rules(&self) -> Option<Exception> {
         let is_own = |id: &u32| RULES.iter().any(|rule| rule.id == *id);
         let rules: Vec<u32> = self.rules.iter().flatten().copied().filter(is_own).collect();
@@ -145,7 +145,7 @@ impl Spec {
         let (mut built_in, mut of_rules) = (Vec::new(), Vec::new());
         for (index, spec) in self.except.iter().enumerate() {
             let added = if self.rules.is_some() {
-                // The policy itself has the rule for bodies that can't be inspected.
+                // The rule for uninspectable bodies belongs to the policy, not to the rule set.
                 built_in.extend(spec.for_own_rules());
                 spec.for_rule_set().map(|exception| of_rules.push(exception))
             } else {

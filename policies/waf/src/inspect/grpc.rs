@@ -1,6 +1,6 @@
-//! Bodies with the type of gRPC. The policy can't wait for them, since their clients may wait for
-//! an answer before they send anything. But applications that ignore the type would read JSON in
-//! them. So their first bytes are checked on the way to the target.
+//! Bodies with a gRPC content type. They can't be buffered, because a streaming client may wait for
+//! a response before it sends anything. But an application that ignores the type could parse them
+//! as JSON, so their first bytes are checked in transit.
 
 use std::{io, sync::Arc};
 
@@ -28,7 +28,7 @@ pub(super) fn has_grpc_type(headers: &HeaderMap) -> bool {
     matches!(rest, Some([] | [b'+' | b';', ..])) && types.next().is_none()
 }
 
-/// Has the body end with an error unless it begins as gRPC does.
+/// Installs a filter that aborts the body unless it starts like a gRPC message.
 pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
     let Some(finding) = ::waf::unclear_body(NOT_GRPC, &policy.exceptions.built_in) else { return };
     let outcome = policy.outcome(true);
@@ -39,13 +39,12 @@ pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
     }
 }
 
-/// False for the beginning of a text. A gRPC message begins with a flag and four bytes for its
-/// length.
+/// False if the bytes look like text. A gRPC message starts with a flag and a four-byte length.
 fn may_be_grpc(beginning: &[u8]) -> bool {
     match beginning {
-        // UTF-8, or UTF-16, which would be a message of more than 144 MiB.
+        // UTF-8 or UTF-16 text. As gRPC, the latter would be a message of more than 144 MiB.
         [2..=255, ..] | [_, b'\t'..=255, ..] => false,
-        // UTF-32, which would be a message that begins with zeros. No field of Protobuf does.
+        // UTF-32 text. As gRPC, the message would start with zeros, which no Protobuf field does.
         [0, 0, _, 1..=255, 0, 0, 0] => false,
         _ => true,
     }
@@ -55,7 +54,7 @@ fn may_be_grpc(beginning: &[u8]) -> bool {
 #[derive(Debug)]
 struct BeginningCheck {
     beginning: Vec<u8>,
-    /// The finding for a wrong body, until it is recorded.
+    /// The finding to record if the body is not gRPC.
     report: Option<(log::Inspection, ReportedFinding)>,
     attacks: Arc<AttackLog>,
 }

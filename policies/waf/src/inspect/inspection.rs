@@ -18,27 +18,27 @@ use model::api::ReportedFinding;
 use super::turns::{self, Reading, SMALL_BYTES_MAX, Turn};
 use crate::firewall::{Engine, Waf};
 
-/// The longest head that a worker thread inspects itself, in bytes.
+/// The maximum size of a head that is inspected inline on a worker thread, in bytes.
 const WORKER_HEAD_BYTES_MAX: usize = 4 << 10;
-/// The longest body that a worker thread inspects itself, in bytes.
+/// The maximum size of a body that is inspected inline on a worker thread, in bytes.
 const WORKER_BODY_BYTES_MAX: usize = 2 << 10;
-/// The time after which a request that is certain to be refused is not searched for further
-/// findings.
+/// The time limit for collecting more findings once a request is certain to be refused.
 const EXPLAINING_MAX: Duration = Duration::from_millis(20);
-/// The size of a body for which the usual limit of work is enough, in bytes.
+/// The body size that the default work limit is designed for, in bytes.
 const USUAL_BYTES_MAX: usize = 256 << 10;
-/// The most CPU time for decompressing a body of that size. Usual bodies need a few milliseconds.
+/// The CPU time limit for decompressing a body of that size. Typical bodies need a few
+/// milliseconds.
 const DECOMPRESSING_MAX: Duration = Duration::from_millis(25);
-/// The memory of an inspection is about this many copies of the body, and this many bytes for each value.
+/// Memory estimate for an inspection: this many body copies, plus `VALUE_BYTES` for each value.
 const COPIES: usize = 5;
 const VALUE_BYTES: usize = 250;
-/// The tag of the rules of CRS that only sum up the scores of the others.
+/// The tag of the CRS rules that only add up the scores of other rules.
 const SUM_TAG: &str = "anomaly-evaluation";
 
 /// Why a request can't be inspected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Obstacle {
-    /// Applications may read it in different ways.
+    /// It is ambiguous: applications may parse it in different ways.
     Unclear(Unclear),
     /// The body is larger than `max`.
     TooLarge,
@@ -54,7 +54,7 @@ enum ReadResult {
     Body(Permit),
     NoMemory,
     Unclear(Unclear),
-    /// The body has more than `max` bytes without its compression.
+    /// The decompressed body is larger than `max`.
     TooLarge,
     /// Decompressing the body takes too long.
     TooSlow,
@@ -65,8 +65,8 @@ pub(super) enum Part {
     Head,
     /// The rest of a request whose body is not inspected.
     Rest,
-    /// A body with this encoding. `is_hidden`: its type says that it is not inspected, but its
-    /// content looks otherwise.
+    /// A body with this encoding. `is_hidden` is true if its content type is exempt from
+    /// inspection, but the content looks inspectable.
     Body {
         encoding: BodyEncoding,
         bytes: Bytes,
@@ -85,7 +85,7 @@ pub(super) struct Inspection {
     search: Search,
     /// True once the last part has begun.
     is_last_part: bool,
-    /// The findings of the gateway itself, about requests that can't be inspected.
+    /// The gateway's own findings, for requests that can't be inspected.
     findings: Vec<ReportedFinding>,
     pub obstacle: Option<Obstacle>,
     /// True if the body was not inspected, and the request may pass nevertheless.
@@ -100,7 +100,7 @@ enum Search {
 }
 
 impl Part {
-    /// True if a worker thread should not even begin with this part.
+    /// True if this part is too large to start on a worker thread.
     pub(super) fn is_long(&self, request: &Request) -> bool {
         let headers = request.headers.iter().map(|header| header.name.len() + header.value.len());
         request.target.len() + headers.sum::<usize>() > WORKER_HEAD_BYTES_MAX
@@ -137,8 +137,8 @@ impl Inspection {
         }
     }
 
-    /// Completes a part on helper threads, and returns the time that this has taken. `part` is
-    /// `None` if the part has begun already. Returns `None` if a helper thread has failed.
+    /// Finishes a part on helper threads, and returns the elapsed time. `part` is `None` if the
+    /// part has already started. Returns `None` if a helper thread fails.
     pub(super) async fn complete(self, policy: Arc<Waf>, part: Option<Part>) -> Option<(Self, Duration)> {
         let is_large = part.as_ref().is_some_and(Part::is_large);
         let turns = turns::take_turns((self, policy, part, false), is_large, |state, turn| {
@@ -172,7 +172,7 @@ impl Inspection {
         self.reserved = None;
     }
 
-    /// Begins with a part of the request.
+    /// Starts inspecting a part of the request.
     pub(super) fn begin(&mut self, policy: &Waf, part: Part) {
         self.is_last_part = !matches!(part, Part::Head);
         let mut request = std::mem::take(&mut self.request);
@@ -230,7 +230,7 @@ impl Inspection {
         }
     }
 
-    /// Continues with the part for one turn. Returns true if the part is complete.
+    /// Runs the inspection for one turn. Returns true if the part is complete.
     pub(super) fn advance(&mut self, policy: &Waf, turn: Turn) -> bool {
         if let Some(reading) = &mut self.reading {
             let Some((request, result)) = turn.read(reading) else { return false };
@@ -259,12 +259,12 @@ impl Inspection {
         progress != Progress::More
     }
 
-    /// Notes that applications may read the body in different ways.
+    /// Records that the body is ambiguous.
     pub(super) fn fail(&mut self, policy: &Waf, unclear: Unclear) {
         self.note_unclear(unclear, ::waf::unclear_body(unclear, &policy.exceptions.built_in));
     }
 
-    /// Notes an obstacle with its finding. `None` stands for a finding that an exception ignores.
+    /// Records an ambiguity. `finding` is `None` if an exception covers it.
     fn note_unclear(&mut self, unclear: Unclear, finding: Option<::waf::Finding>) {
         match finding {
             Some(_) if self.obstacle == Some(Obstacle::Unclear(unclear)) => {}
@@ -276,8 +276,8 @@ impl Inspection {
         }
     }
 
-    /// Notes that the request needs too much work. No exception lets it pass, since attackers would
-    /// then hide attacks behind slow values.
+    /// Records that the request exceeds the work limit. No exception applies, because attackers
+    /// could then hide attacks behind slow values.
     fn refuse_time(&mut self) {
         let obstacle = Obstacle::Unclear(Unclear::Malformed("inspecting it would take too long"));
         if self.obstacle.replace(obstacle) != Some(obstacle) {
@@ -286,7 +286,7 @@ impl Inspection {
         }
     }
 
-    /// Notes that the body has more than `max` bytes.
+    /// Records that the body is larger than `max`.
     pub(super) fn refuse_size(&mut self, policy: &Waf) {
         if policy.passes_larger {
             self.is_partial = true;
@@ -310,7 +310,7 @@ impl Inspection {
         self.findings.iter().map(|finding| finding.score).sum()
     }
 
-    /// Returns the number of searches by regular expressions.
+    /// Returns the number of regex searches.
     pub(super) fn searches(&self) -> u64 {
         if let Search::Rules(rules, _) = &self.search { rules.searches() } else { 0 }
     }
@@ -329,12 +329,12 @@ impl Inspection {
     }
 }
 
-/// Returns the multiple of the usual time that a policy has for a request. Larger bodies need more.
+/// Returns the factor by which the time limit scales with the policy's maximum body size.
 fn time_factor(bytes_max: usize) -> usize {
     bytes_max.div_ceil(USUAL_BYTES_MAX).max(1)
 }
 
-/// Returns the most CPU time for decompressing a body, for a policy with this `max`.
+/// Returns the CPU time limit for decompressing a body, for a policy with this `max`.
 pub(super) fn decompressing_max(bytes_max: usize) -> Duration {
     DECOMPRESSING_MAX * u32::try_from(time_factor(bytes_max)).unwrap_or(u32::MAX)
 }
@@ -351,7 +351,7 @@ pub(super) fn charge_transformations(
     rules: &rules::Inspection,
     body_bytes: usize,
 ) -> bool {
-    // The rules count their own copy.
+    // `rules.memory()` already includes one copy.
     let needed = (COPIES - 1) * body_bytes + rules.memory();
     reserved
         .as_mut()

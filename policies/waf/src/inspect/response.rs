@@ -27,9 +27,9 @@ use super::{
 };
 use crate::{firewall::Waf, log};
 
-/// The longest body that a worker thread inspects itself, in bytes.
+/// The maximum size of a body that is inspected inline on a worker thread, in bytes.
 const WORKER_BYTES_MAX: usize = 8 << 10;
-/// The score from which responses are refused if the rule set does not say it. CRS has the same.
+/// The default score threshold for responses, the same as in CRS.
 const THRESHOLD: u32 = 4;
 
 /// Inspects the response to one request.
@@ -123,7 +123,7 @@ impl Job {
     ) -> Self {
         let (exceptions, bytes_max) = (hook.policy.exceptions.of_rules.clone(), hook.policy.bytes_max);
         let inspection = rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into());
-        // `max` limits the time, and a leak must not pass because it comes late.
+        // No work limit: `max` bounds the time, and a leak late in the body must still be found.
         let mut inspection = inspection.with_work_factor(usize::MAX);
         inspection.begin(Phase::ResponseHead);
         let body = BodyEncoding::from_headers(response.headers()).decompression(body, bytes_max);
@@ -177,7 +177,7 @@ impl Job {
     }
 }
 
-/// True for texts, in which leaks can be read. Streams of events can't be held back.
+/// True for text content types, which can be inspected for leaks. Event streams can't be buffered.
 fn is_text(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let Some(content_type) = content_type else { return true };

@@ -21,25 +21,25 @@ use tokio::sync::Semaphore;
 
 use crate::programs::with_scratch;
 
-/// The time after which an inspection lets other requests run. Most need only the first turn. Later
-/// turns are shorter, since a thread that wakes up on the same core can have to wait for their end.
+/// The time slice after which an inspection yields. Most need only the first turn. Later turns are
+/// shorter, because a thread that wakes up on the same core may have to wait for one to end.
 const FIRST_TURN: Duration = Duration::from_micros(500);
 const LATER_TURN: Duration = Duration::from_micros(200);
-/// The work between two looks at the clock, in nanoseconds.
+/// The amount of work between two clock checks, in nanoseconds.
 const STEP_WORK: usize = 10_000;
-/// The largest body that doesn't wait in the queue for large ones, in bytes.
+/// The maximum size of a body in the queue for small bodies, in bytes.
 pub(super) const SMALL_BYTES_MAX: usize = 32 << 10;
 
 thread_local! {
-    /// The queues of this worker, for small and for large bodies. An inspection that has begun can
-    /// need megabytes, so only the first few of each queue take turns.
+    /// This worker's queues for small and large bodies. A running inspection can need megabytes, so
+    /// only the first few in each queue take turns.
     static QUEUES: [Arc<Semaphore>; 2] = [Arc::new(Semaphore::new(4)), Arc::new(Semaphore::new(2))];
 }
 
-/// Reads a head or body. It does no I/O, but yields often.
+/// A future that parses a head or body. It does no I/O, but yields often.
 pub(super) type Reading<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The time that an inspection has on this thread before others run.
+/// A time slice of an inspection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Turn {
     began: Instant,
@@ -64,7 +64,7 @@ impl Turn {
         self.elapsed() >= if self.earlier_time.is_zero() { FIRST_TURN } else { LATER_TURN }
     }
 
-    /// Continues to read. Returns `None` if the turn is over first.
+    /// Polls `reading` until it completes. Returns `None` if the turn ends first.
     pub(super) fn read<T>(self, reading: &mut Reading<T>) -> Option<T> {
         loop {
             match reading.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -97,8 +97,8 @@ impl Turn {
     }
 }
 
-/// Returns a body without its compression, and yields after each step. Returns `None` after more
-/// than `time_max` of CPU time: the work of a decoder can't be estimated from its input or output.
+/// Decompresses a body, yielding after each step. Returns `None` after `time_max` of CPU time,
+/// because a decoder's work can't be estimated from its input or output.
 pub(super) async fn decompress(
     mut decompression: Decompression,
     time_max: Duration,
@@ -126,7 +126,7 @@ pub(super) async fn take_turns<T: Send + 'static>(
     advance: fn(&mut T, Turn) -> bool,
 ) -> Option<(T, Duration)> {
     let queue = QUEUES.with(|queues| queues[usize::from(is_large)].clone());
-    // The permit stays with the state, since a turn continues if the client leaves.
+    // The permit moves with the state, because a turn keeps running if the client disconnects.
     let mut job = Box::new((state, queue.acquire_owned().await.ok()?));
     let mut total = Duration::ZERO;
     loop {

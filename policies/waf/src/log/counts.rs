@@ -13,9 +13,10 @@ const RULES_MAX: usize = 4096;
 /// The number of findings of each rule.
 #[derive(Debug, Default)]
 pub(super) struct RuleCounts {
-    /// The ids of rules, 0 in free slots, and their counts. Empty until a rule of a rule set has matched.
+    /// Rule ids (0 in free slots) with their counts. Allocated when a rule set's rule first
+    /// matches.
     slots: OnceLock<Box<[(AtomicU32, AtomicU64)]>>,
-    /// For the rules that need no rule set.
+    /// The counts of the built-in rules.
     built_in: [AtomicU64; RULES.len()],
 }
 
@@ -26,7 +27,7 @@ impl RuleCounts {
             return;
         }
         let slots = self.slots.get_or_init(|| (0..RULES_MAX).map(|_| Default::default()).collect());
-        // Rules of one kind have consecutive ids, and so different slots.
+        // Related rules have consecutive ids, so they don't collide.
         let first = rule as usize % RULES_MAX;
         for (id, count) in slots[first..].iter().chain(&slots[..first]) {
             let known = id.compare_exchange(0, rule, Relaxed, Relaxed).unwrap_or_else(|known| known);
@@ -37,7 +38,8 @@ impl RuleCounts {
         }
     }
 
-    /// Returns the rules with their counts. The first ones are always there.
+    /// Returns the rule ids with their counts. The built-in rules come first, and are always
+    /// included.
     pub(super) fn all(&self) -> impl Iterator<Item = (u32, u64)> {
         let built_in = RULES.iter().zip(&self.built_in).map(|(rule, count)| (rule.id, count.load(Relaxed)));
         let slots = self.slots.get().into_iter().flatten();

@@ -1,4 +1,4 @@
-//! Suggests exceptions for harmless requests that look like attacks.
+//! Suggests exceptions for false positives.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -10,7 +10,7 @@ use super::AttackLog;
 /// The maximum number of suggestions. They are sorted by the number of requests that they affect.
 const SUGGESTIONS_MAX: usize = 100;
 
-/// What an exception for a target would let pass.
+/// The matches that an exception for one target would suppress.
 #[derive(Default)]
 struct Matches {
     rules: BTreeSet<u32>,
@@ -44,7 +44,7 @@ impl AttackLog {
     }
 }
 
-/// Makes one target of the same field in all elements of a JSON list: `ARGS:json.items.0.name` becomes
+/// Generalizes a target to all elements of a JSON array: `ARGS:json.items.0.name` becomes
 /// `ARGS:/^json\.items\.\d+\.name$/`.
 fn generalized(target: &str) -> String {
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
