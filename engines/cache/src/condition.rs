@@ -6,7 +6,7 @@ use crate::date;
 
 /// True if the request has a precondition against lost updates, which only the target can evaluate.
 #[must_use]
-pub fn is_for_target(request: &HeaderMap) -> bool {
+pub fn has_write_precondition(request: &HeaderMap) -> bool {
     request.contains_key(header::IF_MATCH) || request.contains_key(header::IF_UNMODIFIED_SINCE)
 }
 
@@ -21,9 +21,9 @@ pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
             members(line.as_bytes()).any(|tag| tag == b"*" || Some(strip_weak_prefix(tag)) == stored)
         });
     }
-    let Some(since_s) = date::of_header(request, &header::IF_MODIFIED_SINCE) else { return false };
-    let changed_s = date::of_header(response, &header::LAST_MODIFIED)
-        .or_else(|| date::of_header(response, &header::DATE));
+    let Some(since_s) = date::from_header(request, &header::IF_MODIFIED_SINCE) else { return false };
+    let changed_s = date::from_header(response, &header::LAST_MODIFIED)
+        .or_else(|| date::from_header(response, &header::DATE));
     changed_s.is_some_and(|changed_s| changed_s <= since_s)
 }
 

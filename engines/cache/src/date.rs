@@ -15,8 +15,8 @@ fn parse(text: &str) -> Option<u64> {
         return None;
     }
     parse_seconds(text).or_else(|| {
-        let text = in_usual_case(text);
-        parse_seconds(&text).or_else(|| with_right_day(&text))
+        let text = normalize_case(text);
+        parse_seconds(&text).or_else(|| parse_ignoring_weekday(&text))
     })
 }
 
@@ -26,7 +26,7 @@ fn parse_seconds(text: &str) -> Option<u64> {
 }
 
 /// Parses a date whose weekday is wrong. The weekday is redundant, so it is ignored.
-fn with_right_day(text: &str) -> Option<u64> {
+fn parse_ignoring_weekday(text: &str) -> Option<u64> {
     let (day, rest) = text.split_at(text.find([',', ' '])?);
     let short = |day: &'static str| &day[..3];
     if DAYS.contains(&day) {
@@ -48,7 +48,7 @@ pub fn format(seconds: u64) -> Option<HeaderValue> {
 }
 
 /// Normalizes the case: capitalized day and month names, and `GMT` in upper case.
-fn in_usual_case(text: &str) -> String {
+fn normalize_case(text: &str) -> String {
     let mut is_inside = false;
     let usual = text.chars().map(|character| {
         let was_inside = std::mem::replace(&mut is_inside, character.is_ascii_alphabetic());
@@ -62,7 +62,7 @@ fn in_usual_case(text: &str) -> String {
 }
 
 /// Returns the date in this header, or `None` if the header is missing, invalid or repeated.
-pub(crate) fn of_header(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
+pub(crate) fn from_header(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     let mut lines = headers.get_all(name).iter();
     let (Some(first), None) = (lines.next(), lines.next()) else { return None };
     parse(first.to_str().ok()?)

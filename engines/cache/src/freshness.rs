@@ -104,7 +104,7 @@ impl Freshness {
 /// took (RFC 9111, section 4.2.3).
 #[must_use]
 pub fn age_s(headers: &HeaderMap, times: Times) -> u32 {
-    let apparent_s = date::of_header(headers, &header::DATE)
+    let apparent_s = date::from_header(headers, &header::DATE)
         .map_or(0, |date_s| (times.received_ms / 1000).saturating_sub(date_s));
     let delay_s = times.received_ms.saturating_sub(times.requested_ms) / 1000;
     // Only the first value counts (RFC 9111, section 5.1).

@@ -190,16 +190,16 @@ impl Rules {
         if let Some(seconds) = said.s_maxage.or(said.max_age) {
             return Some((seconds, Source::Target));
         }
-        let date_s = date::of_header(headers, &header::DATE).unwrap_or(times.received_ms / 1000);
+        let date_s = date::from_header(headers, &header::DATE).unwrap_or(times.received_ms / 1000);
         if !is_cdn && headers.contains_key(header::EXPIRES) {
             // A date that is not valid is in the past (RFC 9111, section 5.3).
-            let expires_s = date::of_header(headers, &header::EXPIRES).unwrap_or(0);
+            let expires_s = date::from_header(headers, &header::EXPIRES).unwrap_or(0);
             let seconds = u32::try_from(expires_s.saturating_sub(date_s)).unwrap_or(u32::MAX);
             return Some((seconds.min(directives::SECONDS_MAX), Source::Expires));
         }
         by_policy.or_else(|| {
             let may_guess = said.public || is_heuristically_cacheable(status);
-            let changed_s = date::of_header(headers, &header::LAST_MODIFIED)?;
+            let changed_s = date::from_header(headers, &header::LAST_MODIFIED)?;
             let seconds = date_s.saturating_sub(changed_s) as f64 * self.heuristic;
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
             let seconds = (seconds as u64).min(HEURISTIC_S_MAX) as u32;

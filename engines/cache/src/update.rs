@@ -10,18 +10,18 @@ const NAMES_MAX: usize = 1_000;
 const NOT_UPDATED: [HeaderName; 3] =
     [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::CONTENT_RANGE];
 /// The client's conditional and range headers, which the cache evaluates itself.
-const OF_CLIENT: [HeaderName; 4] =
+const CONDITIONAL_HEADERS: [HeaderName; 4] =
     [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_RANGE, header::RANGE];
 
 /// True for a conditional or range request.
 #[must_use]
 pub fn has_conditions(request: &HeaderMap) -> bool {
-    OF_CLIENT.iter().any(|name| request.contains_key(name))
+    CONDITIONAL_HEADERS.iter().any(|name| request.contains_key(name))
 }
 
 /// Removes the conditional and range headers, so that the target sends the full response.
 pub fn remove_conditions(request: &mut HeaderMap) {
-    OF_CLIENT.iter().for_each(|name| drop(request.remove(name)));
+    CONDITIONAL_HEADERS.iter().for_each(|name| drop(request.remove(name)));
 }
 
 /// Makes the request conditional, using the validators of the stored response.

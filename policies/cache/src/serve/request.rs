@@ -56,7 +56,7 @@ impl Cache {
         if exchange.body.is_some()
             || exchange.headers.contains_key(header::UPGRADE)
             || overrides_method(exchange)
-            || condition::is_for_target(exchange.headers)
+            || condition::has_write_precondition(exchange.headers)
         {
             return Err(Unstorable::Request);
         }
