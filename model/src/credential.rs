@@ -14,7 +14,7 @@ use crate::{Kind, Violation};
 pub const HIDDEN: &str = "<hidden from viewers>";
 
 /// Substrings that mark a name as a credential.
-const PARTS: [&str; 13] = [
+const CREDENTIAL_SUBSTRINGS: [&str; 13] = [
     "authorization",
     "authentication",
     "apikey",
@@ -30,7 +30,7 @@ const PARTS: [&str; 13] = [
     "token",
 ];
 /// Whole words that mark a name as a credential, as in `x-auth-user`.
-const WORDS: [&str; 10] = ["auth", "cred", "creds", "key", "pass", "pin", "pwd", "sid", "sig", "sign"];
+const CREDENTIAL_WORDS: [&str; 10] = ["auth", "cred", "creds", "key", "pass", "pin", "pwd", "sid", "sig", "sign"];
 
 /// Returns true if a header, cookie or query parameter with this name usually contains a
 /// credential.
@@ -38,20 +38,20 @@ pub fn is_credential(name: &str) -> bool {
     let bytes = name.as_bytes();
     let has_part = |part: &str| bytes.windows(part.len()).any(|at| at.eq_ignore_ascii_case(part.as_bytes()));
     let mut words = name.split(|char: char| !char.is_ascii_alphanumeric());
-    PARTS.into_iter().any(has_part)
-        || words.any(|word| WORDS.into_iter().any(|known| known.eq_ignore_ascii_case(word)))
+    CREDENTIAL_SUBSTRINGS.into_iter().any(has_part)
+        || words.any(|word| CREDENTIAL_WORDS.into_iter().any(|known| known.eq_ignore_ascii_case(word)))
 }
 
 /// Replaces all values in an object that can be credentials by [`HIDDEN`]: values that are sent or
 /// compared, literals in expressions, and parts of URLs.
 pub fn hide(kind: Kind, spec: &mut Value) {
-    each_text(&mut vec![kind.plural()], false, spec, &mut |_, text, shown| *text = shown);
+    for_each_string(&mut vec![kind.plural()], false, spec, &mut |_, text, shown| *text = shown);
 }
 
 /// True if the name or format of a redacted value clearly indicates a credential.
 pub(crate) fn has_evident_credential(kind: Kind, mut spec: Value) -> bool {
     let mut is_found = false;
-    each_text(&mut vec![kind.plural()], false, &mut spec, &mut |path, text, shown| {
+    for_each_string(&mut vec![kind.plural()], false, &mut spec, &mut |path, text, shown| {
         is_found |= *text != shown
             && (path.iter().any(|name| is_credential(name))
                 || is_credential(text)
@@ -63,7 +63,7 @@ pub(crate) fn has_evident_credential(kind: Kind, mut spec: Value) -> bool {
 
 /// Calls `visit` with the path, the value and the redacted value of each string. Paths contain
 /// field names but no list indexes. `is_item` is true for a list element.
-fn each_text<'v>(
+fn for_each_string<'v>(
     path: &mut Vec<&'v str>,
     is_item: bool,
     value: &'v mut Value,
@@ -73,13 +73,13 @@ fn each_text<'v>(
         Value::Object(fields) => {
             for (name, value) in fields {
                 path.push(name);
-                each_text(path, false, value, visit);
+                for_each_string(path, false, value, visit);
                 path.pop();
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| each_text(path, true, item, visit)),
+        Value::Array(items) => items.iter_mut().for_each(|item| for_each_string(path, true, item, visit)),
         Value::String(text) => {
-            let shown = for_viewers(path, is_item, text);
+            let shown = redact(path, is_item, text);
             visit(path, text, shown);
         }
         _ => {}
@@ -88,7 +88,7 @@ fn each_text<'v>(
 
 /// Returns a field's value as viewers see it. The first matching pattern wins, so fields with
 /// user-chosen keys come first.
-fn for_viewers(path: &[&str], is_item: bool, text: &str) -> String {
+fn redact(path: &[&str], is_item: bool, text: &str) -> String {
     let hide_all: fn(&str) -> String = |_| HIDDEN.to_owned();
     let hide: fn(&str) -> String = match path {
         _ if text.is_empty() => str::to_owned,

@@ -62,7 +62,7 @@ impl KeyAlgorithm {
 
     /// How long a retired key is retained, in seconds: until all its tokens or sessions have
     /// expired.
-    pub(crate) fn kept_s(self) -> u64 {
+    pub(crate) fn retention_s(self) -> u64 {
         match self {
             Self::ES256 | Self::RS256 => TOKEN_LIFETIME_S_MAX + 3_600,
             Self::Session => SESSION_IDLE_S_MAX + 3_600,

@@ -53,12 +53,12 @@ pub(crate) const BODY_BYTES_MAX: usize = 24 << 10;
 pub struct Route {
     /// Exact names (`api.example`) or wildcards for one or more leading labels (`*.example`); empty
     /// takes any host.
-    #[serde(default, deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)))]
     pub hosts: Vec<String>,
     /// A request must match at least one match. Without any, the route takes every request of its
     /// hosts.
-    #[serde(default, rename = "match", deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, rename = "match", deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MATCHES_MAX))]
     pub matches: Vec<Match>,
     /// Redirect plain HTTP requests to the same URL over HTTPS, before any policy runs.
@@ -77,7 +77,7 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLog>,
     /// Names of policies. The gateway decides in which order they run.
-    #[serde(default, deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = POLICIES_MAX))]
     pub policies: Vec<Name>,
     /// Changes to the request before it is forwarded.
@@ -93,11 +93,11 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream: Option<Name>,
     /// Forward to these upstreams, divided by weight.
-    #[serde(default, deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = UPSTREAMS_MAX))]
     pub upstreams: Vec<SplitUpstream>,
     /// Also send copies of the requests to these upstreams, and ignore the responses.
-    #[serde(default, deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MIRRORS_MAX))]
     pub mirror: Vec<Mirror>,
     /// Answer with this redirect.
@@ -119,7 +119,7 @@ impl Blank for Labels {
 }
 
 /// Deserializes a list without spare capacity: most have one element, but `Vec` allocates four.
-fn exact<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+fn exact_size_vec<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
     let mut list = Vec::deserialize(from)?;
     list.shrink_to_fit();
     Ok(list)

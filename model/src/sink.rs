@@ -72,12 +72,12 @@ pub enum SinkHeader {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SinkTraces {
     /// The percentage of requests to sample.
-    #[serde(default = "one")]
+    #[serde(default = "percent_default")]
     #[schemars(range(min = 0, max = 100))]
     pub percent: f64,
     /// An expression for other requests to send, without the spans of their targets. It can use the
     /// fields of a log line, such as `status`.
-    #[serde(default = "errors")]
+    #[serde(default = "always_default")]
     pub always: String,
 }
 
@@ -101,10 +101,10 @@ fn default_buffer() -> u64 {
     16 << 20
 }
 
-fn one() -> f64 {
+fn percent_default() -> f64 {
     1.0
 }
 
-fn errors() -> String {
+fn always_default() -> String {
     "status >= 500".to_owned()
 }

@@ -91,7 +91,7 @@ fn segment(text: &str) -> Segment<'_> {
 /// Returns the text with an `x` in place of each expression.
 pub fn without_expressions(text: &str) -> String {
     let mut literal = String::with_capacity(text.len());
-    for (_, char, level) in levels(text) {
+    for (_, char, level) in brace_depths(text) {
         match (char, level) {
             ('{', 1) => literal.push('x'),
             (char, 0) if char != '}' => literal.push(char),
@@ -103,14 +103,14 @@ pub fn without_expressions(text: &str) -> String {
 
 /// Splits a template at the first `?` outside an expression.
 pub fn split_query(text: &str) -> (&str, Option<&str>) {
-    match levels(text).find(|(_, char, level)| (*char, *level) == ('?', 0)) {
+    match brace_depths(text).find(|(_, char, level)| (*char, *level) == ('?', 0)) {
         Some((at, ..)) => (&text[..at], Some(&text[at + 1..])),
         None => (text, None),
     }
 }
 
 /// Yields each character with its offset and brace depth. Skips string literals in expressions.
-fn levels(text: &str) -> impl Iterator<Item = (usize, char, usize)> {
+fn brace_depths(text: &str) -> impl Iterator<Item = (usize, char, usize)> {
     let (mut level, mut quote) = (0_usize, None);
     text.char_indices().filter_map(move |(at, char)| {
         match char {

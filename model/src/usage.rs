@@ -115,7 +115,7 @@ impl QuotaUsage {
 pub struct Usage {
     by_key: OrdMap<u64, Arc<QuotaUsage>>,
     /// The expiry index: the end of each period in seconds since the Unix epoch, and its key.
-    ends: OrdSet<(u64, u64)>,
+    keys_by_expiry: OrdSet<(u64, u64)>,
 }
 
 impl Usage {
@@ -124,7 +124,7 @@ impl Usage {
     /// all nodes agree.
     pub fn apply(&mut self, report: &[QuotaUsage], at_ms: u64) -> Vec<u64> {
         let mut changed = Vec::new();
-        while let Some((ends_at_s, key)) = self.ends.get_min().copied()
+        while let Some((ends_at_s, key)) = self.keys_by_expiry.get_min().copied()
             && ends_at_s.saturating_add(RETENTION_S) < at_ms / 1_000
         {
             self.remove(key);
@@ -161,7 +161,7 @@ impl Usage {
 
     /// Deletes the usage of one completed period to make room. Returns false if there is none.
     fn delete_completed_period(&mut self, at_ms: u64, changed: &mut Vec<u64>) -> bool {
-        let first = self.ends.get_min().copied().filter(|(ends_at_s, _)| *ends_at_s < at_ms / 1_000);
+        let first = self.keys_by_expiry.get_min().copied().filter(|(ends_at_s, _)| *ends_at_s < at_ms / 1_000);
         let Some((_, key)) = first else { return false };
         self.remove(key);
         changed.push(key);
@@ -171,13 +171,13 @@ impl Usage {
     /// Replaces the usage of a key.
     pub fn insert(&mut self, used: QuotaUsage) {
         self.remove(used.key);
-        self.ends.insert((used.ends_at_s, used.key));
+        self.keys_by_expiry.insert((used.ends_at_s, used.key));
         self.by_key.insert(used.key, Arc::new(used));
     }
 
     fn remove(&mut self, key: u64) {
         if let Some(used) = self.by_key.remove(&key) {
-            self.ends.remove(&(used.ends_at_s, key));
+            self.keys_by_expiry.remove(&(used.ends_at_s, key));
         }
     }
 

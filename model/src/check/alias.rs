@@ -24,7 +24,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             _ => after.groups.contains_key(text),
         };
         violations.set_object(*kind, name);
-        if let Some(holder) = other_holder(known, name.as_str(), name) {
+        if let Some(holder) = find_other_holder(known, name.as_str(), name) {
             violations.add("", format!("the name is an alias of the {kind} {holder}"));
         }
         if aliases.len() > ALIASES_MAX {
@@ -37,7 +37,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
                     "must have 1 to {ALIAS_BYTES_MAX} bytes, and no line breaks or control characters"
                 );
                 violations.add(location, message);
-            } else if let Some(holder) = other_holder(known, alias, name) {
+            } else if let Some(holder) = find_other_holder(known, alias, name) {
                 violations.add(location, format!("{alias:?} is an alias of the {kind} {holder} already"));
             } else if is_name(alias) {
                 violations.add(location, format!("{alias:?} is the name of a {kind}"));
@@ -47,6 +47,6 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
 }
 
 /// Returns the other object that has this alias.
-fn other_holder<'k>(known: &'k Aliases, alias: &str, name: &Name) -> Option<&'k Name> {
+fn find_other_holder<'k>(known: &'k Aliases, alias: &str, name: &Name) -> Option<&'k Name> {
     known.holders(alias).iter().find(|holder| *holder != name)
 }

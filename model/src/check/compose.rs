@@ -20,9 +20,9 @@ const VALUES_MAX: usize = 64;
 /// The maximum number of requests that one request of a client can cause.
 const REQUESTS_MAX: u32 = 1_000;
 /// Reserved names: expression variables, and words that have a special meaning in logs.
-const TAKEN: [&str; 7] = ["body", "caller", "now", "request", "respond", "response", "steps"];
+const RESERVED_NAMES: [&str; 7] = ["body", "caller", "now", "request", "respond", "response", "steps"];
 /// Reserved words of CEL (section "Syntax").
-const RESERVED: [&str; 21] = [
+const CEL_KEYWORDS: [&str; 21] = [
     "as",
     "break",
     "const",
@@ -71,7 +71,7 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
             }
         }
         if !step.is_safe()
-            && let Some(at) = route.matches_or_any().position(takes_get)
+            && let Some(at) = route.matches_or_any().position(accepts_get)
         {
             let of = if route.matches.is_empty() { "the route".to_owned() } else { format!("match[{at}]") };
             violations.add(
@@ -106,7 +106,7 @@ fn requests_max(step: &Step) -> u32 {
 }
 
 /// True if the match accepts the safe methods GET or HEAD (RFC 9110, section 9.2.1).
-fn takes_get(matching: &Match) -> bool {
+fn accepts_get(matching: &Match) -> bool {
     matching.methods.is_empty() || matching.methods.iter().any(|method| matches!(&method[..], "GET" | "HEAD"))
 }
 
@@ -144,7 +144,7 @@ fn check_name(name: &str, taken: &BTreeMap<&str, String>) -> Result<(), String> 
             meant.trim_start_matches(|c: char| !c.is_ascii_alphabetic()).chars().take(64).collect::<String>()
         ));
     }
-    if TAKEN.contains(&name) || RESERVED.contains(&name) {
+    if RESERVED_NAMES.contains(&name) || CEL_KEYWORDS.contains(&name) {
         return Err(format!("{name:?} has another meaning in expressions: use another name, as {name}_1"));
     }
     match taken.get(name) {

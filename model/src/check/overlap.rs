@@ -10,7 +10,7 @@ use crate::{
 };
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
-    let put = put(change, Kind::Route);
+    let put = put_names(change, Kind::Route);
     for name in &put {
         let Some(entry) = after.routes.get(*name) else { continue };
         violations.set_object(Kind::Route, name);
@@ -23,7 +23,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             }
         }
     }
-    let put = self::put(change, Kind::TcpRoute);
+    let put = put_names(change, Kind::TcpRoute);
     for name in &put {
         let Some(entry) = after.tcp_routes.get(*name) else { continue };
         violations.set_object(Kind::TcpRoute, name);
@@ -39,7 +39,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
 }
 
 /// Returns the names of the objects of this kind that the change creates or updates.
-fn put(change: &Change, wanted: Kind) -> HashSet<&Name> {
+fn put_names(change: &Change, wanted: Kind) -> HashSet<&Name> {
     let ops = change.ops.iter().filter_map(|op| match op {
         Op::Put { kind, name, .. } if *kind == wanted => Some(name),
         _ => None,

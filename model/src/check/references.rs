@@ -91,7 +91,7 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
 }
 
 /// Calls `each` with the references of all objects of a kind, or of the object with this name.
-fn each_reference(
+fn for_each_reference(
     config: &Config,
     kind: Kind,
     name: Option<&Name>,
@@ -140,14 +140,14 @@ pub(crate) fn references_of(
 ) -> Vec<(Kind, Name)> {
     let mut targets = Vec::new();
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
-    each_reference(config, kind, Some(name), &of_policy, |_, references| {
+    for_each_reference(config, kind, Some(name), &of_policy, |_, references| {
         targets.extend(references.into_iter().map(|target| (target.kind, target.name)));
     });
     targets
 }
 
 /// Formats the error for a missing object, with a hint on how to create it if needed.
-fn missing(kind: Kind, name: &Name) -> String {
+fn missing_object_message(kind: Kind, name: &Name) -> String {
     match kind {
         Kind::Secret => format!("there is no secret {name}: store it with `gwctl secret set {name}`"),
         Kind::Schema => format!("there is no schema {name}: store it with `gwctl schema set {name} -f FILE`"),
@@ -176,11 +176,11 @@ pub(super) fn check(
     deleted.retain(|(kind, name)| after.get(*kind, name).is_none());
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
     for (kind, name) in &put {
-        each_reference(after, *kind, Some(name), &of_policy, |name, references| {
+        for_each_reference(after, *kind, Some(name), &of_policy, |name, references| {
             for Reference { field, kind: of, name: target } in references {
                 if after.get(of, &target).is_none() {
                     violations.set_object(*kind, name);
-                    violations.add(field, missing(of, &target));
+                    violations.add(field, missing_object_message(of, &target));
                 }
             }
         });
@@ -190,7 +190,7 @@ pub(super) fn check(
     let referring: BTreeSet<Kind> =
         deleted.iter().flat_map(|(kind, _)| referring_kinds(*kind)).copied().collect();
     for kind in referring {
-        each_reference(after, kind, None, &of_policy, |name, references| {
+        for_each_reference(after, kind, None, &of_policy, |name, references| {
             if put.contains(&(kind, name)) {
                 return;
             }

@@ -119,7 +119,7 @@ fn check_values(
             if !seen.insert(name.to_ascii_lowercase()) {
                 violations.add(&location, "occurs twice, with different upper and lower case");
             }
-            if *value != ValueMatch::Present(false) && text::is_for_one_connection(name) {
+            if *value != ValueMatch::Present(false) && text::is_hop_by_hop(name) {
                 violations.add(
                     &location,
                     "fits no request: the gateway removes this header before it looks for a route",

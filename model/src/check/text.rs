@@ -112,7 +112,7 @@ pub(super) fn check_header_is_changeable(text: &str) -> Result<(), String> {
 }
 
 /// True for a hop-by-hop header (RFC 9110, section 7.6.1), which routes and targets never see.
-pub(super) fn is_for_one_connection(name: &str) -> bool {
+pub(super) fn is_hop_by_hop(name: &str) -> bool {
     const REMOVED: [&str; 8] = [
         "connection",
         "expect",

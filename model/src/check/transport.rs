@@ -10,7 +10,7 @@ use crate::{
 
 const STREAM_WINDOW: RangeInclusive<u64> = 16 << 10..=16 << 20;
 /// The maximum total size of the flow-control windows on one HTTP/2 connection.
-const WINDOWS_MAX: u64 = 1 << 30;
+const CONNECTION_WINDOW_MAX: u64 = 1 << 30;
 const FRAME: RangeInclusive<u64> = 16 << 10..=1 << 20;
 const PING: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3_600);
 
@@ -96,8 +96,8 @@ fn check_http2(http2: &Http2, upstream: &Upstream, violations: &mut Violations) 
                 .add(format!("http2.{location}"), format!("is {bytes}, but must be from {least} to {most}"));
         }
     }
-    if http2.stream_window.saturating_mul(u64::from(http2.streams_max)) > WINDOWS_MAX {
-        let most = crate::size::format(WINDOWS_MAX);
+    if http2.stream_window.saturating_mul(u64::from(http2.streams_max)) > CONNECTION_WINDOW_MAX {
+        let most = crate::size::format(CONNECTION_WINDOW_MAX);
         violations.add("http2.stream_window", format!("multiplied by streams_max, must be at most {most}"));
     }
     if !http2.ping_interval.is_zero() && !PING.contains(&http2.ping_interval) {

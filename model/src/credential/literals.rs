@@ -70,8 +70,8 @@ pub fn hide_in_template(text: &str) -> String {
 pub fn hide_in_path(text: &str) -> String {
     let hide_values = |query: &str| {
         let pairs = query.split('&').map(|pair| match pair.split_once('=') {
-            Some((name, "")) => format!("{}=", hide_words(name)),
-            Some((name, _)) => format!("{}={HIDDEN}", hide_words(name)),
+            Some((name, "")) => format!("{}=", hide_token_like_words(name)),
+            Some((name, _)) => format!("{}={HIDDEN}", hide_token_like_words(name)),
             None if pair.is_empty() => String::new(),
             None => HIDDEN.to_owned(),
         });
@@ -82,9 +82,9 @@ pub fn hide_in_path(text: &str) -> String {
         _ if is_in_query => hide_values(part),
         Some((path, query)) => {
             is_in_query = true;
-            format!("{}?{}", hide_words(path), hide_values(query))
+            format!("{}?{}", hide_token_like_words(path), hide_values(query))
         }
-        None => hide_words(part),
+        None => hide_token_like_words(part),
     })
 }
 
@@ -99,12 +99,12 @@ pub fn hide_in_urls(text: &str) -> String {
 
 /// Like `hide_in_urls`, but also hides long words with digits in the path. For outgoing requests.
 pub(super) fn hide_in_request_url(url: &str) -> String {
-    let hide = |parts: &Captures<'_>| format!("{}{}", &parts[1], hide_words(&parts[2]));
+    let hide = |parts: &Captures<'_>| format!("{}{}", &parts[1], hide_token_like_words(&parts[2]));
     AUTHORITY_AND_PATH.replace(&hide_in_urls(url), hide).into_owned()
 }
 
 /// Hides long words with digits.
-fn hide_words(text: &str) -> String {
+fn hide_token_like_words(text: &str) -> String {
     let hide = |word: &Captures<'_>| match word[0].contains(|char: char| char.is_ascii_digit()) {
         true => HIDDEN.to_owned(),
         false => word[0].to_owned(),

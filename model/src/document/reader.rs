@@ -200,7 +200,7 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
             Value::Object(map) => {
                 visitor.visit_map(Entries { rest: map.iter(), next: None, whole: self, fields })
             }
-            _ => Err(ReadError::not_fields(self.unexpected(), &visitor, fields)),
+            _ => Err(ReadError::expected_map(self.unexpected(), &visitor, fields)),
         }
     }
 
@@ -219,7 +219,7 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
                     map.iter().next().map_or(("", None), |(word, value)| (word, Some(value)));
                 visitor.visit_enum(Variant { word, content, whole: self })
             }
-            _ => Err(ReadError::not_a_known_word(self.unexpected(), &visitor, variants)),
+            _ => Err(ReadError::expected_variant(self.unexpected(), &visitor, variants)),
         }
     }
 

@@ -31,7 +31,7 @@ pub(super) fn tidy_response(schema: &mut Schema) {
 fn shorten(fields: &mut Fields) {
     merge_variants(fields);
     if let Some(Value::String(text)) = fields.get_mut("description") {
-        *text = unwrap(text);
+        *text = unwrap_paragraphs(text);
     }
     // Formats such as `uint32` are not part of JSON Schema.
     fields.remove("format");
@@ -71,7 +71,7 @@ fn merge_variants(fields: &mut Fields) {
     let Some(Value::Array(variants)) = fields.get("oneOf") else { return };
     let (mut words, mut descriptions, mut contents) = (Vec::new(), Vec::new(), Fields::new());
     for variant in variants {
-        let description = variant.get("description").and_then(Value::as_str).map(unwrap);
+        let description = variant.get("description").and_then(Value::as_str).map(unwrap_paragraphs);
         if let Some(word) = variant.get("const") {
             words.push(word.clone());
             descriptions.push(description.unwrap_or_default());
@@ -105,7 +105,7 @@ fn merge_variants(fields: &mut Fields) {
 }
 
 /// Joins the lines of each paragraph of a doc comment. Items of lists keep their lines.
-fn unwrap(text: &str) -> String {
+fn unwrap_paragraphs(text: &str) -> String {
     let mut unwrapped = String::with_capacity(text.len());
     for line in text.lines() {
         let is_item = line.starts_with("- ")

@@ -25,7 +25,7 @@ impl ReadError<'_> {
     }
 
     /// The value is not a map with these fields.
-    pub(super) fn not_fields(found: Unexpected<'_>, expected: &dyn Expected, fields: &[&str]) -> Self {
+    pub(super) fn expected_map(found: Unexpected<'_>, expected: &dyn Expected, fields: &[&str]) -> Self {
         let known = || format!("a map with the fields {}", list(fields));
         Self::new(type_error(found, &describe(expected).unwrap_or_else(known)))
     }
@@ -36,7 +36,7 @@ impl ReadError<'_> {
     }
 
     /// The value is not a known enum variant.
-    pub(super) fn not_a_known_word(found: Unexpected<'_>, expected: &dyn Expected, words: &[&str]) -> Self {
+    pub(super) fn expected_variant(found: Unexpected<'_>, expected: &dyn Expected, words: &[&str]) -> Self {
         let known = || format!("one of {}", list(words));
         Self::new(type_error(found, &describe(expected).unwrap_or_else(known)))
     }
