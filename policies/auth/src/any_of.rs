@@ -164,7 +164,7 @@ impl Policy for AnyOf {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let Some(member) = self.decider(exchange).or_else(|| self.login(exchange)) else {
+        let Some(member) = self.select_member(exchange).or_else(|| self.login(exchange)) else {
             return self.decide_without_credential(exchange);
         };
         // Strip the headers and credentials that this member does not verify.
@@ -182,7 +182,7 @@ impl Policy for AnyOf {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
-        let Some(member) = self.decider(exchange).or_else(|| self.login(exchange)) else {
+        let Some(member) = self.select_member(exchange).or_else(|| self.login(exchange)) else {
             let sources = list(self.members.iter().flat_map(|member| &member.sources), "or");
             return Some(format!("the request has no credential in {sources}"));
         };
@@ -196,7 +196,7 @@ impl Policy for AnyOf {
 
 impl AnyOf {
     /// Returns the first member that matches a credential in the request.
-    fn decider(&self, exchange: &Exchange<'_>) -> Option<&Member> {
+    fn select_member(&self, exchange: &Exchange<'_>) -> Option<&Member> {
         let mut first: Option<usize> = None;
         for (at, member) in self.members.iter().enumerate() {
             if first.is_some_and(|first| first <= at) {

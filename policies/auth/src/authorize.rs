@@ -194,7 +194,7 @@ impl RuleSpec {
 /// How a rule treats an undecidable condition: an expression that fails or holds for only some
 /// interpretations of the request, or an unknown client address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Doubt {
+enum IfUndecidable {
     Matches,
     Differs,
 }
@@ -217,7 +217,7 @@ impl Rule {
 
     /// Returns the method to match against this rule. A HEAD request is also checked as GET, unless
     /// the rule mentions HEAD explicitly.
-    fn seen_method<'m>(&self, exchange: &Exchange<'_>, method: &'m str) -> &'m str {
+    fn effective_method<'m>(&self, exchange: &Exchange<'_>, method: &'m str) -> &'m str {
         let names_head = || {
             self.methods.as_ref().is_some_and(|methods| methods.contains(&Method::HEAD))
                 || self.when.as_ref().is_some_and(|when| when.text().contains("HEAD"))
@@ -226,9 +226,9 @@ impl Rule {
     }
 
     /// Returns the first field except `scopes` that the request does not match with this method.
-    fn mismatch(&self, exchange: &Exchange<'_>, method: &str, doubt: Doubt) -> Option<Mismatch> {
-        let method = self.seen_method(exchange, method);
-        let in_doubt = doubt == Doubt::Matches;
+    fn mismatch(&self, exchange: &Exchange<'_>, method: &str, doubt: IfUndecidable) -> Option<Mismatch> {
+        let method = self.effective_method(exchange, method);
+        let in_doubt = doubt == IfUndecidable::Matches;
         let consumer = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref());
         if self.methods.as_ref().is_some_and(|methods| !methods.iter().any(|one| one.as_str() == method)) {
             return Some(Mismatch::Methods);
@@ -259,7 +259,7 @@ impl Rule {
 
     /// True if this `deny` rule matches the request.
     fn denies(&self, exchange: &Exchange<'_>, method: &str) -> bool {
-        self.matches_scopes(exchange) && self.mismatch(exchange, method, Doubt::Matches).is_none()
+        self.matches_scopes(exchange) && self.mismatch(exchange, method, IfUndecidable::Matches).is_none()
     }
 
     /// True if the caller's token has all scopes of the rule.
@@ -276,7 +276,7 @@ impl Policy for Authorize {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        match self.find_for_methods(exchange, |method| self.objection(exchange, method)) {
+        match self.find_for_methods(exchange, |method| self.find_refusal_reason(exchange, method)) {
             Ok(None) => {
                 self.stats.admit();
                 Ok(Verdict::Pass)
@@ -291,7 +291,7 @@ impl Policy for Authorize {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
-        Some(self.deciding_rule(exchange))
+        Some(self.explain_decision(exchange))
     }
 }
 
@@ -319,7 +319,7 @@ impl Authorize {
     }
 
     /// Returns why the rules refuse the request with this method, and the scopes that it lacks.
-    fn objection(&self, exchange: &Exchange<'_>, method: &str) -> Option<(Reason, &[Box<str>])> {
+    fn find_refusal_reason(&self, exchange: &Exchange<'_>, method: &str) -> Option<(Reason, &[Box<str>])> {
         if self.deny.iter().any(|rule| rule.denies(exchange, method)) {
             return Some((Reason::RuleDenied, &[][..]));
         }
@@ -327,7 +327,7 @@ impl Authorize {
         let mut missing: Option<&[Box<str>]> = None;
         for rule in self.allow.as_ref()? {
             let has_scopes = rule.matches_scopes(exchange);
-            if (has_scopes || missing.is_none()) && rule.mismatch(exchange, method, Doubt::Differs).is_none()
+            if (has_scopes || missing.is_none()) && rule.mismatch(exchange, method, IfUndecidable::Differs).is_none()
             {
                 if has_scopes {
                     return None;

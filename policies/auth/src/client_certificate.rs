@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 /// The maximum number of entries in a list.
-const TEXTS_MAX: usize = 1_000;
+const ENTRIES_MAX: usize = 1_000;
 
 /// Accepts only clients with a certificate that was verified in the TLS handshake.
 #[derive(Deserialize, JsonSchema)]
@@ -37,16 +37,16 @@ pub(crate) struct Spec {
 struct Allow {
     /// Subjects of certificates, as `CN=api,O=Acme` (RFC 4514).
     #[serde(default)]
-    #[schemars(length(max = TEXTS_MAX))]
+    #[schemars(length(max = ENTRIES_MAX))]
     subjects: BTreeSet<String>,
     /// Alternative names of certificates, as `dns:a.example`, `uri:spiffe://a/b` or `email:a@b`. In
     /// `dns:*.example`, `*` stands for one label; in `uri:spiffe://a/*`, for any text.
     #[serde(default)]
-    #[schemars(length(max = TEXTS_MAX), inner(pattern("^(dns|uri|email):.")))]
+    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^(dns|uri|email):.")))]
     names: BTreeSet<String>,
     /// SHA-256 fingerprints of certificates, as 64 hexadecimal digits.
     #[serde(default)]
-    #[schemars(length(max = TEXTS_MAX), inner(pattern("^[0-9A-Fa-f]{64}$")))]
+    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^[0-9A-Fa-f]{64}$")))]
     fingerprints: BTreeSet<String>,
 }
 
@@ -122,8 +122,8 @@ fn check(name: &Name, allow: &Allow, violations: &mut Violations) {
         violations
             .add(path.clone(), "would refuse every request: name subjects, names or fingerprints".to_owned());
     }
-    for (field, list) in lists.into_iter().filter(|(_, list)| list.len() > TEXTS_MAX) {
-        let message = format!("has {} entries; at most {TEXTS_MAX} are allowed", list.len());
+    for (field, list) in lists.into_iter().filter(|(_, list)| list.len() > ENTRIES_MAX) {
+        let message = format!("has {} entries; at most {ENTRIES_MAX} are allowed", list.len());
         violations.add(format!("{path}.{field}"), message);
     }
     for text in &allow.names {

@@ -34,9 +34,9 @@ use crate::identity::{self, ClaimedIdentity, Identity, WithShared};
 
 /// The maximum size of an unwanted response body that is drained, so that the connection to the
 /// service can be reused.
-const UNWANTED_BYTES_MAX: usize = 64 * 1024;
+const DRAIN_BYTES_MAX: usize = 64 * 1024;
 /// The timeout for draining such a body.
-const UNWANTED_TIME_MAX: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 struct ForwardAuth {
@@ -66,7 +66,7 @@ struct Service {
 
 /// The service's response data for an allowed request.
 #[derive(Debug)]
-struct Acceptance {
+struct Approval {
     taken: Vec<(HeaderName, HeaderValue)>,
     identity: ClaimedIdentity,
 }
@@ -122,7 +122,7 @@ impl Policy for ForwardAuthPolicy {
             }
         }
         Ok(Verdict::wait(async move {
-            let answered = tokio::time::timeout(policy.service.timeout, ask_in_turn(calls)).await;
+            let answered = tokio::time::timeout(policy.service.timeout, call_sequentially(calls)).await;
             let outcome = answered.unwrap_or(Err(Reason::ResponseTimeout));
             move |exchange: &mut Exchange<'_>| policy.decide(exchange, outcome, digest)
         }))
@@ -135,7 +135,7 @@ impl Policy for ForwardAuthPolicy {
 
 /// Runs the calls in order and returns the first outcome that is not an approval. If all are
 /// approved, returns the first response, without its body.
-async fn ask_in_turn(calls: Vec<impl Future<Output = Outcome>>) -> Outcome {
+async fn call_sequentially(calls: Vec<impl Future<Output = Outcome>>) -> Outcome {
     let mut first = None;
     for call in calls {
         let mut response = call.await?;
@@ -153,7 +153,7 @@ fn discard(body: ResponseBody) {
     if !body.is_end_stream() {
         task::spawn(Operation::Background, async move {
             // A long or slow body closes the connection instead.
-            let _ = tokio::time::timeout(UNWANTED_TIME_MAX, Limited::new(body, UNWANTED_BYTES_MAX).collect())
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect())
                 .await;
         });
     }
@@ -169,19 +169,19 @@ impl ForwardAuth {
     ) -> Result<Verdict, Refusal> {
         match outcome {
             Ok(response) if response.status().is_success() => {
-                let acceptance = Arc::new(self.read(&response));
+                let approval = Arc::new(self.read(&response));
                 let of_client = response.headers().iter();
                 let of_client = of_client.filter(|(name, _)| self.service.client_headers.contains(name));
                 let added: Vec<_> = of_client.map(|(name, value)| (name.clone(), value.clone())).collect();
                 if !added.is_empty() {
                     exchange.hooks.on_response(AddHeaders(added));
                 } else if let (Some(decisions), Some(digest)) = (&self.decisions, digest) {
-                    decisions.insert(digest, acceptance.clone());
+                    decisions.insert(digest, approval.clone());
                 }
-                self.accept(exchange, &acceptance)
+                self.accept(exchange, &approval)
             }
-            Ok(mut response) if is_answer(response.status()) => {
-                if self.identity.lets_pass(exchange, Reason::RuleDenied) {
+            Ok(mut response) if is_denial(response.status()) => {
+                if self.identity.record_refusal(exchange, Reason::RuleDenied) {
                     exchange.remove_headers(&self.service.take);
                     return Ok(Verdict::Pass);
                 }
@@ -196,25 +196,25 @@ impl ForwardAuth {
     }
 
     /// Extracts the caller's data from the service's response.
-    fn read(&self, response: &Response<ResponseBody>) -> Acceptance {
+    fn read(&self, response: &Response<ResponseBody>) -> Approval {
         let headers = response.headers();
         let values = |name: &HeaderName| {
             headers.get_all(name).iter().map(|value| (name.clone(), value.clone())).collect::<Vec<_>>()
         };
         let claims = self.service.take.iter();
         let claims = claims.filter_map(|name| Some((name.as_str(), facts::header(headers, name.as_str())?)));
-        Acceptance {
+        Approval {
             taken: self.service.take.iter().flat_map(values).collect(),
             identity: self.identity.read(Value::object(claims), ""),
         }
     }
 
-    fn accept(&self, exchange: &mut Exchange<'_>, acceptance: &Acceptance) -> Result<Verdict, Refusal> {
+    fn accept(&self, exchange: &mut Exchange<'_>, approval: &Approval) -> Result<Verdict, Refusal> {
         exchange.remove_headers(&self.service.take);
-        for (name, value) in &acceptance.taken {
+        for (name, value) in &approval.taken {
             exchange.headers.append_line(name.clone(), value.clone());
         }
-        match self.identity.accept(exchange, &acceptance.identity, &[]) {
+        match self.identity.accept(exchange, &approval.identity, &[]) {
             Ok(()) => Ok(Verdict::Pass),
             Err(reason) => self.refuse(exchange, identity::denied(reason)),
         }
@@ -228,7 +228,7 @@ impl ForwardAuth {
 }
 
 /// True if the status is a deliberate denial, such as a redirect to a login page.
-fn is_answer(status: StatusCode) -> bool {
+fn is_denial(status: StatusCode) -> bool {
     status.is_redirection() || status.is_client_error()
 }
 

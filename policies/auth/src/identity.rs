@@ -147,7 +147,7 @@ impl Identity {
 
     /// Refuses a request. In shadow mode, the request passes without a caller.
     pub(super) fn refuse(&self, exchange: &mut Exchange<'_>, refusal: Refusal) -> Result<Verdict, Refusal> {
-        match self.lets_pass(exchange, refusal.reason) {
+        match self.record_refusal(exchange, refusal.reason) {
             true => Ok(Verdict::Pass),
             false => Err(refusal),
         }
@@ -155,7 +155,7 @@ impl Identity {
 
     /// Counts a refusal. Returns `true` if the request passes nevertheless, without a caller, because the
     /// policy is in shadow mode.
-    pub(super) fn lets_pass(&self, exchange: &mut Exchange<'_>, reason: Reason) -> bool {
+    pub(super) fn record_refusal(&self, exchange: &mut Exchange<'_>, reason: Reason) -> bool {
         self.stats.count_reason(reason);
         if self.is_shadow {
             tracing::debug!(policy = %self.name, reason = reason.as_str(), "the policy would refuse a request");

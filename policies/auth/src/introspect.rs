@@ -26,7 +26,7 @@ use policy::{
 };
 
 use self::{
-    answers::{Answer, Answers, Known},
+    answers::{Answer, Answers, CacheLookup},
     spec::Spec,
 };
 use crate::{
@@ -95,7 +95,7 @@ impl Policy for IntrospectPolicy {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         match self.0.identity.check_request(exchange, &self.0.sources) {
-            Ok(()) if self.0.lacks_url(exchange) => {
+            Ok(()) if self.0.needs_discovery(exchange) => {
                 let policy = self.0.clone();
                 let fetching =
                     policy.provider.fetch_endpoints(exchange.client.single(), &policy.providers.waiting);
@@ -137,7 +137,7 @@ impl Authenticator for Introspect {
             // JWTs from the same issuer can be introspected too.
             Some(issuer) if issuer == *self.issuer => Fit::Related,
             Some(_) => Fit::Foreign,
-            None if token::is_similar(&token) => Fit::Related,
+            None if token::looks_like_jwt(&token) => Fit::Related,
             None => Fit::Good,
         }
     }
@@ -153,7 +153,7 @@ impl Authenticator for Introspect {
 
 impl Introspect {
     /// True if the request has a token, but the introspection endpoint is not discovered yet.
-    fn lacks_url(&self, exchange: &Exchange<'_>) -> bool {
+    fn needs_discovery(&self, exchange: &Exchange<'_>) -> bool {
         self.url.is_none()
             && self.provider.endpoints().is_none()
             && credential_source::find(&self.sources, exchange).is_ok()
@@ -167,9 +167,9 @@ impl Introspect {
         };
         let key = token::digest(&token);
         let last = match self.answers.get(&key) {
-            Known::Fresh(answer) => return self.finish(exchange, &answer),
-            Known::Stale(answer) => Some(answer),
-            Known::Nothing => None,
+            CacheLookup::Fresh(answer) => return self.finish(exchange, &answer),
+            CacheLookup::Stale(answer) => Some(answer),
+            CacheLookup::Nothing => None,
         };
         // Some providers introspect a refresh token like an access token; only its own claims
         // differ.
@@ -325,7 +325,7 @@ impl Introspect {
             }
             _ => {
                 let known = self.answers.get(&token::digest(&token));
-                let (Known::Fresh(answer) | Known::Stale(answer)) = known else { return None };
+                let (CacheLookup::Fresh(answer) | CacheLookup::Stale(answer)) = known else { return None };
                 let Answer::Accepted { identity, expires_s, .. } = &*answer else { return None };
                 if reason != Reason::TokenExpired {
                     return self.identity.explain(exchange, identity, reason);

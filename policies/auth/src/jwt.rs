@@ -154,7 +154,7 @@ impl Authenticator for Jwt {
             Ok(_) => Fit::Related,
             // Claim malformed JWTs, or a tampered token could fall through to a more lenient
             // policy.
-            Err(_) if token::is_similar(&text) => Fit::Good,
+            Err(_) if token::looks_like_jwt(&text) => Fit::Good,
             Err(_) => Fit::Foreign,
         }
     }
@@ -188,12 +188,12 @@ impl Jwt {
             (Problem::UnknownKey(seen), Keys::Provider(provider)) => {
                 // The token may use a new key that isn't fetched yet, so don't make the client
                 // discard it.
-                let is_newer = self.is_newer(exchange, provider);
+                let is_newer = self.is_newer_than_keys(exchange, provider);
                 let too_soon = if is_newer { Reason::KeysUnavailable } else { Reason::TokenKeyUnknown };
                 (provider, seen, too_soon, Reason::KeysUnavailable)
             }
             (Problem::WrongSignature(seen), Keys::Provider(provider))
-                if self.is_newer(exchange, provider) =>
+                if self.is_newer_than_keys(exchange, provider) =>
             {
                 (provider, Some(seen), Reason::TokenSignature, Reason::TokenSignature)
             }
@@ -219,7 +219,7 @@ impl Jwt {
     }
 
     /// True if the request's token claims to have been issued after the last key fetch.
-    fn is_newer(&self, exchange: &Exchange<'_>, provider: &Provider) -> bool {
+    fn is_newer_than_keys(&self, exchange: &Exchange<'_>, provider: &Provider) -> bool {
         let text = credential_source::find(&self.rules.sources, exchange).ok();
         let claims = text.and_then(|text| Token::read(&text).and_then(|mut token| token.claims()).ok());
         let issued_s = claims.and_then(|claims| claims.time("iat").ok().flatten());

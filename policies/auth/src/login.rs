@@ -152,7 +152,7 @@ impl PolicyType for LoginPolicy {
 
     fn connect(state: &StateMap, cluster: &Arc<dyn Cluster>, control: &mut ControlPlane) {
         let Some(providers) = state.get::<Providers>() else { return };
-        control.tasks.push(Box::pin(logouts::keep(cluster.clone(), providers.receive_logouts())));
+        control.tasks.push(Box::pin(logouts::store_until_shutdown(cluster.clone(), providers.receive_logouts())));
         refresh_owner::connect(&providers, cluster.clone(), control);
     }
 
@@ -243,7 +243,7 @@ impl Authenticator for Login {
     }
 
     fn asks_to_log_in(&self, exchange: &Exchange<'_>) -> bool {
-        site::opens_page(exchange)
+        site::is_navigation(exchange)
     }
 }
 
@@ -327,7 +327,7 @@ impl Login {
         exchange: &mut Exchange<'_>,
         problem: SessionProblem,
     ) -> Result<Verdict, Refusal> {
-        if !self.identity.is_shadow() && site::opens_page(exchange) {
+        if !self.identity.is_shadow() && site::is_navigation(exchange) {
             self.identity.stats().refuse();
             self.identity.stats().count_reason(Reason::SessionMissing);
             return self.ask_to_log_in(exchange, problem);

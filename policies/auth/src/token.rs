@@ -36,7 +36,7 @@ pub(crate) struct Token<'t> {
 
 /// The JOSE header of a token (RFC 7515, section 4.1).
 #[derive(Deserialize)]
-struct Head {
+struct JoseHeader {
     alg: String,
     kid: Option<String>,
     typ: Option<String>,
@@ -88,7 +88,7 @@ impl<'t> Token<'t> {
         let (message, signature) = text.rsplit_once('.').ok_or(malformed)?;
         let (head, claims) = message.split_once('.').ok_or(malformed)?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
-        let head: Head = serde_json::from_slice(&decode(head)?).map_err(|_| malformed)?;
+        let head: JoseHeader = serde_json::from_slice(&decode(head)?).map_err(|_| malformed)?;
         let algorithm = parse_algorithm(&head.alg).ok_or(Reason::TokenUnsupported)?;
         // Keys in the token itself prove nothing, and unknown extensions must not be ignored (RFC
         // 8725, section 3.10; RFC 7515, section 4.1.11).
@@ -191,7 +191,7 @@ pub(crate) fn issuer(text: &str) -> Option<String> {
 }
 
 /// True if a string looks like a JWT, even a malformed one: it starts with a base64 JSON object.
-pub(crate) fn is_similar(text: &str) -> bool {
+pub(crate) fn looks_like_jwt(text: &str) -> bool {
     text.starts_with("eyJ") && text.contains('.')
 }
 

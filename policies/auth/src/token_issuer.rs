@@ -23,7 +23,7 @@ use serde_json::json;
 
 use self::{
     keys::SigningKey,
-    spec::{AllTerms, Spec, Terms},
+    spec::{IssuerTerms, Spec, Terms},
 };
 
 /// The maximum size of a token request, in bytes.
@@ -34,7 +34,7 @@ pub(crate) struct TokenIssuer {
     name: Name,
     issuer: Box<str>,
     audience: Box<[Box<str>]>,
-    terms: AllTerms,
+    terms: IssuerTerms,
     /// All signing keys, in the order in which they are used.
     keys: Vec<Arc<SigningKey>>,
 }
@@ -49,7 +49,7 @@ impl PolicyType for TokenIssuer {
 
     fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let terms = spec.compile(name, context.config)?;
-        let keys = context.config.map(|config| keys::of_policy(config, name)).unwrap_or_default();
+        let keys = context.config.map(|config| keys::signing_keys(config, name)).unwrap_or_default();
         Ok(Arc::new(TokenIssuer {
             name: name.clone(),
             issuer: issuer(&spec.host, name).into(),

@@ -7,28 +7,28 @@ use policy::{
     sentence::{list, quoted},
 };
 
-use super::{Authorize, Doubt, Mismatch, Rule, TooManyMethods};
+use super::{Authorize, IfUndecidable, Mismatch, Rule, TooManyMethods};
 
 /// The maximum number of rules in an explanation.
 const RULES_MAX: usize = 10;
 
 impl Authorize {
     /// Explains which rule decides the request, or why none does.
-    pub(super) fn deciding_rule(&self, exchange: &Exchange<'_>) -> String {
-        let refused = |method: &str| self.objection(exchange, method).map(|_| method.to_owned());
+    pub(super) fn explain_decision(&self, exchange: &Exchange<'_>) -> String {
+        let refused = |method: &str| self.find_refusal_reason(exchange, method).map(|_| method.to_owned());
         match self.find_for_methods(exchange, refused) {
             Ok(Some(method)) if method != exchange.method.as_str() => {
-                let rule = self.deciding_rule_for(exchange, &method);
+                let rule = self.explain_decision_for(exchange, &method);
                 format!("a target can read the method as {method}, and then {rule}")
             }
-            Ok(_) => self.deciding_rule_for(exchange, exchange.method.as_str()),
+            Ok(_) => self.explain_decision_for(exchange, exchange.method.as_str()),
             Err(TooManyMethods) => "the request has too many method overrides".to_owned(),
         }
     }
 
-    fn deciding_rule_for(&self, exchange: &Exchange<'_>, method: &str) -> String {
+    fn explain_decision_for(&self, exchange: &Exchange<'_>, method: &str) -> String {
         if let Some(at) = self.deny.iter().position(|rule| rule.denies(exchange, method)) {
-            let doubt = self.deny[at].mismatch(exchange, method, Doubt::Differs);
+            let doubt = self.deny[at].mismatch(exchange, method, IfUndecidable::Differs);
             let doubt =
                 doubt.map(|doubt| format!(", because {}", self.deny[at].describe(doubt, exchange, method)));
             return format!("`deny[{at}]` refuses it{}", doubt.unwrap_or_default());
@@ -49,7 +49,7 @@ impl Authorize {
 impl Rule {
     /// Explains why the rule does not match a request, or returns `None` if it does.
     fn explain(&self, exchange: &Exchange<'_>, method: &str) -> Option<String> {
-        if let Some(mismatch) = self.mismatch(exchange, method, Doubt::Differs) {
+        if let Some(mismatch) = self.mismatch(exchange, method, IfUndecidable::Differs) {
             return Some(self.describe(mismatch, exchange, method));
         }
         let token = exchange.caller.as_ref().and_then(|caller| caller.token.as_ref());
@@ -78,7 +78,7 @@ impl Rule {
                 None => "the client's address can't be read".to_owned(),
             },
             Mismatch::When => {
-                let method = self.seen_method(exchange, method);
+                let method = self.effective_method(exchange, method);
                 match self.when.as_ref().map(|program| exchange.condition(program, method)) {
                     Some(Err(ambiguous)) => ambiguous.to_string(),
                     Some(Ok(Err(failure))) => format!("`when` has failed: {}", without_literals(&failure)),

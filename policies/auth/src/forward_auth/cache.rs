@@ -7,7 +7,7 @@ use http::HeaderName;
 use moka::sync::Cache;
 use policy::exchange::Exchange;
 
-use super::Acceptance;
+use super::Approval;
 
 /// The memory for the cached decisions of a policy.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -43,14 +43,14 @@ pub(super) type RequestDigest = [u8; 32];
 #[derive(Debug)]
 pub(super) struct Decisions {
     by: Vec<KeyPart>,
-    accepted: Cache<RequestDigest, Arc<Acceptance>, ahash::RandomState>,
+    accepted: Cache<RequestDigest, Arc<Approval>, ahash::RandomState>,
 }
 
 impl Decisions {
     pub(super) fn new(by: Vec<KeyPart>, duration: Duration) -> Self {
-        let weigh = |_: &RequestDigest, acceptance: &Arc<Acceptance>| {
+        let weigh = |_: &RequestDigest, approval: &Arc<Approval>| {
             let bytes =
-                acceptance.taken.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>();
+                approval.taken.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>();
             u32::try_from(2 * bytes + OVERHEAD_BYTES).unwrap_or(u32::MAX)
         };
         let accepted = Cache::builder().max_capacity(BYTES_MAX).weigher(weigh).time_to_live(duration);
@@ -91,11 +91,11 @@ impl Decisions {
         has_header.then_some(digest)
     }
 
-    pub(super) fn get(&self, digest: &RequestDigest) -> Option<Arc<Acceptance>> {
+    pub(super) fn get(&self, digest: &RequestDigest) -> Option<Arc<Approval>> {
         self.accepted.get(digest)
     }
 
-    pub(super) fn insert(&self, digest: RequestDigest, acceptance: Arc<Acceptance>) {
-        self.accepted.insert(digest, acceptance);
+    pub(super) fn insert(&self, digest: RequestDigest, approval: Arc<Approval>) {
+        self.accepted.insert(digest, approval);
     }
 }

@@ -46,7 +46,7 @@ pub(super) enum Answer {
 }
 
 /// The result of looking up a token in the cache.
-pub(super) enum Known {
+pub(super) enum CacheLookup {
     Fresh(Arc<Answer>),
     /// A stale answer, which is only used while the provider can't be reached.
     Stale(Arc<Answer>),
@@ -93,11 +93,11 @@ impl Answers {
     }
 
     /// Looks up a token in the cache.
-    pub(super) fn get(&self, token: &TokenDigest) -> Known {
+    pub(super) fn get(&self, token: &TokenDigest) -> CacheLookup {
         match self.accepted.get(token) {
-            Some((since, answer)) if since.elapsed() < self.durations.ttl => Known::Fresh(answer),
-            Some((_, answer)) => Known::Stale(answer),
-            None => self.refused.get(token).map_or(Known::Nothing, Known::Fresh),
+            Some((since, answer)) if since.elapsed() < self.durations.ttl => CacheLookup::Fresh(answer),
+            Some((_, answer)) => CacheLookup::Stale(answer),
+            None => self.refused.get(token).map_or(CacheLookup::Nothing, CacheLookup::Fresh),
         }
     }
 
@@ -137,7 +137,7 @@ mod tests {
         let hour = Duration::from_secs(3_600);
         let answers = Answers::new(CacheSpec { ttl: hour, negative_ttl: hour, stale_if_error: hour });
         answers.insert([1; 32], Arc::new(Answer::Refused(Reason::TokenInactive)));
-        assert!(matches!(answers.get(&[1; 32]), Known::Fresh(_)));
+        assert!(matches!(answers.get(&[1; 32]), CacheLookup::Fresh(_)));
         assert_eq!(answers.accepted.iter().count(), 0);
     }
 }

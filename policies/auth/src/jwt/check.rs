@@ -46,7 +46,7 @@ impl Jwt {
         let (claims, expires_s) = token.verify(keys.as_deref(), check)?;
         let token = AccessToken { rotating_key, ..AccessToken::new(claims, &self.rules.expected.issuer) };
         let checked = Arc::new(CheckedToken {
-            key: self.own_key(&token.claims),
+            key: self.api_key_id(&token.claims),
             identity: self.identity.read_token(token),
             expires_s,
             keys_version: keys.map_or(0, |keys| keys.version()),
@@ -57,7 +57,7 @@ impl Jwt {
     }
 
     /// Returns the API key for which the cluster has issued a token.
-    pub(super) fn own_key(&self, claims: &Value) -> Option<CompactString> {
+    pub(super) fn api_key_id(&self, claims: &Value) -> Option<CompactString> {
         let id = claims.member("key").filter(|_| self.rules.is_own_issuer)?;
         Some(CompactString::new(id.as_text()?))
     }

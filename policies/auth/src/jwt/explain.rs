@@ -41,14 +41,14 @@ impl Jwt {
             Reason::TokenUnsupported if is_refresh_or_event(&claims.0) => {
                 "it is a refresh token or a logout token, and no access token".to_owned()
             }
-            Reason::TokenUnsupported => self.explain_head(&head),
+            Reason::TokenUnsupported => self.explain_header(&head),
             Reason::TokenIssuer => {
                 let accepted = quoted(&expected.issuer);
-                format!("its issuer is {}, and the policy accepts {accepted}", shown(&claims, "iss"))
+                format!("its issuer is {}, and the policy accepts {accepted}", format_claim(&claims, "iss"))
             }
             Reason::TokenAudience => {
                 let accepted = list(expected.audience.iter().map(|one| quoted(one)), "and");
-                format!("its audience is {}, and the policy accepts {accepted}", shown(&claims, "aud"))
+                format!("its audience is {}, and the policy accepts {accepted}", format_claim(&claims, "aud"))
             }
             Reason::TokenExpired | Reason::TokenTooEarly => explain_times(&claims, exchange.now_s()),
             Reason::TokenKeyUnknown | Reason::TokenSignature => explain_signature(&head, reason),
@@ -68,7 +68,7 @@ impl Jwt {
                 _ => "the token is bound to a key in a way that the gateway can't check (`cnf`)".to_owned(),
             },
             _ => {
-                let Some(key) = self.own_key(&claims.0).filter(|key| !has_valid_key(exchange, key)) else {
+                let Some(key) = self.api_key_id(&claims.0).filter(|key| !has_valid_key(exchange, key)) else {
                     let found = self.identity.read(claims.0, &expected.issuer);
                     return self.identity.explain(exchange, &found, reason);
                 };
@@ -84,7 +84,7 @@ impl Jwt {
     }
 
     /// Explains why a token's header is refused.
-    fn explain_head(&self, head: &Value) -> String {
+    fn explain_header(&self, head: &Value) -> String {
         let text = |name| head.member(name).and_then(|value| Some(value.as_text()?.into_owned()));
         let algorithm = text("alg").unwrap_or_default();
         let keys = self.rules.keys.current();
@@ -126,7 +126,7 @@ fn decode(text: &str) -> Option<(Value, Claims)> {
 }
 
 /// Formats a claim for a message.
-fn shown(claims: &Claims, name: &str) -> String {
+fn format_claim(claims: &Claims, name: &str) -> String {
     let value = claims.0.member(name);
     let values = value.map(|value| value.elements().unwrap_or_else(|| vec![value]));
     match values {

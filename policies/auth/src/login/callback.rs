@@ -11,7 +11,7 @@ use policy::{
 };
 
 use super::{
-    Login, page, random_id, redirect, seal::Proofs, session::Session, site::Site, start::State,
+    Login, page, random_id, redirect, seal::LoginSecrets, session::Session, site::Site, start::State,
     tokens::GrantProblem,
 };
 use crate::provider::{ProviderRequest, ProviderResponse};
@@ -54,7 +54,7 @@ impl Login {
             };
         };
         // Keycloak sends this error if its login page was open for too long.
-        if !self.fits(exchange, &state) || error.as_deref() == Some("temporarily_unavailable") {
+        if !self.is_from_this_browser(exchange, &state) || error.as_deref() == Some("temporarily_unavailable") {
             return self.resume(exchange, state);
         }
         if let Some(error) = error {
@@ -99,7 +99,7 @@ impl Login {
     async fn begin_session(
         &self,
         response: ProviderResponse,
-        proofs: &Proofs,
+        proofs: &LoginSecrets,
         client: Option<IpAddr>,
     ) -> Result<Session, GrantProblem> {
         let grant = self.read_tokens(response.as_ref().ok(), Some(&proofs.nonce), client).await?;

@@ -102,9 +102,9 @@ impl Login {
         let token = token.ok_or_else(invalid_token)?;
         let (login, client, now_s) = (self.clone(), exchange.client.single(), exchange.now_s());
         Ok(Verdict::wait(async move {
-            let check = |claims: &Claims| login.ended_tokens(claims, now_s).map(drop);
+            let check = |claims: &Claims| login.check_logout_claims(claims, now_s).map(drop);
             let checked = login.verify(&token, client, is_logout_token, check).await;
-            let ended = checked.and_then(|claims| login.ended_tokens(&Claims(claims), now_s));
+            let ended = checked.and_then(|claims| login.check_logout_claims(&Claims(claims), now_s));
             let stored = match ended {
                 Ok((tokens, issued_s)) => {
                     Ok(login.providers.revoke(login.revocation(tokens, issued_s)).await)
@@ -130,7 +130,7 @@ impl Login {
 
     /// Checks the claims of a logout token (section 2.6). Returns the tokens to revoke, and when
     /// the logout token was issued, in seconds since the Unix epoch.
-    fn ended_tokens(&self, claims: &Claims, now_s: u64) -> Result<(RevokedTokens, u64), Reason> {
+    fn check_logout_claims(&self, claims: &Claims, now_s: u64) -> Result<(RevokedTokens, u64), Reason> {
         if !claims.is_from(&self.expected) {
             return Err(Reason::TokenIssuer);
         }

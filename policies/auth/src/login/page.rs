@@ -16,11 +16,11 @@ const PARTS_MAX: usize = 3;
 
 /// Returns a page with a link by which people can log in again.
 fn html(title: &str, text: &str, again: &str) -> Bytes {
-    html_with(title, text, &format!("<p><a href=\"{}\">Log in again</a></p>", html::escape(again)))
+    html_with_markup(title, text, &format!("<p><a href=\"{}\">Log in again</a></p>", html::escape(again)))
 }
 
 /// Returns a page that ends with this markup.
-fn html_with(title: &str, text: &str, markup: &str) -> Bytes {
+fn html_with_markup(title: &str, text: &str, markup: &str) -> Bytes {
     let (title, text) = (html::escape(title), html::escape(text));
     Bytes::from(format!(
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\">\
@@ -92,7 +92,7 @@ pub(super) fn too_large(session: &Session, again: &str) -> Refusal {
 pub(super) fn confirm_logout() -> Refusal {
     let text = "Another site has led you here. You are not logged out yet.";
     let page =
-        html_with("Do you want to log out?", text, "<form method=\"post\"><button>Log out</button></form>");
+        html_with_markup("Do you want to log out?", text, "<form method=\"post\"><button>Log out</button></form>");
     // The header prevents clickjacking.
     refusal(Refusal::new(Code::Denied, Reason::OriginDenied, text), page)
         .with_header(header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY"))
@@ -104,7 +104,7 @@ pub(super) fn logout_not_stored(provider: Option<&str>) -> Refusal {
                 cookies may still work. Tell the people who run this site.";
     let link = provider
         .map(|url| format!("<p><a href=\"{}\">Log out at the identity provider</a></p>", html::escape(url)));
-    let page = html_with("The logout is not complete", text, &link.unwrap_or_default());
+    let page = html_with_markup("The logout is not complete", text, &link.unwrap_or_default());
     refusal(identity::unavailable(Reason::KeysUnavailable, text), page)
 }
 

@@ -52,7 +52,7 @@ impl fmt::Debug for Key {
 }
 
 /// Per-login secrets, which only the gateway can derive.
-pub(super) struct Proofs {
+pub(super) struct LoginSecrets {
     /// The PKCE code verifier (RFC 7636, section 4.1).
     pub(super) verifier: String,
     /// Binds the ID token to the login (OpenID Connect Core, section 3.1.2.1).
@@ -104,11 +104,11 @@ impl Sealer {
     }
 
     /// Derives the secrets of the login with this encrypted state.
-    pub(super) fn proofs(&self, state: &str) -> Option<Proofs> {
+    pub(super) fn proofs(&self, state: &str) -> Option<LoginSecrets> {
         let start = URL_SAFE_NO_PAD.decode(state.get(..2 * KEY_ID_BYTES)?).ok()?;
         let key = &self.key(start.first_chunk()?)?.proofs;
         let proof = |of: &[u8]| URL_SAFE_NO_PAD.encode(hmac::sign(key, &[of, state.as_bytes()].concat()));
-        Some(Proofs { verifier: proof(b"verifier "), nonce: proof(b"nonce ") })
+        Some(LoginSecrets { verifier: proof(b"verifier "), nonce: proof(b"nonce ") })
     }
 
     fn key(&self, id: &[u8; KEY_ID_BYTES]) -> Option<&Key> {

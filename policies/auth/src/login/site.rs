@@ -37,7 +37,7 @@ fn text<'e>(exchange: &'e Exchange<'_>, name: HeaderName) -> Option<&'e str> {
 }
 
 /// True for a page navigation. False for requests from scripts, and for subresources.
-pub(super) fn opens_page(exchange: &Exchange<'_>) -> bool {
+pub(super) fn is_navigation(exchange: &Exchange<'_>) -> bool {
     match text(exchange, SEC_FETCH_MODE) {
         Some(mode) => mode == "navigate",
         None => {

@@ -128,7 +128,7 @@ impl Login {
     }
 
     /// True if the login was started by this browser and has not expired.
-    pub(super) fn fits(&self, exchange: &Exchange<'_>, state: &State) -> bool {
+    pub(super) fn is_from_this_browser(&self, exchange: &Exchange<'_>, state: &State) -> bool {
         exchange.now_s().saturating_sub(state.since_s) <= LOGIN_S_MAX
             && self.browser(exchange).is_some_and(|browser| browser.id == state.browser)
     }

@@ -54,7 +54,7 @@ impl Login {
         };
         let claims = self.verify_id_token(token, nonce, client).await?;
         if self.lacks_claims(&claims) {
-            grant.other_claims = self.ask_for_claims(&grant, &claims, client, nonce.is_none()).await;
+            grant.other_claims = self.fetch_userinfo(&grant, &claims, client, nonce.is_none()).await;
             if grant.other_claims.is_none() && nonce.is_none() {
                 // The session keeps its claims until the next refresh.
                 grant.id_token = None;
@@ -133,7 +133,7 @@ impl Login {
     }
 
     /// Fetches the user's claims from the UserInfo endpoint (OpenID Connect Core, section 5.3).
-    async fn ask_for_claims(
+    async fn fetch_userinfo(
         &self,
         grant: &Grant,
         claims: &Value,

@@ -141,7 +141,7 @@ async fn run(mut tasks: ProviderTasks, servers: Vec<SocketAddr>, store: Store, m
             new = tasks.added.recv() => match new {
                 Some(new) => {
                     let fetcher = fetcher.clone();
-                    providers.push(panics::restart(move || keep_fetched(fetcher.clone(), new.clone())));
+                    providers.push(panics::restart(move || refresh_periodically(fetcher.clone(), new.clone())));
                 }
                 None => return,
             },
@@ -150,7 +150,7 @@ async fn run(mut tasks: ProviderTasks, servers: Vec<SocketAddr>, store: Store, m
             }
             Some(token) = tasks.own_tokens.recv() => {
                 let fetcher = fetcher.clone();
-                own_tokens.push(panics::restart(move || own_tokens::keep(fetcher.clone(), token.clone())));
+                own_tokens.push(panics::restart(move || own_tokens::renew_periodically(fetcher.clone(), token.clone())));
             }
             Some(()) = own_tokens.next() => {}
             Some(()) = providers.next() => {}
@@ -180,14 +180,14 @@ async fn answer(
 
 /// The result of the last fetch from a provider.
 #[derive(Default)]
-struct Known {
+struct LastFetch {
     documents: Documents,
     failures: u32,
 }
 
 /// Fetches the keys of a provider regularly, until no policy uses it.
-async fn keep_fetched(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
-    let mut known = Known::default();
+async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
+    let mut known = LastFetch::default();
     let Some(first) = provider.upgrade() else { return };
     let (source, wake) = (first.source.clone(), first.wake.clone());
     let age = fetcher.load(&first, &mut known);
@@ -221,7 +221,7 @@ impl Fetcher {
     }
 
     /// Loads a provider's keys from disk, and returns their age.
-    fn load(&self, provider: &Provider, known: &mut Known) -> Option<Duration> {
+    fn load(&self, provider: &Provider, known: &mut LastFetch) -> Option<Duration> {
         let now_s = clock::unix_s();
         let (documents, fetched_s) = self.store.load(&provider.source, now_s)?;
         let (keys, _) = documents.read_keys().ok()?;
@@ -234,7 +234,7 @@ impl Fetcher {
     }
 
     /// Fetches the keys of a provider once. Returns the time until the next fetch.
-    async fn refresh(&self, provider: &Arc<Provider>, known: &mut Known) -> Duration {
+    async fn refresh(&self, provider: &Arc<Provider>, known: &mut LastFetch) -> Duration {
         provider.start_fetch();
         let issuer = &*provider.source.issuer;
         let outcome = match self.slots.acquire().await {
@@ -265,7 +265,7 @@ impl Fetcher {
     }
 
     /// Installs and persists fetched documents. Cached tokens stay valid if the keys are unchanged.
-    fn accept(&self, provider: &Provider, documents: Documents, known: &mut Known) -> Result<(), FetchError> {
+    fn accept(&self, provider: &Provider, documents: Documents, known: &mut LastFetch) -> Result<(), FetchError> {
         let issuer = &*provider.source.issuer;
         provider.store_endpoints(documents.endpoints.clone());
         if documents.keys != known.documents.keys || provider.keys().is_none() {

@@ -52,7 +52,7 @@ impl Providers {
 }
 
 /// Stores the revocations of logouts until the data plane stops.
-pub(crate) async fn keep(cluster: Arc<dyn Cluster>, mut logouts: mpsc::Receiver<Logout>) {
+pub(crate) async fn store_until_shutdown(cluster: Arc<dyn Cluster>, mut logouts: mpsc::Receiver<Logout>) {
     let mut batch = Vec::new();
     while logouts.recv_many(&mut batch, BATCH_MAX).await > 0 {
         // After a panic, the clients of this batch get 503.

@@ -21,7 +21,7 @@ use super::{KeySource, ProviderRequest, Providers, WAIT_MAX, client::Credentials
 use crate::token;
 
 /// How long token responses are cached, for requests that still carry the old cookies.
-const ANSWER_KEPT: Duration = Duration::from_secs(60);
+const ANSWER_TTL: Duration = Duration::from_secs(60);
 /// The maximum number of cached answers.
 const ANSWERS_MAX: u64 = 10_000;
 /// The timeout for the responsible node, including its wait for the provider.
@@ -38,7 +38,7 @@ pub(crate) type Answers = Cache<[u8; 32], Answer, ahash::RandomState>;
 
 /// Returns an empty cache for answers.
 pub(crate) fn answers() -> Answers {
-    let answers = Cache::builder().max_capacity(ANSWERS_MAX).time_to_live(ANSWER_KEPT);
+    let answers = Cache::builder().max_capacity(ANSWERS_MAX).time_to_live(ANSWER_TTL);
     answers.build_with_hasher(ahash::RandomState::new())
 }
 

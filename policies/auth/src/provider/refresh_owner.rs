@@ -33,14 +33,14 @@ impl Question for RefreshTokens {
 pub(crate) fn connect(providers: &Arc<Providers>, cluster: Arc<dyn Cluster>, control: &mut ControlPlane) {
     let (sender, jobs) = mpsc::channel(WAITING_MAX);
     providers.refreshes.get_or_init(|| sender);
-    control.tasks.push(Box::pin(keep(cluster, jobs)));
+    control.tasks.push(Box::pin(dispatch_refreshes(cluster, jobs)));
     control.responders.add(providers, |providers, RefreshTokens(refresh)| async move {
         Ok(providers.refresh_for_member(refresh).await)
     });
 }
 
 /// Finds the responsible node for each session, and asks that node.
-async fn keep(cluster: Arc<dyn Cluster>, mut jobs: mpsc::Receiver<RefreshJob>) {
+async fn dispatch_refreshes(cluster: Arc<dyn Cluster>, mut jobs: mpsc::Receiver<RefreshJob>) {
     while let Some((refresh, sender)) = jobs.recv().await {
         let cluster = cluster.clone();
         tokio::spawn(panics::contain(panics::Operation::Background, async move {
@@ -52,7 +52,7 @@ async fn keep(cluster: Arc<dyn Cluster>, mut jobs: mpsc::Receiver<RefreshJob>) {
 
 async fn ask(cluster: &Arc<dyn Cluster>, refresh: TokenRefresh) -> Refreshed {
     let Some(members) = cluster.members().await else { return Refreshed::Here };
-    let id = responsible(&members, &refresh.id());
+    let id = responsible_node(&members, &refresh.id());
     if id == members.me {
         return Refreshed::Here;
     }
@@ -68,7 +68,7 @@ async fn ask(cluster: &Arc<dyn Cluster>, refresh: TokenRefresh) -> Refreshed {
 
 /// Returns the node that refreshes a session: the reachable node with the highest rank (rendezvous
 /// hashing).
-fn responsible(members: &Members, session: &[u8; 32]) -> NodeId {
+fn responsible_node(members: &Members, session: &[u8; 32]) -> NodeId {
     let nodes = members.reachable.iter().copied().chain([members.me]);
     nodes.max_by_key(|node| rank(*node, session)).unwrap_or(members.me)
 }

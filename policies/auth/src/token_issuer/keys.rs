@@ -34,7 +34,7 @@ impl fmt::Debug for SigningKey {
 }
 
 /// Returns the signing keys of a policy, in the order in which they are used.
-pub(crate) fn of_policy(config: &Config, policy: &Name) -> Vec<SigningKey> {
+pub(crate) fn signing_keys(config: &Config, policy: &Name) -> Vec<SigningKey> {
     let own = config.rotating_keys.iter().filter(|(_, entry)| entry.spec.policy == *policy);
     let mut keys: Vec<SigningKey> = own.filter_map(|(id, entry)| SigningKey::read(id, &entry.spec)).collect();
     keys.sort_by_key(|key| key.used_from_s);
@@ -43,7 +43,7 @@ pub(crate) fn of_policy(config: &Config, policy: &Name) -> Vec<SigningKey> {
 
 /// Returns the public keys of a policy as a JSON Web Key Set (RFC 7517, section 5).
 pub(crate) fn published(config: &Config, policy: &Name) -> Value {
-    let keys: Vec<Value> = of_policy(config, policy).iter().map(SigningKey::published).collect();
+    let keys: Vec<Value> = signing_keys(config, policy).iter().map(SigningKey::published).collect();
     json!({"keys": keys})
 }
 

@@ -65,7 +65,7 @@ pub(super) struct Terms {
 
 /// The default and per-group token terms of an issuer.
 #[derive(Debug)]
-pub(super) struct AllTerms {
+pub(super) struct IssuerTerms {
     /// The terms for consumers without a group override.
     pub(super) default: Terms,
     /// The overrides by group. A consumer's first matching group wins.
@@ -103,7 +103,7 @@ impl Spec {
     }
 
     /// Checks the config, and returns the terms of the issuer.
-    pub(super) fn compile(&self, name: &Name, config: Option<&Config>) -> Result<AllTerms, Vec<Violation>> {
+    pub(super) fn compile(&self, name: &Name, config: Option<&Config>) -> Result<IssuerTerms, Vec<Violation>> {
         let mut violations = Violations::default();
         let path = format!("policies.{name}");
         let is_host = !self.host.is_empty()
@@ -137,7 +137,7 @@ impl Spec {
             let fields = entry.spec.policies.get(name)?.clone();
             Some((group.clone(), terms(serde_json::from_value(fields.into()).ok()?)))
         });
-        Ok(AllTerms {
+        Ok(IssuerTerms {
             by_group: by_group.collect(),
             default: terms(Override { scopes: None, lifetime: None }),
         })

@@ -30,7 +30,7 @@ struct Grant {
 }
 
 /// Renews a token after 80 % of its lifetime, until no upstream uses it.
-pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Arc<OwnToken>) {
+pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken>) {
     let mut failures: u32 = 0;
     let mut last_error = String::new();
     let mut expires = Instant::now();
