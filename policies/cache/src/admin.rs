@@ -104,7 +104,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
         marks.extend(PageAddress::parse(url)?.page());
     }
     for prefix in prefixes {
-        marks.extend(PageAddress::parse(prefix)?.folder()?);
+        marks.extend(PageAddress::parse(prefix)?.prefix_marks()?);
     }
     marks.extend(routes.iter().map(|route| Mark::route(route.as_str())));
     Ok(marks.into_iter().map(|mark| Purge { mark: mark.0, is_soft: *soft }).collect())

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 /// Headers in which proxies pass on the original URL. Some targets copy them into links, or even
 /// serve another path. For untrusted clients, the gateway strips only the best-known ones.
-const ADDRESSED: [&str; 20] = [
+const ORIGINAL_URL_HEADERS: [&str; 20] = [
     "front-end-https",
     "x-forwarded-host",
     "x-forwarded-path",
@@ -71,7 +71,7 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     // An empty query differs from no query.
     key.push(u8::from(exchange.query.is_some()));
     write(exchange.query.as_deref().unwrap_or_default().as_bytes(), &mut key);
-    write_headers(headers, is_addressed, &mut key);
+    write_headers(headers, is_original_url_header, &mut key);
     write_forwarded(headers, &mut key);
     for name in exchange.remaining.chosen_headers() {
         write_headers(headers, |sent| is_same_for_some(sent, name), &mut key);
@@ -143,9 +143,9 @@ impl<'k> KeyUrl<'k> {
     }
 }
 
-/// True for the headers in [`ADDRESSED`], in every spelling.
-fn is_addressed(name: &str) -> bool {
-    name.starts_with(['x', 'f']) && ADDRESSED.iter().any(|known| is_same_for_some(name, known))
+/// True for the headers in [`ORIGINAL_URL_HEADERS`], in every spelling.
+fn is_original_url_header(name: &str) -> bool {
+    name.starts_with(['x', 'f']) && ORIGINAL_URL_HEADERS.iter().any(|known| is_same_for_some(name, known))
 }
 
 /// Writes the names and lines of the headers that `is_wanted` accepts. Two spellings of a name get

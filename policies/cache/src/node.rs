@@ -32,7 +32,7 @@ const PURGES_UNCHECKED_MAX: u64 = 32_768;
 /// The maximum number of concurrent background refreshes.
 const REFRESHES_MAX: usize = 1024;
 /// How long to remember why a response could not be stored, in milliseconds.
-const UNSTORABLE_MS: u64 = 120_000;
+const UNSTORABLE_TTL_MS: u64 = 120_000;
 
 /// The cache of a node.
 #[derive(Debug)]
@@ -104,7 +104,7 @@ impl NodeCache {
     }
 
     /// Recomputes the size of a page after its entries have grown.
-    pub(crate) fn weigh(&self, key: &[u8]) {
+    pub(crate) fn update_weight(&self, key: &[u8]) {
         self.store.update(key, |page| page.cloned());
     }
 
@@ -115,7 +115,7 @@ impl NodeCache {
 
     /// Remembers why a response can't be stored, unless other responses for its URL are still in use.
     /// `is_for_all` is true if the reason does not depend on the request.
-    pub(crate) fn remember(&self, key: &[u8], reason: Unstorable, is_for_all: bool, now_ms: u64) {
+    pub(crate) fn record_unstorable(&self, key: &[u8], reason: Unstorable, is_for_all: bool, now_ms: u64) {
         let is_kept = |page: &Page| match *page {
             Page::Variants(ref variants) => {
                 variants.iter().any(|entry| entry.purged(&self.purges) != Purged::Hard)
@@ -123,14 +123,14 @@ impl NodeCache {
             Page::Unstorable { reason: known, until_ms, is_for_all: was_for_all } => {
                 let is_same = (known, was_for_all) == (reason, is_for_all);
                 (was_for_all && !is_for_all && now_ms < until_ms)
-                    || (is_same && now_ms + UNSTORABLE_MS / 2 < until_ms)
+                    || (is_same && now_ms + UNSTORABLE_TTL_MS / 2 < until_ms)
             }
         };
         // Most calls change nothing, so avoid the write lock.
         if !self.is_on() || self.store.get(key).is_some_and(|page| is_kept(&page)) {
             return;
         }
-        let new = Page::Unstorable { reason, until_ms: now_ms + UNSTORABLE_MS, is_for_all };
+        let new = Page::Unstorable { reason, until_ms: now_ms + UNSTORABLE_TTL_MS, is_for_all };
         self.store.update(key, |page| Some(page.filter(|page| is_kept(page)).cloned().unwrap_or(new)));
     }
 

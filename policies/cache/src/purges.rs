@@ -97,11 +97,11 @@ pub(crate) enum Purged {
 pub struct Purges {
     /// The number of the newest purge.
     newest: AtomicU64,
-    known: RwLock<Known>,
+    known: RwLock<PurgeIndex>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct PurgeIndex {
     /// The numbers of the newest hard and the newest soft purge for each mark.
     by_mark: HashMap<Mark, [u64; 2], ahash::RandomState>,
     /// The purges, sorted by number.
@@ -130,10 +130,10 @@ impl Purges {
     }
 
     /// Drops everything that is stored, because purges may have been missed.
-    pub(crate) fn add_unknown(&self) {
+    pub(crate) fn purge_all(&self) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let number = self.newest.load(SeqCst) + 1;
-        *known = Known { floor: number, ..Known::default() };
+        *known = PurgeIndex { floor: number, ..PurgeIndex::default() };
         self.newest.store(number, SeqCst);
     }
 
@@ -217,7 +217,7 @@ mod tests {
         }
         assert_eq!(purges.check(&marks("/"), since), Purged::No);
         assert_eq!(purges.check(&marks("/"), since - 1), Purged::Hard);
-        purges.add_unknown();
+        purges.purge_all();
         assert_eq!(purges.check(&marks("/"), purges.newest() - 1), Purged::Hard);
         assert_eq!(purges.check(&marks("/"), purges.newest()), Purged::No);
     }

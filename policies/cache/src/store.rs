@@ -18,11 +18,11 @@ use quick_cache::{Lifecycle, OptionsBuilder, Weighter, sync::Cache};
 use self::entry::Page;
 
 /// The maximum number of shards, each with its own lock. A page must fit into one shard.
-const PARTS_MAX: usize = 8;
+const SHARDS_MAX: usize = 8;
 /// The minimum size of a shard, in bytes.
-const PART_BYTES_MIN: usize = 64 << 20;
+const SHARD_BYTES_MIN: usize = 64 << 20;
 /// The number of lock stripes for page updates.
-const CHANGES: usize = 64;
+const UPDATE_LOCKS: usize = 64;
 
 /// The key of a page.
 pub(crate) type Key = Box<[u8]>;
@@ -32,7 +32,7 @@ pub(crate) type Key = Box<[u8]>;
 pub(crate) struct Store {
     pages: Cache<Key, PageRef, StoredBytes, RandomState, TakeEvicted>,
     /// Striped locks that serialize the updates of each page.
-    changes: [Mutex<()>; CHANGES],
+    changes: [Mutex<()>; UPDATE_LOCKS],
     hasher: RandomState,
     evictions: AtomicU64,
 }
@@ -81,7 +81,7 @@ impl Lifecycle<Key, PageRef> for TakeEvicted {
 impl Store {
     /// Creates a store for this many bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        let parts = (bytes_max / PART_BYTES_MIN).clamp(1, PARTS_MAX);
+        let parts = (bytes_max / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX);
         let mut options = OptionsBuilder::new();
         // The crate would round the shard count up to a power of two, so round it down.
         options.shards(1 << parts.ilog2()).weight_capacity(bytes_max as u64);
@@ -104,7 +104,7 @@ impl Store {
     pub(crate) fn update(&self, key: &[u8], change: impl FnOnce(Option<&Page>) -> Option<Page>) {
         // Declared first, so that old pages are dropped after the lock is released.
         let (mut evicted, current);
-        let lock = usize::try_from(self.hasher.hash_one(key) % CHANGES as u64).unwrap_or(0);
+        let lock = usize::try_from(self.hasher.hash_one(key) % UPDATE_LOCKS as u64).unwrap_or(0);
         let changing = self.changes[lock].lock().unwrap_or_else(PoisonError::into_inner);
         (evicted, current) = (Vec::new(), self.pages.peek(key));
         match change(current.as_deref()) {

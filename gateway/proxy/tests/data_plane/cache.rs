@@ -292,7 +292,7 @@ async fn changes_and_purges_remove_responses() {
     for (count, purge) in [
         policies_cache::Mark::tag("blue"),
         page("a.example/a/b").page().next().unwrap(),
-        page("a.example/a/").folder().unwrap()[0],
+        page("a.example/a/").prefix_marks().unwrap()[0],
         policies_cache::Mark::route("r"),
     ]
     .into_iter()

@@ -43,7 +43,7 @@ pub(crate) fn connect(cache: Arc<NodeCache>, cluster: Arc<dyn Cluster>, control:
     });
     control.purge_listeners.push(Box::new(move |purges| match purges {
         Some(purges) => apply(&cache, purges),
-        None => cache.purges.add_unknown(),
+        None => cache.purges.purge_all(),
     }));
 }
 

@@ -52,7 +52,7 @@ impl PageAddress {
 
     /// Resolves a URL reference in a response, such as `Location`. Returns `None` for another host,
     /// whose pages a target must not invalidate (RFC 9111, section 4.4).
-    pub(crate) fn referred(reference: &str, host: &str, path: &str) -> Option<Self> {
+    pub(crate) fn from_reference(reference: &str, host: &str, path: &str) -> Option<Self> {
         let start = reference.split(['/', '?', '#']).next().unwrap_or_default();
         let url = if let Some(url) = reference.strip_prefix("//") {
             url.to_owned()
@@ -77,7 +77,7 @@ impl PageAddress {
     ///
     /// # Errors
     /// The path does not end with a slash, or has too many segments.
-    pub fn folder(&self) -> Result<Vec<Mark>, String> {
+    pub fn prefix_marks(&self) -> Result<Vec<Mark>, String> {
         let marks = self.paths.iter().map(|path| {
             let host = &self.host;
             if !path.ends_with('/') {
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn references_are_relative_to_the_page() {
         let referred = |reference: &str| {
-            let page = PageAddress::referred(reference, "a.example", "/orders/7")?;
+            let page = PageAddress::from_reference(reference, "a.example", "/orders/7")?;
             Some(page.paths[0].clone())
         };
         for (reference, want) in [
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_prefix_is_a_folder() {
-        let folder = |url: &str| PageAddress::parse(url).unwrap().folder();
+        let folder = |url: &str| PageAddress::parse(url).unwrap().prefix_marks();
         assert!(folder("a/b/").is_ok() && folder("a").is_ok());
         assert!(folder("a/b").unwrap_err().contains("a/b/"));
         assert!(folder(&format!("a{}", "/b".repeat(16) + "/")).unwrap_err().contains("too many segments"));

@@ -41,7 +41,7 @@ impl Cache {
     /// Forwards a GET or HEAD request, and records the reason for `gwctl cache explain`.
     pub(super) fn bypass_read(self: &Arc<Self>, exchange: &mut Exchange<'_>, reason: Unstorable) -> Verdict {
         if let Some(key) = key::key(exchange, self.effect(exchange).version, &[]) {
-            self.node.remember(&key, reason, false, exchange.now_us / 1000);
+            self.node.record_unstorable(&key, reason, false, exchange.now_us / 1000);
         }
         let stored = Some(Err(reason));
         self.bypass(exchange, CacheStatus::Forwarded { why: Forwarded::Bypass, status: None, stored })
@@ -71,7 +71,7 @@ impl ResponseHook for Invalidate {
         }
         let named = [header::LOCATION, header::CONTENT_LOCATION].into_iter().filter_map(|name| {
             let reference = response.headers().get(name)?.to_str().ok()?;
-            PageAddress::referred(reference, &self.host, &self.path)
+            PageAddress::from_reference(reference, &self.host, &self.path)
         });
         let mut marks: SmallVec<[Mark; 3]> = SmallVec::from_iter([Mark::url(&self.host, &self.path)]);
         named.for_each(|page| marks.extend(page.page()));

@@ -76,7 +76,7 @@ impl EncodedBodies for StoredForms {
         let (memory, bytes_max) = (cache.memory.reserve(None), self.bytes_max);
         task::spawn(Operation::Background, async move {
             match panics::catch_future(encoded.fill(body, bytes_max, memory)).await {
-                Ok(Ok(())) => cache.weigh(&key),
+                Ok(Ok(())) => cache.update_weight(&key),
                 Ok(Err(_)) | Err(_) => content.encoded.remove(&encoded),
             }
         });

@@ -125,7 +125,7 @@ impl ResponseHook for StoreResponse {
 
 impl StoreResponse {
     /// True if the client's conditional and range headers were not forwarded to the target.
-    fn has_hidden_conditions(&self) -> bool {
+    fn has_withheld_conditions(&self) -> bool {
         (self.is_validation || self.fetch.is_some()) && update::has_conditions(&self.headers)
     }
 
@@ -219,14 +219,14 @@ impl StoreResponse {
         match accepted {
             Ok(accepted) => self.store(response, accepted, now_ms),
             Err(reason) => {
-                if replaces_page(response.status(), reason)
+                if obsoletes_page(response.status(), reason)
                     && let Some(stale) = &self.stale
                 {
                     self.policy.node.remove(&self.request.key, stale);
                 }
                 // `Identified` is specific to this request: another one may have no credential.
                 let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
-                self.policy.node.remember(&self.request.key, reason, is_for_all, now_ms);
+                self.policy.node.record_unstorable(&self.request.key, reason, is_for_all, now_ms);
                 self.notify(Progress::NotShared);
                 if self.is_in_background {
                     *response.body_mut() = ResponseBody::empty();
@@ -320,7 +320,7 @@ impl StoreResponse {
         let entry = self.entry(response.status(), response.headers(), content.clone(), accepted);
         let is_in_background = self.is_in_background;
         let body = mem::replace(response.body_mut(), ResponseBody::empty());
-        if self.has_hidden_conditions()
+        if self.has_withheld_conditions()
             && let Some(mut answer) = entry.respond(&self.method, &self.headers, now_ms)
         {
             for name in [header::AGE, CACHE_STATUS] {
@@ -342,7 +342,7 @@ impl StoreResponse {
         task::spawn(Operation::Background, async move {
             match content.fill(body, bytes_max, memory).await {
                 Ok(()) => cache.insert(&key, entry),
-                Err(reason) => cache.remember(&key, reason, fetch.is_some(), now_ms),
+                Err(reason) => cache.record_unstorable(&key, reason, fetch.is_some(), now_ms),
             }
             // From here, other requests find the response in the store.
             drop(fetch);
@@ -352,6 +352,6 @@ impl StoreResponse {
 
 /// True if this unstorable response makes the stored page obsolete. Server errors don't, and
 /// neither do errors that a single request can cause, such as 400 and 429.
-fn replaces_page(status: StatusCode, reason: Unstorable) -> bool {
+fn obsoletes_page(status: StatusCode, reason: Unstorable) -> bool {
     !status.is_server_error() && (reason != Unstorable::Status || status == StatusCode::UNAUTHORIZED)
 }

@@ -39,7 +39,7 @@ pub(crate) struct Content {
     announced: Option<u64>,
     /// The parts of a complete body.
     complete: OnceLock<Complete>,
-    arriving: Mutex<Arriving>,
+    arriving: Mutex<PartialBody>,
     /// Compressed forms of this body, produced by `compress` policies.
     pub(crate) encoded: EncodedForms,
 }
@@ -54,7 +54,7 @@ struct Complete {
 
 /// A body that is still arriving.
 #[derive(Debug, Default)]
-struct Arriving {
+struct PartialBody {
     parts: VecDeque<Part>,
     /// The number of bytes that have arrived.
     length: u64,
@@ -79,7 +79,7 @@ enum End {
     Broken,
 }
 
-impl Arriving {
+impl PartialBody {
     fn wake_readers(&mut self) {
         self.readers.iter_mut().flatten().filter_map(|(_, waker)| waker.take()).for_each(Waker::wake);
     }
@@ -134,7 +134,7 @@ impl Content {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Arriving> {
+    fn lock(&self) -> MutexGuard<'_, PartialBody> {
         self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -197,7 +197,7 @@ impl Content {
             (arriving.end, arriving.memory) = (Some(End::Whole), Some(memory));
             return Err(reason);
         }
-        let parts = joined(std::mem::take(&mut arriving.parts));
+        let parts = merge_small_parts(std::mem::take(&mut arriving.parts));
         let trailers = arriving.trailers.take();
         let complete = Complete { parts, length: arriving.length, trailers, _memory: Some(memory) };
         // Only this task completes the body.
@@ -292,7 +292,7 @@ pub(crate) fn copy_headers(headers: &HeaderMap, is_kept: impl Fn(&HeaderName) ->
 }
 
 /// Merges small chunks, and frees spare capacity.
-fn joined(parts: VecDeque<Part>) -> Box<[Part]> {
+fn merge_small_parts(parts: VecDeque<Part>) -> Box<[Part]> {
     let length: usize = parts.iter().map(|(_, part)| part.len()).sum();
     if parts.len() <= 1 || length / parts.len() >= PART_BYTES_MIN {
         return parts.into_iter().collect();
