@@ -30,7 +30,8 @@ const CREDENTIAL_SUBSTRINGS: [&str; 13] = [
     "token",
 ];
 /// Whole words that mark a name as a credential, as in `x-auth-user`.
-const CREDENTIAL_WORDS: [&str; 10] = ["auth", "cred", "creds", "key", "pass", "pin", "pwd", "sid", "sig", "sign"];
+const CREDENTIAL_WORDS: [&str; 10] =
+    ["auth", "cred", "creds", "key", "pass", "pin", "pwd", "sid", "sig", "sign"];
 
 /// Returns true if a header, cookie or query parameter with this name usually contains a
 /// credential.

@@ -47,8 +47,9 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
             }
         }
         // A key is active until its successor becomes active.
-        let expired =
-            keys.windows(2).filter(|pair| pair[1].1.used_from_s.saturating_add(algorithm.retention_s()) <= now_s);
+        let expired = keys
+            .windows(2)
+            .filter(|pair| pair[1].1.used_from_s.saturating_add(algorithm.retention_s()) <= now_s);
         due.delete.extend(expired.map(|pair| pair[0].0.clone()));
     }
     due.delete.extend(by_policy.into_values().flatten().map(|(id, _)| id.clone()));

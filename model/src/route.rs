@@ -58,7 +58,12 @@ pub struct Route {
     pub hosts: Vec<String>,
     /// A request must match at least one match. Without any, the route takes every request of its
     /// hosts.
-    #[serde(default, rename = "match", deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        default,
+        rename = "match",
+        deserialize_with = "exact_size_vec",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     #[schemars(length(max = MATCHES_MAX))]
     pub matches: Vec<Match>,
     /// Redirect plain HTTP requests to the same URL over HTTPS, before any policy runs.

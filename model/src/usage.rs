@@ -161,7 +161,8 @@ impl Usage {
 
     /// Deletes the usage of one completed period to make room. Returns false if there is none.
     fn delete_completed_period(&mut self, at_ms: u64, changed: &mut Vec<u64>) -> bool {
-        let first = self.keys_by_expiry.get_min().copied().filter(|(ends_at_s, _)| *ends_at_s < at_ms / 1_000);
+        let first =
+            self.keys_by_expiry.get_min().copied().filter(|(ends_at_s, _)| *ends_at_s < at_ms / 1_000);
         let Some((_, key)) = first else { return false };
         self.remove(key);
         changed.push(key);

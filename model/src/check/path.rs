@@ -68,7 +68,9 @@ pub(super) fn check_rewrite(
             let location = format!("{location}.full");
             violations.report(&location, check_path(&path, route.raw_path));
             let has_regex = route.matches.iter().any(|one| matches!(one.path, Some(PathMatch::Regex(_))));
-            if let Some(digit) = find_numbered_group(&path).or(find_numbered_group(&query)).filter(|_| has_regex) {
+            if let Some(digit) =
+                find_numbered_group(&path).or(find_numbered_group(&query)).filter(|_| has_regex)
+            {
                 let message = format!(
                     "${digit} is not replaced: write {{request.params['{digit}']}} for this group of the \
                      regular expression, or %24 for a dollar sign"

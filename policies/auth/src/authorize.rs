@@ -327,7 +327,8 @@ impl Authorize {
         let mut missing: Option<&[Box<str>]> = None;
         for rule in self.allow.as_ref()? {
             let has_scopes = rule.matches_scopes(exchange);
-            if (has_scopes || missing.is_none()) && rule.mismatch(exchange, method, IfUndecidable::Differs).is_none()
+            if (has_scopes || missing.is_none())
+                && rule.mismatch(exchange, method, IfUndecidable::Differs).is_none()
             {
                 if has_scopes {
                     return None;

@@ -153,8 +153,7 @@ fn discard(body: ResponseBody) {
     if !body.is_end_stream() {
         task::spawn(Operation::Background, async move {
             // A long or slow body closes the connection instead.
-            let _ = tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect())
-                .await;
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect()).await;
         });
     }
 }

@@ -152,7 +152,9 @@ impl PolicyType for LoginPolicy {
 
     fn connect(state: &StateMap, cluster: &Arc<dyn Cluster>, control: &mut ControlPlane) {
         let Some(providers) = state.get::<Providers>() else { return };
-        control.tasks.push(Box::pin(logouts::store_until_shutdown(cluster.clone(), providers.receive_logouts())));
+        control
+            .tasks
+            .push(Box::pin(logouts::store_until_shutdown(cluster.clone(), providers.receive_logouts())));
         refresh_owner::connect(&providers, cluster.clone(), control);
     }
 

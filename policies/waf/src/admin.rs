@@ -94,7 +94,7 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
     if !call.caller.role().may_see_values() {
         answers.values_mut().flatten().for_each(|one| hide_in_target(&mut one.target));
     }
-    Ok(SuggestedExceptions { items: merged(answers.into_values().flatten()), silent })
+    Ok(SuggestedExceptions { items: merge_suggestions(answers.into_values().flatten()), silent })
 }
 
 /// Redacts the matched value of a finding.
@@ -119,7 +119,7 @@ fn hide_in_target(target: &mut String) {
 }
 
 /// Adds up the suggestions of several nodes, sorted by their number of requests.
-fn merged(suggested: impl IntoIterator<Item = SuggestedException>) -> Vec<SuggestedException> {
+fn merge_suggestions(suggested: impl IntoIterator<Item = SuggestedException>) -> Vec<SuggestedException> {
     let mut by_target = BTreeMap::<(Name, String), SuggestedException>::new();
     for one in suggested {
         match by_target.get_mut(&(one.policy.clone(), one.target.clone())) {
@@ -147,7 +147,7 @@ mod tests {
             rules: [rule].into(),
             requests,
         };
-        let merged = merged([suggestion("a", 1, 3), suggestion("b", 1, 4), suggestion("a", 2, 2)]);
+        let merged = merge_suggestions([suggestion("a", 1, 3), suggestion("b", 1, 4), suggestion("a", 2, 2)]);
         assert_eq!(
             merged,
             [SuggestedException { rules: [1, 2].into(), ..suggestion("a", 1, 5) }, suggestion("b", 1, 4)]

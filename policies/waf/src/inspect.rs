@@ -169,7 +169,7 @@ impl Waf {
         let bytes = match upload.content(self.bytes_max) {
             Content::Unread => return Err(self.bytes_max),
             Content::TooLarge(_) => {
-                inspection.refuse_size(self);
+                inspection.record_too_large(self);
                 return Ok(Part::Rest);
             }
             Content::Whole(bytes) => bytes,

@@ -15,7 +15,7 @@ use crate::{
     firewall::{Engine, Waf},
     inspect::{RULE, SCORE},
     log::AttackLog,
-    programs::{self, Use},
+    programs::{self, RuleSetOptions},
     spec::Spec,
 };
 
@@ -40,7 +40,8 @@ impl PolicyType for Waf {
                 let set = context.config.and_then(|config| config.rule_sets.get(rules));
                 // A missing rule set is reported elsewhere.
                 let Some(set) = set else { return Err(Vec::new()) };
-                let usage = Use { paranoia: spec.paranoia.unwrap_or(1), has_responses: spec.responses };
+                let usage =
+                    RuleSetOptions { paranoia: spec.paranoia.unwrap_or(1), has_responses: spec.responses };
                 Engine::Rules(programs::program(&set.spec, usage).map_err(|problems| {
                     problems.iter().for_each(|problem| {
                         violations.add(format!("{path}.rules"), format!("{rules}: {problem}"));

@@ -16,24 +16,24 @@ const PROBLEMS_MAX: usize = 20;
 
 /// How a policy uses a rule set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Use {
+pub(super) struct RuleSetOptions {
     pub paranoia: u8,
     /// True if the rules for responses are used, too.
     pub has_responses: bool,
 }
 
 /// A cached program, which a policy may still be using.
-struct Known {
+struct CachedProgram {
     set: Arc<FileSet>,
-    usage: Use,
+    usage: RuleSetOptions,
     program: Weak<Program>,
 }
 
 /// The programs of this process.
-static PROGRAMS: Mutex<Vec<Known>> = Mutex::new(Vec::new());
+static PROGRAMS: Mutex<Vec<CachedProgram>> = Mutex::new(Vec::new());
 
 /// Returns the cached program for a rule set, or compiles it. Errors are messages for users.
-pub(super) fn program(set: &Arc<FileSet>, usage: Use) -> Result<Arc<Program>, Vec<String>> {
+pub(super) fn program(set: &Arc<FileSet>, usage: RuleSetOptions) -> Result<Arc<Program>, Vec<String>> {
     // The lock is held while compiling, so that the same program is not compiled twice.
     let mut programs = PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner);
     programs.retain(|known| known.program.strong_count() > 0);
@@ -42,16 +42,16 @@ pub(super) fn program(set: &Arc<FileSet>, usage: Use) -> Result<Arc<Program>, Ve
         return Ok(program);
     }
     let program = Arc::new(compile(set, usage)?);
-    programs.push(Known { set: set.clone(), usage, program: Arc::downgrade(&program) });
+    programs.push(CachedProgram { set: set.clone(), usage, program: Arc::downgrade(&program) });
     Ok(program)
 }
 
 /// Compiles all rules of a set, and returns its error messages.
 pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
-    compile(set, Use { paranoia: PARANOIA_MAX, has_responses: true }).map(drop)
+    compile(set, RuleSetOptions { paranoia: PARANOIA_MAX, has_responses: true }).map(drop)
 }
 
-fn compile(set: &FileSet, usage: Use) -> Result<Program, Vec<String>> {
+fn compile(set: &FileSet, usage: RuleSetOptions) -> Result<Program, Vec<String>> {
     let unpacked = packed::unpack(set).map_err(|problem| vec![problem])?;
     let mut files = Files::default();
     unpacked.into_iter().for_each(|(name, text)| files.insert(name, text));

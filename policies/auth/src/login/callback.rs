@@ -54,7 +54,8 @@ impl Login {
             };
         };
         // Keycloak sends this error if its login page was open for too long.
-        if !self.is_from_this_browser(exchange, &state) || error.as_deref() == Some("temporarily_unavailable") {
+        if !self.is_from_this_browser(exchange, &state) || error.as_deref() == Some("temporarily_unavailable")
+        {
             return self.resume(exchange, state);
         }
         if let Some(error) = error {

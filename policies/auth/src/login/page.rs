@@ -91,8 +91,11 @@ pub(super) fn too_large(session: &Session, again: &str) -> Refusal {
 /// The page that asks the user to confirm a cross-origin logout request.
 pub(super) fn confirm_logout() -> Refusal {
     let text = "Another site has led you here. You are not logged out yet.";
-    let page =
-        html_with_markup("Do you want to log out?", text, "<form method=\"post\"><button>Log out</button></form>");
+    let page = html_with_markup(
+        "Do you want to log out?",
+        text,
+        "<form method=\"post\"><button>Log out</button></form>",
+    );
     // The header prevents clickjacking.
     refusal(Refusal::new(Code::Denied, Reason::OriginDenied, text), page)
         .with_header(header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY"))

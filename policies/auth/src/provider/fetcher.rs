@@ -265,7 +265,12 @@ impl Fetcher {
     }
 
     /// Installs and persists fetched documents. Cached tokens stay valid if the keys are unchanged.
-    fn accept(&self, provider: &Provider, documents: Documents, known: &mut LastFetch) -> Result<(), FetchError> {
+    fn accept(
+        &self,
+        provider: &Provider,
+        documents: Documents,
+        known: &mut LastFetch,
+    ) -> Result<(), FetchError> {
         let issuer = &*provider.source.issuer;
         provider.store_endpoints(documents.endpoints.clone());
         if documents.keys != known.documents.keys || provider.keys().is_none() {

@@ -103,7 +103,11 @@ impl Spec {
     }
 
     /// Checks the config, and returns the terms of the issuer.
-    pub(super) fn compile(&self, name: &Name, config: Option<&Config>) -> Result<IssuerTerms, Vec<Violation>> {
+    pub(super) fn compile(
+        &self,
+        name: &Name,
+        config: Option<&Config>,
+    ) -> Result<IssuerTerms, Vec<Violation>> {
         let mut violations = Violations::default();
         let path = format!("policies.{name}");
         let is_host = !self.host.is_empty()

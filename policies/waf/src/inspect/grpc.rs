@@ -35,7 +35,7 @@ pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
     let report = Some((policy.record(exchange, outcome, finding.score), built_in_finding(&finding)));
     let attacks = policy.attacks.clone();
     if let Some(body) = exchange.body {
-        body.filter(BeginningCheck { beginning: Vec::new(), report, attacks });
+        body.filter(GrpcPrefixCheck { beginning: Vec::new(), report, attacks });
     }
 }
 
@@ -52,14 +52,14 @@ fn may_be_grpc(beginning: &[u8]) -> bool {
 
 /// Checks the first bytes of a body.
 #[derive(Debug)]
-struct BeginningCheck {
+struct GrpcPrefixCheck {
     beginning: Vec<u8>,
     /// The finding to record if the body is not gRPC.
     report: Option<(log::Inspection, ReportedFinding)>,
     attacks: Arc<AttackLog>,
 }
 
-impl BodyFilter for BeginningCheck {
+impl BodyFilter for GrpcPrefixCheck {
     fn data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
         let missing = CHECKED_BYTES - self.beginning.len();
         self.beginning.extend(data.iter().take(missing));

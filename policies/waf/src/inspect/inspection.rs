@@ -23,12 +23,12 @@ const WORKER_HEAD_BYTES_MAX: usize = 4 << 10;
 /// The maximum size of a body that is inspected inline on a worker thread, in bytes.
 const WORKER_BODY_BYTES_MAX: usize = 2 << 10;
 /// The time limit for collecting more findings once a request is certain to be refused.
-const EXPLAINING_MAX: Duration = Duration::from_millis(20);
+const EXTRA_FINDINGS_TIME_MAX: Duration = Duration::from_millis(20);
 /// The body size that the default work limit is designed for, in bytes.
-const USUAL_BYTES_MAX: usize = 256 << 10;
+const BASELINE_BODY_BYTES: usize = 256 << 10;
 /// The CPU time limit for decompressing a body of that size. Typical bodies need a few
 /// milliseconds.
-const DECOMPRESSING_MAX: Duration = Duration::from_millis(25);
+const DECOMPRESSION_TIME_MAX: Duration = Duration::from_millis(25);
 /// Memory estimate for an inspection: this many body copies, plus `VALUE_BYTES` for each value.
 const COPIES: usize = 5;
 const VALUE_BYTES: usize = 250;
@@ -148,7 +148,7 @@ impl Inspection {
                     inspection.begin(policy, part);
                 }
                 *is_complete = inspection.advance(policy, turn)
-                    || (turn.earlier_time > EXPLAINING_MAX
+                    || (turn.earlier_time > EXTRA_FINDINGS_TIME_MAX
                         && !policy.is_shadow
                         && inspection.is_denied(policy));
             }
@@ -189,7 +189,7 @@ impl Inspection {
             }
             Part::Body { encoding, bytes, is_hidden, memory } => {
                 let decompression = encoding.decompression(bytes, policy.bytes_max).strict();
-                let time_max = decompressing_max(policy.bytes_max);
+                let time_max = decompression_time_max(policy.bytes_max);
                 self.reading = Some(Box::pin(async move {
                     let result = read_body(&mut request, decompression, time_max, is_hidden, &memory).await;
                     (request, result)
@@ -206,15 +206,15 @@ impl Inspection {
             ReadResult::Body(reserved) => self.reserved = Some(reserved),
             ReadResult::NoMemory => self.obstacle = Some(Obstacle::NoMemory),
             ReadResult::Unclear(unclear) => self.fail(policy, unclear),
-            ReadResult::TooLarge => self.refuse_size(policy),
-            ReadResult::TooSlow => self.refuse_time(),
+            ReadResult::TooLarge => self.record_too_large(policy),
+            ReadResult::TooSlow => self.record_too_slow(),
         }
         self.begin_body_rules(has_body);
     }
 
     fn begin_head_rules(&mut self, policy: &Waf) {
         if let Some(excess) = self.request.excess {
-            self.note_unclear(excess, ::waf::unclear_head(excess, &policy.exceptions.built_in));
+            self.record_ambiguity(excess, ::waf::unclear_head(excess, &policy.exceptions.built_in));
         }
         match &mut self.search {
             Search::BuiltIn(detection) => detection.begin_head(&self.request),
@@ -254,18 +254,18 @@ impl Inspection {
             }
         };
         if progress == Progress::TooMuch && !self.is_denied(policy) {
-            self.refuse_time();
+            self.record_too_slow();
         }
         progress != Progress::More
     }
 
     /// Records that the body is ambiguous.
     pub(super) fn fail(&mut self, policy: &Waf, unclear: Unclear) {
-        self.note_unclear(unclear, ::waf::unclear_body(unclear, &policy.exceptions.built_in));
+        self.record_ambiguity(unclear, ::waf::unclear_body(unclear, &policy.exceptions.built_in));
     }
 
     /// Records an ambiguity. `finding` is `None` if an exception covers it.
-    fn note_unclear(&mut self, unclear: Unclear, finding: Option<::waf::Finding>) {
+    fn record_ambiguity(&mut self, unclear: Unclear, finding: Option<::waf::Finding>) {
         match finding {
             Some(_) if self.obstacle == Some(Obstacle::Unclear(unclear)) => {}
             Some(finding) => {
@@ -278,7 +278,7 @@ impl Inspection {
 
     /// Records that the request exceeds the work limit. No exception applies, because attackers
     /// could then hide attacks behind slow values.
-    fn refuse_time(&mut self) {
+    fn record_too_slow(&mut self) {
         let obstacle = Obstacle::Unclear(Unclear::Malformed("inspecting it would take too long"));
         if self.obstacle.replace(obstacle) != Some(obstacle) {
             let message = "Inspecting the request would take too long";
@@ -287,7 +287,7 @@ impl Inspection {
     }
 
     /// Records that the body is larger than `max`.
-    pub(super) fn refuse_size(&mut self, policy: &Waf) {
+    pub(super) fn record_too_large(&mut self, policy: &Waf) {
         if policy.passes_larger {
             self.is_partial = true;
         } else {
@@ -321,7 +321,7 @@ impl Inspection {
             Search::BuiltIn(detection) => {
                 (total_score(detection), detection.findings().iter().map(built_in_finding).collect())
             }
-            Search::Rules(rules, _) => findings_of(rules),
+            Search::Rules(rules, _) => collect_findings(rules),
         };
         let score = score.saturating_add(self.own_score());
         findings.extend(self.findings);
@@ -331,12 +331,12 @@ impl Inspection {
 
 /// Returns the factor by which the time limit scales with the policy's maximum body size.
 fn time_factor(bytes_max: usize) -> usize {
-    bytes_max.div_ceil(USUAL_BYTES_MAX).max(1)
+    bytes_max.div_ceil(BASELINE_BODY_BYTES).max(1)
 }
 
 /// Returns the CPU time limit for decompressing a body, for a policy with this `max`.
-pub(super) fn decompressing_max(bytes_max: usize) -> Duration {
-    DECOMPRESSING_MAX * u32::try_from(time_factor(bytes_max)).unwrap_or(u32::MAX)
+pub(super) fn decompression_time_max(bytes_max: usize) -> Duration {
+    DECOMPRESSION_TIME_MAX * u32::try_from(time_factor(bytes_max)).unwrap_or(u32::MAX)
 }
 
 /// Reserves the memory for the copies of a body of this size.
@@ -392,7 +392,7 @@ fn total_score(detection: &Detection) -> u32 {
 }
 
 /// Returns the score of an inspection by a rule set, and the findings that have led to it.
-pub(super) fn findings_of(inspection: &rules::Inspection) -> (u32, Vec<ReportedFinding>) {
+pub(super) fn collect_findings(inspection: &rules::Inspection) -> (u32, Vec<ReportedFinding>) {
     let is_sum = |finding: &rules::Finding| finding.tags.iter().any(|tag| tag == SUM_TAG);
     let findings = inspection.findings().iter().filter(|finding| !is_sum(finding));
     (points(inspection.score()), findings.map(rule_set_finding).collect())

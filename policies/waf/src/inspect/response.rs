@@ -22,7 +22,7 @@ use policy::{
 };
 
 use super::{
-    inspection::{charge, charge_transformations, decompressing_max, findings_of},
+    inspection::{charge, charge_transformations, collect_findings, decompression_time_max},
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
 use crate::{firewall::Waf, log};
@@ -88,7 +88,7 @@ impl InspectResponse {
         if job.is_partial || job.lacks_memory {
             self.policy.attacks.count_uninspected();
         }
-        let (score, findings) = findings_of(&job.inspection);
+        let (score, findings) = collect_findings(&job.inspection);
         let outcome = self.policy.outcome(job.inspection.is_denied());
         self.policy.attacks.count_searches(job.inspection.searches());
         if !findings.is_empty() {
@@ -127,7 +127,7 @@ impl Job {
         let mut inspection = inspection.with_work_factor(usize::MAX);
         inspection.begin(Phase::ResponseHead);
         let body = BodyEncoding::from_headers(response.headers()).decompression(body, bytes_max);
-        let time_max = decompressing_max(bytes_max);
+        let time_max = decompression_time_max(bytes_max);
         Self {
             inspection,
             program: hook.program.clone(),

@@ -23,7 +23,8 @@ impl AttackLog {
         let mut by_target = BTreeMap::<(Name, String), Matches>::new();
         for entry in self.entries() {
             if policy.is_none_or(|policy| entry.inspection.policy == *policy) {
-                let target = (entry.inspection.policy.clone(), generalized(&entry.finding.target));
+                let target =
+                    (entry.inspection.policy.clone(), generalize_array_indexes(&entry.finding.target));
                 let found = by_target.entry(target).or_default();
                 found.rules.insert(entry.finding.rule);
                 found.requests.insert(entry.inspection.id.clone());
@@ -46,7 +47,7 @@ impl AttackLog {
 
 /// Generalizes a target to all elements of a JSON array: `ARGS:json.items.0.name` becomes
 /// `ARGS:/^json\.items\.\d+\.name$/`.
-fn generalized(target: &str) -> String {
+fn generalize_array_indexes(target: &str) -> String {
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     match target.split_once(':') {
         Some((variable, name)) if name.starts_with("json.") && name.split('.').any(is_number) => {
@@ -74,7 +75,7 @@ mod tests {
             ("ARGS:json.items.0.name", r"ARGS:/^json\.items\.\d+\.name$/"),
             ("ARGS:json.0.a/b+", r"ARGS:/^json\.\d+\.a\x2fb\+$/"),
         ] {
-            assert_eq!(generalized(target), wanted);
+            assert_eq!(generalize_array_indexes(target), wanted);
             assert!(Exception::for_rules(&[942_100], Some(wanted)).is_ok(), "{wanted}");
         }
     }
