@@ -19,10 +19,10 @@ pub const FIELDS_MAX: usize = 1_000_000;
 /// The maximum nesting depth that is counted. prost refuses messages that are nested too deeply.
 const DEPTH_MAX: usize = 16;
 
-/// All message types. Each has a list of the fields that contain further values, by field number.
+/// For each message type, the fields that contain messages or packed numbers, by field number.
 static SCHEMA: &[(&str, &[(u32, Content)])] = include!(concat!(env!("OUT_DIR"), "/schema.rs"));
 
-/// The values in a field.
+/// The content type of a field.
 #[derive(Debug, Clone, Copy)]
 enum Content {
     /// A message of the type with this index in [`SCHEMA`].

@@ -26,7 +26,7 @@ pub enum Error {
         /// The first 80 characters of the value.
         value: String,
     },
-    /// A newer version wrote it.
+    /// The message was written by a newer version.
     #[error(transparent)]
     TooOld(#[from] TooOld),
 }
@@ -35,7 +35,7 @@ fn unknown(what: &'static str, value: impl ToString) -> Error {
     Error::Unknown { what, value: value.to_string().chars().take(80).collect() }
 }
 
-/// Parses the plural of a kind.
+/// Parses an object kind from its plural name.
 pub fn kind(plural: &str) -> Result<Kind, Error> {
     Kind::ALL
         .into_iter()
@@ -92,8 +92,9 @@ impl TryFrom<command::Change> for Change {
 ///
 /// # Panics
 ///
-/// Panics if serialization fails. This is impossible, because a cluster change contains only texts
-/// and numbers. Still, a panic is better than an empty log entry, which no node could apply.
+/// Panics if serialization fails. This is impossible, because a cluster change contains only
+/// strings and numbers. Still, a panic is better than an empty log entry, which no node could
+/// apply.
 pub fn cluster_change_bytes(change: &ClusterChange) -> bytes::Bytes {
     serde_json::to_vec(change).expect("a cluster change can be serialized").into()
 }
@@ -107,7 +108,7 @@ pub fn cluster_change(json: &[u8]) -> Result<ClusterChange, Error> {
 ///
 /// # Panics
 ///
-/// Panics if serialization fails. This is impossible, because an action contains only texts.
+/// Panics if serialization fails. This is impossible, because an action contains only strings.
 pub fn action_bytes(action: Option<&Action>) -> bytes::Bytes {
     let json = action.map(|action| serde_json::to_vec(action).expect("an action can be serialized"));
     json.unwrap_or_default().into()
