@@ -72,7 +72,8 @@ struct Inner {
     proposer: Proposer,
     settings: Settings,
     started: Instant,
-    /// When the leader was last heard, in milliseconds after `started` plus one. 0 means never.
+    /// When the leader was last heard from, as milliseconds since `started` plus one. 0 means
+    /// never.
     leader_heard_ms: AtomicU64,
     fatal: watch::Receiver<Option<String>>,
     stop: CancellationToken,
@@ -91,7 +92,7 @@ pub struct Consensus {
 
 impl Consensus {
     /// Starts Raft on this node. Other members can reach it only while [`Consensus::serve`] runs
-    /// too. `announced` are the members that the cluster named when this node joined.
+    /// too. `announced` is the member list that this node received when it joined.
     pub async fn start(
         storage: Storage,
         identity: Identity,
@@ -207,8 +208,8 @@ impl Consensus {
         Authorized::new(authenticator, routes, on_refusal)
     }
 
-    /// Forms a group of this node alone, which others will reach at `address`, and proposes its
-    /// first `change`. If this is repeated, it continues where it stopped.
+    /// Forms a single-node group, which others will reach at `address`, and proposes its first
+    /// `change`. A repeated call resumes where the previous one stopped.
     pub async fn form(&self, address: &str, change: ClusterChange) -> Result<(), Error> {
         let fatal = |error: &dyn std::fmt::Display| Error::Fatal(error.to_string());
         if !self.inner.raft.is_initialized().await.map_err(|error| fatal(&error))? {
@@ -236,7 +237,7 @@ impl Consensus {
         cluster.founding.as_ref().is_some_and(|founding| founding.cluster_id == self.identity().cluster_id)
     }
 
-    /// The channel to a member. It connects with the first call, and both sides prove who they are.
+    /// Returns the mTLS channel to a member. It connects lazily, on the first call.
     pub fn channel(&self, node: NodeId) -> Result<Channel, Error> {
         let address = self.cluster().borrow().nodes.get(&node).map(|node| node.address.clone());
         let address = address.or_else(|| {
@@ -257,8 +258,8 @@ impl Consensus {
         self.inner.peers.header(to)
     }
 
-    /// The reason for which consensus has stopped; `None` while it runs. After that, the process
-    /// must end.
+    /// The error that stopped consensus, or `None` while it runs. After an error, the process must
+    /// exit.
     pub fn fatal(&self) -> watch::Receiver<Option<String>> {
         self.inner.fatal.clone()
     }
@@ -278,7 +279,7 @@ impl Consensus {
         self.inner.state_machine.usage()
     }
 
-    /// Returns how many syncs of the disk there were since the process has started.
+    /// Returns the disk sync counters of this process.
     pub fn syncs(&self) -> SyncCounts {
         self.inner.state_machine.syncs()
     }
@@ -340,7 +341,7 @@ impl Consensus {
         cluster.nodes.iter().map(member).collect()
     }
 
-    /// Asks the other members now who the members are, for [`Consensus::was_removed_itself`].
+    /// Probes the other members now, which updates [`Consensus::was_removed_itself`].
     pub async fn ask_members(&self) {
         member_probe::ask(self).await;
     }
@@ -367,8 +368,8 @@ impl Consensus {
         self.inner.clock_offsets.subscribe()
     }
 
-    /// The feature level that this member supports. `None` if this node has not heard from it since
-    /// it was started.
+    /// Returns the feature level that a member supports, or `None` if the member has not reported
+    /// it since this process started.
     pub fn feature_level(&self, node: NodeId) -> Option<u32> {
         self.inner.levels.get(node)
     }

@@ -29,7 +29,7 @@ pub enum Error {
         /// The error of the operating system.
         reason: String,
     },
-    /// No leader has the support of a majority. Nothing was proposed.
+    /// No leader has a quorum. Nothing was proposed.
     #[error("no quorum: no leader is supported by a majority of the voters. Nothing was changed")]
     NoQuorum,
     /// There was no answer in time. The change may have happened, or may still happen.
@@ -133,7 +133,6 @@ pub(crate) enum BadRecord {
 }
 
 impl BadRecord {
-    /// Creates a [`BadRecord::Payload`].
     pub(crate) fn payload(reason: impl ToString) -> Self {
         Self::Payload(reason.to_string())
     }

@@ -110,8 +110,7 @@ pub fn wire_vote_again(message: proto::Vote) -> proto::Vote {
     wire::vote(&wire::read_vote(message))
 }
 
-/// A record of the state: the first byte of its key, the part of its key after the generation, and
-/// its payload.
+/// A state record: the key's first byte, the key suffix after the generation, and the payload.
 pub type StateRecord = (u8, Vec<u8>, Vec<u8>);
 
 /// A state machine over a store in memory.
@@ -182,8 +181,7 @@ impl Machine {
         let snapshots = Snapshots::open(files, FOLDER.into()).map_err(text)?;
         let file = snapshots.current().ok_or("there is no snapshot")?;
         let read = file.read().map_err(text);
-        // A node checks a snapshot before it reads it. The check must accept everything that can be
-        // read.
+        // Snapshots are verified before they are read, so `check` must accept every readable one.
         assert!(read.is_err() || file.check().is_ok(), "a snapshot could be read, but failed the check");
         Ok(Self { state: read?, store: MemoryStore::default() })
     }

@@ -42,8 +42,8 @@ const PURGE: u8 = b'p';
 const HISTORY: u8 = b'h';
 /// Parts of large objects. They are read before the objects.
 const PART: u8 = b'l';
-/// The first bytes of the keys of all records that belong to a generation. The cluster is read
-/// first, because its first record says whether this build is too old to read the rest.
+/// The key prefixes of all records that belong to a generation. The cluster is read first, because
+/// its first record says whether this build is too old to read the rest.
 pub(crate) const SPACES: [u8; 7] = [CLUSTER, PART, OBJECT, OUTCOME, USAGE, PURGE, HISTORY];
 
 /// Maximum number of bytes of a document in one record: the store can't hold values of 64 KiB.
@@ -55,7 +55,8 @@ pub(crate) struct State {
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
     pub config: Config,
-    /// The id of the change that made the current config revision, or 0 before the first change.
+    /// The id of the change that produced the current config revision, or 0 before the first
+    /// change.
     pub made_by: u64,
     pub cluster: Arc<Cluster>,
     pub usage: Usage,
@@ -63,7 +64,7 @@ pub(crate) struct State {
     pub history: History,
     outcomes: Outcomes,
     pub generation: u32,
-    /// Parts of large objects that were read, until their object is read.
+    /// Buffered parts of large objects, until the object's own record is read.
     parts: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
@@ -101,12 +102,12 @@ pub(crate) fn kind_of_byte(byte: u8) -> Result<Kind, BadRecord> {
     kind.ok_or_else(|| BadRecord::Payload("an object of a kind that this version does not know".to_owned()))
 }
 
-/// The key of an object after the generation.
+/// Returns the key suffix of an object, which follows the generation.
 fn object_key(kind: Kind, name: &Name) -> Vec<u8> {
     [&[kind_byte(kind)], name.as_str().as_bytes()].concat()
 }
 
-/// The key of a part of an object after the generation. Names contain no 0.
+/// Returns the key suffix of an object's part. The separator is NUL, which names can't contain.
 fn part_key(object: &[u8], number: usize) -> Vec<u8> {
     let number = u16::try_from(number).expect("an object has few parts");
     [object, &[0], &number.to_be_bytes()].concat()
@@ -145,7 +146,7 @@ impl State {
         }
         let mut touched = Vec::new();
         let response = match &request.command {
-            // The change was checked against a config that was never made: another change made this
+            // The change was checked against a config that never existed: another change took that
             // revision.
             Command::Change(_) if request.link.after != self.made_by => {
                 Response::Change(Outcome::Conflict(self.config.revision))
@@ -212,13 +213,13 @@ impl State {
         response
     }
 
-    /// True if this revision still has to be confirmed, or if there is none.
+    /// True if `revision` is `None` or still awaits confirmation.
     fn is_waiting_for(&self, revision: Option<Revision>) -> bool {
         let waiting = self.history.unconfirmed().map(|unconfirmed| unconfirmed.revision);
         revision.is_none() || revision == waiting
     }
 
-    /// Remembers a change that must be confirmed, and forgets it once it is reverted.
+    /// Tracks a change that requires confirmation, and clears it once it is reverted.
     fn change_unconfirmed(&mut self, request: &Request, outcome: Outcome, touched: &mut Vec<HistoryKey>) {
         if !matches!(outcome, Outcome::Conflict(_)) && request.reverts_unconfirmed.is_some() {
             self.history.set_unconfirmed(None, touched);
@@ -230,8 +231,8 @@ impl State {
         }
     }
 
-    /// If this is a confirmation, forgets the change that must be confirmed. The leader may have
-    /// reverted it in the meantime.
+    /// If this is a confirmation, clears the unconfirmed change. The leader may have reverted the
+    /// change in the meantime.
     fn confirm(
         &mut self,
         change: &ClusterChange,
@@ -293,7 +294,7 @@ impl State {
     }
 }
 
-/// The parts of a request that its event needs.
+/// Extracts the request fields that its history event needs.
 fn applied(request: &Request) -> Applied<'_> {
     Applied { at_ms: request.at_ms, author: &request.author, action: request.action.as_ref() }
 }

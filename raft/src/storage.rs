@@ -33,7 +33,7 @@ use crate::{
     state::{State, record::VoteRecord, types::LogId},
 };
 
-/// Replayed entries that share one batch in the store.
+/// The number of replayed entries per store batch.
 const REPLAY_BATCH: usize = 256;
 
 /// Everything that this node has on disk, in its data directory:
@@ -160,8 +160,8 @@ impl Storage {
             }
             None => {
                 let state = current.replay(current.of_snapshot()?, None)?;
-                // Nothing is written before this line. Now it is certain that the log and the
-                // snapshot are complete.
+                // This is the first write: only now are the log and the snapshot known to be
+                // complete.
                 journal.begin()?;
                 abstain_from_reserved_terms(&journal, &mark)?;
                 made.forget()?;
@@ -171,8 +171,7 @@ impl Storage {
                 (state, store)
             }
         };
-        // The log may be ahead of the mark. From now on, others can see its entries, so they must
-        // not be lost.
+        // Raise the mark: the log may be ahead of it, and from now on peers can see these entries.
         let applied = state.applied.as_ref().map(|id| id.index);
         high_water.write(Mark { vote: journal.vote(), last: journal.last(), applied, ..Mark::default() })?;
         StateMachine::delete_other_generations(&*store, state.generation)?;

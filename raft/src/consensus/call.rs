@@ -26,8 +26,8 @@ impl Consensus {
     /// Changes the config. The leader checks the change against the newest config and commits it.
     /// Works on any node.
     ///
-    /// A follower runs the check too, before it forwards the change. So a change whose check ends a
-    /// process ends only this node, and not one leader after the other.
+    /// A follower runs the check too, before it forwards the change. So a change that crashes the
+    /// check takes down only this node, and not one leader after another.
     pub async fn change(&self, mut edit: Edit, timeout: Duration) -> Result<Outcome, Error> {
         // If the answer is lost, the retry uses the same key, so the change can't happen twice.
         edit.idempotency_key.get_or_insert_with(random_key);
@@ -40,8 +40,8 @@ impl Consensus {
             let config = self.config().borrow().clone();
             let is_valid = *prechecked.get_or_try_init(|| self.proposer().precheck(config, edit)).await?;
             match self.forward_to(leader, left)?.change(edit.clone()).await {
-                // With a newer config, the leader's check may have gone further than the one here,
-                // and may have ended the leader.
+                // Don't retry: against a newer config, the leader's check may have got further than
+                // the local one, and crashed the leader.
                 Err(Forwarded::Lost) if !is_valid => Err(Error::TimedOut(timeout).into()),
                 answer => answer,
             }
@@ -63,7 +63,7 @@ impl Consensus {
         self.act(change, author, None, idempotency_key, timeout).await
     }
 
-    /// Like [`Consensus::cluster_change`], for the request of an admin. The history remembers it.
+    /// Like [`Consensus::cluster_change`], but records the admin's request in the history.
     pub async fn act(
         &self,
         change: ClusterChange,
@@ -202,7 +202,7 @@ pub(crate) fn usage_request(report: Vec<QuotaUsage>) -> Request {
     Request::new("usage", Command::Usage(report))
 }
 
-/// Returns a unique number. It is not secret: it is the output of SipHash with random keys.
+/// Returns a random number for unique ids, not for secrets: it is SipHash output with random keys.
 pub(crate) fn random() -> u64 {
     use std::hash::{BuildHasher, Hasher, RandomState};
     RandomState::new().build_hasher().finish()

@@ -11,8 +11,8 @@ pub trait Admission: Send + Sync + 'static {
     /// Returns all violations of the rules that `change` would cause in `config`.
     fn check(&self, config: &Config, change: &Change) -> Vec<Violation>;
 
-    /// Returns the level that a build needs to read `command`. The leader writes it into the log
-    /// entry, so applying the entry needs no rules.
+    /// Returns the feature level needed to read `command`. The leader writes it into the log entry,
+    /// so followers don't have to compute it.
     fn feature_level(&self, _command: &Command) -> FeatureLevel {
         FeatureLevel::first_release()
     }
@@ -36,8 +36,8 @@ pub struct Edit {
     pub action: Option<Action>,
     /// The change is reverted after this time, unless somebody confirms it.
     pub confirm_within: Option<Duration>,
-    /// The unconfirmed revision that the edit reverts. The edit fails if that revision does not
-    /// wait for a confirmation any more.
+    /// The unconfirmed revision that the edit reverts. The edit fails if that revision is no longer
+    /// awaiting confirmation.
     pub reverts_unconfirmed: Option<Revision>,
 }
 

@@ -16,7 +16,7 @@ use crate::{
     state::types::{Command, Request, Response, usage_report},
 };
 
-/// Why a call to the leader has no successful result.
+/// Why a call to the leader failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Forwarded {
     /// The leader answered with this error.

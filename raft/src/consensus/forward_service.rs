@@ -55,7 +55,8 @@ impl Forward for Service {
         if matches!(change, ClusterChange::Update { node_id, .. } if node_id != caller) {
             return Err(Status::permission_denied("a member may only change its own entry"));
         }
-        // Otherwise a stolen node could choose the secrets that replace its own.
+        // Only the leader may propose this. Otherwise a compromised node could choose the new
+        // secrets.
         if matches!(change, ClusterChange::Release { .. }) {
             return Err(Status::permission_denied("only the leader may complete a removal"));
         }

@@ -23,26 +23,24 @@ use crate::{
 
 /// Maximum size of a received snapshot, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
-/// A snapshot may have at most this part of the free disk space: its file, and then the store's
-/// copy of it, leave at least half of the space free.
+/// A snapshot may take at most a quarter of the free disk space, so that its file and the store's
+/// copy together leave half of the space free.
 const FREE_SPACE_DIVISOR: u64 = 4;
-/// A sender that sends nothing for this long has failed.
+/// The transfer fails if the sender is idle for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Receives one snapshot at a time. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Incoming {
-    /// Held by the file of the snapshot that is being received or installed, until the file is
-    /// gone.
+    /// Held while a snapshot is received or installed, until its temporary file is gone.
     lock: Arc<tokio::sync::Mutex<()>>,
-    /// Stops receiving the latest snapshot.
+    /// Cancels the most recent transfer.
     latest: Arc<Mutex<CancellationToken>>,
 }
 
 impl Incoming {
-    /// Receives a snapshot of `bytes` bytes, of which `chunk` is the beginning, and checks every
-    /// byte of it. Stops receiving an earlier one: the caller must have checked that the current
-    /// leader sends this one.
+    /// Receives and verifies a snapshot of `bytes` bytes that starts with `chunk`. Cancels any
+    /// earlier transfer, so the caller must have checked that the sender is the current leader.
     pub(crate) async fn receive(
         &self,
         snapshots: &Snapshots,
@@ -89,7 +87,7 @@ impl Incoming {
         }
         let synced = blocking::run(move || file.sync()).await;
         synced.map_err(|error| internal(&error))?.map_err(|error| not_stored(&error))?;
-        // Checked before openraft sees it: openraft would stop this node over a damaged snapshot.
+        // Verify the snapshot first, because openraft treats a corrupt one as fatal.
         let checked = blocking::run(move || snapshot.check().map(|_| snapshot)).await;
         checked.map_err(|error| internal(&error))?.map_err(|error| Status::data_loss(error.to_string()))
     }

@@ -21,7 +21,7 @@ pub(crate) struct Levels {
 }
 
 impl Levels {
-    /// The levels as this node knows them at its start: its own.
+    /// Creates a table that contains only this node's own level.
     pub(crate) fn new(me: NodeId, own: u32) -> Self {
         Self { me, levels: Arc::new(Mutex::new(BTreeMap::from([(me, own)]))) }
     }
@@ -35,8 +35,8 @@ impl Levels {
         self.get(self.me).unwrap_or_default()
     }
 
-    /// The level that this member supports. `None` if this node has not heard from it since it was
-    /// started.
+    /// Returns the level that a member supports, or `None` if the member has not reported it since
+    /// this process started.
     pub(crate) fn get(&self, node: NodeId) -> Option<u32> {
         self.lock().get(&node).copied()
     }
@@ -46,7 +46,7 @@ impl Levels {
         self.lock().insert(node, level);
     }
 
-    /// Forgets all nodes but these and this one.
+    /// Removes all entries except those of members and of this node.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         self.lock().retain(|node, _| *node == self.me || is_member(*node));
     }
@@ -56,7 +56,7 @@ impl Levels {
     /// # Errors
     /// [`Error::Refused`] names the members that must be upgraded or started first.
     pub(crate) fn check(&self, needed: &FeatureLevel, cluster: &Cluster) -> Result<(), Error> {
-        // Once a level was used, every member supports it: older nodes can't join any more.
+        // Every member supports a level that is already in use, because older nodes can't join.
         if needed.level <= cluster.feature_level.level {
             return Ok(());
         }

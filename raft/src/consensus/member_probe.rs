@@ -46,7 +46,7 @@ pub(crate) struct ProbeResult {
     pub(crate) refusals: usize,
 }
 
-/// Asks the other members now and regularly, until `stop`.
+/// Probes the other members now and at intervals, until `stop` is cancelled.
 pub(crate) async fn repeat(consensus: Consensus, stop: CancellationToken) {
     let repeating = async {
         let mut was_removed = false;
@@ -106,7 +106,8 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
                 consensus.inner.levels.set(from, feature_level);
                 clocks
                     .insert(from, i64::try_from(i128::from(now_ms) - i128::from(own_ms)).unwrap_or(i64::MAX));
-                // A node that looks for a copy of itself must not find itself at its new address.
+                // Skip this node's own address, or the duplicate check would find the node itself
+                // there.
                 let is_third = |id: u64| id != from.0 && id != me.node_id.0;
                 for member in members.iter().filter(|member| is_third(member.node_id)) {
                     consensus.inner.addresses.set_passed_on(NodeId(member.node_id), &member.address);

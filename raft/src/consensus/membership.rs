@@ -46,7 +46,7 @@ enum Step {
     TransferLeadership,
     /// Remove a member.
     Remove(u64),
-    /// Replace the secrets that these removed nodes know, after they have left the Raft group.
+    /// Rotate the secrets that these removed nodes know, after they have left the Raft group.
     Release(Vec<NodeId>),
 }
 

@@ -1,7 +1,7 @@
 //! Rejects Raft messages that no correct member sends.
 //!
-//! openraft trusts its peers. The highest possible term would stop this node and, through its
-//! answer, the leader, and log ids in the wrong order would damage the log.
+//! openraft trusts its peers. A message with the maximum term would crash this node and, through
+//! the reply, the leader. Out-of-order log ids would corrupt the log.
 
 use model::NodeId;
 use tonic::Status;

@@ -38,9 +38,9 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a reply, in bytes. Replies contain only a few numbers.
 const REPLY_BYTES_MAX: usize = 64 << 10;
-/// The size of the pieces in which a snapshot is sent.
+/// The chunk size for sending a snapshot.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Maximum number of chunks that are read from the disk before the network has sent them.
+/// Maximum number of chunks that are read ahead of the network.
 const CHUNKS_AHEAD: usize = 4;
 
 /// Sends messages to one member.

@@ -94,8 +94,8 @@ struct Worker {
     levels: Levels,
     admission: Arc<dyn Admission>,
     lease: Duration,
-    /// The end of the log when the worker last stopped waiting for a commit. Checks would miss the
-    /// entries up to here until they are applied.
+    /// The last log id when a commit wait last timed out. Until it is applied, checks would run
+    /// against a stale state.
     in_flight: Option<LogId>,
 }
 
@@ -238,7 +238,7 @@ impl Worker {
         if admitted.is_empty() {
             return (Vec::new(), true);
         }
-        // A caller with a short timeout must not make the leader unready for others.
+        // Wait at least a lease, so that one caller's short timeout can't make the leader unready.
         let until = admitted.iter().map(|(job, _)| job.until).fold(Instant::now() + self.lease, Instant::max);
         let (jobs, requests): (Vec<_>, Vec<_>) = admitted.into_iter().unzip();
         let (all, mut jobs) = (jobs.len(), jobs.into_iter());
@@ -264,8 +264,8 @@ impl Worker {
                 drop(job.answer.send(answer));
             }
         };
-        // Each caller has its own deadline. Jobs without an answer drop their channel, which shows
-        // the caller that the outcome is unknown.
+        // Each caller has its own deadline. Dropping a job's reply channel signals to the caller
+        // that the outcome is unknown.
         if tokio::time::timeout_at(until, committing).await.is_err() {
             // Raft handles this call after the proposal. An error means that Raft has stopped.
             let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
@@ -274,9 +274,9 @@ impl Worker {
         (retry, applied == all)
     }
 
-    /// True if the config has this revision after everything committed until now is applied.
-    /// Otherwise the checks against that revision prove nothing: this node may no longer be the
-    /// leader without knowing it, or may have applied less than other nodes.
+    /// True if the config is at this revision once everything committed so far is applied.
+    /// Otherwise checks against that revision are void: this node may be a stale leader, or may lag
+    /// behind.
     async fn is_at(&self, revision: Revision) -> bool {
         let reading = async {
             let (id, _) = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;

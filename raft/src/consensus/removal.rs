@@ -47,7 +47,8 @@ impl Consensus {
             let left = until.saturating_duration_since(Instant::now());
             match self.act(ClusterChange::Remove { node_id }, author, action, idempotency_key, left).await {
                 Ok(ClusterOutcome::Done) if !is_itself => {}
-                // The leader refuses calls of a removed node, so an error can follow a removal.
+                // The leader rejects calls from a removed node, so a successful removal can end in
+                // an error.
                 Err(_) if is_leaving() => {}
                 outcome => return outcome,
             }
@@ -72,7 +73,7 @@ impl Consensus {
     }
 
     /// Waits until this node has applied the removal. The leader's reply is not enough, because the
-    /// leader may be the stolen node.
+    /// leader may be the compromised node.
     async fn wait_until_removal_applied(&self, node: NodeId) {
         let mut cluster = self.cluster();
         // An error means that this node stops.
@@ -121,7 +122,7 @@ pub(crate) async fn commit(
 ) -> Result<Response, Forwarded> {
     let until = Instant::now() + timeout;
     let attendance = wait_for_majority_without(consensus, node, timeout.min(MAJORITY_TIMEOUT)).await?;
-    // The proposer checks the attendance again, because concurrent removals could cost the quorum.
+    // The proposer checks the attendance again, because concurrent removals could break the quorum.
     let conditions = Conditions { caller, attendance: Some(attendance) };
     let left = until.saturating_duration_since(Instant::now());
     let response = consensus.proposer().request(request, conditions, left).await?;
@@ -156,7 +157,7 @@ async fn wait_for_majority_without(
             answering: members.iter().copied().filter(has_answered).collect(),
         };
         let Err(silent) = attendance.check_removal(&members, node) else { return Ok(attendance) };
-        // Within a few heartbeats, silence says nothing about a node.
+        // A timeout of only a few heartbeats is too short to conclude that a node is down.
         let is_too_short = timeout < consensus.inner.settings.election_min;
         if start.elapsed() >= timeout && (is_too_short || !consensus.status().quorum) {
             return Err(Forwarded::NotReady);

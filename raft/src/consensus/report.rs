@@ -50,7 +50,7 @@ fn report_silent(consensus: &Consensus, watched: &mut BTreeMap<NodeId, Watched>)
     for (node, silence) in followers {
         let watched =
             watched.entry(node).or_insert_with(|| Watched { since: Instant::now(), is_reported: false });
-        // A member that has never answered this leader is silent since the leader has watched it.
+        // If a member has never answered this leader, count from when the leader began to watch it.
         let is_silent = silence.unwrap_or_else(|| watched.since.elapsed()) > SILENCE_MAX;
         if is_silent == watched.is_reported {
             continue;

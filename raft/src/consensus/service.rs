@@ -40,8 +40,8 @@ pub(crate) fn convert_error(error: cluster_proto::convert::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Checks that a call by this member is meant for this node of this cluster, and that it comes from
-/// the node that its header names.
+/// Checks that a member's call is addressed to this node and cluster, and that the sender in the
+/// header is the authenticated caller.
 pub(crate) fn check(
     consensus: &Consensus,
     peer: Option<&PeerId>,
@@ -212,7 +212,7 @@ impl RaftService for Service {
         let (caller, message) = self.open(request, |message| message.header.take())?;
         self.consensus.inner.addresses.set_own(caller, &message.address);
         self.consensus.inner.levels.set(caller, message.feature_level);
-        // This is read before the members, so the members are at least as new.
+        // Read this first, so that the member list is at least as new as the index.
         let applied = self.consensus.status().applied_index.unwrap_or_default();
         // A node that is removed between these two reads is in both lists, not in neither.
         let members = self.consensus.known_members();

@@ -26,8 +26,8 @@ pub struct Settings {
     pub log_kept_entries: u64,
     /// How long a learner must be up to date before it gets a vote.
     pub promote_after: Duration,
-    /// From this number of open file descriptors on, the peer port closes connections of unknown
-    /// clients to accept new ones.
+    /// From this file descriptor number on, the peer port evicts unauthenticated connections to
+    /// accept new ones.
     pub descriptors_end: i32,
     /// The feature level that this node reports to the others. Tests set it to simulate an older
     /// build.

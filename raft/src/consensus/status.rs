@@ -34,7 +34,7 @@ pub struct Status {
     pub applied_index: Option<u64>,
     /// The members with a vote.
     pub voters: Vec<NodeId>,
-    /// A majority of each of these sets must agree. There are two while the voters change.
+    /// The voter sets, each of which needs a majority. There are two during joint consensus.
     pub voter_sets: Vec<BTreeSet<NodeId>>,
     /// The members without a vote.
     pub learners: Vec<NodeId>,
@@ -106,8 +106,8 @@ impl Consensus {
         Some(self.inner.started.elapsed().saturating_sub(Duration::from_millis(at)))
     }
 
-    /// True if this node itself was removed from its cluster: the state that is applied here says
-    /// so, or the other members do.
+    /// True if this node was removed from its cluster, according to the applied state or to the
+    /// other members.
     pub fn was_removed_itself(&self) -> bool {
         self.was_removed(self.identity().node_id) || self.inner.directory.is_removed_itself()
     }

@@ -1,4 +1,4 @@
-//! Changes that must be confirmed. If nobody does that in time, the leader reverts them.
+//! Changes that require confirmation. The leader reverts them if the deadline passes.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use crate::{
 const AUTHOR: &str = "cluster";
 /// The backoff before another attempt, for example because this node is not the leader yet.
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
-/// The backoff after an error that will probably last.
+/// The backoff after an error that is likely to persist.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// The time limit for one attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Checks that an edit may be made while a change waits. Operators can still revoke keys, tokens
-/// and sessions. Everything else would make it uncertain that the old config still fits.
+/// Checks that an edit is allowed while a change awaits confirmation. Operators can still revoke
+/// keys, tokens and sessions. Any other edit could make the automatic revert invalid.
 pub(crate) fn check_edit(waiting: &Waiting, edit: &Edit) -> Result<(), Error> {
     let Unconfirmed { revision, author, .. } = &waiting.change;
     let is_revocation = |op: &Op| match op {

@@ -21,13 +21,13 @@ const ADDRESS_BYTES_MAX: usize = 300;
 /// Maximum number of addresses that an operator may suggest: a connection tries all of them within
 /// its time limit.
 pub(crate) const SUGGESTED_MAX: usize = 6;
-/// How often the listed addresses of other members are tried too for an unreachable member. It is
-/// called many times per second.
+/// How often the other members' addresses are also tried for an unreachable member. This is
+/// throttled, because the member is dialled many times per second.
 const TRY_ALL_INTERVAL: Duration = Duration::from_secs(3);
 /// How long to wait for an address before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Addresses of members besides the replicated ones. Cheap to clone.
+/// Member addresses learned outside the replicated state. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Addresses(Arc<Mutex<Known>>);
 
@@ -36,8 +36,7 @@ struct Known {
     heard: BTreeMap<NodeId, Heard>,
     /// Suggested by an operator, who does not say which member has which address.
     suggested: Vec<String>,
-    /// The addresses of other members in the replicated list. Members may have exchanged their
-    /// addresses.
+    /// The addresses of other members in the replicated list. Members may have swapped addresses.
     listed: Vec<String>,
 }
 
@@ -81,7 +80,7 @@ impl Addresses {
         self.lock().suggested = addresses;
     }
 
-    /// Forgets all nodes but these.
+    /// Removes the entries of non-members.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         self.lock().heard.retain(|node, _| is_member(*node));
     }
@@ -91,8 +90,8 @@ impl Addresses {
         self.lock().heard.get(&node)?.own.clone()
     }
 
-    /// Every address at which this member may be, the most likely first. `replicated` is the one in
-    /// the replicated list.
+    /// Returns the candidate addresses of a member, the most likely first. `replicated` is its
+    /// address in the replicated list.
     pub(crate) fn candidates(&self, node: NodeId, replicated: &str) -> Vec<String> {
         let mut known = self.lock();
         let Known { heard, suggested, listed } = &mut *known;

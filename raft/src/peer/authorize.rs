@@ -54,7 +54,7 @@ pub(crate) struct Authorized {
 
 impl Authorized {
     pub(crate) fn new(authenticator: Authenticator, routes: Routes, on_refusal: OnRefusal) -> Self {
-        // Otherwise axum builds its routing table with the first call to each clone.
+        // Prepare the routes once. Otherwise axum rebuilds its routing table for each clone.
         Self { authenticator, routes: routes.prepare(), budgets: Arc::default(), on_refusal }
     }
 
@@ -96,7 +96,8 @@ where
             match authorize(&authenticator, request.uri().path(), certificate).await {
                 Ok(Access::Member(caller)) => {
                     let peer = PeerId(caller.certificate.node_id);
-                    // A new member may have been unknown at its handshake.
+                    // Lift the pre-auth limit now, because a new member may have been unknown at
+                    // the handshake.
                     if let Some(preauth_limit) = request.extensions().get::<PreauthLimit>() {
                         preauth_limit.lift();
                     }
@@ -123,7 +124,7 @@ where
     }
 }
 
-/// Passes a call to its service. A panic ends only this call, unless it is a call of Raft itself.
+/// Passes a call to its service. A panic only fails this call, except in the Raft service.
 async fn dispatch(
     routes: Routes,
     request: Request<tonic::body::Body>,
@@ -156,7 +157,7 @@ enum Access {
     Join,
     /// This member may make the call.
     Member(Caller),
-    /// This node is joining or leaving, and has called another service than Raft.
+    /// The caller is joining or leaving, and has called a service other than Raft.
     RaftOnly(NodeId),
 }
 
@@ -187,7 +188,7 @@ impl Caller {
     }
 }
 
-/// Decides about a call of `path`. Fails for unauthenticated callers and removed nodes.
+/// Authorizes a call to `path`. Fails for unauthenticated callers and removed nodes.
 async fn authorize(
     authenticator: &Authenticator,
     path: &str,
@@ -199,8 +200,7 @@ async fn authorize(
     }
     let certificate =
         certificate.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
-    // Nodes that start at the same time ask each other for the members, and must not wait for each
-    // other.
+    // Don't wait for a probe here: nodes that start together probe each other, and would deadlock.
     if path != MEMBERS_PATH {
         authenticator.directory.first_probe().await;
     }
@@ -212,7 +212,7 @@ async fn authorize(
     }
 }
 
-/// A request's body that fails as soon as `check` fails. Otherwise a member could begin a call, and
+/// A request body that fails as soon as `check` fails. Otherwise a member could begin a call, and
 /// finish it after its own removal.
 struct CheckedBody<B, F> {
     inner: B,

@@ -17,11 +17,11 @@ use model::{NodeId, cluster::NODES_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::PollSemaphore;
 
-/// The memory of a decoded field is less than this, in bytes.
+/// An upper bound for the memory of one decoded field, in bytes.
 const FIELD_BYTES: usize = 100;
 /// The memory limit for the calls of one member: two of the largest messages, decoded.
 const BUDGET_BYTES: usize = 2 * (MESSAGE_BYTES_MAX + FIELDS_MAX * FIELD_BYTES);
-/// The memory for which one permit of a semaphore stands.
+/// The number of bytes per semaphore permit.
 const UNIT_BYTES: usize = 1 << 10;
 
 /// An upper bound for the memory that a message of this length takes, encoded and decoded. A field

@@ -23,13 +23,13 @@ use crate::{
     storage::Storage,
 };
 
-/// How long the applied state counts as the newest after a majority has confirmed it. Members ask
-/// for this every second.
+/// How long the applied state counts as current after a quorum has confirmed it. Members request a
+/// confirmation every second.
 const CURRENT_FOR: Duration = Duration::from_secs(15);
 /// Maximum number of new members that the applied state does not contain yet. Nodes join one after
 /// the other, so there are few.
 const NEW_MAX: usize = 8;
-/// Maximum number of members that a node learns from others as long as it has no state of its own.
+/// Maximum number of members that a node learns from others before it has any state.
 const FIRST_MAX: usize = 1_000;
 
 /// Public keys of nodes: the SHA-256 digest of each SubjectPublicKeyInfo (DER), 64 hexadecimal
@@ -84,9 +84,9 @@ pub(crate) enum PeerStatus {
     RaftOnly,
     /// The state that is applied on this node is too old to decide.
     Unknown,
-    /// The holder is no longer a member, or never was one, for this reason.
+    /// The holder is no longer a member, or never was one. Contains the reason.
     Removed(String),
-    /// The holder only claims to be a member, for this reason.
+    /// The holder falsely claims to be a member. Contains the reason.
     Impostor(String),
 }
 
@@ -119,7 +119,7 @@ pub(crate) struct Directory {
     reports: Arc<Mutex<PeerReports>>,
     /// True after the first member probe. Subscribers are woken after each probe.
     was_probed: watch::Sender<bool>,
-    /// Where the members were last seen. These addresses identify nobody.
+    /// The last known IP addresses of the members. Never used for authentication.
     pub(crate) ips: MemberIps,
 }
 
@@ -140,8 +140,8 @@ struct PeerReports {
 /// A member that the applied state does not contain yet.
 struct Announced {
     public_key: String,
-    /// The members that have announced it. A malicious member can invent others, so an announcement
-    /// expires when all its announcers were removed.
+    /// The members that announced this node. A malicious member can invent nodes, so an
+    /// announcement expires once all its announcers are removed.
     announcers: Vec<NodeId>,
 }
 
@@ -182,16 +182,16 @@ impl PeerReports {
         announcers.iter().any(|announcer| !is_gone(cluster, applied, *announcer)).then(|| public_key.clone())
     }
 
-    /// True if a majority has just confirmed the applied state, so that it outweighs what others
-    /// say about removals.
+    /// True if a quorum recently confirmed the applied state. It then overrides peer reports of
+    /// removals.
     fn is_state_current(&self) -> bool {
         self.confirmed_at.is_some_and(|at| at.elapsed() < CURRENT_FOR)
     }
 }
 
 impl Directory {
-    /// Returns a directory that follows the applied state in `storage`. `announced` are the members
-    /// that the cluster named when this node joined.
+    /// Returns a directory that follows the applied state in `storage`. `announced` is the member
+    /// list that this node received when it joined.
     pub(crate) fn following(storage: &Storage, announced: PublicKeys) -> Self {
         Self::new(storage.cluster(), storage.state_machine.applied(), announced)
     }
@@ -245,7 +245,7 @@ impl Directory {
         ))
     }
 
-    /// Returns once the holder of the certificate may no longer call this node, or `None` if this
+    /// Waits until the certificate's holder may no longer call this node. Returns `None` if this
     /// node stops first.
     pub(crate) async fn wait_for_removal(&self, certificate: &PeerCertificate) -> Option<()> {
         let (mut cluster, mut probes) = (self.cluster.clone(), self.was_probed.subscribe());
@@ -285,7 +285,7 @@ impl Directory {
         };
         let removed = missing_from(|answer, node| answer.members.contains_key(&node));
         let gone = missing_from(|answer, node| answer.public_key(node).is_some());
-        // A removed node could invent its successor.
+        // Ignore the reports of removed nodes, which could announce an invented successor.
         let trusted: Vec<&MemberReport> =
             answers.iter().filter(|answer| !gone.contains(&answer.from)).collect();
         let named = trusted.iter().flat_map(|answer| answer.members.iter().chain(&answer.leaving));
@@ -302,7 +302,7 @@ impl Directory {
         if answers.len() + refusals > 0 {
             reports.is_removed_itself = refusals > answers.len();
         }
-        // Without an answer, what the cluster said when this node joined still counts.
+        // Without any answer, keep the known announcements, such as those from the join.
         if !answers.is_empty() {
             reports.new = new;
         }
@@ -310,7 +310,7 @@ impl Directory {
         self.was_probed.send_replace(true);
     }
 
-    /// Returns once the other members were asked for the first time since this node has started.
+    /// Waits until the first member probe of this process has finished.
     pub(crate) async fn first_probe(&self) {
         if !*self.was_probed.borrow() {
             // An error means that the node is stopping.

@@ -17,7 +17,7 @@ const SHARED_MAX: usize = 96;
 /// The additional slots for each address of a member.
 const RESERVED_MAX: usize = 2;
 
-/// Says which side has opened a connection.
+/// Which side opened a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Direction {
     Incoming,

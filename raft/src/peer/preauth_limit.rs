@@ -1,8 +1,8 @@
-//! Limits the bytes that are read from a connection until its caller is known to be a member.
+//! Limits the bytes read from a connection until its caller is authenticated as a member.
 //!
-//! TLS, HTTP/2 and gRPC each buffer unfinished messages, together some hundred KB for a connection.
-//! One limit below these layers keeps all these buffers small. Lists of headers and certificates
-//! grow when they are parsed, and need limits of their own (ADR 0073).
+//! TLS, HTTP/2 and gRPC each buffer partial messages, together a few hundred KB per connection. One
+//! limit below these layers keeps all these buffers small. Header lists and certificate chains
+//! expand when they are parsed, and need their own limits (ADR 0073).
 
 use std::{
     io,
@@ -20,8 +20,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 /// Maximum number of bytes that are read from an unauthenticated caller. With the longest names,
 /// joining needs about 5 KiB and the handshake of a member about 4 KiB.
 const PREAUTH_BYTES_MAX: u64 = 6 << 10;
-/// How long a connection stays open after its last allowed byte. Meanwhile, calls whose headers
-/// were read get their refusal, or show that the caller is a member. This can take a member probe.
+/// How long a connection stays open after it reaches the limit. This lets pending calls receive
+/// their rejection, or authenticate the caller, which may take a member probe.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// The read limit of a connection until its caller is authenticated. Clones belong to the same

@@ -39,10 +39,9 @@ use crate::peer::{
 
 /// The time limit for the TLS handshake and for asking the other members about an unknown node.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Displaced connections that may still be open when the process runs out of file descriptors.
+/// How many evicted connections may still be closing when file descriptors run out.
 const DISPLACED_MAX: i32 = 20;
-/// Maximum number of connections of one member. One is in use, and the others may be dead without
-/// this node knowing it.
+/// Maximum number of connections per member. One is in use, and the others may be half-open.
 const MEMBER_CONNECTIONS_MAX: usize = 8;
 /// Maximum number of connections of unauthenticated callers. `cargo xtask bench security` measures
 /// their memory.
@@ -84,8 +83,8 @@ pub(crate) async fn serve(
         ConnectionLimiter::new(PREAUTH_CONNECTIONS_MAX, PREAUTH_CONNECTIONS_MAX, AbortHandle::abort);
     loop {
         tokio::select! {
-            // New connections come last. Otherwise ended tasks would pile up in a flood, and the
-            // finished handshakes of members would wait behind them.
+            // Accept new connections last. Otherwise finished tasks would pile up in a flood, and
+            // delay the completed handshakes of members.
             biased;
             () = shutdown.cancelled() => break,
             Some(ended) = connections.join_next_with_id() => {
@@ -118,7 +117,7 @@ pub(crate) async fn serve(
                     if tcp.as_raw_fd() >= descriptors_end {
                         handshake_limiter.displace();
                         preauth_limiter.evict();
-                        // The displaced connections are closed a little later.
+                        // Evicted connections close asynchronously, so allow some headroom.
                         if tcp.as_raw_fd() >= descriptors_end.saturating_add(DISPLACED_MAX) {
                             continue;
                         }
@@ -201,7 +200,7 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
             .max_concurrent_streams(200);
         Duration::MAX
     } else {
-        // HTTP/2 starts with windows of 64 KiB: this is the least that a connection can have.
+        // Use the smallest possible flow control window: HTTP/2 starts with 64 KiB.
         server
             .initial_stream_window_size(16 << 10)
             .initial_connection_window_size(65_535)
@@ -220,7 +219,7 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
     let serving = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
     tokio::pin!(serving);
     tokio::select! {
-        // An error means that the connection broke: the caller sees that, too.
+        // Ignore connection errors, which the caller sees too.
         _ = timeout(limit, &mut serving) => return,
         () = shutdown.cancelled() => {}
         // The connection has the limits of a member, so a removed node must not keep it.

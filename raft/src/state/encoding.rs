@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Returns the parts of a document that are not in the record of its object, with their numbers.
+/// Returns the numbered parts of a document that don't fit into its object's record.
 fn further_parts(kind: Kind, doc: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     // All other objects fit into one record.
     let doc = if kind.has_files() { doc } else { &[] };
@@ -45,7 +45,7 @@ impl State {
         steps.push(Step::set(key(OBJECT, self.generation, &object), payload));
     }
 
-    /// Returns the whole document of an object that was read.
+    /// Reassembles an object's document from its buffered parts.
     fn take_document(&mut self, object: &[u8], record: &ObjectRecord) -> Result<Vec<u8>, BadRecord> {
         let mut doc = record.doc.clone();
         let mut number = 1;
@@ -123,8 +123,8 @@ impl State {
         Ok(())
     }
 
-    /// Calls `each` with every record of the state: the first byte of its key, the part of its key
-    /// after the generation, and its payload.
+    /// Calls `each` with every record of the state: the key's first byte, the key suffix after the
+    /// generation, and the payload.
     pub(crate) fn records<E>(
         &self,
         mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,

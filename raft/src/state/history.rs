@@ -22,23 +22,23 @@ pub(crate) use self::records::HistoryKey;
 
 /// How many changes of the config can be undone.
 pub const CHANGES_MAX: usize = 1_000;
-/// Maximum number of bytes of old versions. The newest change can always be undone.
+/// Maximum total size of old versions, in bytes. The newest change can always be undone.
 const OLD_BYTES_MAX: u64 = 64 << 20;
 /// How many events are kept, besides the events of changes that can be undone.
 pub const EVENTS_MAX: u64 = 10_000;
-/// The memory that an old version takes besides its document and its name, in bytes.
+/// The memory overhead of an old version besides its document and name, in bytes.
 const OLD_OVERHEAD_BYTES: u64 = 100;
 
 /// A change of the config that is reverted unless somebody confirms it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unconfirmed {
-    /// The revision that the change has made.
+    /// The revision that the change produced.
     pub revision: Revision,
     /// The author of the change.
     pub author: String,
     /// When the change was proposed, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The time to confirm it, in milliseconds.
+    /// The confirmation timeout, in milliseconds.
     pub within_ms: u64,
 }
 
@@ -47,17 +47,17 @@ pub struct Unconfirmed {
 pub struct History {
     head: Head,
     events: OrdMap<u64, Arc<Event>>,
-    /// The numbers of the events that have made a revision.
+    /// The event number of each revision.
     event_of: OrdMap<Revision, u64>,
     /// The previous version of each object that a revision has changed. `None` if it did not exist.
     old: OrdMap<(Revision, Kind, Name), Option<StoredObject>>,
-    /// The revisions with old versions, and the size of these.
+    /// The total size of the old versions of each revision.
     changes: OrdMap<Revision, u64>,
     /// The size of all old versions.
     bytes: u64,
 }
 
-/// The parts of a history that are in one record.
+/// The history fields that share the head record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Head {
     /// The oldest revision whose config is known.
@@ -66,7 +66,7 @@ struct Head {
     unconfirmed: Option<Unconfirmed>,
 }
 
-/// The size of an old version for the limit.
+/// Returns the size that an old version counts towards the limit.
 fn size(name: &Name, stored: Option<&StoredObject>) -> u64 {
     let doc = stored.map_or(0, |stored| stored.doc.len());
     OLD_OVERHEAD_BYTES + (name.as_str().len() + doc) as u64
@@ -85,7 +85,7 @@ impl History {
         self.head.since
     }
 
-    /// The change that somebody has to confirm.
+    /// The change that awaits confirmation.
     pub fn unconfirmed(&self) -> Option<&Unconfirmed> {
         self.head.unconfirmed.as_ref()
     }
@@ -95,7 +95,7 @@ impl History {
         self.events.values().rev()
     }
 
-    /// The event that has made this revision.
+    /// Returns the event that produced this revision.
     pub fn event_of(&self, revision: Revision) -> Option<&Arc<Event>> {
         self.events.get(self.event_of.get(&revision)?)
     }
@@ -110,7 +110,7 @@ impl History {
         self.old.contains_key(&(revision, kind, name.clone()))
     }
 
-    /// Remembers a change of the config, which was `before` and is `after`.
+    /// Records a config change from `before` to `after`.
     pub(crate) fn add_change(
         &mut self,
         applied: &Applied<'_>,
@@ -131,7 +131,7 @@ impl History {
             changed.keys().take(OBJECTS_MAX).map(|(kind, name)| Subject::object(*kind, name)).collect();
         let objects_total = changed.len();
         changed.retain(|(kind, _), _| kind.is_in_documents());
-        // The cluster itself also deletes expired keys. This is no action of an admin.
+        // Skip internal changes, such as the deletion of expired keys.
         if applied.action.is_none() && changed.is_empty() {
             return;
         }
@@ -170,7 +170,7 @@ impl History {
         }
     }
 
-    /// Sets or clears the change that somebody has to confirm.
+    /// Sets or clears the change that awaits confirmation.
     pub(crate) fn set_unconfirmed(
         &mut self,
         unconfirmed: Option<Unconfirmed>,
@@ -202,7 +202,7 @@ impl History {
             let Some((revision, bytes)) = self.changes.get_min().copied() else { return };
             self.changes.remove(&revision);
             self.bytes -= bytes;
-            // No later revision is left here, so these are the first ones.
+            // This is the oldest remaining revision, so its versions sort first.
             while let Some((key, _)) = self.old.get_min().filter(|((at, ..), _)| *at == revision).cloned() {
                 self.old.remove(&key);
                 let (revision, kind, name) = key;

@@ -85,7 +85,6 @@ impl EntryV1 {
     }
 }
 
-/// A vote.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct VoteRecord {
     #[prost(uint64, tag = "1")]
@@ -96,7 +95,6 @@ pub(crate) struct VoteRecord {
     pub committed: bool,
 }
 
-/// A log id.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct LogIdRecord {
     #[prost(uint64, tag = "1")]
@@ -114,10 +112,10 @@ pub(crate) struct AppliedRecord {
     pub membership: Option<cluster_proto::raft::StoredMembership>,
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-    /// The current generation of state records. Installing a snapshot begins the next one.
+    /// The current generation of state records. Installing a snapshot increments it.
     #[prost(uint32, tag = "4")]
     pub generation: u32,
-    /// The id of the change that made the current revision.
+    /// The id of the change that produced the current revision.
     #[prost(fixed64, tag = "5")]
     pub made_by: u64,
 }
@@ -131,7 +129,7 @@ pub(crate) struct ObjectRecord {
     pub changed: u64,
     #[prost(bytes = "vec", tag = "3")]
     pub doc: Vec<u8>,
-    /// The size of the whole document if further parts of it are in records of their own, else 0.
+    /// The size of the whole document if it continues in part records, otherwise 0.
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
 }

@@ -80,7 +80,7 @@ pub struct Request {
     pub at_ms: u64,
     /// The position of the request in the order of config changes.
     pub link: Link,
-    /// The action of the admin that has sent the request. `None` if the cluster acts itself.
+    /// The admin action behind the request. `None` for internal requests.
     pub action: Option<Action>,
     /// The time in which a change must be confirmed, in milliseconds. Otherwise the leader reverts
     /// it.
@@ -95,7 +95,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Returns a request without optional parts, which is proposed now.
+    /// Creates a request with the current time and no optional fields.
     pub(crate) fn new(author: &str, command: Command) -> Self {
         Self {
             idempotency_key: None,
@@ -113,15 +113,15 @@ impl Request {
 
 /// The position of a change in the order of config changes.
 ///
-/// A leader checks a change while earlier ones are not committed yet, and assumes the revision that
-/// they will make. If another change comes in between, it may make a revision with the same number.
-/// So each change also names its predecessor by id.
+/// A leader checks a change before earlier ones are committed, and assumes the revision that they
+/// will produce. If another change comes in between, it may produce a revision with the same
+/// number. So each change also names its predecessor by id.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Link {
     /// The unique id of this change.
     pub id: u64,
-    /// The id of the change that made the revision against which this one was checked, or 0 for the
-    /// first change. The change is only applied directly after that one.
+    /// The id of the change whose result this one was checked against, or 0 for the first change.
+    /// This change is only applied directly after that one.
     pub after: u64,
 }
 

@@ -1,7 +1,7 @@
-//! The deadline of a change that waits for its confirmation.
+//! The deadline of a change that awaits confirmation.
 //!
-//! The time runs on the monotonic clock of each node, from the moment when the node has applied the
-//! change. So a wrong clock does no harm. Only after a restart, the time in the log entry counts.
+//! Each node measures it on its monotonic clock, from when it applied the change, so a wrong wall
+//! clock does no harm. The timestamp in the log entry is only used after a restart.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    /// For a change that this node has just applied.
+    /// Starts the deadline of a change that this node has just applied.
     pub(crate) fn from_now(change: Unconfirmed) -> Self {
         let until = Instant::now() + Duration::from_millis(change.within_ms);
         Self { change, until }
     }
 
-    /// For a change that an earlier process of this node has applied.
+    /// Restores the deadline of a change that was applied before a restart.
     pub(crate) fn after_restart(change: &Unconfirmed) -> Self {
         let passed_ms = now_ms().saturating_sub(change.at_ms);
         let left = Duration::from_millis(change.within_ms.saturating_sub(passed_ms));

@@ -1,4 +1,4 @@
-//! Backups: snapshots of the state for operators to keep.
+//! Backups: state snapshots that operators download.
 
 use std::{io, sync::Arc};
 

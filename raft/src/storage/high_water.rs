@@ -1,9 +1,8 @@
 //! The high-water mark: a file next to the journal with the lowest position that the journal must
 //! have reached. A journal that ends earlier has lost acknowledged writes.
 //!
-//! Damage at the end of a journal looks like a write that was interrupted by a crash. A Raft node
-//! that starts from a damaged journal could vote twice or lose acknowledged entries, so it must not
-//! start.
+//! Corruption at the end of a journal looks like a torn write. A Raft node that starts from a
+//! corrupt journal could vote twice or lose acknowledged entries, so it must not start.
 //!
 //! The file has two slots, each with a checksum and a sequence number. A new mark replaces the
 //! older slot and is synced, and then it replaces the other slot too. So a crash during a write
@@ -29,7 +28,7 @@ const KEY: &[u8] = b"high-water";
 /// A state of the journal that was durable.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Mark {
-    /// Number of the write that made this mark.
+    /// The sequence number, which increases with each write.
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
     #[prost(message, optional, tag = "2")]
@@ -40,13 +39,13 @@ pub(crate) struct Mark {
     /// The last entry applied.
     #[prost(uint64, optional, tag = "4")]
     pub applied: Option<u64>,
-    /// While syncs are slow, votes up to this term are given before they are durable. If the
-    /// machine goes down meanwhile, this node no longer votes in these terms (docs/adr/0031).
+    /// While syncs are slow, votes up to this term are granted before they are durable. After a
+    /// crash of the machine, this node abstains in these terms (docs/adr/0031).
     #[prost(uint64, tag = "5")]
     pub vote_reserved_to: u64,
 }
 
-/// The file.
+/// The high-water mark file.
 pub(crate) struct HighWater {
     file: Arc<dyn OpenFile>,
     path: PathBuf,
@@ -56,7 +55,7 @@ pub(crate) struct HighWater {
 }
 
 impl HighWater {
-    /// Opens the file. Creates a missing file only if the journal is empty too, as `fresh` says.
+    /// Opens the file. A missing file is only created if `fresh`, which means an empty journal.
     pub(crate) fn open(files: &dyn Files, path: &Path, fresh: bool) -> Result<Self, Error> {
         let io = |error| Error::io(path, &error);
         let exists = files.exists(path);
@@ -115,7 +114,7 @@ impl HighWater {
     }
 }
 
-/// Creates the file with one valid slot, or not at all.
+/// Atomically creates the file with one valid slot.
 fn create(files: &dyn Files, path: &Path) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut bytes = slot(&Mark::default());

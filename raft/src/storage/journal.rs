@@ -42,8 +42,8 @@ struct Inner {
 }
 
 impl Journal {
-    /// Reads the journal in this folder, or starts an empty one. Changes nothing on the disk: see
-    /// [`Journal::begin`].
+    /// Reads the journal in this directory, or starts an empty one. Changes nothing on the disk:
+    /// see [`Journal::begin`].
     ///
     /// # Errors
     /// [`Error::Storage`] if entries are missing, or if any segment except the newest is
@@ -129,7 +129,7 @@ impl Journal {
     /// Returns after all earlier writes are durable.
     pub(crate) fn barrier(&self) -> Result<(), Error> {
         let Some(pending) = self.lock().chain.pending_sync()? else { return Ok(()) };
-        // Without the lock, so that others can write meanwhile.
+        // Sync without the lock, so that writers are not blocked.
         let synced = pending.sync();
         Ok(self.lock().chain.finish_sync(&pending, synced)?)
     }

@@ -1,5 +1,4 @@
-//! Founds a new cluster from the remains of an old one: a backup, or the data directory of a
-//! member.
+//! Restores a cluster from a backup, or from the data directory of a member.
 //!
 //! The new cluster keeps the id of the old one and gets the next epoch. Every call between members
 //! carries the epoch, so members of the old cluster are rejected. Log indexes, node ids and
@@ -47,7 +46,7 @@ pub struct Remains {
 }
 
 impl Remains {
-    /// Reads the backup `input` and checks every byte of it. Errors name `file`.
+    /// Reads and verifies the backup `input`. `file` is for error messages.
     ///
     /// # Errors
     /// [`Error::Storage`] if the backup can't be read, is damaged, or is not a backup.
@@ -55,7 +54,7 @@ impl Remains {
         Self::new(file, snapshot::read_backup(file, input)?)
     }
 
-    /// Reads the data directory of a member, which must not run. It is not changed.
+    /// Reads the data directory of a member, which must not be running. It is not changed.
     ///
     /// The result includes log entries that the member stored but doesn't know to be committed: the
     /// cluster may have acknowledged them, and nothing acknowledged may be lost.
@@ -118,7 +117,7 @@ impl Remains {
         let membership = membership.map_err(|error| Error::Fatal(error.to_string()))?;
         state.membership = StoredMembership::new(state.applied, membership);
         state.config.revision = Revision(state.config.revision.0 + EPOCH_STRIDE);
-        // Some people may have logged out since the backup was made.
+        // End all sessions, because the backup may predate logouts.
         rotation::end_sessions(&mut state.config);
         let cluster = Arc::make_mut(&mut state.cluster);
         if let Some(founding) = &mut cluster.founding {

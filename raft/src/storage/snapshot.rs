@@ -32,9 +32,9 @@ const MAGIC: &[u8; 8] = b"PHXSNAP1";
 const TRAILER: &[u8] = b"end";
 /// The maximum size of a frame, in bytes. No record is larger than the message in which it arrived.
 const FRAME_BYTES_MAX: usize = cluster_proto::MESSAGE_BYTES_MAX;
-/// The same limit for a backup, in bytes. Objects have at most 64 KiB. Snapshots have a much
-/// higher limit, because only members send them. A backup may come from anywhere, and a frame can
-/// need many times its size in memory.
+/// The maximum frame size in a backup, in bytes. Objects have at most 64 KiB. Snapshots have a much
+/// higher limit, because only members send them. A backup is untrusted, and a frame can need many
+/// times its size in memory.
 const BACKUP_FRAME_BYTES_MAX: usize = 1 << 20;
 /// The prefix of incomplete files.
 const TEMPORARY: &str = "incoming-";
@@ -57,12 +57,10 @@ impl SnapshotFile {
         self
     }
 
-    /// The path of the file.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Creates the file.
     pub(crate) fn create(&self) -> std::io::Result<Arc<dyn OpenFile>> {
         self.files.create(&self.path)
     }
@@ -72,18 +70,16 @@ impl SnapshotFile {
         self.files.open(&self.path)
     }
 
-    /// Deletes the file.
     pub(crate) fn remove(&self) -> std::io::Result<()> {
         self.files.remove(&self.path)
     }
 
-    /// Reads a whole snapshot and checks every byte of it.
+    /// Reads and verifies a whole snapshot.
     pub(crate) fn read(&self) -> Result<State, Error> {
         self.read_each(State::load)
     }
 
-    /// Checks every byte of a snapshot. Returns a state that contains only the position of the
-    /// snapshot and no records.
+    /// Verifies a whole snapshot. Returns a state with only the snapshot's position and no records.
     pub(crate) fn check(&self) -> Result<State, Error> {
         self.read_each(|_, _, _, _| Ok(()))
     }
@@ -97,7 +93,7 @@ impl SnapshotFile {
     }
 }
 
-/// Reads a backup and checks every byte of it. Errors name `path`.
+/// Reads and verifies a backup. `path` is for error messages.
 pub(crate) fn read_backup(path: &Path, input: impl Read) -> Result<State, Error> {
     read_all(input, path, BACKUP_FRAME_BYTES_MAX, State::load)
 }
@@ -122,7 +118,7 @@ impl Drop for SnapshotFile {
     }
 }
 
-/// The folder with this node's newest snapshot and the temporary files of others. Cheap to clone.
+/// The directory with this node's newest snapshot and temporary snapshot files. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Snapshots {
     files: Arc<dyn Files>,
@@ -137,8 +133,8 @@ impl Snapshots {
                 files.remove(&file).map_err(|error| Error::io(&file, &error))?;
             }
         }
-        // An earlier process may have been killed after it renamed the newest snapshot, but before
-        // the name was durable.
+        // Sync the directory: an earlier process may have been killed between a rename and its
+        // sync.
         files.sync_folder(&folder).map_err(|error| Error::io(&folder, &error))?;
         Ok(Self { files, folder })
     }
@@ -188,7 +184,7 @@ impl Snapshots {
         Ok(file)
     }
 
-    /// Makes this file durably the newest snapshot of this node.
+    /// Durably installs this file as the node's newest snapshot.
     pub(crate) fn adopt(&self, file: SnapshotFile) -> Result<SnapshotFile, Error> {
         let current = self.file("current", false);
         file.open()

@@ -44,8 +44,8 @@ pub(crate) struct StateMachine {
     syncer: Syncer,
     snapshots: Snapshots,
     state: Arc<Mutex<State>>,
-    /// Locked from reading the state until its snapshot is the node's newest. Otherwise a snapshot
-    /// that was started before an install could replace the newer, installed one.
+    /// Held while a snapshot is built or installed. Otherwise a snapshot that was started before an
+    /// install could replace the newer, installed one.
     own_snapshot: Arc<tokio::sync::Mutex<()>>,
     config: watch::Sender<Arc<Config>>,
     cluster: watch::Sender<Arc<Cluster>>,
@@ -99,17 +99,17 @@ impl StateMachine {
         self.applied.subscribe()
     }
 
-    /// Returns how many syncs of the disk there were.
+    /// Returns the disk sync counters.
     pub(crate) fn syncs(&self) -> SyncCounts {
         self.syncer.counts()
     }
 
-    /// The change that must be confirmed, with the end of its time.
+    /// The change that awaits confirmation, with its deadline.
     pub(crate) fn waiting(&self) -> watch::Receiver<Option<Waiting>> {
         self.waiting.subscribe()
     }
 
-    /// Returns this change with the end of its time.
+    /// Returns this change with its deadline.
     pub(crate) fn waiting_for(&self, change: &Unconfirmed) -> Waiting {
         let waiting = self.waiting.borrow().clone();
         waiting

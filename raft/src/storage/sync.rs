@@ -26,10 +26,10 @@ const JOBS_MAX: usize = 4_096;
 /// If a sync takes longer than this, votes could come too late for the election. So the node
 /// reserves terms (docs/adr/0031).
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// How many terms are reserved at a time: more than an election needs.
+/// How many terms are reserved at a time. This exceeds what one election needs.
 const RESERVED_TERMS: u64 = 16;
 
-/// The change of the high-water mark after a durable write.
+/// How to update the high-water mark after a durable write.
 #[derive(Debug, Clone)]
 pub(crate) enum Raise {
     /// The vote changed to this one.
@@ -47,7 +47,7 @@ pub(crate) enum Raise {
 
 type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
-/// How many syncs of the disk there were since the process has started.
+/// The disk sync counters of this process.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SyncCounts {
     /// All syncs.
@@ -73,7 +73,7 @@ pub(crate) struct Syncer {
 }
 
 impl Syncer {
-    /// Returns how many syncs there were.
+    /// Returns the disk sync counters.
     pub(crate) fn counts(&self) -> SyncCounts {
         let Shared { syncs, slow_syncs, .. } = &*self.shared;
         SyncCounts { slow: slow_syncs.load(Ordering::Relaxed), all: syncs.load(Ordering::Relaxed) }
@@ -89,8 +89,8 @@ impl Syncer {
         (Self { jobs, shared }, worker)
     }
 
-    /// Returns when this vote, which is already in the journal, may be sent to the candidate: at
-    /// once if its term is reserved, and otherwise when the vote is durable.
+    /// Waits until this vote, which is already in the journal, may be sent to the candidate:
+    /// immediately if its term is reserved, and otherwise once the vote is durable.
     pub(crate) async fn vote(&self, vote: VoteRecord) -> Result<(), Error> {
         if vote.term <= self.shared.vote_reserved_to.load(Ordering::SeqCst) {
             // If this sync fails, all later ones do, and the node stops.
@@ -122,8 +122,8 @@ pub(crate) struct Worker {
     journal: Arc<Journal>,
     high_water: HighWater,
     queue: mpsc::UnboundedReceiver<(Raise, Done)>,
-    /// The error of the first sync that failed. What the disk has lost then is unknown, so nothing
-    /// is acknowledged any more.
+    /// The first sync error. After it, the disk's state is unknown, so no more writes are
+    /// acknowledged.
     failed: Option<Error>,
     /// True if the last sync took longer than [`SLOW_SYNC`].
     is_slow: bool,
@@ -160,7 +160,7 @@ impl Worker {
         }
     }
 
-    /// Syncs once, for this job and all that wait behind it. The sync began at `started`.
+    /// Runs one sync for this job and all queued jobs. The sync began at `started`.
     fn sync(&mut self, first: (Raise, Done), started: Instant) {
         let mut mark = self.high_water.mark().clone();
         let mut done = Vec::new();
@@ -182,8 +182,8 @@ impl Worker {
 
     fn make_durable(&mut self, mut mark: Mark, started: Instant) -> Result<(), Error> {
         if !self.is_slow {
-            // This must happen before the sync, which must cover every vote that was given in a
-            // reserved term.
+            // End the reservation before the sync, so that the sync covers every vote in a reserved
+            // term.
             self.shared.vote_reserved_to.store(0, Ordering::SeqCst);
             mark.vote_reserved_to = 0;
         }

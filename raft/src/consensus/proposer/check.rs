@@ -34,7 +34,7 @@ pub(super) struct Checked {
 /// The state against which the next job is checked.
 struct Expected<'a> {
     config: Config,
-    /// The id of the change that makes the revision of `config`.
+    /// The id of the change that produces the revision of `config`.
     made_by: u64,
     cluster: &'a Cluster,
     /// The members that earlier jobs of the batch remove.
@@ -79,7 +79,7 @@ pub(super) fn check(
             refused.push((job, error));
             continue;
         }
-        // Another removal came first. The caller retries, and finds out which nodes answer now.
+        // A concurrent removal came first. The caller retries with a fresh quorum check.
         if !expected.keeps_quorum(&job) {
             drop(job.answer.send(Err(Forwarded::NotReady)));
             continue;
@@ -111,7 +111,7 @@ pub(super) fn check(
 /// Returns the violations that a change would cause.
 ///
 /// # Errors
-/// The check has panicked. It changes nothing, so consensus continues.
+/// Fails if the check panics. It has no side effects, so consensus continues.
 pub(super) fn find_violations(
     admission: &dyn Admission,
     config: &Config,
@@ -188,7 +188,7 @@ impl Expected<'_> {
         Ok(request.clone())
     }
 
-    /// Returns the request for an edit that may be made.
+    /// Checks an edit, and returns the request to propose.
     fn admit(&mut self, edit: &Edit) -> Result<Request, Error> {
         if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
             && edit.reverts_unconfirmed.is_none()
@@ -209,8 +209,8 @@ impl Expected<'_> {
         let link = Link { id: random(), after: self.made_by };
         let before = edit.confirm_within.map(|_| self.config.clone());
         let outcome = self.config.apply(&change);
-        // An edit that creates and deletes the same object makes a revision that can't be reverted.
-        // Waiting for its confirmation would block all other changes.
+        // An edit that creates and deletes the same object produces a revision that can't be
+        // reverted. Waiting for its confirmation would block all other changes.
         let has_effect = before.is_some_and(|before| {
             let mut targets = edit.ops.iter().map(Op::target);
             targets.any(|(kind, name)| before.get(kind, name) != self.config.get(kind, name))
@@ -237,8 +237,7 @@ impl Expected<'_> {
         Ok(request)
     }
 
-    /// True if the edit can only take access away. A revert after a missing confirmation would give
-    /// the access back.
+    /// True if the edit only revokes access. An automatic revert would restore that access.
     fn only_revokes_access(&self, edit: &Edit) -> bool {
         let now_s = now_ms() / 1_000;
         edit.confirm_within.is_none()

@@ -1,4 +1,4 @@
-//! Answers from the history: the config at an earlier revision, the differences between two
+//! Queries on the history: the config at an earlier revision, the differences between two
 //! revisions, and the operations that undo changes.
 
 use std::{
@@ -14,9 +14,9 @@ use crate::Error;
 /// The config of a node, with its history.
 #[derive(Debug, Clone)]
 pub struct Past {
-    /// The present config.
+    /// The current config.
     pub config: Config,
-    /// The history until then.
+    /// The history up to that config.
     pub history: History,
 }
 
@@ -82,7 +82,7 @@ impl Past {
         versions
     }
 
-    /// Returns the config at an earlier revision, with the present keys, certificates and secrets.
+    /// Returns the config at an earlier revision, with the current keys, certificates and secrets.
     ///
     /// # Errors
     /// The history does not have this revision.
@@ -159,8 +159,8 @@ impl Past {
             let is_present = |version: Option<&StoredObject>| {
                 version.map(|stored| &stored.doc) == now.as_ref().map(|stored| &stored.doc)
             };
-            // The first change that gave the object its present content. Later ones cancel each
-            // other.
+            // Find the first change that gave the object its current content. Later ones cancel
+            // out.
             let at = changes.iter().skip(1).take_while(|(_, old)| !is_present(*old)).count();
             let ((_, before), (source, _)) = (changes[0], changes[at]);
             if source != revision {

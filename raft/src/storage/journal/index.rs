@@ -26,7 +26,7 @@ pub(super) struct Index {
     pub(super) purged: Option<LogIdRecord>,
     /// All entries that are not purged, ordered by index.
     entries: VecDeque<Entry>,
-    /// The highest index of an entry in each segment, also of entries that were truncated.
+    /// The highest entry index in each segment, including truncated entries.
     highest: BTreeMap<u64, u64>,
 }
 

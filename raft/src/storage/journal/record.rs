@@ -13,7 +13,7 @@ const VOTE: u8 = 2;
 const TRUNCATED: u8 = 3;
 const PURGED: u8 = 4;
 
-/// A change to the log or the vote. All records in order result in the current state.
+/// A change to the log or the vote. Replaying all records in order gives the current state.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Record {
     /// Appends this entry to the log.
@@ -69,7 +69,7 @@ impl Record {
     }
 }
 
-/// The name of a record kind, for crashes of simulated nodes at such records.
+/// Returns the name of a record kind, for crash points in simulations.
 #[cfg(test)]
 pub(crate) fn kind_name(kind: u8) -> &'static str {
     match kind {
