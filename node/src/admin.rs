@@ -41,11 +41,10 @@ use crate::{node::Node, os::descriptors::Descriptors};
 
 /// The time limit for a request, including the time that it waits for other nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// If a body is too large, up to this many bytes of the rest are read and discarded before the
-/// response.
+/// How much of an oversized body is read and discarded before the error response is sent.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest method and path in the history, in characters. Names of objects are shorter.
+/// Maximum length of the method and path in the history, in characters. Object names are shorter.
 const ACTION_CHARS_MAX: usize = 300;
 
 impl Api for Arc<Node> {
@@ -123,9 +122,9 @@ async fn route(
     let caller = check_access(node, &request, operation, origin, &action).await?;
     action.role = Some(caller.role);
     action.token_id.clone_from(&caller.token_id);
-    // Public operations read neither query nor body, so unauthenticated clients cause no such work.
+    // Public operations skip the query and the body, so unauthenticated clients cause no parsing.
     let is_open = operation.role.is_none();
-    // A body without a length may reach the size limit.
+    // A body of unknown length is assumed to have the maximum size.
     let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
     let bytes_max = operation.body_bytes_max;
     let _memory = match length {
@@ -134,7 +133,7 @@ async fn route(
         length => Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?),
     };
     let body = if is_open { Bytes::new() } else { read_body(body, bytes_max).await? };
-    // The caller may have delayed the body until after the deletion of its token.
+    // The caller's token may have been deleted while the body was being received.
     if !is_open && length != Some(0) {
         check_access(node, &request, operation, origin, &action).await?;
     }
@@ -200,7 +199,7 @@ async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Bytes, Refusa
     }
     let mut rest = Limited::new(body, DISCARDED_BYTES_MAX);
     let discard = async { while let Some(Ok(_)) = rest.frame().await {} };
-    // After that, the connection is closed.
+    // After the timeout, the connection is closed.
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
     let detail = format!("the body has more than {bytes_max} bytes, or the connection broke");
     Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail))

@@ -17,10 +17,9 @@ pub(crate) const ADMIN_PORT: &str = "admin";
 /// The peer port, where nodes join.
 pub(crate) const PEER_PORT: &str = "peer";
 
-/// Each address gets one line in the log per interval.
+/// Each address is logged at most once per interval.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum number of addresses that get a line in an interval, so that attackers can't fill the
-/// disk.
+/// The maximum number of addresses logged per interval, so that attackers can't fill the disk.
 const ADDRESSES_MAX: u32 = 20;
 
 /// Counts and logs refused logins.
@@ -32,9 +31,9 @@ pub(crate) struct AuthFailures {
 /// Decides which failures are logged.
 struct LogWindow {
     limit: LogLimit,
-    /// The time of the last line of each address, for one interval.
+    /// When each address was last logged. Entries expire after one interval.
     addresses: BTreeMap<IpAddr, Instant>,
-    /// Refused logins without a line since the last line.
+    /// The number of failures that were suppressed since the last log record.
     omitted: u64,
 }
 
@@ -47,7 +46,7 @@ impl AuthFailures {
         let help = "Refused logins to the ports `admin` and `peer`.";
         let total = IntCounterVec::new(Opts::new("phalanx_refused_logins_total", help), &["port"])?;
         registry.register(Box::new(total.clone()))?;
-        // A counter that begins at 0 shows the first refused login too.
+        // Initialize the counters to 0, so that the first failure shows as an increase.
         for port in [ADMIN_PORT, PEER_PORT] {
             total.with_label_values(&[port]);
         }
@@ -71,8 +70,8 @@ impl LogWindow {
         Self { limit: LogLimit::new(ADDRESSES_MAX, INTERVAL), addresses: BTreeMap::new(), omitted: 0 }
     }
 
-    /// Returns `None` if this address gets no log line now. Otherwise returns the number of
-    /// rejected logins without a line since the last one.
+    /// Returns `None` if this failure must not be logged. Otherwise returns the number of failures
+    /// that were suppressed since the last log record.
     fn may_log(&mut self, address: IpAddr, now: Instant) -> Option<u64> {
         self.addresses.retain(|_, logged_at| now < *logged_at + INTERVAL);
         if self.addresses.contains_key(&address) || !self.limit.admit_at(now) {

@@ -99,8 +99,7 @@ const EXIT_USAGE: u8 = 2;
 /// `catalog` has the policy types of the build. All nodes of a cluster need the same types.
 pub fn main(catalog: Catalog) -> ExitCode {
     panics::install_hook();
-    // Most files of a node contain secrets or traffic, so only its user may read them, in any
-    // folder.
+    // Most files contain secrets or traffic data, so make all of them private to the node's user.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let command = || terminal::without_links(Arguments::command());
     let matches = terminal::without_empty_variables(command()).get_matches();

@@ -1,4 +1,4 @@
-//! Checks this node once a minute, and whenever somebody asks. Each check has its own file.
+//! Runs diagnostic checks on this node once a minute and on demand. Each check has its own file.
 //!
 //! A new check needs a row in `ProblemKind` and in [`CHECKS`]. Only `settings` compares the answers
 //! of several nodes.
@@ -45,7 +45,7 @@ use crate::{
 const TICK: Duration = Duration::from_secs(5);
 /// The number of ticks between two complete checks.
 const TICKS: u32 = 12;
-/// How long the leader may take to say which members answer it.
+/// Time limit for fetching the follower status from the leader.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Everything that the checks read.
@@ -55,7 +55,7 @@ struct Visit<'a> {
     member: &'a Member,
     /// How long ago the members answered the leader. `None` if that is not known.
     followers: Option<Followers>,
-    /// The routes whose errors or times have risen on this node.
+    /// The routes whose error rate or latency has risen on this node.
     worse: Vec<Trace>,
     now_ms: u64,
 }
@@ -97,7 +97,7 @@ const CHECKS: [fn(&Visit<'_>) -> Vec<Finding>; 9] = [
     clocks::check,
 ];
 
-/// The state of a node that the doctor asks for.
+/// The result of running all checks on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Examined {
     pub(crate) problems: Vec<FoundProblem>,
@@ -124,10 +124,10 @@ async fn respond((doctor, node): (Arc<Doctor>, Arc<Node>), _: Examine) -> Result
     Ok(doctor.examine(&node, member.as_ref().ok_or("the node is in no cluster")?).await)
 }
 
-/// Remembers which problems the node has.
+/// Tracks the current problems of the node.
 pub(crate) struct Doctor {
     gauge: IntGaugeVec,
-    /// When each present problem was found first, in milliseconds since the Unix epoch.
+    /// When each current problem was first seen, in milliseconds since the Unix epoch.
     since_ms: Mutex<BTreeMap<(ProblemKind, String), u64>>,
     lag: Mutex<Lag>,
     syncs: Mutex<SyncWindow>,
@@ -159,7 +159,7 @@ impl Doctor {
         Examined { problems, settings: settings::shared(&node.settings) }
     }
 
-    /// Sets the metric, and adds to each problem when it was found first.
+    /// Updates the metric, and adds the first-seen time to each problem.
     fn remember(&self, found: Vec<Finding>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
         let mut since = self.since_ms.lock().unwrap_or_else(PoisonError::into_inner);
         let is_found = |(problem, subject): &(ProblemKind, String)| {

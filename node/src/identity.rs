@@ -48,7 +48,7 @@ pub(crate) enum Error {
     /// The join token is invalid.
     #[error(transparent)]
     Token(#[from] tokens::BadToken),
-    /// The server has another CA than the join token names. Nothing was sent to it.
+    /// The server's CA does not match the join token. Nothing was sent to the server.
     #[error("the CA at {address} is not the token's: wrong address or someone in between; nothing was sent")]
     WrongCa { address: String },
     /// The server can't be reached, or the connection broke.
@@ -60,12 +60,10 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// Creates an [`Error::Refused`].
     pub(crate) fn refused(code: Code, reason: impl Into<String>) -> Self {
         Self::Refused { code, reason: reason.into() }
     }
 
-    /// Creates an [`Error::Unreachable`].
     pub(crate) fn unreachable(address: &str, reason: impl ToString) -> Self {
         Self::Unreachable { address: address.to_owned(), reason: reason.to_string() }
     }
@@ -94,14 +92,13 @@ fn certificate_error(error: impl ToString) -> Error {
 /// The identity of this node. Cheap to clone; every clone sees a renewed certificate.
 #[derive(Clone)]
 pub(crate) struct NodeIdentity {
-    /// The node's id.
     pub(crate) node_id: NodeId,
     /// The cluster's id: 32 hexadecimal digits.
     pub(crate) cluster_id: String,
     /// The cluster's epoch when the node joined.
     pub(crate) epoch: u64,
-    /// The members that the cluster named when this node joined. The node recognises them by this
-    /// list until it has received the replicated state.
+    /// The member list that this node received when it joined. It authenticates peers until the
+    /// node has the replicated state.
     pub(crate) members: Arc<PublicKeys>,
     key: Arc<Key>,
     live: Arc<LiveCertificate>,
@@ -111,7 +108,6 @@ pub(crate) struct NodeIdentity {
 /// The name and addresses of a node.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeInfo {
-    /// The name.
     pub(crate) name: String,
     /// `host:port` of its peer port.
     pub(crate) advertise: String,
@@ -220,7 +216,7 @@ impl NodeIdentity {
         })
     }
 
-    /// The identity with the certificate that a signer has returned. It is not stored yet.
+    /// Creates an identity from a newly issued certificate, without storing it.
     pub(crate) fn issued(
         data: &Path,
         key: &Key,
@@ -239,7 +235,7 @@ impl NodeIdentity {
         Self::new(stored, data)
     }
 
-    /// Stores the identity durably, completely or not at all.
+    /// Stores the identity atomically and durably.
     pub(crate) fn store(&self) -> Result<(), Error> {
         let stored = store::Stored {
             node_id: self.node_id,
@@ -275,7 +271,7 @@ impl NodeIdentity {
         certificate_sha256(&self.ca_pem())
     }
 
-    /// The node's present certificate.
+    /// The node's current certificate.
     pub(crate) fn certificate_pem(&self) -> String {
         self.live.0.load().pem.clone()
     }
@@ -285,7 +281,7 @@ impl NodeIdentity {
         self.live.0.load().expires_at_ms
     }
 
-    /// True if the node's certificate is valid for the node's present addresses.
+    /// True if the node's certificate is valid for the node's current addresses.
     pub(crate) fn has_names_of(&self, node: &Node) -> bool {
         let names = ca::names(&self.cluster_id, self.node_id, node);
         names.into_iter().all(|name| self.live.0.load().is_valid_for(name))
@@ -314,7 +310,8 @@ pub(crate) fn certificate_sha256(pem: &str) -> Result<[u8; 32], Error> {
     Ok(ca::sha256(&ca::certificate(pem)?))
 }
 
-/// Names a CA's certificate (PEM) in gossip: the first 16 hexadecimal digits of its SHA-256 digest.
+/// Returns the fingerprint of a CA certificate (PEM) for gossip: the first 16 hex digits of its
+/// SHA-256.
 pub(crate) fn ca_fingerprint(pem: &str) -> String {
     certificate_sha256(pem).map(|digest| hex::encode(&digest[..8])).unwrap_or_default()
 }

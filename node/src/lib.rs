@@ -15,7 +15,7 @@
 //! | `identity` | the node's key and certificate, and the cluster's CA |
 //! | `tokens`, `auth_failures`, `os` | tokens and keys; failed logins; files and signals |
 
-// These macros panic if the output can't be written.
+// The print macros panic if the output can't be written.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 mod admin;

@@ -35,10 +35,10 @@ use crate::{
     traffic::Traffic,
 };
 
-/// The reason why a part of the node is no longer available.
+/// The error message for a component that has already shut down.
 const STOPPING: &str = "the node is stopping";
 
-/// How long a new process is not ready while it waits for a majority to confirm its config.
+/// How long a new process delays readiness while it waits for a quorum to confirm its config.
 const FIRST_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The phases of a node's life.
@@ -111,7 +111,6 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// The current phase of the node.
     pub(crate) fn phase(&self) -> Phase {
         match self.phase.load(Ordering::SeqCst) {
             0 => Phase::Starting,
@@ -120,7 +119,7 @@ impl Node {
         }
     }
 
-    /// The address at which other members reach this node, or an empty text if it is unknown.
+    /// The address at which other members reach this node, or an empty string if it is unknown.
     pub(crate) fn advertised(&self) -> String {
         self.advertised.get().or(self.settings.advertise.as_ref()).cloned().unwrap_or_default()
     }
@@ -143,8 +142,8 @@ impl Node {
         gateway.as_ref().map(inspect).ok_or_else(|| STOPPING.to_owned())
     }
 
-    /// Forms a cluster of this node. This continues if the caller gives up, for example because the
-    /// disk is slow. The next call returns the result, with the only copy of the admin token.
+    /// Forms a single-node cluster. The work continues if the caller gives up, for example on a
+    /// slow disk. The next call then returns the result, with the only copy of the admin token.
     pub(crate) async fn form(&self, advertise: Option<String>) -> Result<NewCluster, identity::Error> {
         self.formation()?.form(advertise).await
     }
@@ -183,7 +182,7 @@ impl Node {
             None if matches!(self.settings.bootstrap, Bootstrap::None) => {
                 Err("the node is in no cluster yet: gwctl cluster init, or gwctl cluster join".to_owned())
             }
-            // `gwctl cluster init` would form a second cluster.
+            // Don't suggest `gwctl cluster init` here, because it would form a second cluster.
             None => {
                 Err("the node is in no cluster yet, and waits for the others. Its log says why".to_owned())
             }

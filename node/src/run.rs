@@ -34,7 +34,7 @@ use crate::{
     traffic,
 };
 
-/// Owns the tasks of a node, and the parts that wait until the node is in a cluster.
+/// Owns the tasks of a node, and the components that only start once the node is in a cluster.
 struct Runner {
     node: Arc<Node>,
     /// `None` once the node is a member.
@@ -82,8 +82,7 @@ impl Runner {
             () = shutdown_signal() => return Ok(()),
             why = first_reason(&mut failed) => why,
         };
-        // If the disk is full or broken, a restart would not help. So clients are served from the
-        // present config.
+        // A restart would not fix a full or broken disk, so keep serving the current config.
         tracing::error!(
             why,
             "this node takes no part in the cluster any more. It still serves clients, and stops once the disk \
@@ -119,7 +118,7 @@ impl Runner {
         while tasks.join_next().await.is_some() {}
     }
 
-    /// Runs a task that ends by itself when the node stops. The node waits for it.
+    /// Spawns a task that handles shutdown itself. The node waits for the task to finish.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(task);
     }

@@ -27,9 +27,9 @@ use model::{
 pub(crate) use self::{sources::RawSettings, values::Bootstrap};
 use crate::{os::descriptors::Descriptors, tokens::JoinSecret};
 
-/// The default of the setting `log`. openraft warns of each call that fails, many times a second
-/// while a member is away, and `raft_inner` calls a normal stop an error. The crate `raft` reports
-/// what matters, once.
+/// The default of the `log` setting. openraft warns about every failed call, many times a second
+/// while a member is down, and `raft_inner` logs a normal stop as an error. The `raft` crate
+/// reports the relevant events once.
 const LOG: &str = "info,openraft=error,openraft::raft::raft_inner=off,chitchat=warn,sled=warn";
 
 model::declare_settings! {
@@ -135,7 +135,7 @@ impl Settings {
         proxy
     }
 
-    /// Checks the rules about several settings.
+    /// Checks the constraints that involve several settings.
     fn check(&self, reader: &mut Reader) {
         for (at, (name, _)) in self.tcp.iter().enumerate() {
             if self.tcp[..at].iter().any(|(other, _)| other == name) {
@@ -185,7 +185,7 @@ impl Settings {
     }
 }
 
-/// The address of this machine from which it reaches another one. Sends nothing.
+/// Returns the local IP address that routes to `other`. Sends no packets.
 pub(crate) fn address_towards(other: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if other.is_ipv4() { [0; 4].into() } else { [0; 16].into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;

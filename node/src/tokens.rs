@@ -16,18 +16,18 @@ const TOKEN_BYTES_MAX: usize = 512;
 /// Random bytes of a secret: 160 bits.
 const SECRET_BYTES: usize = 20;
 
-/// The reason why a text is not a token.
+/// The reason why a string is not a valid token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
-    /// The text does not begin like a token of this kind.
+    /// The prefix is wrong for this kind of token.
     #[error("this is no {sort} token: one begins with {prefix}.")]
     Prefix {
         /// The expected kind.
         sort: &'static str,
-        /// The expected beginning.
+        /// The expected prefix.
         prefix: &'static str,
     },
-    /// The checksum does not match, so the text has a typo.
+    /// The checksum does not match, so the token is mistyped.
     #[error("the token is mistyped or truncated: its checksum does not fit")]
     Checksum,
 }
@@ -148,7 +148,7 @@ impl JoinSecret {
 }
 
 /// Returns the id and the stored form of the admin token `text`, or `None` if it is invalid at
-/// `now_ms` (milliseconds since the Unix epoch). A wrong secret takes as long as the right one.
+/// `now_ms` (milliseconds since the Unix epoch). The secret is compared in constant time.
 pub fn verify_admin<'c>(cluster: &'c Cluster, text: &str, now_ms: u64) -> Option<(&'c str, &'c AdminToken)> {
     let token = Admin::parse(text).ok()?;
     let (id, known) = cluster.admin_tokens.get_key_value(&token.id)?;
@@ -157,8 +157,7 @@ pub fn verify_admin<'c>(cluster: &'c Cluster, text: &str, now_ms: u64) -> Option
     good.then_some((id, known))
 }
 
-/// The label of the admin token with this text's id, for the log: the secret may be wrong, and the
-/// token may have expired.
+/// Looks up a token's label by its id, for logging. Checks neither the secret nor the expiry.
 pub(crate) fn admin_label<'c>(cluster: &'c Cluster, text: &str) -> Option<&'c str> {
     let token = cluster.admin_tokens.get(&Admin::parse(text).ok()?.id)?;
     Some(&token.label)
@@ -166,7 +165,7 @@ pub(crate) fn admin_label<'c>(cluster: &'c Cluster, text: &str) -> Option<&'c st
 
 /// Creates an API key, which is shown only once.
 pub(crate) fn issue_key() -> String {
-    // With a probability of 10^-16, too few of the random bytes can be used.
+    // Retry if too many random bytes are rejected, which has a probability of 10^-16.
     loop {
         if let Some(credential) = model::key::generate(&random::<{ model::key::RANDOM_BYTES }>()) {
             return credential;
@@ -203,7 +202,7 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// True if two texts are equal. The time that this takes does not show where they differ.
+/// Compares two strings in constant time.
 pub(crate) fn constant_time_eq(one: &str, other: &str) -> bool {
     constant_time::verify_slices_are_equal(one.as_bytes(), other.as_bytes()).is_ok()
 }

@@ -1,7 +1,7 @@
 //! The traffic statistics of this node: requests and errors by route, consumer and target. The
-//! workers of the gateway count requests. Their counts become a summary for each 10 s in memory,
-//! and for each minute, hour and day on the disk (docs/adr/0045). The node also stores the days of
-//! all other nodes.
+//! gateway's workers count requests. The counts are aggregated into 10 s summaries in memory, and
+//! into minute, hour and day summaries on disk (docs/adr/0045). The node also stores the daily
+//! summaries of all other nodes.
 
 mod copies;
 mod report;
@@ -39,13 +39,13 @@ pub(crate) use spans::{SPAN_S, compared_spans};
 pub(crate) use steps::STEP_S;
 pub(crate) use store::{HOUR_S, MINUTE_S};
 
-/// The maximum number of batches that wait, which take up to 16 MiB. Workers add up their own
-/// requests while there is no room.
+/// The capacity of the batch queue, which takes up to 16 MiB. While it is full, workers aggregate
+/// their requests locally.
 pub(crate) const WAITING_MAX: usize = 128;
 /// The maximum number of revisions that are recorded in one tick. A node that catches up skips many
 /// more.
 const REVISIONS_MAX: u64 = 64;
-/// How often the thread looks for the end of a step.
+/// How often the collector thread checks whether a step has ended.
 const TICK: Duration = Duration::from_millis(200);
 /// The maximum number of threads that read or add up statistics at the same time.
 const READERS_MAX: usize = 4;
@@ -54,10 +54,10 @@ const READERS_MAX: usize = 4;
 pub(crate) struct Traffic {
     /// The samples that the workers take.
     pub(crate) samples: Arc<Samples>,
-    /// The requests of the present step.
+    /// The requests of the current step.
     current: Mutex<Current>,
-    /// Readers hold this lock while they also read `current` and `store`. So a step that moves from
-    /// one to the next is counted once.
+    /// Readers hold this lock while they also read `current` and `store`, so that a step that moves
+    /// between them is counted exactly once.
     steps: RwLock<RecentSteps>,
     /// The summaries of earlier minutes.
     store: Store,
@@ -74,8 +74,8 @@ struct Current {
 }
 
 impl Traffic {
-    /// Opens the summaries in this folder, which may take `bytes_max` bytes. If the folder can't be
-    /// read, only its statistics are lost.
+    /// Opens the summaries in this directory, which may take `bytes_max` bytes. If the directory
+    /// can't be read, only its statistics are lost.
     ///
     /// # Errors
     /// Fails if `registry` already has metrics with these names.
@@ -101,8 +101,8 @@ impl Traffic {
         Ok(Arc::new(traffic))
     }
 
-    /// Runs a function that uses files or takes long on another thread. Viewers and members can
-    /// cause any amount of such work, so it waits for its turn.
+    /// Runs slow or file-bound work on a blocking thread. Viewers and members can cause any amount
+    /// of such work, so its concurrency is limited.
     ///
     /// # Errors
     /// Fails if the node is stopping.
@@ -118,7 +118,7 @@ impl Traffic {
         Ok(working.await?)
     }
 
-    /// Gives the summaries of this node the space that the copies leave, and updates the metric.
+    /// Limits the local summaries to the disk space that the copies leave, and updates the metric.
     fn share_disk(&self) {
         let copies = self.copies.bytes();
         self.store.set_bytes_max(self.bytes_max.saturating_sub(copies));
@@ -129,12 +129,12 @@ impl Traffic {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds up the batches of the workers, until all of them have ended.
+    /// Aggregates the workers' batches until all workers have exited.
     fn collect(&self, from_workers: &Receiver<Batch>, mut installed: watch::Receiver<Installed>) {
         // The first revision was installed before this start.
         let mut revision = installed.borrow().revision;
-        // Clients choose the counted values. A panic loses some counts, and is reported when it is
-        // dropped.
+        // Catch panics, because the values come from clients. A panic loses some counts, and is
+        // reported on drop.
         drop(panics::catch(|| self.store.close_hours(clock::unix_s())));
         loop {
             let received = from_workers.recv_timeout(TICK);
@@ -166,7 +166,7 @@ impl Traffic {
         }
     }
 
-    /// Ends the present step, and stores the minute if that has ended too.
+    /// Ends the current step, and stores the minute if that has ended too.
     fn end_step(&self, now_s: u64, is_last: bool) {
         let mut steps = self.steps.write().unwrap_or_else(PoisonError::into_inner);
         let next = Current { from_s: now_s, counts: Counts::default() };
@@ -183,15 +183,15 @@ impl Traffic {
         }
     }
 
-    /// Finds the routes that have become worse on this node. This reads files.
+    /// Finds the routes that have degraded on this node. Blocks on file I/O.
     pub(crate) fn worse_routes(&self) -> Vec<Trace> {
         let [hour, earlier, last] =
             compared_spans(clock::unix_s()).map(|span| self.sum(&span, Parts::ROUTES).0);
         find_changes(&hour, &earlier, &last)
     }
 
-    /// Adds up the traffic of this time, in seconds since 1970. Also returns when the statistics
-    /// begin, if there are any.
+    /// Adds up the traffic in this range of Unix seconds. Also returns when the statistics begin,
+    /// if there are any.
     fn sum(&self, times_s: &Range<u64>, parts: Parts) -> (Counts, Option<u64>) {
         let (mut counts, mut first_s) = (Counts::default(), None);
         self.read(DAY_S, times_s, parts, &mut |summary| {
@@ -201,8 +201,8 @@ impl Traffic {
         (counts, first_s)
     }
 
-    /// Calls `each` with summaries of at most `length_max_s` that together contain the traffic of
-    /// this time once. The first step or minute counts as a whole.
+    /// Calls `each` with non-overlapping summaries of at most `length_max_s` that cover `times_s`.
+    /// The first step or minute is included in full.
     fn read(&self, length_max_s: u64, times_s: &Range<u64>, parts: Parts, each: &mut dyn FnMut(&Summary)) {
         let steps = self.steps.read().unwrap_or_else(PoisonError::into_inner);
         let is_recent = steps.first_s().is_some_and(|first_s| first_s <= times_s.start);

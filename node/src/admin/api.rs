@@ -1,6 +1,6 @@
 //! The handlers of the admin API, with a file for each resource.
 
-/// Lists the handlers of a module. The type of a handler names its operation.
+/// Lists the endpoints of a module. Each handler's signature determines its operation.
 macro_rules! endpoints {
     ($($handler:ident),* $(,)?) => {
         pub(super) fn endpoints() -> Vec<$crate::admin::server::Endpoint> {
@@ -98,7 +98,7 @@ pub(crate) fn openapi_document(catalog: &Catalog) -> Value {
 }
 
 async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
-    // It needs no token, so all responses share the same bytes.
+    // The document is public, so it is built once and shared by all responses.
     static DOCUMENT: OnceLock<String> = OnceLock::new();
     let document = DOCUMENT.get_or_init(|| openapi_document(&node.catalog).to_string());
     Ok(Reply::raw(reply::whole(document.as_str())))

@@ -23,7 +23,7 @@ pub(super) use self::{
 };
 use crate::{cluster::member::Member, node::Node};
 
-/// How long open requests may take when the node stops.
+/// The grace period for in-flight requests at shutdown.
 pub(super) const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// The origin of a request.

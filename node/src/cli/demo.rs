@@ -81,7 +81,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
             format!("the demo needs port {port} on 127.0.0.1, but another program uses it")
         })?;
     }
-    // The folder is removed even if the demo fails, because it contains the CA's key.
+    // A temporary directory is removed even if the demo fails, because it contains the CA key.
     let (dir, temporary) = match dir {
         Some(dir) => {
             data_dir::make_private(&dir).with_context(|| format!("use {}", dir.display()))?;
@@ -108,15 +108,15 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
     ended.and(stopped)
 }
 
-/// Creates a folder with a random name that only this user can enter. Other users can't create it
-/// first or guess its name.
+/// Creates a private directory with a random name, so that other users can't guess the name or
+/// create it first.
 fn temporary_folder() -> anyhow::Result<TempDir> {
     let private = Permissions::from_mode(0o700);
     let made = tempfile::Builder::new().prefix("phalanx-demo-").permissions(private).tempdir();
     made.context("create a temporary directory")
 }
 
-/// Shows why the demo failed, before its folder is removed.
+/// Prints the end of a node's log to show why the demo failed, before its directory is removed.
 fn print_end_of_log(node: &Node) {
     let log = std::fs::read_to_string(node.data.with_extension("log")).unwrap_or_default();
     let lines: Vec<&str> = log.lines().collect();
@@ -170,7 +170,7 @@ async fn request_until_success<O: Operation<Response: DeserializeOwned>>(
     }
 }
 
-/// The data that the demo stores in its folder for later starts.
+/// The demo state that persists between runs.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     #[serde(flatten)]

@@ -50,7 +50,7 @@ fn list_settings() -> Vec<Value> {
 
 /// Each part of a node registers its metrics when it starts, so this runs a cluster of one node.
 async fn list_metrics(data: &Path, catalog: Catalog) -> anyhow::Result<Vec<Value>> {
-    // This fails for the directory of a real node.
+    // Fails if the directory exists, which protects the data of a real node.
     std::fs::create_dir(data).with_context(|| format!("create {}", data.display()))?;
     let mut settings = RawSettings::default().check()?;
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));

@@ -25,8 +25,8 @@ use crate::{
 const NAMES_MAX: usize = 1_000;
 
 /// Checks a backup or the data directory of a member, and lists its contents. `key` decrypts an
-/// encrypted backup. With `settings`, founds the cluster again in their data directory. Errors of
-/// the standard output are ignored, because a reader such as `head` may have ended.
+/// encrypted backup. With `settings`, restores the cluster into their data directory. Write errors
+/// on stdout are ignored, because a reader such as `head` may have exited.
 pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> anyhow::Result<()> {
     let _source = if from.is_dir() { Some(lock_member(&from)?) } else { None };
     let remains = if from.is_dir() {
@@ -37,8 +37,7 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
     } else {
         Remains::of_backup(&from, key.open(&from)?)
     };
-    // This removes the error type, because damage in the source must not look like damage in this
-    // node's data.
+    // Erase the error type, so that a corrupt source is not mistaken for corrupt local data.
     let remains = remains.map_err(|error| anyhow::anyhow!("nothing was restored: {error}"))?;
     let (cluster, revision) = (remains.cluster(), remains.revision());
     let founding = cluster.founding.as_ref().context("this node was never part of a cluster")?;
@@ -69,7 +68,7 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;
-    // This comes last, because it makes the data directory belong to a member.
+    // Store the identity last, because it marks the data directory as a member's.
     identity.store()?;
     let socket = data.join(crate::os::data_dir::SOCKET_FILE).display().to_string();
     let _ = writeln!(

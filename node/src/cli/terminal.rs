@@ -1,5 +1,5 @@
-//! The command line and the terminal. Empty environment variables count as not set, and errors of
-//! the output are ignored.
+//! Command line and terminal helpers. Empty environment variables count as unset, and output errors
+//! are ignored.
 
 use std::{
     fmt::Display,
@@ -8,8 +8,7 @@ use std::{
 
 use clap::{Command, builder::Resettable};
 
-/// Ignores empty environment variables. Compose files set a variable to an empty text if it is not
-/// set outside.
+/// Ignores empty environment variables. Compose files expand an unset variable to an empty string.
 pub(crate) fn without_empty_variables(command: Command) -> Command {
     command
         .mut_args(|argument| {

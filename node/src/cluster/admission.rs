@@ -20,7 +20,7 @@ impl Admission for Checks {
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {
         match command {
-            // The new feature of the later release that a debug build can simulate.
+            // Debug builds can simulate a later release, in which freezing is the new feature.
             Command::Cluster(ClusterChange::Freeze { .. }) if supported_level() > FEATURE_LEVEL => {
                 FeatureLevel { level: supported_level(), version: "99.0.0".to_owned() }
             }

@@ -34,14 +34,14 @@ pub(crate) use self::{
 
 /// A member that sent nothing for this long is isolated or down.
 const HEARD_FOR: Duration = Duration::from_secs(1);
-/// A node that has no counters to send sends an empty datagram this often, to show that it runs.
+/// The interval of empty keep-alive datagrams while there are no counters to send.
 const HELLO_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the number of reachable members is updated.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
-/// The maximum average rate at which a node sends, in bytes per second. Above that, records wait
-/// and share fewer datagrams.
+/// The maximum average send rate, in bytes per second. Above it, records are delayed and batched
+/// into fewer datagrams.
 const BYTES_PER_S_MAX: f64 = 4e6;
-/// Bytes that the headers of UDP and IPv4 and the encryption add to a datagram.
+/// The per-datagram overhead of the UDP and IPv4 headers and the encryption, in bytes.
 const DATAGRAM_BYTES: usize = 28 + 56;
 
 /// Exchanges rate limit counters with other nodes. Owned by the task that reads the gossip socket.
@@ -56,7 +56,7 @@ pub(crate) struct Counters {
     usage: Option<watch::Receiver<Usage>>,
     /// The part of `usage` that the limiter already has.
     seeded: Usage,
-    /// Processes of other nodes that got a number since the limiter was last updated from `usage`.
+    /// Peer processes that were assigned a number since the limiter was last seeded from `usage`.
     arrived: Vec<NodeProcess>,
     /// When this node began to listen. For [`HEARD_FOR`] after that, all members count as
     /// reachable.
@@ -122,8 +122,8 @@ impl Counters {
         self.view.clone()
     }
 
-    /// Starts to take over quota usage from the Raft log. Assumes that `nodes` nodes are reachable
-    /// until the first datagrams can have arrived.
+    /// Starts importing quota usage from the Raft log. Assumes that `nodes` nodes are reachable
+    /// until the first datagrams have had time to arrive.
     pub(crate) fn follow(&mut self, usage: watch::Receiver<Usage>, nodes: usize) {
         self.usage = Some(usage);
         self.began_at = Instant::now();
@@ -137,7 +137,7 @@ impl Counters {
         self.poll_at = Some(Instant::now());
     }
 
-    /// Takes over the counters in a datagram from the member `from`, whose process started at
+    /// Merges the counters in a datagram from the member `from`, whose process started at
     /// `boot_ms`.
     ///
     /// # Errors
@@ -158,8 +158,8 @@ impl Counters {
                 let assigned = self.numbers.assign(from, boot_ms, |node| members.contains(&node), now);
                 if let Some((number, true)) = assigned {
                     self.pushers.counts.forget(number);
-                    // The limiter forgot the counts of the process that had this number. It gets
-                    // them again from the committed usage.
+                    // The limiter has dropped the counts of the number's previous owner. Seed them
+                    // again from the committed usage.
                     self.seeded = Usage::default();
                 }
                 // From now on, committed usage of this process counts under its number, together
@@ -252,7 +252,7 @@ impl Counters {
         }
     }
 
-    /// Updates the number of reachable members, and the share of the limits that this side admits.
+    /// Updates the number of reachable members, and this partition's share of the limits.
     fn update_reachable(&mut self, members: &BTreeMap<NodeId, Option<SocketAddr>>, now: Instant) {
         self.peers.retain(|node, _| members.contains_key(node));
         self.members = members.keys().copied().collect();
@@ -267,7 +267,7 @@ impl Counters {
         self.view.update(self.numbers.starts(now.checked_sub(HEARD_FOR)));
     }
 
-    /// Passes committed quota usage to the limiter, as far as it has changed.
+    /// Passes changes of the committed quota usage to the limiter.
     fn seed(&mut self) {
         let Some(usage) = &self.usage else { return };
         let usage = usage.borrow().clone();

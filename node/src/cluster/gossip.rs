@@ -1,9 +1,9 @@
-//! Gossip: which members are alive, and a few facts about each that change slowly. chitchat sends
-//! them in sealed datagrams.
+//! Gossip: tracks which members are alive, and some slowly changing facts about each. chitchat
+//! sends them in encrypted datagrams.
 //!
-//! Members don't trust each other here: see ADR 0030. chitchat has one lock for everything, so only
-//! the task in this file uses it. [`Gossip::peers`] reads a copy, and [`Gossip::announce`] leaves
-//! new facts for the task.
+//! Members don't trust each other here: see ADR 0030. chitchat has one global lock, so only the
+//! task in this file uses it. [`Gossip::peers`] reads a copy, and [`Gossip::announce`] queues new
+//! facts for the task.
 
 #[doc(hidden)]
 pub mod address;
@@ -116,9 +116,7 @@ impl Health {
 /// The state of another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerFacts {
-    /// The id of the member.
     pub(crate) node_id: NodeId,
-    /// The health of the member.
     pub(crate) health: Health,
     /// When its last message arrived. `None` if there was none.
     pub(crate) last_contact: Option<Instant>,
@@ -229,12 +227,11 @@ impl Gossip {
         self.metrics.dropped()
     }
 
-    /// The local address of the gossip socket.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Gets the reason when gossip fails, which happens only if its socket fails.
+    /// Returns a receiver for the error that ends gossip. Only a socket failure does that.
     pub(crate) fn failed(&self) -> watch::Receiver<Option<String>> {
         self.closed.clone()
     }
@@ -247,16 +244,16 @@ impl Gossip {
     }
 }
 
-/// Records that a node starts with the data directory `data`.
+/// Records a new boot in the data directory `data`.
 ///
 /// # Errors
-/// Fails if the time of the start can't be stored.
+/// Fails if the boot time can't be stored.
 pub(crate) fn record_start(data: &Path) -> anyhow::Result<LocalBoot> {
     Ok(LocalBoot::new(started_ms(data)?))
 }
 
-/// Returns the time of this start. It is always later than the time of the previous start, even if
-/// the clock was set back, because members treat the start with the latest time as the current one.
+/// Returns the boot timestamp. It is always later than the previous one, even if the clock was set
+/// back, because members treat the latest boot as the current one.
 fn started_ms(data: &Path) -> anyhow::Result<u64> {
     let file = data.join("boot.json");
     // The file holds only a number that must grow, so a corrupt file is treated like a missing one.
@@ -339,7 +336,7 @@ impl Task {
     }
 }
 
-/// The facts as pairs of key and value, with the keys in [`FACTS`].
+/// Encodes the facts as key-value pairs, with the keys in [`FACTS`].
 fn write(facts: &Facts) -> Vec<(String, String)> {
     let values = [
         facts.phase.clone(),

@@ -24,7 +24,7 @@ use super::counters::Malformed;
 
 /// After this long without a datagram from a node, the others no longer rely on its checks.
 const HEARD_FOR: Duration = Duration::from_secs(3);
-/// How often a node that runs checks sends an empty datagram, to show that it runs.
+/// The interval of empty keep-alive datagrams from a node that runs checks.
 const HELLO_INTERVAL: Duration = Duration::from_millis(500);
 /// How often results that are not urgent are sent.
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
@@ -73,10 +73,10 @@ impl HealthGossip {
         self.send_at = Instant::now();
     }
 
-    /// Takes over the results in a datagram from the member `from`.
+    /// Merges the results in a datagram from the member `from`.
     ///
     /// # Errors
-    /// [`Malformed`] if the body can't be decoded. No result is taken over then.
+    /// [`Malformed`] if the body can't be decoded. No result is merged then.
     pub(crate) fn receive(&mut self, from: NodeId, body: &[u8], now: Instant) -> Result<(), Malformed> {
         let results = wire::decode(body).ok_or(Malformed)?;
         self.heard.insert(from, now);

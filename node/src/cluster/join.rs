@@ -1,9 +1,9 @@
-//! Joins a cluster: the side of the new node.
+//! The joining node's side of the join protocol.
 //!
-//! The node creates a key and stores it, so that all attempts count as the same node. It connects
-//! to a member, and checks that the member's CA is the one in the join token. Only then it sends
-//! the token and a signing request. Meanwhile it answers on its own peer port. The leader connects
-//! to that port, to check that other nodes can reach the new one and that it has the private key.
+//! The node generates and stores a key, so that all attempts count as the same node. It connects to
+//! a member, and checks that the member's CA matches the join token. Only then does it send the
+//! token and a CSR. Meanwhile it listens on its own peer port. The leader connects back to that
+//! port, to check that the new node is reachable and has the private key.
 
 mod group;
 mod invitation;
@@ -141,7 +141,7 @@ pub(crate) async fn join(
     Ok(identity)
 }
 
-/// Connects to a member. With a hash, its CA must be the one with this hash.
+/// Connects to a member within the time limit. `ca_sha256`, if given, pins the member's CA.
 async fn connect_in_time(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream<TcpStream>, Error> {
     let connected = timeout(CONNECT_TIMEOUT, connect(address, ca_sha256)).await;
     connected.map_err(|_| Error::unreachable(address, "no answer within 5 s"))?
@@ -169,8 +169,8 @@ async fn ask(address: &str, stream: TlsStream<TcpStream>, request: JoinRequest) 
     }
 }
 
-/// Connects to a server whose certificate is signed by the CA with this hash, if there is one.
-/// Nothing is sent before that is checked.
+/// Connects to a server. `ca_sha256`, if given, pins the CA, and is checked before any data is
+/// sent.
 async fn connect(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream<TcpStream>, Error> {
     let check: Box<ServerCheck> = Box::new(move |leaf, others, now| {
         let Some(ca_sha256) = ca_sha256 else { return Ok(()) };
@@ -225,7 +225,7 @@ async fn channel_over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::tr
     Endpoint::from_static("http://member.phalanx.internal").connect_with_connector(connector).await
 }
 
-/// Until it is dropped, shows other nodes that this node is in no cluster.
+/// Returns a future that signals to connecting nodes that this node is in no cluster.
 pub(crate) fn answer_without_cluster(listener: &TcpListener) -> Result<impl Future<Output = ()>, Error> {
     answer(listener, &Key::generate()?)
 }
@@ -238,11 +238,12 @@ fn answer<'a, R>(
     let acceptor = TlsAcceptor::from(identity::server_for_dial_back(key)?);
     Ok(async move {
         let mut handshakes = JoinSet::new();
-        // A limited number, so that attackers can't keep the leader from connecting.
+        // Evict old handshakes at the limit, so that attackers can't keep the leader from
+        // connecting.
         let mut limiter = ConnectionLimiter::new(HANDSHAKES_MAX, HANDSHAKES_MAX, AbortHandle::abort);
         loop {
             tokio::select! {
-                // Ended tasks come first. Otherwise they would pile up in a flood.
+                // Reap finished tasks first. Otherwise they would pile up in a flood.
                 biased;
                 Some(ended) = handshakes.join_next_with_id() => {
                     let ended = ended.map_or_else(|error| error.id(), |(id, ())| id);
@@ -251,7 +252,7 @@ fn answer<'a, R>(
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
                         let handshake = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
-                        // The side that connects reports errors.
+                        // Handshake errors are ignored here, because the client reports them.
                         let task = handshakes.spawn(panics::contain(panics::Operation::Connection, handshake));
                         limiter.add(network(from.ip()), task);
                     }
@@ -267,7 +268,7 @@ fn answer<'a, R>(
     })
 }
 
-/// The error code behind a gRPC status.
+/// Converts a gRPC status to an error code.
 fn code_of(status: &tonic::Status) -> Code {
     use Code::{Conflict, Denied, Exhausted, Invalid, NotFound, Timeout, Unauthenticated, Unavailable};
     [Invalid, Unauthenticated, Denied, NotFound, Conflict, Exhausted, Timeout]
@@ -282,7 +283,7 @@ impl From<tonic::Status> for Error {
     }
 }
 
-/// The gRPC status of an error code.
+/// Converts an error code to a gRPC status.
 pub(crate) fn status(code: Code, reason: impl Into<String>) -> tonic::Status {
     tonic::Status::new(tonic::Code::from(i32::from(code.grpc_status())), reason)
 }

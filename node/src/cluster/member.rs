@@ -64,7 +64,7 @@ pub(crate) struct Member {
     pub(crate) limits: Arc<View>,
     /// When this process joined the other members.
     pub(crate) since: Instant,
-    /// Identifies this start of the process.
+    /// Identifies this run of the process.
     pub(crate) boot: LocalBoot,
     /// The reason, once a task of the member has failed permanently.
     pub(crate) failed: watch::Sender<Option<String>>,
@@ -140,7 +140,7 @@ impl Member {
             (counters, context.health),
             context.registry,
         );
-        // On the heap, since the future contains everything that gossip is made of.
+        // Boxed, because the future is large.
         let gossip = Box::pin(starting).await.context("start gossip")?;
         tracing::info!(address = %gossip.address(), "gossiping");
         Ok(Self {
@@ -177,13 +177,13 @@ impl Member {
         self.ask_within(question, ANSWER_TIMEOUT).await
     }
 
-    /// Like [`Self::ask`], with another time limit.
+    /// Like [`Self::ask`], with a custom timeout.
     pub(crate) async fn ask_within<Q: Question>(&self, question: &Q, limit: Duration) -> Answers<Q::Answer> {
         self.ask_except(question, limit, &[]).await
     }
 
-    /// Like [`Self::ask_within`], but does not wait again for members that have just been `silent`.
-    /// They count as silent again.
+    /// Like [`Self::ask_within`], but skips the members in `silent`, which have just timed out.
+    /// They are reported as silent again.
     pub(crate) async fn ask_except<Q: Question>(
         &self,
         question: &Q,
@@ -205,7 +205,8 @@ impl Member {
         answers
     }
 
-    /// Returns the reason when a part has failed permanently. Then the process must end.
+    /// Waits until a component fails permanently, and returns the reason. The process must then
+    /// exit.
     pub(crate) fn failure(&self) -> impl Future<Output = String> + use<> {
         let (mut consensus, mut gossip) = (self.consensus.fatal(), self.gossip.failed());
         let mut other = self.failed.subscribe();

@@ -1,5 +1,5 @@
-//! Calls between members besides Raft: waiting until a revision is installed, confirming which
-//! start of a node sent a datagram, and questions about what a node has seen.
+//! Calls between members besides Raft: waiting until a revision is installed, confirming gossip
+//! sessions, and querying node-local state.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// The maximum time that [`Peer::await_installed`] waits.
 const AWAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Reads the calling member from what the peer port found out about the connection.
+/// Extracts the calling member from the connection info of the peer port.
 pub(crate) type Caller = fn(&Extensions) -> Option<NodeId>;
 
 /// The services of the peer port besides Raft: joining, and calls between members.
@@ -70,8 +70,8 @@ impl PeerService {
         PeerServer::new(self).max_decoding_message_size(REQUEST_BYTES_MAX)
     }
 
-    /// The member that makes this call. Fails unless its certificate, its header and the list of
-    /// members agree.
+    /// Returns the calling member. Fails unless its certificate, the request header and the member
+    /// list agree.
     fn caller<T>(&self, request: &Request<T>, header: Option<&Header>) -> Result<NodeId, Status> {
         let denied = |reason: &str| Err(status(Code::Denied, reason));
         let Some(node) = (self.caller)(request.extensions()) else {
@@ -98,7 +98,7 @@ impl Peer for PeerService {
         let AwaitRequest { revision, timeout_ms, .. } = request.into_inner();
         let mut installed = self.installed.clone();
         let limit = Duration::from_millis(timeout_ms).min(AWAIT_MAX);
-        // After a timeout too, the answer is the revision that is installed then.
+        // On a timeout, reply with the currently installed revision.
         let _ = timeout(limit, installed.wait_for(|installed| installed.0 >= revision)).await;
         let installed = installed.borrow().0;
         Ok(Response::new(AwaitReply { installed }))
@@ -190,7 +190,7 @@ pub(crate) async fn send<G: Group>(
     Ok(reply?.into_inner().answer.into())
 }
 
-/// Asks another member for its present start, and for the secret that opens its datagrams.
+/// Asks another member for its current boot, and for the secret that decrypts its datagrams.
 pub(crate) async fn confirm_start<G: Group>(
     group: &G,
     identity: &NodeIdentity,

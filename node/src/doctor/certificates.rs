@@ -1,4 +1,4 @@
-//! Checks whether certificates expire soon, and why an authority has not issued one.
+//! Checks for certificates that expire soon, and for failed ACME orders.
 
 use gateway::CertificateInfo;
 use model::{Name, api::ProblemKind};
@@ -6,7 +6,7 @@ use model::{Name, api::ProblemKind};
 use super::{Finding, Visit};
 use crate::tasks::{acme, certificates};
 
-/// The certificate of a node is renewed long before this time, in milliseconds.
+/// Warn if the node certificate expires within this many milliseconds. Renewal is due much earlier.
 const NODE_SOON_MS: u64 = 5 * 86_400_000;
 /// The maximum number of certificates that are reported.
 const NAMED_MAX: usize = 20;

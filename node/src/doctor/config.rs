@@ -18,8 +18,8 @@ const LAG_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Lag(Option<(Revision, Instant)>);
 
 impl Lag {
-    /// Records the revision that the node uses, and the newest one. Returns since when the node is
-    /// too far behind.
+    /// Records the installed and the newest revision. If the node lags too far behind, returns when
+    /// the lag began.
     fn update(&mut self, installed: Revision, newest: Revision, now: Instant) -> Option<Instant> {
         if self.0.is_some_and(|(wanted, _)| installed >= wanted) {
             self.0 = None;

@@ -8,12 +8,12 @@ use raft::SyncCounts;
 use super::{Doctor, Finding, Visit};
 use crate::cluster::member::Member;
 
-/// With less free space, a problem is reported, in bytes.
+/// A problem is reported below this many free bytes.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-/// The fewest syncs in a minute from which a share is computed.
+/// The minimum number of syncs per minute for judging the share of slow syncs.
 const SYNCS_MIN: u64 = 100;
 
-/// The syncs of the disk until the last two complete checks.
+/// The disk sync counters at the last two full checks.
 #[derive(Debug, Default)]
 pub(super) struct SyncWindow {
     before: SyncCounts,

@@ -1,4 +1,4 @@
-//! Checks whether the system allows as many open files as the connections need.
+//! Checks whether the file descriptor limit is high enough for the connection limit.
 
 use model::api::ProblemKind;
 

@@ -31,7 +31,7 @@ pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
     let peers = member.gossip.peers();
     for (id, node) in cluster.nodes.iter().filter(|(id, _)| **id != me) {
         let heard = peers.iter().find(|peer| peer.node_id == *id).and_then(|peer| peer.last_contact);
-        // A member that was never heard is silent since this process has started.
+        // If the member was never heard from, count from the start of this process.
         let gossip = heard.map_or_else(|| member.since.elapsed(), |at| at.elapsed());
         let answers = visit.followers.as_ref().map(|followers| match followers.get(id) {
             Some(silence) => silence.is_some_and(|silence| silence <= *SILENCE_MAX),

@@ -1,4 +1,4 @@
-//! Checks whether the errors or times of a route have risen.
+//! Checks whether the error rate or latency of a route has risen.
 
 use model::api::ProblemKind;
 use traffic::{Trace, Worse};

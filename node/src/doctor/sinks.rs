@@ -9,7 +9,7 @@ use super::{Finding, Visit};
 
 /// A sink is behind if data has waited this long.
 const DELAY_MAX: Duration = Duration::from_secs(60);
-/// How long dropped data is reported.
+/// How long a loss of data is still reported as a problem.
 const DROPPED_FOR: Duration = Duration::from_secs(300);
 
 pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {

@@ -97,7 +97,7 @@ fn moved_here<'a>(past: &'a Past, upstream: &Name) -> Option<(Revision, &'a Name
     (!calls(&before, upstream)).then_some((revision, name))
 }
 
-/// Returns the revision that has changed the upstream last, if it added all of these targets.
+/// Returns the last revision that changed the upstream, if that revision added all these targets.
 fn added_by(past: &Past, upstream: &Name, addresses: &[&str]) -> Option<Revision> {
     let revision = past.config.upstreams.get(upstream)?.changed;
     let changes = past.changes_of(revision).ok()?;
@@ -107,7 +107,7 @@ fn added_by(past: &Past, upstream: &Name, addresses: &[&str]) -> Option<Revision
     let had = |address: &str| {
         before.iter().flat_map(|before| &before.targets).any(|target| target.address == address)
     };
-    // The upstream itself may be new. Then there is nothing to return to.
+    // A new upstream has no previous version to revert to.
     (before.is_some() && !addresses.iter().any(|address| had(address))).then_some(revision)
 }
 

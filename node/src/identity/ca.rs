@@ -17,9 +17,8 @@ use x509_parser::certificate::X509Certificate;
 use super::{Error, LIFETIME_S, certificate_error, csr};
 use crate::tokens;
 
-/// A node's certificate is valid from this long ago, so that it is accepted although the signer's
-/// clock was ahead or the client's is behind. Browsers accept a certificate only if it is valid for
-/// 398 days at most.
+/// How far node certificates are backdated, to tolerate clock skew between signer and client.
+/// Browsers only accept certificates that are valid for at most 398 days.
 const BACKDATE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A P-256 key pair.

@@ -15,14 +15,14 @@ use crate::{
     tokens,
 };
 
-/// The time between two checks. They are regular because the clock may be changed at any time.
+/// The interval between checks. Polling is needed because the clock may jump at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The backoff after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps this node's certificate valid.
 pub(crate) async fn keep_renewed(identity: NodeIdentity, mut cluster: watch::Receiver<Arc<Cluster>>) {
-    // Up to half a day earlier, so that nodes that were formed together do not all renew at once.
+    // Up to 12 hours of jitter, so that nodes that joined together do not all renew at once.
     let jitter_ms = u64::from(u16::from_be_bytes(tokens::random())) * 659;
     loop {
         let now = cluster.borrow_and_update().clone();
@@ -46,7 +46,7 @@ pub(crate) async fn keep_renewed(identity: NodeIdentity, mut cluster: watch::Rec
     }
 }
 
-/// True if the cluster's present CA signed this node's certificate.
+/// True if the cluster's current CA signed this node's certificate.
 fn has_current_ca(identity: &NodeIdentity, cluster: &Cluster) -> bool {
     cluster.founding.as_ref().is_none_or(|founding| founding.ca_certificate == identity.ca_pem())
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::Error;
 
-/// The length of the line that [`seal`] returns.
+/// The length of the checksum line that [`seal`] returns.
 const SEAL_BYTES: usize = 10;
 
 /// The identity file.

@@ -66,7 +66,7 @@ impl Certificate {
         chain(&leaf, &root, inside).map_err(|error| {
             Error::Certificate(format!("the certificate was not signed by the cluster's CA: {error}"))
         })?;
-        // The certificate of the CA is sent too, because a node that joins only knows its hash.
+        // Send the CA certificate too, because a joining node only knows its hash.
         let certified = Arc::new(certify(key, vec![leaf, root])?);
         Ok(Self { certified, pem: pem.to_owned(), ca_pem: ca_pem.to_owned(), expires_at_ms })
     }
@@ -133,8 +133,7 @@ pub(super) fn peer_client(live: &Arc<LiveCertificate>) -> Result<Arc<ClientConfi
     Ok(Arc::new(config))
 }
 
-/// The maximum number of certificates that a client may send after its own. Nodes send one, for the
-/// CA.
+/// The maximum number of intermediate certificates from a client. Nodes send one: the CA's.
 const INTERMEDIATES_MAX: usize = 2;
 
 /// Accepts clients with any certificate or none. TLS still verifies that a client has the private
@@ -157,8 +156,8 @@ impl ClientCertVerifier for AnyClient {
         intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        // rustls keeps the chain, and needs 13 times as much memory for an empty certificate as the
-        // client has sent.
+        // Limit the chain length: rustls stores the chain, and an empty certificate takes 13 times
+        // its wire size in memory.
         if intermediates.len() > INTERMEDIATES_MAX {
             return Err(rustls::Error::General("the client has sent too many certificates".to_owned()));
         }

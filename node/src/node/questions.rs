@@ -1,4 +1,4 @@
-//! The questions about the data plane and the admin API of a node, and how a node answers them.
+//! The queries about a node's data plane and admin API, and their responders.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,7 +21,7 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, close_tap);
 }
 
-/// Asks when the API keys with these names, or names between them, were last used.
+/// Asks when the API keys in this range of names were last used.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GetKeyUses {
     pub(crate) first: Name,
@@ -83,7 +83,7 @@ async fn get_recent_requests(
 pub(crate) struct PollTap {
     pub(crate) id: String,
     pub(crate) filter: TapFilter,
-    /// True if the node should also hand over the requests that the tap has collected.
+    /// True if the node should also return the requests that the tap has buffered.
     pub(crate) takes: bool,
     /// The id of the caller's admin token. Empty for the local socket.
     pub(crate) token_id: String,

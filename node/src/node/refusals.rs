@@ -1,5 +1,5 @@
-//! The last refused attempts to use the admin API. They come from unauthenticated clients, which
-//! could flood a replicated log. So each node keeps its own in memory.
+//! Recent rejected admin API requests. Each node keeps its own in memory, because unauthenticated
+//! clients could flood a replicated log.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,7 +12,7 @@ use model::{api::RefusedAttempt, event::Action};
 use prometheus::{IntCounterVec, Opts};
 use strum::VariantArray;
 
-/// The maximum number of attempts that are kept with known tokens, and also without.
+/// The maximum number of attempts in each of the two lists: with and without a known token.
 const KEPT_MAX: usize = 1_000;
 
 /// Why an attempt was refused. Metrics and the admin API show the name of the variant.
@@ -30,12 +30,12 @@ pub(crate) enum RefusalReason {
 /// Counts refused attempts, and keeps the last ones.
 pub(crate) struct Refusals {
     total: IntCounterVec,
-    /// Unauthenticated clients can't displace the attempts with known tokens, which may be stolen.
+    /// A separate list, so that anonymous clients can't evict attempts with possibly stolen tokens.
     with_token: Mutex<RecentAttempts>,
     without_token: Mutex<RecentAttempts>,
 }
 
-/// The last attempts. A sender of many attempts displaces only its own.
+/// The most recent attempts. A flooding sender only evicts its own entries.
 #[derive(Default)]
 struct RecentAttempts {
     /// The oldest first.
@@ -76,7 +76,7 @@ impl Refusals {
                     `role_too_low`. `gwctl audit --refused` lists the last ones.";
         let total = IntCounterVec::new(Opts::new("phalanx_admin_refusals_total", help), &["reason"])?;
         registry.register(Box::new(total.clone()))?;
-        // A counter that begins at 0 shows the first refusal too.
+        // Initialize the counters to 0, so that the first refusal shows as an increase.
         for reason in RefusalReason::VARIANTS {
             total.with_label_values(&[reason]);
         }

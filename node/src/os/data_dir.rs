@@ -14,20 +14,20 @@ use tokio::net::UnixListener;
 /// The name of the admin socket in the data directory.
 pub(crate) const SOCKET_FILE: &str = "admin.sock";
 
-/// The node's files and folders with secrets. A copy may have opened them for other users.
+/// The files and directories that contain secrets. Copying may have loosened their permissions.
 const OWN_FILES: [&str; 5] = ["identity.json", "forming.json", "log", "snapshots", "store"];
 /// The permission bits of all users except the owner.
 const OTHERS: u32 = 0o077;
-/// The permission bit of folders in which all users may write, such as `/tmp`.
+/// The sticky bit, which world-writable directories such as `/tmp` have.
 const STICKY: u32 = 0o1000;
 
-/// Creates a folder that only the node's user can enter, or closes an existing one for other users.
+/// Creates a private directory, or restricts an existing one to the node's user.
 ///
-/// `/` and folders like `/tmp` stay open, with a warning. The node's files in them are still
-/// private.
+/// `/` and directories like `/tmp` are left unchanged, with a warning. The node's files in them are
+/// still private.
 ///
 /// # Errors
-/// Fails if the folder can't be created or read.
+/// Fails if the directory can't be created or read.
 pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
     let mode = match fs::metadata(folder) {
         Ok(found) => found.permissions().mode(),
@@ -53,16 +53,16 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
             "other users can enter the data directory: give the node its own directory, with mode 0700"
         ),
     }
-    // Files are closed too, because another process may already have the folder open, or closing
-    // the folder may have failed.
+    // Restrict the files too, because another process may already have the directory open, or
+    // restricting the directory may have failed.
     for name in OWN_FILES {
         close(&folder.join(name));
     }
     Ok(())
 }
 
-/// Removes the permissions of other users from a file, or from a folder and its contents. Files of
-/// other users stay unchanged.
+/// Recursively removes the group and other permissions from a path. Skips files that other users
+/// own.
 fn close(path: &Path) {
     let Ok(found) = fs::symlink_metadata(path) else { return };
     if found.is_symlink() {
@@ -82,7 +82,7 @@ fn close(path: &Path) {
 /// Locks the data directory. Creates it if it is missing, and makes it private.
 ///
 /// # Errors
-/// Fails if another process uses the folder, or the folder can't be used.
+/// Fails if another process uses the directory, or the directory can't be used.
 pub(crate) fn lock(data: &Path) -> anyhow::Result<fs::File> {
     let what = || format!("use the data directory {}", data.display());
     make_private(data).with_context(what)?;
@@ -97,7 +97,7 @@ pub(crate) fn lock(data: &Path) -> anyhow::Result<fs::File> {
 /// Opens the local socket for the admin API.
 pub(crate) fn listen(path: &Path) -> anyhow::Result<UnixListener> {
     let what = || format!("listen on {}", path.display());
-    // A process that was killed leaves its socket behind. The lock shows that it no longer runs.
+    // Remove the stale socket of a killed process. Holding the lock proves that it no longer runs.
     let _ = fs::remove_file(path);
     let listener = UnixListener::bind(path).with_context(what)?;
     fs::set_permissions(path, Permissions::from_mode(0o600)).with_context(what)?;

@@ -1,9 +1,9 @@
 //! Limits the file descriptors that clients can use, so that enough are left for the rest of the
 //! node.
 //!
-//! A new descriptor always gets the lowest free number (POSIX, `open`). So a descriptor with the
-//! number `n` shows that `n` others are open. A part of the node that closes its new descriptors
-//! above a certain number leaves the rest for others.
+//! A new descriptor always gets the lowest free number (POSIX, `open`), so descriptor `n` implies
+//! that `n` others are open. Each component closes new descriptors above its threshold, which
+//! reserves the rest for other components.
 
 use std::os::fd::RawFd;
 
@@ -65,7 +65,7 @@ impl Descriptors {
         }
     }
 
-    /// `connections_max`, or as many connections as there are descriptors for.
+    /// Clamps `connections_max` to the number of available descriptors.
     pub(crate) fn clients(&self, connections_max: usize) -> usize {
         if self.clients_max < connections_max {
             tracing::warn!(

@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The free space that a node needs to continue: more than a journal segment reserves at once.
 const PROBE_BYTES: usize = 4 << 20;
 
-/// Returns when a test file can be written.
+/// Waits until a test file can be written.
 pub(crate) async fn until_writable(data: PathBuf) {
     let mut ticks = tokio::time::interval(INTERVAL);
     loop {

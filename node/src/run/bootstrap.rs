@@ -1,5 +1,4 @@
-//! What a node does about its cluster when it starts: a member resumes, and a new node follows the
-//! setting `bootstrap`.
+//! Cluster startup: a member resumes, and a new node follows the `bootstrap` setting.
 
 use std::{sync::Arc, time::Duration};
 
@@ -137,9 +136,9 @@ impl Runner {
                     }
                 }
             }
-            // Together with this node, a majority is in no cluster. So a node that has lost its
-            // data never forms a second cluster, even if it can't reach the others. A member
-            // without a leader can't admit nodes, but has the config from which an admin can
+            // Only form a cluster if a majority, including this node, is in no cluster. So a node
+            // that has lost its data never forms a second cluster, even if it is partitioned. A
+            // member without a leader can't admit nodes, but has the config from which an admin can
             // restore the cluster.
             if is_first && !has_found_member && without_cluster >= nodes.len() / 2 {
                 match self.bootstrap_init().await {
@@ -151,7 +150,7 @@ impl Runner {
         }
     }
 
-    /// Waits, and meanwhile shows other nodes that this node is in no cluster.
+    /// Sleeps, and meanwhile signals to connecting nodes that this node is in no cluster.
     async fn wait_to_join(&self, time: Duration) {
         let parts = self.member_parts.lock().await;
         let waiting = tokio::time::sleep(time);

@@ -36,7 +36,7 @@ const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Within this time, the leader contacts a node that has joined.
 const JOINING_MAX: Duration = Duration::from_secs(15);
 
-/// Writes a file that only its owner can read, completely or not at all.
+/// Atomically writes a file that only its owner can read.
 pub(super) fn write_secret(file: &Path, text: &str) -> Result<(), Error> {
     write_atomically(file, text.as_bytes()).map_err(|source| Error::File { file: file.to_owned(), source })
 }
@@ -131,7 +131,7 @@ impl Runner {
         if self.member_parts.lock().await.is_none() {
             return Err(Error::refused(Code::Conflict, "this node is forming or joining a cluster already"));
         }
-        // Before anything is written, because the port may be in use.
+        // Bind before writing anything, because the port may be in use.
         let admin = self.admin_listener().await.map_err(unavailable)?;
         let founded = identity::found(&self.node.settings.data, &info)?;
         // Kept until the change is committed: a crash before that must not lose the CA's key or the
@@ -173,15 +173,16 @@ impl Runner {
             let timeout = Duration::from_secs(10);
             match member.consensus.cluster_change(change.clone(), "init", None, timeout).await {
                 Ok(_) => return Ok(token.text()),
-                // The disk may be slow, and the caller waits for the only copy of the admin token.
+                // Keep retrying: the disk may be slow, and the caller waits for the only admin
+                // token.
                 Err(_) if Instant::now() < until => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Returns the peer port at the address from which this machine reaches a member. The leader
-    /// checks it before the node is admitted.
+    /// Returns this node's peer address, using the local IP address that routes to `member`. The
+    /// leader verifies it before admitting the node.
     async fn own_address_towards(&self, member: &str) -> Option<String> {
         let peer = self.node.settings.peer;
         let mut addresses = tokio::net::lookup_host(member).await.ok()?;
@@ -211,7 +212,7 @@ impl Runner {
             join::join(&self.node.settings.data, address, invitation, &info, &port.tcp).await?
         };
         let joined = join_result(&identity, false);
-        // A node with half of its parts running could neither serve as a member nor join again.
+        // A half-started node could neither serve as a member nor join again.
         let becoming = Box::pin(self.become_member(identity, None, admin, Some(info.advertise)));
         panics::abort_on_panic(becoming).await.map_err(unavailable)?;
         Ok(joined)

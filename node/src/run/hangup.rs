@@ -1,4 +1,4 @@
-//! SIGHUP opens the file of the access log again, for log rotation.
+//! Reopens the access log on SIGHUP, for log rotation.
 
 use std::sync::Arc;
 

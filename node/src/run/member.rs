@@ -48,9 +48,9 @@ impl Runner {
         let listed = cluster.borrow().nodes.get(&identity.node_id).map(|entry| entry.address.clone());
         let advertise = address::choose(&settings.data, advertise, settings.advertise.as_ref(), listed);
         node.advertised.get_or_init(|| advertise.unwrap_or_default());
-        // On the heap, since the future contains all parts of the member.
+        // Boxed, because the future is large.
         let member = Box::pin(start_member(node, parts, identity, form)).await.inspect_err(|error| {
-            // The parts of the member are used up. The next start continues with the data on the
+            // The member's parts were consumed, so the process must exit. A restart resumes from
             // disk.
             self.failed.send_replace(Some(format!("become a member: {error:#}")));
         })?;

@@ -51,7 +51,7 @@ pub(super) async fn serve_last_config(
     serving.spawn(admin::serve_tls(api.clone(), listener, identity.admin_tls()?, stop.clone()));
     match data_dir::listen(&settings.data.join(SOCKET_FILE)) {
         Ok(socket) => drop(serving.spawn(admin::serve_socket(api, socket, stop.clone()))),
-        // A file system may also have no room for a new entry.
+        // A full file system may have no room for the socket either.
         Err(error) => tracing::warn!("the local socket is missing: {error:#}"),
     }
     let next = tokio::select! {

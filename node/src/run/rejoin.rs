@@ -1,6 +1,6 @@
-//! Lets a removed node with `bootstrap = "auto"` join again, as a new member (docs/adr/0066).
+//! Lets a removed node with `bootstrap = "auto"` rejoin as a new member (docs/adr/0066).
 //!
-//! The node writes a marker and ends. At the next start, it moves its old data into a subfolder.
+//! The node writes a marker and exits. At the next start, it moves its old data to a subdirectory.
 
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
@@ -12,15 +12,15 @@ use crate::{identity, node::Node};
 
 /// The marker, with the id of the removed member.
 const MARKER_FILE: &str = "removed.json";
-/// The beginning of the names of folders with old data.
+/// The name prefix of directories with old data.
 const OLD_FOLDER: &str = "removed-";
 /// Entries of the data directory that don't belong to a member.
 const KEPT: [&str; 4] = [MARKER_FILE, "lock", "traffic", "lost+found"];
 /// How often a starting node checks whether it was removed.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Ends the node if it learns of its removal before a majority has confirmed it as a member. A node
-/// that is removed later keeps running, so that `gwctl cluster leave` does not undo itself.
+/// Shuts the node down if it learns of its removal before a quorum has confirmed its membership. A
+/// node that is removed later keeps running, so that `gwctl cluster leave` does not undo itself.
 pub(super) async fn end_if_removed(node: Arc<Node>, failed: watch::Sender<Option<String>>) {
     while node.lease.age().is_none() {
         if let Some(member) = &*node.member.read().await
@@ -40,7 +40,7 @@ pub(super) async fn end_if_removed(node: Arc<Node>, failed: watch::Sender<Option
     }
 }
 
-/// Moves the data of a removed member into a subfolder, if there is a marker. After a crash, the
+/// Moves the data of a removed member into a subdirectory, if there is a marker. After a crash, the
 /// next start moves the rest.
 ///
 /// # Errors

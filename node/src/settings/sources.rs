@@ -1,4 +1,4 @@
-//! Collects the texts of the declared settings from flags, the environment and a file.
+//! Collects the raw values of the declared settings from flags, the environment and a file.
 
 use std::{path::Path, sync::LazyLock};
 
@@ -76,7 +76,7 @@ fn read_file(path: &Path) -> anyhow::Result<toml::Table> {
     Ok(toml::from_str(text.strip_prefix('\u{feff}').unwrap_or(&text))?)
 }
 
-/// Returns the name and the texts of a setting in the file.
+/// Returns the name and the raw values of a setting in the file.
 fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), String> {
     let settings = || DECLARED.iter().map(|declared| &declared.setting);
     let setting = settings().find(|setting| setting.name == key).ok_or_else(|| {

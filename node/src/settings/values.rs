@@ -88,7 +88,7 @@ pub(super) fn reachable_address() -> Parser<String> {
     })
 }
 
-/// Addresses with commas between them.
+/// A comma-separated list of addresses.
 pub(super) fn addresses() -> Parser<Vec<String>> {
     Parser::new("HOST:PORT", |text| Ok(text.split(',').map(|address| address.trim().to_owned()).collect()))
 }

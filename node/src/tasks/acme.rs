@@ -1,8 +1,7 @@
-//! Orders and renews certificates from authorities that speak ACME, such as Let's Encrypt (RFC
-//! 8555).
+//! Orders and renews certificates from ACME authorities, such as Let's Encrypt (RFC 8555).
 //!
-//! The leader orders. This file decides when, and `order.rs` talks to the authority. Authorities
-//! have strict rate limits, so no failure may lead to orders in quick succession.
+//! Only the leader places orders. This file schedules them, and `order.rs` talks to the authority.
+//! Authorities have strict rate limits, so every failure must be followed by a backoff.
 
 mod account;
 mod client;
@@ -36,7 +35,7 @@ const BACKOFF: [Duration; 4] =
     [Duration::from_secs(5), Duration::from_secs(60), Duration::from_secs(600), Duration::from_secs(3_600)];
 /// How long the cluster may take to store a certificate.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the provisional certificate is valid, which clients get until there is an issued one.
+/// The lifetime of the placeholder certificate that is served until the real one is issued.
 const PROVISIONAL_S: u64 = 3 * 86_400;
 /// The common name of the provisional certificate.
 const PROVISIONAL_NAME: &str = "not issued yet";
@@ -57,7 +56,7 @@ impl FailedOrders {
     }
 }
 
-/// The attempts to get a certificate for certain hosts from a certain authority.
+/// The retry state for one combination of hosts and authority.
 struct Attempts {
     hosts: Vec<String>,
     acme: Acme,
@@ -75,14 +74,14 @@ impl Attempts {
         Self { hosts, acme, failures: 0, error: None, next_at: Instant::now(), unstored: None }
     }
 
-    /// False if an admin has changed the order since. Then the next attempt does not wait.
+    /// False if an admin has changed the hosts or ACME settings since, which resets the backoff.
     fn is_for(&self, spec: &Certificate) -> bool {
         self.hosts == spec.hosts && spec.acme.as_ref() == Some(&self.acme)
     }
 
-    /// Orders the certificate, unless an earlier attempt has got it, and stores it.
+    /// Orders the certificate, unless an earlier attempt already obtained it, and stores it.
     async fn attempt(&mut self, member: &Member, accounts: &mut Accounts, name: &Name) -> anyhow::Result<()> {
-        // If one port is blocked, the other one may be open.
+        // Alternate the challenge type, because one of the two ports may be blocked.
         let kind =
             if self.failures.is_multiple_of(2) { ChallengeType::Http01 } else { ChallengeType::TlsAlpn01 };
         let issued = match self.unstored.take() {
@@ -144,7 +143,7 @@ pub(crate) async fn keep(
             }
             _ => failed.replace(&BTreeMap::new()),
         }
-        // A change of the config can bring a new order. The channel closes when the node drains.
+        // A config change may require a new order. The channel closes when the node drains.
         if matches!(tokio::time::timeout(INTERVAL, installed.changed()).await, Ok(Err(_))) {
             return;
         }
@@ -180,7 +179,7 @@ async fn order_due(
 }
 
 /// True if a certificate must be ordered: there is none yet, it lacks a host, it is from another
-/// authority, or two thirds of its time are over.
+/// authority, or two thirds of its lifetime have passed.
 fn is_due(spec: &Certificate, now_s: u64) -> bool {
     let Ok(leaf) = CertificateInfo::from_chain(&spec.chain) else { return true };
     let is_named = |host: &String| leaf.hosts.iter().any(|name| name.eq_ignore_ascii_case(host));
@@ -197,8 +196,8 @@ pub(crate) fn is_provisional(leaf: &CertificateInfo) -> bool {
     leaf.subject.contains(PROVISIONAL_NAME)
 }
 
-/// Returns a certificate for these hosts that clients get until an authority has issued one, and
-/// its key.
+/// Returns a placeholder certificate and key for these hosts, to serve until the real one is
+/// issued.
 ///
 /// # Errors
 /// If a host is not valid.

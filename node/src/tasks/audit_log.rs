@@ -1,4 +1,4 @@
-//! Gives the audit log to the data plane while this node is the leader, for the sinks that want it.
+//! On the leader, passes the audit log to the data plane, which exports it to sinks.
 
 use std::time::Duration;
 

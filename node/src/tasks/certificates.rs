@@ -35,9 +35,8 @@ pub(crate) async fn watch(membership: Membership) {
     }
 }
 
-/// Returns the certificates that expire soon or have expired, with the days left. The cluster
-/// renews certificates of an authority in the last third of their time, so they count only in the
-/// last sixth.
+/// Returns the certificates that expire soon or have expired, with the days left. ACME certificates
+/// are renewed in the last third of their lifetime, so they are only reported in the last sixth.
 pub(crate) fn expiring(config: &Config, now_s: u64) -> Vec<(model::Name, i64)> {
     let days = |end_s: u64| {
         let left_s = i64::try_from(end_s).unwrap_or(i64::MAX) - i64::try_from(now_s).unwrap_or(i64::MAX);

@@ -8,11 +8,10 @@ use prometheus::{GaugeVec, Opts};
 use raft::ClockOffsets;
 use tokio::sync::watch;
 
-/// The maximum difference that is not reported, in milliseconds. Most rate limits count for a
-/// second or longer.
+/// The tolerated clock skew, in milliseconds. Most rate limit windows are at least a second long.
 pub(crate) const OFFSET_MAX_MS: u64 = 1_000;
 
-/// Registers the metric with the differences.
+/// Registers the clock skew metric.
 ///
 /// # Errors
 /// Fails if the registry already has a metric with this name.
@@ -41,7 +40,7 @@ pub(crate) async fn watch(gauge: GaugeVec, mut offsets: watch::Receiver<ClockOff
     }
 }
 
-/// Logs each member whose clock differs, once, and once more when the clock is right again.
+/// Logs once when a member's clock drifts, and once when it recovers.
 fn report(offsets: &ClockOffsets, reported: &mut BTreeSet<NodeId>) {
     for (node, ahead_ms) in offsets {
         if ahead_ms.unsigned_abs() <= OFFSET_MAX_MS {

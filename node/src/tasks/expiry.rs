@@ -12,10 +12,10 @@ use raft::{Consensus, Edit};
 
 /// How often the leader looks for such keys and tokens.
 const INTERVAL: Duration = Duration::from_secs(3_600);
-/// How long expired keys and tokens stay, in seconds: 30 days. Until then, `gwctl key list` shows
-/// why a client is refused.
+/// How long expired keys and tokens are retained, in seconds: 30 days. Until then, `gwctl key list`
+/// shows why a client is refused.
 const KEPT_S: u64 = 30 * 86_400;
-/// Nothing is removed while the clocks of members differ by more: this node's may be the wrong one.
+/// Nothing is removed above this clock skew, because the local clock may be the wrong one.
 const CLOCK_OFFSET_MAX_MS: u64 = 86_400_000;
 /// The maximum number of objects that one change removes.
 const REMOVALS_MAX: usize = 10_000;
@@ -71,8 +71,8 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
     }
 }
 
-/// The removal of each key that expired more than [`KEPT_S`] before `now_s`, and of each revocation
-/// that has expired.
+/// Returns the operations that delete expired revocations, and keys that expired more than
+/// [`KEPT_S`] before `now_s`.
 fn removals(config: &Config, now_s: u64) -> Vec<Op> {
     let old = config.keys.iter().filter(|key| key.is_expired(now_s.saturating_sub(KEPT_S)));
     let old = old.map(|key| Op::Delete { kind: Kind::Key, name: key.name() });

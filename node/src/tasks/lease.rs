@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 /// The time between two confirmations: a fraction of the shortest lease that a policy can require.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two attempts without an answer.
+/// The backoff after a failed confirmation.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a majority may take to answer, and the data plane to install the newest config.
 const TIMEOUT: Duration = Duration::from_secs(2);

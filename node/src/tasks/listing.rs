@@ -34,7 +34,7 @@ pub(crate) struct Duplicate {
     address: String,
 }
 
-/// Another member is listed at the address.
+/// Another member is already listed at this address.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct AddressInUse(String);

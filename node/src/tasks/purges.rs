@@ -1,4 +1,4 @@
-//! Passes the purge log to the policy types that keep copies of data on this node.
+//! Passes the purge log to the policy types that cache data on this node.
 
 use model::Purges;
 use policy::cluster::PurgeListener;
@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::cluster::questions::{Question, Responders};
 
-/// A node answers this when it has applied all purges up to this number.
+/// Waits until a node has applied all purges up to this number.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AwaitPurge(pub(crate) u64);
 
@@ -24,8 +24,8 @@ pub(crate) fn add_responders(responders: &mut Responders, applied: &watch::Recei
     });
 }
 
-/// Applies all purges of the cluster, and announces the number of the newest in `applied`. Its
-/// first value is the number of the newest purge before this process was started.
+/// Applies the cluster's purges, and publishes the newest applied number in `applied`. The initial
+/// value is the last purge from before this process started.
 pub(crate) async fn follow(
     listeners: Vec<PurgeListener>,
     mut purges: watch::Receiver<Purges>,

@@ -15,7 +15,7 @@ use crate::{cluster::counters::View, tokens};
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How long a report may take to be committed.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for all reports when the node stops.
+/// Time limit for all final reports at shutdown.
 const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of keys in a report.
 const ITEMS_MAX: usize = 1_000;

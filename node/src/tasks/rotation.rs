@@ -21,7 +21,7 @@ use raft::{Consensus, Edit};
 
 use crate::{tasks::expiry, tokens};
 
-/// How often the leader looks for keys to rotate. It also does after each change of a policy.
+/// How often the leader looks for keys to rotate. It also looks after each policy change.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The author of the changes in the audit log.
 const AUTHOR: &str = "rotation";
@@ -55,8 +55,7 @@ async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config) {
     let mut due = rotation::due(config, now_s, catalog);
     let is_alone = consensus.cluster().borrow().nodes.len() == 1;
     if !is_alone && !expiry::is_clock_confirmed(consensus) {
-        // With a wrong clock, a key could expire too early. But a policy without keys needs one
-        // now.
+        // Defer rotation while the clock is unconfirmed, but always give a policy its first key.
         let has_key = |policy: &Name| config.rotating_keys.values().any(|key| key.spec.policy == *policy);
         due.create.retain(|(policy, ..)| !has_key(policy));
         due.delete.clear();

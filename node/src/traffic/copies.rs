@@ -1,4 +1,4 @@
-//! The days of other nodes, with a file for each node and day (docs/adr/0063).
+//! Copies of other nodes' daily summaries, one file per node and day (docs/adr/0063).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ pub(crate) struct Day {
     /// The number of days since 1970.
     pub(super) number: u64,
     pub(super) node: NodeId,
-    /// A copy of a day that had not ended yet is replaced by one with more requests.
+    /// The request count. A copy of a partial day is replaced by one with more requests.
     pub(super) requests: u64,
 }
 
@@ -80,7 +80,7 @@ impl Copies {
             let day = entry.file_name().to_str().and_then(Day::from_file_name);
             match (day, entry.metadata()) {
                 (Some(day), Ok(metadata)) => copies.insert(day, metadata.len()),
-                // The process has ended while it wrote this file.
+                // Remove the leftover of an interrupted write.
                 _ => drop(fs::remove_file(entry.path())),
             }
         }
@@ -101,13 +101,13 @@ impl Copies {
         self.index().files.values().map(|(day, _)| *day).collect()
     }
 
-    /// The nodes with copies of days that overlap this time.
+    /// Returns the nodes with copies that overlap `times_s`.
     pub(super) fn nodes(&self, times_s: &Range<u64>) -> BTreeSet<NodeId> {
         self.days().into_iter().filter(|day| overlaps(*day, times_s)).map(|day| day.node).collect()
     }
 
-    /// True if this day is missing, and there may be room for it. Days after tomorrow are invented,
-    /// and would displace all real ones.
+    /// True if this day is missing and may fit. Days after tomorrow are rejected, because such
+    /// bogus days would evict all real ones.
     pub(super) fn lacks(&self, day: Day, now_s: u64) -> bool {
         self.bytes_max > 0 && day.number <= now_s / DAY_S + 1 && self.index().lacks(day)
     }
@@ -178,7 +178,7 @@ impl Copies {
         }
     }
 
-    /// Calls `each` with the summaries of this node that overlap this time.
+    /// Calls `each` with the summaries of `node` that overlap `times_s`.
     pub(super) fn read(
         &self,
         node: NodeId,

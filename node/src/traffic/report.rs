@@ -1,5 +1,5 @@
-//! Questions about the traffic of all nodes. Each node adds up its summaries, and the node that was
-//! asked adds up the answers.
+//! Cluster-wide traffic queries. Each node aggregates its own summaries, and the queried node
+//! merges the answers.
 
 use std::{
     cell::Cell,
@@ -21,11 +21,11 @@ use crate::cluster::{
     questions::{Answers, Question},
 };
 
-/// How far back revisions are looked for.
+/// How far back to search for revision installations.
 const INSTALLED_S: u64 = 60 * DAY_S;
-/// Members get 1 s for an answer, and another second for each such time in the question.
+/// The query timeout is 1 s, plus 1 s for each period of this length in the query.
 const READ_IN_A_SECOND_S: u64 = 100 * DAY_S;
-/// The longest time that members get for an answer, in seconds.
+/// The maximum query timeout, in seconds.
 const ANSWER_MAX_S: u64 = 5;
 /// The maximum number of sums in a question.
 const SUMS_MAX: usize = 8;
@@ -33,18 +33,17 @@ const SUMS_MAX: usize = 8;
 const STEPS_MAX: u64 = 500;
 /// The maximum number of routes whose steps are counted.
 const ROUTES_MAX: usize = 100;
-/// The size without compression at which an answer is refused. A few compressed bytes can stand for
-/// gigabytes.
+/// The maximum decompressed size of an answer, as a defence against decompression bombs.
 const UNPACKED_BYTES_MAX: usize = 32 << 20;
-/// Limits the questions whose answers this node holds.
+/// Limits concurrent queries, because this node buffers their answers.
 static OPEN_QUESTIONS: Semaphore = Semaphore::const_new(64);
 
-/// Asks for the traffic of these times.
+/// A query for the traffic in some time ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TrafficQuestion {
-    /// The traffic of each of these is added up.
+    /// The time ranges to return totals for.
     pub(crate) sums: Vec<Span>,
-    /// The same for each step of a time.
+    /// The time series to return, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) steps: Option<Steps>,
 }
@@ -63,10 +62,10 @@ pub(super) async fn respond(
 }
 
 impl TrafficQuestion {
-    /// Refuses a question of a member that is much larger than any question of the admin API.
+    /// Rejects a member's query if it is much larger than any that the admin API sends.
     fn check(&self) -> Result<(), &'static str> {
         let is_small = |Steps { times_s, length_s, routes }: &Steps| {
-            // Few steps of 10 s and few days are stored.
+            // The 10 s and daily series need no step limit, because few of their steps are stored.
             let is_short = !(MINUTE_S..DAY_S).contains(length_s)
                 || times_s.end.saturating_sub(times_s.start) / length_s <= STEPS_MAX;
             is_short && routes.len() <= ROUTES_MAX
@@ -87,7 +86,7 @@ impl TrafficQuestion {
     }
 }
 
-/// What is the traffic of each step of a time?
+/// A query for a time series.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Steps {
     pub(crate) times_s: Range<u64>,
@@ -97,7 +96,7 @@ pub(crate) struct Steps {
     pub(crate) routes: Vec<String>,
 }
 
-/// A time in seconds since 1970, and the parts that are wanted.
+/// A time range in Unix seconds, and the summary parts to return.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Span {
     times_s: Range<u64>,
@@ -109,7 +108,7 @@ pub(crate) struct Span {
     targets: bool,
     #[serde(default)]
     sampled: bool,
-    /// Counts the days of members that don't answer even if they only overlap the time.
+    /// For members that don't answer, also count days that only partly overlap the range.
     #[serde(skip)]
     has_overlapping_days: bool,
 }
@@ -119,7 +118,8 @@ impl Span {
         Self { times_s, routes, consumers, targets, sampled, has_overlapping_days: false }
     }
 
-    /// Returns the span for a question to which too many requests are a better answer than too few.
+    /// Includes partly overlapping days, for queries where overcounting is safer than
+    /// undercounting.
     pub(crate) fn with_overlapping_days(self) -> Self {
         Self { has_overlapping_days: true, ..self }
     }
@@ -152,15 +152,14 @@ impl Steps {
 /// Encoded summaries.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct TrafficAnswer {
-    /// In the order of [`TrafficQuestion::sums`]. `None` if the node has no statistics of that
-    /// time.
+    /// In the order of [`TrafficQuestion::sums`]. `None` if the node has no statistics for a range.
     sums: Vec<Option<String>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     steps: Vec<String>,
 }
 
 impl Traffic {
-    /// Answers a question of a member. This reads files.
+    /// Answers a member's query. Blocks on file I/O.
     fn answer(&self, question: &TrafficQuestion) -> TrafficAnswer {
         let encode = |summary: Summary| STANDARD.encode(summary.encode());
         let sum = |asked: &Span| {
@@ -174,8 +173,7 @@ impl Traffic {
         TrafficAnswer { sums: question.sums.iter().map(sum).collect(), steps: steps.map(encode).collect() }
     }
 
-    /// Reads the answers of members, and adds answers from copies for all other nodes. This reads
-    /// files.
+    /// Decodes the members' answers, and uses the copies for all other nodes. Blocks on file I/O.
     fn complete(&self, question: &TrafficQuestion, answers: Answers<TrafficAnswer>) -> Answers<Received> {
         let Answers { answers, mut silent } = answers;
         let mut read = BTreeMap::new();
@@ -201,7 +199,7 @@ impl Traffic {
         Answers { answers: read, silent }
     }
 
-    /// Answers a question for another node, from the copies of its days. This reads files.
+    /// Answers a query for another node from the copies of its daily summaries. Blocks on file I/O.
     fn answer_for(&self, node: NodeId, question: &TrafficQuestion) -> Received {
         let mut received = Received::default();
         for asked in &question.sums {
@@ -225,8 +223,8 @@ impl Traffic {
     }
 }
 
-/// True if the statistics of a day belong to this time. Today's statistics end now, by another
-/// node's clock.
+/// True if a daily summary lies within `times_s`. Today's summary ends at the current time of
+/// another node's clock.
 fn is_within(day: &Summary, times_s: &Range<u64>) -> bool {
     times_s.start <= day.from_s && day.to_s <= times_s.end.saturating_add(MINUTE_S)
 }
@@ -236,14 +234,13 @@ fn is_within(day: &Summary, times_s: &Range<u64>) -> bool {
 pub(crate) struct Received {
     pub(crate) sums: Vec<Option<Summary>>,
     pub(crate) steps: Vec<Summary>,
-    /// True if the first sum comes from copies of the node's days, and lacks requests that can't be
-    /// separated from the statistics of other times.
+    /// True if the first sum comes from daily copies, and omits days that only partly overlap the
+    /// range.
     pub(crate) is_partial: bool,
 }
 
-/// Asks all members. A member whose answer can't be read counts as silent. Silent and former
-/// members get an answer from the copies of their days, if this node has any.
-/// Members that have just been `silent` are not asked again.
+/// Queries all members, except for those in `silent`. A member with an invalid answer counts as
+/// silent. For silent and former members, the local copies of their daily summaries are used.
 pub(crate) async fn ask(
     traffic: &Arc<Traffic>,
     member: &Member,
@@ -279,8 +276,8 @@ fn receive(answer: &TrafficAnswer) -> Option<Received> {
     })
 }
 
-/// Returns when the first node had installed each revision of the last 60 days, as far as it is
-/// known, and the members that did not answer.
+/// Returns the earliest known installation time of each revision of the last 60 days, and the
+/// members that did not answer.
 pub(crate) async fn installed_at(
     traffic: &Arc<Traffic>,
     member: &Member,

@@ -1,4 +1,4 @@
-//! Every node stores the days of all nodes, so the statistics outlive the node that has counted
+//! Replicates daily summaries to all nodes, so that the statistics outlive the node that counted
 //! them (docs/adr/0063).
 
 use std::{io, sync::Arc, time::Duration};
@@ -26,19 +26,19 @@ use crate::{
     identity::NodeIdentity,
 };
 
-/// How often a node asks the others for the days that it lacks.
+/// How often a node fetches missing daily summaries from the others.
 const INTERVAL: Duration = Duration::from_secs(3_600);
-/// How soon it asks a member again that has not answered.
+/// The backoff after a member did not answer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a node waits after its start or a change of the members. Until the others know of the
-/// change, they would refuse its calls, and log them as unauthenticated calls.
+/// The delay after startup or a membership change. Until the others know of the change, they would
+/// reject this node's calls and log them as unauthenticated.
 const SETTLING: Duration = Duration::from_secs(5);
 /// How long a member may take for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the others may take to copy the days of a node that stops or is removed.
+/// Time limit for copying the daily summaries of a node that stops or is removed.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Asks which days a node stores, of itself and of former members.
+/// Asks which daily summaries a node stores, for itself and for former members.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ListDays;
 
@@ -57,7 +57,7 @@ impl Question for FetchDay {
     type Answer = Option<String>;
 }
 
-/// Asks a node to copy the days of this member now.
+/// Asks a node to copy the daily summaries of this member now.
 #[derive(Serialize, Deserialize)]
 pub(super) struct CopyDays(NodeId);
 
@@ -67,7 +67,7 @@ impl Question for CopyDays {
 }
 
 impl Traffic {
-    /// The days with requests of this node, whose id is `me`. Today is included.
+    /// Returns the days on which this node, `me`, had requests, including today.
     fn own_days(&self, me: NodeId) -> Vec<Day> {
         let today = clock::unix_s() / DAY_S;
         let ended = self.store.days().into_iter().filter(|(number, _)| *number != today);
@@ -87,7 +87,7 @@ impl Traffic {
 
     /// Stores a day that another node has sent.
     fn store_copy(&self, day: Day, encoded: &[u8]) -> io::Result<()> {
-        // Today may have got more requests since it was listed.
+        // Recount, because today's summary may have grown since it was listed.
         let requests = Summary::decode(encoded, Parts::ALL).map_err(io::Error::other)?.requests();
         self.copies.store(Day { requests, ..day }, encoded, clock::unix_s())?;
         self.share_disk();
@@ -95,7 +95,7 @@ impl Traffic {
     }
 }
 
-/// The parts of a member that copying needs. They don't keep the member from stopping.
+/// The member's handles that copying needs. Holding them does not block a shutdown.
 struct Sharing {
     traffic: Arc<Traffic>,
     consensus: Consensus,
@@ -114,8 +114,8 @@ impl Sharing {
         member.as_ref().map(|member| Self::new(traffic, member)).ok_or("the node is in no cluster")
     }
 
-    /// The members except for one. Empty if this node was removed, since they would refuse its
-    /// calls.
+    /// Returns all members except `but`. Empty if this node was removed, since they would reject
+    /// it.
     fn others(&self, but: NodeId) -> Vec<NodeId> {
         let cluster = self.consensus.cluster().borrow().clone();
         let is_member =
@@ -130,7 +130,7 @@ impl Sharing {
     /// Fetches the days that a member has and this node lacks, the newest first.
     async fn copy_from(&self, id: NodeId) -> anyhow::Result<()> {
         let mut days = self.ask(id, ListDays).await?;
-        // A member speaks only for itself and for former members.
+        // Only accept a member's own summaries and those of former members.
         let members = self.others(id);
         days.retain(|day| day.node != self.identity.node_id && !members.contains(&day.node));
         days.sort_unstable();
@@ -145,7 +145,8 @@ impl Sharing {
         Ok(())
     }
 
-    /// Lets all other members copy the days of a member. Members that fail keep their older copies.
+    /// Makes all other members copy a member's daily summaries. Members that fail keep older
+    /// copies.
     async fn hand_over(&self, from: NodeId) {
         join_all(self.others(from).into_iter().map(|to| self.hand_over_to(from, to))).await;
     }
@@ -191,7 +192,7 @@ pub(super) async fn list_days((traffic, membership): Handles, _: ListDays) -> Re
     let me = sharing.identity.node_id;
     let mut days =
         traffic.work(move |traffic| traffic.own_days(me)).await.map_err(|error| error.to_string())?;
-    // Members send their own days, which are never older than a copy.
+    // Skip the copies of current members: they serve their own summaries, which are never older.
     let members = sharing.others(me);
     days.extend(traffic.copies.days().into_iter().filter(|day| !members.contains(&day.node)));
     Ok(days)
@@ -218,7 +219,7 @@ pub(super) async fn copy_days(
     sharing.copy_from(from).await.map_err(|error| error.to_string())
 }
 
-/// Lets the other members copy the days of a member that is about to be removed, today included.
+/// Makes the other members copy all daily summaries of a member that is about to be removed.
 pub(crate) async fn hand_over_before_removal(traffic: &Arc<Traffic>, member: &Member, leaving: NodeId) {
     let is_member = member.consensus.cluster().borrow().nodes.contains_key(&leaving);
     if is_member {
@@ -235,7 +236,7 @@ pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, membership: &M
     }
 }
 
-/// Copies the days of the other members once an hour, and whenever a member comes or goes.
+/// Copies the other members' daily summaries every hour, and after each membership change.
 pub(crate) async fn keep_copies(traffic: Arc<Traffic>, membership: Membership) {
     loop {
         let sharing = Sharing::from_membership(&traffic, &membership).await;

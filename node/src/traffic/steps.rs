@@ -7,7 +7,7 @@ use traffic::{Counts, Parts, Summary};
 
 /// The length of a step.
 pub(crate) const STEP_S: u64 = 10;
-/// Enough steps for any 5 minutes until now.
+/// Enough steps to cover the last 5 minutes at any moment.
 const STEPS_MAX: usize = 32;
 
 /// The steps that have ended, the oldest first.
@@ -16,7 +16,7 @@ pub(super) struct RecentSteps(VecDeque<Step>);
 
 struct Step {
     times_s: Range<u64>,
-    /// Compressed, a summary needs a small part of the memory of its counts.
+    /// The compressed summary, which needs a fraction of the memory of the raw counts.
     encoded: Vec<u8>,
     /// True if a minute on the disk contains the step.
     is_stored: bool,
@@ -55,8 +55,8 @@ impl RecentSteps {
         times_s.map(|times_s| counts.summary(times_s.start, times_s.end, Parts::ALL))
     }
 
-    /// Calls `each` with the steps that overlap this time. Steps that are also on the disk are left
-    /// out, unless `with_stored` is set.
+    /// Calls `each` with the steps that overlap `times_s`. Skips steps that are already on disk,
+    /// unless `with_stored` is set.
     pub(super) fn read(
         &self,
         times_s: &Range<u64>,

@@ -14,9 +14,10 @@ pub(crate) const HOUR_S: u64 = 60 * MINUTE_S;
 pub(super) const DAY_S: u64 = 24 * HOUR_S;
 /// How many days are kept.
 pub(super) const DAYS_MAX: u64 = 400;
-/// The parts of a day. Addresses of clients are personal data, and are kept only as long as hours.
+/// The parts of a daily summary. It omits client addresses, which are personal data and are only
+/// retained in minute and hour summaries.
 pub(super) const DAY_PARTS: Parts = Parts { sampled: false, ..Parts::ALL };
-/// How much older than an earlier summary a summary may be, after a clock was set back a little.
+/// How far out of order a summary may be, after the clock was set back a little.
 const LATE_S: u64 = 2 * MINUTE_S;
 
 /// The lengths of summaries, in the order of [`SERIES`]. If there is no room, the oldest minutes
@@ -29,14 +30,13 @@ const SERIES: [Series; 3] = [
 ];
 const MINUTES: usize = 0;
 const DAYS: usize = 2;
-/// How many hours or days without a summary are looked through after a start.
+/// How many hours and days are scanned for missing summaries after a start.
 const GAPS_MAX: [u64; 2] = [7 * 24, 60];
 
-/// The summaries on the disk. Without room for any, or if the disk has failed at the start, there
-/// are none.
+/// The summaries on disk. Empty if there is no disk quota, or if the disk failed at startup.
 pub(super) struct Store {
     archive: Option<Mutex<Archive>>,
-    /// The result of [`Store::days`], until another day is stored.
+    /// The cached result of [`Store::days`]. Storing another day invalidates it.
     days: Mutex<Option<Vec<(u64, u64)>>>,
 }
 
@@ -60,14 +60,14 @@ impl Store {
         self.archive().map_or(0, |archive| archive.bytes())
     }
 
-    /// Changes the size that the summaries may have.
+    /// Sets the disk quota of the summaries.
     pub(super) fn set_bytes_max(&self, bytes_max: u64) {
         if let Some(Err(error)) = self.archive().map(|mut archive| archive.set_bytes_max(bytes_max)) {
             tracing::warn!(%error, "can't delete old traffic statistics");
         }
     }
 
-    /// The days that have ended: the number of days since 1970, and the number of requests.
+    /// Returns each completed day as days since the Unix epoch, with its request count.
     pub(super) fn days(&self) -> Vec<(u64, u64)> {
         let read = || {
             let mut days = Vec::new();
@@ -157,8 +157,8 @@ impl Store {
         });
     }
 
-    /// Calls `each` with summaries that together contain the traffic of this time once. The longest
-    /// summaries up to `length_max_s` are used first. The first minute counts as a whole.
+    /// Calls `each` with non-overlapping summaries that cover `times_s`, preferring the longest
+    /// ones up to `length_max_s`. The first minute is included in full.
     pub(super) fn read(
         &self,
         length_max_s: u64,

@@ -19,7 +19,7 @@ use crate::{
 
 endpoints!(list, refused);
 
-/// How long an action that changes nothing waits until the audit log has it.
+/// Time limit for writing the audit record of a read-only action.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditReport> {
@@ -45,9 +45,8 @@ async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalRep
     reply::json(&RefusalReport { items, silent })
 }
 
-/// Adds an action to the audit log that changes nothing in the cluster, such as a backup. Returns
-/// `false` if only the log of this node has it, as without a quorum. Fails if the leader refuses
-/// the caller's token.
+/// Records a read-only action, such as a backup, in the audit log. Returns `false` if the action
+/// was only logged locally, for example without a quorum. Fails if the leader rejects the token.
 pub(super) async fn record(member: &Member, call: &Context, message: String) -> Result<bool, Refusal> {
     let (author, action) = (&call.caller.label, Action { message: message.clone(), ..call.action.clone() });
     let recorded =

@@ -21,9 +21,9 @@ use crate::{
 
 endpoints!(backup);
 
-/// The size of the pieces in which the file is sent.
+/// The chunk size for streaming the file.
 const PART_BYTES: usize = 64 << 10;
-/// How long a client may take to receive a piece.
+/// How long a client may take to receive a chunk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Limits concurrent backups, because each needs as much disk space as a snapshot.
 static CONCURRENT_BACKUPS: Semaphore = Semaphore::const_new(2);
@@ -60,8 +60,8 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
                 Frame::data(Bytes::from(part))
             });
             let failed = read.is_err();
-            // If the client doesn't receive the data, the connection is closed early. The client
-            // notices this by the length.
+            // Close the connection if the client stalls. The client can detect the truncation from
+            // the content length.
             let Ok(Ok(permit)) = tokio::time::timeout(STALL_TIMEOUT, parts.reserve()).await else { return };
             permit.send(read);
             if failed {

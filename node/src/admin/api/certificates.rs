@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::tasks::acme;
 
-/// Adds facts from the certificate, such as its names and validity.
+/// Adds fields parsed from the certificate, such as its host names and validity period.
 pub(super) fn add_facts(spec: &mut Value) {
     let Some(fields) = spec.as_object_mut() else { return };
     let chain = fields.get("chain").and_then(Value::as_str).unwrap_or_default();
@@ -17,8 +17,8 @@ pub(super) fn add_facts(spec: &mut Value) {
     }
 }
 
-/// Removes the facts that [`add_facts`] adds. Returns true if the private key is missing, as in
-/// what the admin API shows.
+/// Removes the fields that [`add_facts`] adds. Returns `true` if the private key is missing, as it
+/// is in admin API responses.
 pub(super) fn lacks_key(spec: &mut Value) -> bool {
     let Some(fields) = spec.as_object_mut() else { return false };
     fields.remove("leaf");
@@ -28,7 +28,7 @@ pub(super) fn lacks_key(spec: &mut Value) -> bool {
 /// Adds a provisional certificate if an authority is to issue the real one.
 ///
 /// # Errors
-/// The error message for the client.
+/// Returns the error message for the client.
 pub(super) fn begin_order(spec: &mut Value) -> Result<(), String> {
     if !spec["acme"].is_object() || spec.get("chain").is_some() {
         return Ok(());

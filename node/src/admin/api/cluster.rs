@@ -28,7 +28,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest reason for a freeze, in bytes.
 const REASON_BYTES_MAX: usize = 300;
 
-/// Makes a change to the cluster. The next request to this node sees it.
+/// Proposes a cluster change, and waits until this node has applied it.
 pub(super) async fn propose(member: &Member, call: &Context, change: ClusterChange) -> Result<(), Refusal> {
     let options = WriteOptions::read(call)?;
     check_still_allowed(member, call)?;

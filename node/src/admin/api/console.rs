@@ -30,7 +30,7 @@ macro_rules! files {
     };
 }
 
-/// The files of the page, by their names.
+/// The console's static files, by name.
 static FILES: &[(&str, &[u8])] = files! {
     "index.html" "icon.svg" "data.css" "dialogs.css" "frame.css" "parts.css" "api.js" "app.js" "state.js"
     "parts/blocks.js" "parts/change.js" "parts/chart.js" "parts/columns.js" "parts/diff.js" "parts/dom.js"
@@ -43,13 +43,13 @@ static FILES: &[(&str, &[u8])] = files! {
 
 const PAGE: &str = "index.html";
 
-/// Forbids everything from other hosts. Texts can't become markup, because `innerHTML` is an error.
+/// Blocks all cross-origin content. Assigning to `innerHTML` throws, so strings can't become
+/// markup.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
      connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; \
      require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// The beginning of the paths of all files but the page. It changes with their content, so browsers
-/// can keep them.
+/// The path prefix of all assets. It changes with their content, so browsers can cache them.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let all: Vec<u8> = FILES.iter().flat_map(|(_, content)| content.iter().copied()).collect();
     hex::encode(&digest(&SHA256, &all).as_ref()[..8])
@@ -75,7 +75,7 @@ static PREPARED: LazyLock<Vec<File>> = LazyLock::new(|| {
     FILES.iter().map(prepare).collect()
 });
 
-/// Fails if the settings switch the console off.
+/// Fails if the console is disabled in the settings.
 pub(super) fn check_enabled(node: &Node) -> Result<(), Refusal> {
     match node.settings.console {
         true => Ok(()),
@@ -83,7 +83,7 @@ pub(super) fn check_enabled(node: &Node) -> Result<(), Refusal> {
     }
 }
 
-/// The addresses in the page are relative to `/console/`.
+/// Redirects to `/console/`, because the page uses relative URLs.
 async fn redirect(node: Arc<Node>, _: Call<RedirectToConsole>) -> Answer<()> {
     check_enabled(&node)?;
     Ok(reply::empty().with_header(header::LOCATION, HeaderValue::from_static("console/")))

@@ -1,14 +1,13 @@
-//! Hides the content of clients' requests in reports for viewers
-//! ([ADR 0084](../../../../docs/adr/0084-viewers-see-structure.md)).
+//! Redacts client request data in reports for the viewer role ([ADR
+//! 0084](../../../../docs/adr/0084-viewers-see-structure.md)).
 
 use model::credential::HIDDEN;
 
-/// The properties by which limits count, as far as the gateway and not the client chooses their
-/// values.
+/// The parts of a limit key whose values come from the gateway, not from the client.
 const OWN_PROPERTIES: [&str; 6] = ["consumer", "group", "key", "route", "address", "network"];
 
-/// Hides the values of headers and expressions in the description of a counter, such as `consumer
-/// acme, x-tenant blue`. These values can contain commas, so the text ends at the first of them.
+/// Redacts header and expression values in a counter description such as `consumer acme, x-tenant
+/// blue`. Values can contain commas, so the rest is cut off after the first one.
 pub(super) fn hide_in_counter(by: &mut String) {
     let mut shown = Vec::new();
     for part in by.split_terminator(", ") {

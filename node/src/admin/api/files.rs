@@ -1,4 +1,4 @@
-//! Sets of files: API descriptions, and rules of the firewall.
+//! File sets: API schemas and WAF rule sets.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -47,7 +47,7 @@ async fn put(
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
-/// Replaces the packed files of a set by the sizes of the files.
+/// Replaces the packed content of a file set with the file sizes.
 pub(super) fn add_facts(spec: &mut Value) {
     let set = serde_json::from_value(spec.clone()).map_err(|error| error.to_string());
     let files = set.and_then(|set| gateway::unpack(&set)).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Reports which targets this node uses, and why it does not use the others.
+//! Reports the health of the targets as this node sees it, with the reason for each ejection.
 
 use std::sync::Arc;
 

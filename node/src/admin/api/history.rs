@@ -25,15 +25,15 @@ endpoints!(list, get, diff, revert, rollback, confirm);
 
 /// The default number of changes in a response.
 const PAGE: usize = 100;
-/// How often a revert or rollback is planned again because the config has changed in the meantime.
+/// Maximum number of retries of a revert or rollback after a concurrent config change.
 const RETRIES: usize = 4;
 /// The maximum number of revisions in the error message for a conflict.
 const NAMED_MAX: usize = 5;
-/// How long a refused request waits until this node knows the changes that it conflicts with.
+/// How long a conflict response waits for this node to apply the conflicting changes.
 const KNOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The config of this node with its history. With `consistency=linearizable`, it has every change
-/// that was committed before.
+/// Returns this node's config and history. With `consistency=linearizable`, they include every
+/// change committed before this call.
 pub(super) async fn past(node: &Node, call: &Context) -> Result<Past, Refusal> {
     objects::config(node, call).await?;
     Ok(node.member().await?.consensus.past())
@@ -58,13 +58,13 @@ impl<'a> Filter<'a> {
         Ok(Self { since_ms, by: parameters.by.as_deref(), limit })
     }
 
-    /// True if the response lists an event of this time and author.
+    /// True if an event with this time and author matches the filter.
     pub(super) fn has(&self, at_ms: u64, author: &str) -> bool {
         at_ms >= self.since_ms && self.by.is_none_or(|by| by == author)
     }
 }
 
-/// The object that the query names, as `route=orders`.
+/// Returns the object that the query filters by, for example `route=orders`.
 fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
     let ListChanges { filter: _, upstream, policy, group, consumer, route, tcp_route, sink } = query;
     let names = [
@@ -133,13 +133,13 @@ enum Undo {
 }
 
 impl Undo {
-    /// The operations, and the objects that they change.
+    /// Returns the undo operations and the differences that they cause.
     fn plan(self, past: &Past, revision: Revision) -> Result<(Vec<Op>, Vec<Difference>), raft::Error> {
         if self == Self::Rollback {
             return Ok((past.rollback(revision)?, past.between(past.config.revision, revision)?));
         }
         let ops = past.revert(revision)?;
-        // A later change may have undone a part already.
+        // A later change may already have undone part of this one.
         let is_open = |change: &Difference| {
             let now = past.config.get(change.kind, &change.name);
             now.as_ref().map(|stored| &stored.doc) != change.before.as_ref().map(|stored| &stored.doc)
@@ -149,7 +149,7 @@ impl Undo {
         Ok((ops, turned.collect()))
     }
 
-    /// The message of the change if its author gives none.
+    /// Returns the default change message.
     fn message(self, revision: Revision) -> String {
         match self {
             Self::Revert => format!("revert revision {revision}"),
@@ -205,7 +205,7 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
         objects::newest(node, &call).await?;
         let past = past(node, &call).await?;
         let current = past.config.revision;
-        // Many objects take long, and heartbeats must be sent in the meantime.
+        // This is slow for large configs, and must not block heartbeats.
         let (ops, differences) = tokio::task::block_in_place(|| {
             let (mut ops, differences) = undo.plan(&past, revision)?;
             keys::delete_expired(&past.config, &mut ops);
@@ -252,8 +252,8 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
     reply::json(&Confirmed { revision })
 }
 
-/// Names the changes since a revision, for a request that was made for that revision. The config is
-/// at `current`.
+/// Describes the changes between the request's `base` revision and the `current` one, for a
+/// conflict error.
 pub(super) async fn describe_since(member: &Member, base: Revision, current: Revision) -> String {
     let mut config = member.consensus.config();
     // Another node may be ahead of this one.
@@ -289,7 +289,7 @@ pub(super) async fn config_at(
 /// Checks that a change can be reverted as a whole if nobody confirms it.
 ///
 /// # Errors
-/// Names the object that has no old versions.
+/// Fails if the change touches an object whose old versions are not stored.
 pub(super) fn check_reversible(ops: &[Op]) -> Result<(), Refusal> {
     let is_lost = |op: &&Op| {
         let kind = op.target().0;

@@ -26,7 +26,7 @@ endpoints!(issue, rotate);
 
 /// The longest validity of a key, in seconds: ten years.
 const TTL_S_MAX: u64 = 10 * 365 * 86_400;
-/// The shortest key whose last characters are stored, so that operators can tell keys apart.
+/// Minimum key length for storing the last characters as a hint, which helps to tell keys apart.
 const HINTED_BYTES_MIN: usize = 16;
 /// How long a rotated key stays valid by default.
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
@@ -50,7 +50,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
     let credential = match request.import {
         Some(credential) => {
             if let Some(id) = imported(&config, &secrets, &credential, &request.consumer)? {
-                // An import that failed in the middle can be repeated.
+                // Importing is idempotent, so an interrupted import can be repeated.
                 let (key, warnings, revision) =
                     (String::new(), warnings(&node.catalog, &config), config.revision);
                 let issued = NewKey { id, key, warnings, revision, lagging: Vec::new() };
@@ -121,7 +121,7 @@ fn put(id: &Name, key: &model::Key) -> Op {
     Op::Put { kind: Kind::Key, name: id.clone(), doc: document::canonical(&serde_json::json!(key)) }
 }
 
-/// The response with a new key, which nobody may store.
+/// Returns the response with a new key, which must not be cached.
 fn respond(issued: &NewKey) -> Answer<NewKey> {
     let reply = reply::tagged(issued, issued.revision, issued.revision)?;
     Ok(reply.with_header(http::header::CACHE_CONTROL, http::HeaderValue::from_static("no-store")))
@@ -130,7 +130,7 @@ fn respond(issued: &NewKey) -> Answer<NewKey> {
 /// Returns the id of the key if this consumer has it already.
 ///
 /// # Errors
-/// The gateway would not recognise the key in requests, or another consumer has it.
+/// Fails if the gateway would not recognise the key, or if another consumer has it.
 fn imported(
     config: &Config,
     secrets: &Secrets,
@@ -161,7 +161,7 @@ fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
     let mut accepting = BTreeSet::new();
     for (name, entry) in &config.policies {
         match catalog.credentials(name, &entry.spec).filter(|declared| declared.accepts_api_keys) {
-            // An issuer of tokens has routes of its own.
+            // A token issuer has its own routes.
             Some(declared) if declared.issues_tokens => return Vec::new(),
             declared => accepting.extend(declared.map(|_| name)),
         }

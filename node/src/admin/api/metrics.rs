@@ -1,4 +1,4 @@
-//! The metrics for Prometheus: those in the registry, and some that are computed for each request.
+//! Prometheus metrics: the registered ones, and some that are computed on each scrape.
 
 mod process;
 
@@ -15,8 +15,8 @@ use crate::{
 
 endpoints!(metrics);
 
-/// A metric that is computed for each request: its name, its help text, and its value if it has
-/// one. It is a counter if its name ends with `_total`, and otherwise a gauge.
+/// A metric that is computed on each scrape: name, help text and optional value. It is a counter if
+/// its name ends with `_total`, and otherwise a gauge.
 type Computed = (&'static str, &'static str, Option<f64>);
 
 /// The state of a node. The first three fields are `None` while it is in no cluster.

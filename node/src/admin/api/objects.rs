@@ -1,4 +1,4 @@
-//! The objects of the config, one by one or as a document, and which route would take a request.
+//! Reads and writes config objects, individually or as a document, and explains route matching.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,7 +28,7 @@ endpoints!(list, get, put, delete, apply, export, explain_tcp);
 
 /// Default number of objects in a page.
 const PAGE: usize = 1_000;
-/// How often a document is planned again because the config has changed in the meantime.
+/// Maximum number of retries of an apply after a concurrent config change.
 const APPLY_RETRIES: usize = 4;
 /// Time limit for a linearizable read.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ fn hide_secrets(kind: Kind, spec: &mut Value) {
     }
 }
 
-/// An object as this caller may see it.
+/// Returns an object as shown to this caller, with secrets redacted.
 pub(super) fn show(caller: &Caller, kind: Kind, name: &Name, stored: &model::config::StoredObject) -> Object {
     let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
     if !caller.role.may_see_values() {
@@ -56,7 +56,7 @@ pub(super) fn show(caller: &Caller, kind: Kind, name: &Name, stored: &model::con
     Object { kind, name: name.clone(), created: stored.created, changed: stored.changed, spec, traffic: None }
 }
 
-/// The config to read: this node's own, or with `consistency=linearizable` the newest one.
+/// Returns this node's config, or the latest committed one with `consistency=linearizable`.
 pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
     if call.common.consistency == Some(Consistency::Linearizable) {
         return newest(node, call).await;
@@ -64,7 +64,7 @@ pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, R
     Ok(node.member().await?.consensus.config().borrow().clone())
 }
 
-/// The config with every change that was committed before this call.
+/// Returns a config that includes every change committed before this call.
 pub(super) async fn newest(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
     let timeout = write::WriteOptions::read(call)?.timeout().min(BARRIER_TIMEOUT);
     let member = &*node.member().await?;
@@ -102,7 +102,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         None => Default::default(),
     };
     let _memory = memory::for_list().await?;
-    // Many objects take long, and heartbeats must be sent in the meantime.
+    // This is slow for large configs, and must not block heartbeats.
     let (names, total) = tokio::task::block_in_place(|| search.page(&config, &used, after, limit + 1));
     let object = |name: &Name| {
         let object = show(&call.caller, kind, name, &config.get(kind, name)?);
@@ -139,7 +139,7 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
         )));
     }
     if kind == Kind::Secret && !value.get("value").is_some_and(Value::is_string) {
-        // Other messages would repeat the secret.
+        // Use a fixed message, because a parser error could echo the secret.
         return Err(Refusal::invalid("write the secret as {\"value\": \"…\"}"));
     }
     let mut expect = write::expect(&call.headers, kind, &name)?;
@@ -213,7 +213,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     let mut tries = 0;
     loop {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
-        // Large documents take long, and heartbeats must be sent in the meantime.
+        // This is slow for large documents, and must not block heartbeats.
         let (change, counts, steps) = tokio::task::block_in_place(|| {
             let mut change = document.change(&config, request.prune);
             keys::delete_expired(&config, &mut change.ops);

@@ -17,7 +17,7 @@ use crate::{
 
 endpoints!(list);
 
-/// How long the nodes may take. A node that does not answer is a result, too.
+/// Time limit for the nodes to answer. A timeout is part of the report.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum number of problems from one node. Each problem is compared with all others.
 const PROBLEMS_MAX: usize = 500;
@@ -32,7 +32,7 @@ async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
     reply::json(&ProblemReport { problems, checks, nodes, silent })
 }
 
-/// Joins the problems that several nodes have found. Problems without a subject are the node's own.
+/// Merges identical problems from several nodes. Problems without a subject are node-specific.
 fn merge(answers: &BTreeMap<NodeId, Examined>) -> Vec<FoundProblem> {
     let mut merged: Vec<FoundProblem> = Vec::new();
     for problem in answers.values().flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX)) {

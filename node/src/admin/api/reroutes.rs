@@ -1,4 +1,4 @@
-//! Finds recent requests of all nodes that a planned change would give to another route.
+//! Finds recent requests, on all nodes, that would match another route after a planned change.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<Rero
     if !ops.iter().any(|op| op.target().0 == Kind::Route) {
         return Vec::new();
     }
-    // Many routes take long, and heartbeats must be sent in the meantime.
+    // This is slow with many routes, and must not block heartbeats.
     let (after, names) = tokio::task::block_in_place(|| {
         let mut after = config.clone();
         after.apply(&Change { base: config.revision, ops });

@@ -38,7 +38,7 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
     let config = objects::config(&node, &call).await?;
     let (issuer, is_own) = find_issuer(&node.catalog, &config, &request.issuer)?;
     let now_s = clock::unix_s();
-    // Tokens of this second are refused, too.
+    // Also reject tokens that were issued in the current second.
     let difference_s = if is_own { 1 } else { revocation::CLOCK_DIFFERENCE_S };
     let revocation = Revocation {
         issuer,

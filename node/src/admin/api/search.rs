@@ -7,16 +7,16 @@ use model::{Config, Kind, Name, api::TrafficRow, route::PathMatch};
 
 use crate::admin::server::Refusal;
 
-/// The maximum number of words of a filter.
+/// The maximum number of terms in a filter.
 const WORDS_MAX: usize = 16;
-/// The fields with numbers. All but the first need the parameter `traffic`.
+/// The numeric fields. All but the first require the `traffic` parameter.
 const NUMBERS: [&str; 7] = ["changed", "requests", "4xx", "errors", "p99", "average", "last_use"];
 
 /// The traffic of routes or consumers, by their names.
 pub(super) type Traffic = HashMap<String, TrafficRow>;
 
-/// The fields of a kind that have texts. Other fields can't be searched: they may contain
-/// credentials, which a viewer could guess letter by letter.
+/// Returns the searchable string fields of a kind. Other fields may contain credentials, which a
+/// viewer could guess character by character.
 fn text_fields(kind: Kind) -> &'static [&'static str] {
     match kind {
         Kind::Route => &["name", "host", "path", "upstream", "policy", "label"],
@@ -28,7 +28,7 @@ fn text_fields(kind: Kind) -> &'static [&'static str] {
     }
 }
 
-/// The texts of an object, with the names of their fields.
+/// Returns the searchable strings of an object, with their field names.
 fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'static str, &'c str)>> {
     let mut texts = vec![("name", name.as_str())];
     match kind {
@@ -66,7 +66,7 @@ fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'st
     Some(texts)
 }
 
-/// A word of a filter.
+/// One term of a filter.
 #[derive(Debug, PartialEq)]
 enum Condition<'q> {
     /// `text`, or `field:text`
@@ -82,7 +82,7 @@ enum Condition<'q> {
 pub(super) struct Search<'q> {
     kind: Kind,
     conditions: Vec<Condition<'q>>,
-    /// The field, and true if the largest value comes first.
+    /// The sort field, and true for descending order.
     order: Option<(&'q str, bool)>,
 }
 
@@ -118,12 +118,12 @@ impl<'q> Search<'q> {
         Ok(Self { kind, conditions, order })
     }
 
-    /// True if the objects are not in the order of their names.
+    /// True if a sort order other than by name was requested.
     pub(super) fn is_sorted(&self) -> bool {
         self.order.is_some()
     }
 
-    /// Returns up to `limit` names that follow `after`, and how many objects fit the filter.
+    /// Returns up to `limit` names that follow `after`, and the total number of matches.
     pub(super) fn page(
         &self,
         config: &Config,
@@ -139,7 +139,7 @@ impl<'q> Search<'q> {
         (names.into_iter().skip_while(|name| name.as_str() <= after).take(limit).collect(), total)
     }
 
-    /// The names of the objects that fit the filter, in the requested order.
+    /// Returns the names of the matching objects, in the requested order.
     fn run(&self, config: &Config, traffic: &Traffic) -> Vec<Name> {
         let names = config.names(self.kind);
         let number = |name: &Name, field: &str| match field {
@@ -176,7 +176,7 @@ impl<'q> Search<'q> {
     }
 }
 
-/// Reads a word. A word such as `10.0.0.1:80` names no field, so it is a text.
+/// Parses a filter term. A term without a known field, such as `10.0.0.1:80`, is a plain substring.
 fn condition(kind: Kind, word: &str) -> Condition<'_> {
     let text = Condition::Contains(None, word);
     let Some(at) = word.find([':', '=', '<', '>']) else { return text };
@@ -191,13 +191,13 @@ fn condition(kind: Kind, word: &str) -> Condition<'_> {
     }
 }
 
-/// True if the text contains the part. The case of ASCII letters makes no difference.
+/// True if `text` contains `part`, ignoring ASCII case.
 fn contains(text: &str, part: &str) -> bool {
     part.is_empty()
         || text.as_bytes().windows(part.len()).any(|bytes| bytes.eq_ignore_ascii_case(part.as_bytes()))
 }
 
-/// A number about the traffic of an object. Shares are in percent, and durations in milliseconds.
+/// Returns a traffic statistic of an object. Rates are in percent, and durations in milliseconds.
 fn traffic_number(row: &TrafficRow, field: &str) -> Option<f64> {
     let percent = |part: u64| 100.0 * part as f64 / row.requests.max(1) as f64;
     match field {

@@ -26,9 +26,9 @@ use crate::{
 
 endpoints!(rotate, ca);
 
-/// The longest wait until every reachable member has a certificate of the new CA.
+/// Time limit for all reachable members to get a certificate from the new CA.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest wait until this node has applied a committed change.
+/// Time limit for this node to apply a committed change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the node checks whether all members have a new certificate.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
@@ -52,7 +52,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     };
     let before = member.consensus.cluster().borrow().clone();
     cluster::propose(member, &call, change).await?;
-    // The leader's word is not enough, because the leader may be a stolen node.
+    // Verify this in the local state, because the leader may be compromised.
     let mut applied = member.consensus.cluster();
     let is_replaced = |cluster: &Arc<Cluster>| {
         cluster.founding.as_ref().is_some_and(|founding| founding.ca_certificate != old_ca)
@@ -89,10 +89,10 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     reply::json(&RotateSecretsResult { ca_certificate, waiting, members, was_node_removed, remaining })
 }
 
-/// True if a node was removed between `before` and `after`, which must span exactly one replacement
-/// of the secrets. Such a node may know the new secrets.
+/// True if a node was removed between `before` and `after`, which must span exactly one secret
+/// rotation. Such a node may know the new secrets.
 fn was_node_removed(before: &Cluster, after: &Cluster) -> bool {
-    // The replacement and each complete removal increase the id of the gossip key.
+    // The rotation and each completed removal increment the gossip key id.
     let key_id = |cluster: &Cluster| cluster.gossip_keys.first().map_or(0, |key| key.id);
     !after.leaving.is_empty() || key_id(after) != key_id(before).wrapping_add(1)
 }
@@ -108,7 +108,7 @@ fn read_ca(member: &Member) -> Result<String, Refusal> {
     Ok(cluster.founding.as_ref().ok_or_else(Refusal::not_in_cluster)?.ca_certificate.clone())
 }
 
-/// The members that have no certificate of this CA yet, and whether each can be reached.
+/// Returns the members without a certificate from this CA, and whether each is reachable.
 fn waiting(member: &Member, ca_certificate: &str) -> Vec<(NodeId, bool)> {
     let cluster = member.consensus.cluster().borrow().clone();
     let fingerprint = identity::ca_fingerprint(ca_certificate);

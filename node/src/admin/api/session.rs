@@ -1,4 +1,4 @@
-//! Sessions of web browsers: a cookie and a key that together stand for an admin token
+//! Browser sessions: a cookie and a session key that together replace an admin token
 //! (docs/adr/0064).
 
 use std::sync::Arc;
@@ -36,7 +36,7 @@ async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     if call.headers.contains_key(ROLE_HEADER) {
         return Err(Refusal::denied("a session has all rights of its token: log in without X-Phalanx-Role"));
     }
-    // A cookie must not renew itself.
+    // Require a token, so that a session can't extend itself.
     let missing =
         || Refusal::unauthenticated("a session begins with an admin token: Authorization: Bearer gwa1.…");
     let token = bearer(&call.headers).ok_or_else(missing)?;

@@ -21,12 +21,12 @@ use crate::{
 
 endpoints!(status);
 
-/// Time limit for asking the leader how it reaches the others.
+/// Time limit for fetching the follower status from the leader.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// A member that was silent for longer is not reached. Heartbeats and gossip come several times a
-/// second.
+/// A member that is silent for longer counts as unreachable. Heartbeats and gossip arrive several
+/// times a second.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// An election takes less. Without a leader for longer, too few members reach each other.
+/// Upper bound for an election. If there is no leader for longer, the quorum is lost.
 const ELECTION_MAX: Duration = Duration::from_secs(15);
 
 async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
@@ -52,7 +52,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             None => peer.and_then(|peer| peer.last_contact).map(|at| at.elapsed()),
         };
         let reach = Reach::new(*id, silence, &status, followers);
-        // Without an answer of the leader, only gossip shows which members are there.
+        // If the leader did not answer, fall back to gossip for reachability.
         if reach.replicates.unwrap_or(reach.gossips) {
             reached.insert(*id);
         }
@@ -76,7 +76,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         }
     });
     let members: Vec<MemberStatus> = members.collect();
-    // Once a level was used, every member supports it.
+    // A feature level can only be in use if every member supports it.
     let uses_all = cluster.feature_level.level >= supported_level();
     let holds_back = |member: &&MemberStatus| !uses_all && member.feature_level < Some(supported_level());
     let held_back_by = members.iter().filter(holds_back).map(|member| member.id).collect();
@@ -106,7 +106,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
 /// The ways in which a member can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Reach {
-    /// The leader replicates to it. `None` if nobody knows.
+    /// True if the leader replicates to the member. `None` if unknown.
     replicates: Option<bool>,
     /// True if its gossip arrives at this node.
     gossips: bool,
@@ -137,8 +137,8 @@ impl Reach {
 }
 
 fn role(id: NodeId, status: &Status) -> &'static str {
-    // While the voters change, decisions need majorities of the old and of the new ones. A new one
-    // counts as a voter only after that: users may stop another node as soon as they see it.
+    // During joint consensus, a node is only shown as a voter once it is in both voter sets: users
+    // may stop another node as soon as they see the new voter.
     let votes = status.voter_sets.iter().all(|voters| voters.contains(&id));
     match (status.leader == Some(id), votes) {
         (true, _) => "leader",

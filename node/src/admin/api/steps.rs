@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::objects::show;
 use crate::admin::server::Caller;
 
-/// The maximum number of steps in a response. The counts include the others.
+/// The maximum number of steps in a response. The counts still cover all steps.
 const STEPS_MAX: usize = 10_000;
 
 /// Counts all changes, and describes the first ones. Deletions come first, then updates, so that
@@ -60,7 +60,7 @@ pub(super) fn compare(caller: &Caller, differences: &[Difference]) -> (Counts, V
     })
 }
 
-/// Adds to `applied` that one object was `before` and is `after`, if it was changed.
+/// Adds the step from `before` to `after` to `applied`, unless the object is unchanged.
 pub(super) fn add_one(
     applied: &mut WriteResult,
     caller: &Caller,

@@ -1,5 +1,5 @@
-//! Streams the requests of all nodes as they end, as one JSON object a line
-//! ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
+//! Streams the completed requests of all nodes as JSON Lines ([ADR
+//! 0061](../../../../docs/adr/0061-taps-are-polled.md)).
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -34,7 +34,7 @@ endpoints!(tap);
 const DURATION: Duration = Duration::from_secs(60);
 /// The interval for polling the nodes.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// How long the client may take for the last lines.
+/// Time limit for the client to read the final lines.
 const LAST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest condition, in bytes.
 const WHEN_BYTES_MAX: usize = 2 << 10;
@@ -42,7 +42,7 @@ const WHEN_BYTES_MAX: usize = 2 << 10;
 type Part = io::Result<Frame<Bytes>>;
 type NodeAnswers = Answers<Result<TapBatch, TapError>>;
 
-/// The tap runs on all nodes when the response begins.
+/// Opens the tap on all nodes before it sends the response head.
 async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
     let (filter, duration) = check(&call.parameters)?;
     if filter.shows_content() && !call.caller.role.may_see_values() {
@@ -84,7 +84,7 @@ fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
     Ok((TapFilter { when, headers, body_bytes }, duration))
 }
 
-/// Begins the tap on this node, which checks the condition.
+/// Opens the tap on this node, which also validates the condition.
 async fn open_here(node: &Node, id: &str, filter: &TapFilter) -> Result<(), Refusal> {
     let opening =
         node.with_gateway(|gateway| gateway.open_tap(id, filter)).map_err(|_| Refusal::draining())?;
@@ -115,13 +115,13 @@ struct Tap {
     caller: Caller,
     id: String,
     filter: TapFilter,
-    /// The nodes whose requests are missing, with the reason that the client has got.
+    /// The nodes whose requests are missing, with the reason last reported to the client.
     missing: BTreeMap<NodeId, String>,
 }
 
 impl Tap {
-    /// Sends lines until the time is over or the client has left. While the client does not read,
-    /// the requests wait on their nodes.
+    /// Streams lines until the duration ends or the client disconnects. While the client does not
+    /// read, the requests stay buffered on their nodes.
     async fn stream(mut self, first: NodeAnswers, duration: Duration, parts: mpsc::Sender<Part>) {
         let (end, stop) = (Instant::now() + duration, self.node.stopping().clone());
         let streaming = async {
@@ -145,7 +145,7 @@ impl Tap {
             Some(())
         };
         if stop.run_until_cancelled(streaming).await.flatten().is_none() {
-            // The client must not take the response for complete.
+            // Abort the body, so that the client does not mistake it for a complete response.
             let _ = parts.try_send(Err(io::Error::other("the tap has ended early")));
         }
         if let Some(member) = &*self.node.member.read().await {
@@ -154,8 +154,9 @@ impl Tap {
         }
     }
 
-    /// Keeps the tap alive on all nodes, and takes its requests if `takes`. Returns `None` if this
-    /// node has left its cluster, or if the caller's token is no longer valid.
+    /// Keeps the tap alive on all nodes, and drains its buffered requests if `takes` is set.
+    /// Returns `None` if this node has left its cluster, or if the caller's token is no longer
+    /// valid.
     async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
         let member = self.node.member.read().await;
         self.caller.check_credential(member.as_ref()?).ok()?;
@@ -164,8 +165,7 @@ impl Tap {
         Some(member.as_ref()?.ask(&question).await)
     }
 
-    /// Returns the lines for these answers, or an empty line that shows the client that the tap is
-    /// alive.
+    /// Encodes these answers as lines, or returns an empty keep-alive line.
     fn part(&mut self, answers: NodeAnswers) -> Part {
         let lines = lines(answers, &mut self.missing);
         let lines: Vec<String> = lines.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
@@ -173,7 +173,7 @@ impl Tap {
     }
 }
 
-/// Returns the requests of all nodes by their time, and then the notices. A node that stays in
+/// Returns the requests of all nodes in time order, followed by notices. A node that stays in
 /// `missing` for the same reason gets no further notice.
 fn lines(Answers { answers, silent }: NodeAnswers, missing: &mut BTreeMap<NodeId, String>) -> Vec<TapLine> {
     let mut now_missing: BTreeMap<NodeId, String> =

@@ -1,7 +1,6 @@
-//! Reports on the traffic of the cluster: requests, errors, and routes that have become worse.
+//! Cluster traffic reports: requests, errors and degraded routes.
 //!
-//! Adding up many routes takes long, and heartbeats must be sent in the meantime. So it runs in
-//! `block_in_place`.
+//! Aggregating many routes is slow, so it runs in `block_in_place` and does not block heartbeats.
 
 mod cause;
 
@@ -36,13 +35,13 @@ use crate::{
 
 endpoints!(report, compare, series, unused);
 
-/// The time of the report, if the caller names none.
+/// The default report period.
 const LAST_S: u64 = 5 * MINUTE_S;
 /// A comparison needs this much time before and after the revision.
 const COMPARED_S: u64 = 10 * MINUTE_S;
-/// The maximum number of routes that a report names as worse.
+/// The maximum number of degraded routes in a report.
 const WORSE_MAX: usize = 50;
-/// A node that installs a revision this much later than it was made has been off, or is new.
+/// A node that installs a revision this long after its commit was offline or is new.
 const INSTALL_DELAY_MAX_S: u64 = 2 * MINUTE_S;
 
 /// Returns the length of a period in seconds, at least 1.
@@ -76,7 +75,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let now_s = clock::unix_s();
     let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
     let member = &*node.member().await?;
-    // The minutes of the sums must not overlap.
+    // The aggregated periods must not overlap.
     let spans = compared_spans(now_s);
     let mut sums = vec![Span::new(times_s.clone(), query.parts())];
     if times_s.end > now_s {
@@ -130,7 +129,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     reply::json(&report)
 }
 
-/// Adds up the sum with this index in the answers of all nodes.
+/// Adds up the totals at `index` across the answers of all nodes.
 fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Counts {
     let mut counts = Counts::default();
     for summary in answers.values().filter_map(|received| received.sums.get(index)?.as_ref()) {
@@ -139,7 +138,7 @@ fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Counts {
     counts
 }
 
-/// Finds the routes that have become worse in `times_s`, and since when.
+/// Finds the routes that have degraded in `times_s`, and when each degradation began.
 async fn worse_routes(
     node: &Node,
     member: &Member,
@@ -178,12 +177,12 @@ async fn worse_routes(
     traces.iter().map(|trace| worse_route(&node.catalog, trace, &installs, &past)).collect()
 }
 
-/// When a revision was made, if the history knows it.
+/// Returns the commit time of a revision, if it is still in the history.
 fn made_at_s(past: &Past, revision: u64) -> Option<u64> {
     past.history.event_of(Revision(revision)).map(|event| event.at_ms / 1_000)
 }
 
-/// False if a node has installed an old revision at this time, which the others had long before.
+/// False if this installation was only a node catching up with an old revision.
 fn is_change(past: &Past, revision: u64, installed_s: u64) -> bool {
     made_at_s(past, revision).is_none_or(|made_s| installed_s <= made_s + INSTALL_DELAY_MAX_S)
 }
@@ -213,7 +212,7 @@ fn worse(worse: traffic::Worse) -> Worse {
 }
 
 fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
-    // Three digits are more than the histograms know.
+    // Round to 0.01 ms, because the histograms are not more precise.
     let ms = |us: f64| (us / 10.0).round() / 100.0;
     Quantiles { p50: ms(quantiles.p50), p95: ms(quantiles.p95), p99: ms(quantiles.p99) }
 }
@@ -222,7 +221,7 @@ fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
 fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal, Refusal> {
     let (Tally { requests, client_errors, errors, bytes, .. }, durations) = query.total(counts);
     for (kind, name) in [(Kind::Route, &query.route), (Kind::Consumer, &query.consumer)] {
-        // A deleted object can still have requests. `(none)` is no name.
+        // A deleted object can still have requests. `(none)` is a placeholder, not a name.
         if requests == 0
             && let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok())
             && config.get(kind, &name).is_none()
@@ -289,7 +288,7 @@ pub(super) async fn of_objects(
     let mut found: search::Traffic =
         rows(&query).filter_map(|row| Some((row.keys.first()?.clone(), row))).collect();
     if kind == Kind::Route {
-        // Only the pairs of route and consumer know the time of their last request.
+        // The time of the last request is only recorded per route and consumer pair.
         for pair in rows(&Query { by: traffic::By::RouteConsumer, ..query }) {
             if let Some(route) = pair.keys.first().and_then(|route| found.get_mut(route)) {
                 route.last_s = route.last_s.max(pair.last_s);
@@ -322,7 +321,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
             "no node knows when revision {revision} was installed{known}"
         )));
     };
-    // A minute belongs to one side, so the minute of the change is left out.
+    // Skip the minute of the change, because it has traffic from both revisions.
     let minute_s = installed_s / MINUTE_S * MINUTE_S;
     let sides = [
         minute_s.saturating_sub(COMPARED_S)..minute_s,
@@ -349,7 +348,7 @@ fn compared(Comparison { route, before, after, worse: change }: Comparison) -> C
 async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
     let now_s = clock::unix_s();
     let times_s = times(&call.parameters.period, now_s)?;
-    // At most some 400 points.
+    // Choose a step that gives at most about 400 points.
     let length_s = match times_s.end - times_s.start {
         ..=300 => STEP_S,
         301..=21_660 => MINUTE_S,
@@ -378,7 +377,7 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
     };
     let (past, mut installs) = (member.consensus.past(), add_up(&answers, 0).totals().installs.clone());
     installs.retain(|revision, at_s| is_change(&past, *revision, *at_s));
-    // The first minutes of a cluster would be a thin line at the edge of a chart.
+    // Trim the empty start, or a new cluster's data would be squeezed against the chart's edge.
     let first_s = steps.keys().next().map_or(0, |first_s| (*first_s).min(now_s.saturating_sub(SPAN_S)));
     let series = TrafficSeries {
         from_s: times_s.start.max(first_s),

@@ -1,4 +1,4 @@
-//! Runs a request through a route without clients noticing it, and explains requests.
+//! Runs trial requests through a route without affecting clients, and explains route matching.
 
 mod record;
 
@@ -25,7 +25,7 @@ use crate::{
 
 endpoints!(run, explain);
 
-/// Each trial has threads of its own, or compiles a whole config. Further trials are refused.
+/// Limits concurrent trials, because each one spawns threads or compiles a whole config.
 static TRIALS: Semaphore = Semaphore::const_new(2);
 
 fn acquire_permit() -> Result<SemaphorePermit<'static>, Refusal> {
@@ -62,7 +62,7 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
 }
 
 async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
-    /// Each explanation takes a thread for up to 2 s. Further ones wait.
+    /// Limits concurrent explanations, because each one blocks a thread for up to 2 s.
     static EXPLANATIONS: Semaphore = Semaphore::const_new(8);
     let Call { context: call, body: request, .. } = call;
     let _explanation = EXPLANATIONS.acquire().await;
@@ -86,8 +86,8 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     reply::tagged(&explanation, explanation.revision, explanation.revision)
 }
 
-/// Returns the config for a trial with a document, after the audit log has the trial. A data plane
-/// sends requests to identity providers as soon as it installs a config.
+/// Returns the config for a trial with a document. Writes the audit record first, because a data
+/// plane calls identity providers as soon as it installs a config.
 async fn config_with(node: &Node, call: &Context, what: &str, document: &str) -> Result<Config, Refusal> {
     let current = objects::config(node, call).await?;
     let (config, uses) = tokio::task::block_in_place(|| applied(&node.catalog, &current, document))?;

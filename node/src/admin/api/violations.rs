@@ -7,8 +7,8 @@ use model::{Config, Violation, document::Document};
 
 use crate::cluster::admission;
 
-/// Returns the violations in `found`, which come from reading `document`, and the violations that
-/// its objects would cause in `config`. Consequences of the violations in `found` are left out.
+/// Returns the parse violations of `document` in `found`, plus the violations that its objects
+/// would cause in `config`. Follow-up errors of the parse violations are omitted.
 pub(super) fn all(
     catalog: &Catalog,
     config: &Config,
@@ -22,8 +22,8 @@ pub(super) fn all(
     let unreadable = after.unreadable.keys().map(|(kind, name)| format!("there is no {kind} {name}"));
     let unreadable: BTreeSet<String> = unreadable.collect();
     let paths: BTreeSet<String> = found.iter().map(|violation| violation.path.clone()).collect();
-    // An object with an unknown field may lack the field that was meant, which may cause a
-    // violation of the whole object.
+    // An unknown field may be a misspelled required one, which causes a follow-up violation for the
+    // whole object.
     let has_found_within = |path: &str| {
         let mut inner = paths.range(path.to_owned()..).map_while(|other| other.strip_prefix(path));
         inner.any(|rest| rest.is_empty() || rest.starts_with(['.', '[']))

@@ -15,11 +15,11 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
     ops.iter().filter(is_routing).cloned().collect()
 }
 
-/// Names the rules that clients can bypass once these valid operations are applied to `config`.
+/// Returns a warning for each rule that clients can bypass after these valid operations.
 pub(super) fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
     let plan = node.with_gateway(Gateway::plan).ok();
     let Some(plan) = plan.filter(|_| !ops.is_empty()) else { return Vec::new() };
-    // Compiling can take long, and heartbeats must be sent in the meantime.
+    // Compiling can be slow, and must not block heartbeats.
     let mut warnings = tokio::task::block_in_place(|| {
         let (mut after, change) = (config.clone(), Change { base: config.revision, ops });
         after.apply(&change);
@@ -29,7 +29,7 @@ pub(super) fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String
     warnings
 }
 
-/// Names the listeners that this node lacks for the objects in these operations.
+/// Returns a warning for each listener that these operations need and this node lacks.
 pub(super) fn missing_listeners(settings: &Settings, ops: &[Op]) -> Vec<String> {
     let mut warnings: Vec<String> = ops.iter().filter_map(|op| missing_listener(settings, op)).collect();
     warnings.sort();

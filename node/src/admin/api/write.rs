@@ -29,7 +29,7 @@ use crate::{
 
 /// Default time limit for a write.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest that a client may wait.
+/// The maximum timeout that a client may request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The backoff before an unreachable member is queried again.
 const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,7 +38,7 @@ const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(3_600);
 /// The longest idempotency key, in bytes.
 const KEY_BYTES_MAX: usize = 128;
 
-/// What a node must have done before it uses a write.
+/// The state that a node must reach for a write to take effect there.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Goal {
     /// Its data plane has installed this revision.
@@ -90,7 +90,7 @@ impl WriteOptions {
         self.timeout
     }
 
-    /// Fails if the client wants to wait for a node that is no member.
+    /// Fails if the client wants to wait for a node that is not a member.
     pub(crate) fn check(&self, member: &Member) -> Result<(), Refusal> {
         match self.wait {
             WaitFor::Node(id) if !member.consensus.cluster().borrow().nodes.contains_key(&id) => {
@@ -117,7 +117,7 @@ pub(crate) fn expect(headers: &HeaderMap, kind: Kind, name: &Name) -> Result<Vec
     if_match(headers)?.map_or(Ok(Vec::new()), |revision| of(Some(revision)))
 }
 
-/// The revision that `If-Match` names.
+/// Parses the revision in `If-Match`.
 pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal> {
     let Some(value) = headers.get(header::IF_MATCH) else { return Ok(None) };
     let revision = value.to_str().ok().and_then(|text| text.trim_matches('"').parse().ok());
@@ -127,8 +127,8 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal>
 
 /// Fails if the caller's token is no longer valid, or if this node was removed.
 pub(crate) fn check_still_allowed(member: &Member, call: &Context) -> Result<(), Refusal> {
-    // This also applies to the local socket. The others refuse all calls of a removed node, so a
-    // write would seem to lack a quorum.
+    // This also applies to the local socket. Members reject all calls from a removed node, so a
+    // write would fail with a misleading quorum error.
     if member.consensus.was_removed_itself() {
         return Err(Refusal::removed());
     }
@@ -155,7 +155,7 @@ pub(crate) async fn change(
     make(node, call, Edit { ops, expect, base, ..Edit::default() }).await
 }
 
-/// Like [`change`], with an edit whose other fields follow from the request.
+/// Like [`change`], but takes an edit and fills in its remaining fields from the request.
 pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
     let options = WriteOptions::read(call)?;
     let member = &*node.member().await?;

@@ -59,7 +59,7 @@ impl Caller {
     }
 
     /// Fails if the caller's token or session has expired or was deleted since the request began,
-    /// or if this node was removed. Requests that wait or stream must repeat this check.
+    /// or if this node was removed. Long-running and streaming requests must repeat this check.
     pub(crate) fn check_credential(&self, member: &Member) -> Result<(), Refusal> {
         let Some(credential) = &self.credential else { return Ok(()) };
         if member.consensus.was_removed_itself() {
@@ -72,7 +72,7 @@ impl Caller {
     }
 }
 
-/// True if the sender wants only the rights of a viewer.
+/// True if the caller asks to be restricted to the viewer role.
 fn is_read_only<B>(request: &Request<B>) -> bool {
     request.headers().get(ROLE_HEADER).is_some_and(|role| role == "viewer")
 }

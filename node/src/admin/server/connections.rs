@@ -11,9 +11,9 @@ use std::{
 use base::{address::network, connection_limiter::ConnectionLimiter};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of connections without a valid token in their last request. It is high enough
-/// that a flood from many addresses does not evict a distant administrator before the first request
-/// has arrived. Each loopback address has a separate limit of this size.
+/// Maximum number of unauthenticated connections (no valid token in the last request). It is high
+/// enough that a distributed flood does not evict a high-latency administrator before the first
+/// request arrives. Each loopback address has a separate limit of this size.
 const PREAUTH_MAX: usize = 512;
 /// The same limit for one address or IPv6 /64 network. An ingress opens 16 connections for each
 /// visitor that loads the console.
@@ -21,7 +21,7 @@ const PREAUTH_PER_ADDRESS_MAX: usize = 128;
 /// Maximum number of connections that a valid token protects from eviction.
 const TOKEN_HOLDERS_MAX: usize = 256;
 
-/// Closes a connection when it is cancelled. The pointer identifies the connection.
+/// Cancelling this token closes the connection. The pointer identifies the connection.
 type Eviction = Arc<CancellationToken>;
 
 /// The open connections of the admin port.
@@ -50,7 +50,7 @@ impl Connections {
         }))
     }
 
-    /// Admits a new connection. `is_full` says that the process has too many open files: then each
+    /// Admits a new connection. If `is_full`, the process is short of file descriptors, and each
     /// remote connection evicts an older one.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr, is_full: bool) -> Permit {
         let (address, evicted) = (network(address), Eviction::default());
@@ -87,7 +87,7 @@ impl Permit {
         }
     }
 
-    /// Returns once the connection must be closed for another one.
+    /// Waits until the connection is evicted.
     pub(super) async fn evicted(&self) {
         self.evicted.cancelled().await;
     }

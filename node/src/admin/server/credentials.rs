@@ -1,11 +1,11 @@
-//! The credentials in a request to the admin API. They are read before the caller is known, so the
-//! fuzz target `tokens` covers this file.
+//! Parses admin API credentials. The input is unauthenticated, so the fuzz target `tokens` covers
+//! this file.
 //!
-//! A session has two halves (docs/adr/0064). The cookie, `END.TOKEN`, has the encrypted admin
-//! token. Scripts can't read it, but browsers send it to all ports of the host. The key is needed
-//! to decrypt the token, and only pages from the admin port can read it. Nothing is stored for a
-//! session, so it is valid on every node, needs no quorum, and ends with its token. The data of a
-//! node or a backup is not enough to make a session, because it has only the digests of tokens.
+//! A session has two halves (docs/adr/0064). The cookie, `END.TOKEN`, holds the encrypted admin
+//! token. Scripts can't read it, but browsers send it to all ports of the host. The session key
+//! decrypts the token, and only pages from the admin port can read the key. Sessions are stateless,
+//! so they are valid on every node, need no quorum, and expire with their token. A node's data or a
+//! backup is not enough to forge a session, because both contain only token digests.
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
@@ -31,18 +31,18 @@ pub struct Issued {
     pub key: String,
 }
 
-/// The admin token of a request.
+/// Returns the bearer token of a request.
 pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(str::trim)
 }
 
-/// The value of the session cookie. Proxies may split cookies into several lines.
+/// Returns the value of the session cookie. Proxies may split cookies into several header lines.
 pub fn cookie(headers: &HeaderMap) -> Option<&str> {
     str::from_utf8(base::cookie::get(headers, COOKIE)?).ok()
 }
 
-/// True if a page of this node has sent the request. Browsers also add the cookie to requests from
-/// other ports and hosts of the same site.
+/// True for a same-origin request. Browsers also send the cookie with requests from other ports and
+/// hosts of the same site.
 pub fn is_same_origin<B>(request: &Request<B>) -> bool {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     if let Some(site) = header("sec-fetch-site") {
@@ -53,12 +53,12 @@ pub fn is_same_origin<B>(request: &Request<B>) -> bool {
     origin.is_some() && origin == host
 }
 
-/// The key of a session, or an empty text.
+/// Returns the session key, or an empty string.
 pub fn key(headers: &HeaderMap) -> &str {
     headers.get(KEY_HEADER).and_then(|key| key.to_str().ok()).unwrap_or_default()
 }
 
-/// Returns a session for the admin token with this text. `None` if the cluster is not formed.
+/// Creates a session for this admin token. Returns `None` if the cluster is not formed.
 pub fn issue(cluster: &Cluster, token: &str, expires_s: u64) -> Option<Issued> {
     let (key, expires_s, mut sealed) = (tokens::secret().0, expires_s.to_string(), token.as_bytes().to_vec());
     let nonce = Nonce::assume_unique_for_key(NONCE);

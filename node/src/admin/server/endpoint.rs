@@ -27,7 +27,7 @@ pub(crate) struct Context {
     pub(crate) action: Action,
 }
 
-/// A request for the operation `O`. The caller may send it, and it is parsed.
+/// An authorized, parsed request for the operation `O`.
 pub(crate) struct Call<O: Operation> {
     pub(crate) context: Context,
     pub(crate) parameters: O,
@@ -53,7 +53,7 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// Returns the endpoint of the operation that the type of `handler` names.
+    /// Creates an endpoint. The signature of `handler` determines the operation.
     pub(crate) fn new<O, F>(handler: impl Fn(Arc<Node>, Call<O>) -> F + Send + Sync + 'static) -> Self
     where
         O: Operation,
@@ -90,7 +90,7 @@ impl Endpoint {
             false => None,
         };
         let handling = (self.start)(node, context, &parameters, &body).map_err(Refusal::invalid)?;
-        // The handler has a parsed copy.
+        // Free the raw body early, because the handler has a parsed copy.
         drop(body);
         Ok(handling.await?.into_response(declaration))
     }

@@ -83,7 +83,7 @@ pub(crate) async fn serve_tls(
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        // The last descriptors are for storage and for other nodes.
+        // The remaining file descriptors are reserved for storage and peer connections.
         if stream.as_raw_fd() >= api.descriptors().peer_end {
             continue;
         }
@@ -115,8 +115,8 @@ pub(crate) async fn serve_tls(
     finish(connections).await;
 }
 
-/// Limits the data that the kernel keeps for a client that does not read, and for how long.
-/// Otherwise each connection could hold megabytes, also after it was closed.
+/// Limits how much unsent data the kernel buffers for a stalled client, and for how long. Otherwise
+/// each connection could hold megabytes, even after it is closed.
 fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;

@@ -1,5 +1,4 @@
-//! Limits for the memory that requests need at the same time. Reading a document takes some 30
-//! times its size.
+//! Memory limits for concurrent requests. Parsing a document takes about 30 times its size.
 
 use std::time::Duration;
 
@@ -11,20 +10,20 @@ use tokio::{
 
 use super::reply::Refusal;
 
-/// A document that is larger is read alone.
+/// Larger documents are processed one at a time.
 const SMALL_BYTES_MAX: usize = 1 << 20;
-/// Bodies of requests that are being received or handled, in KiB.
+/// The budget for request bodies in flight, in KiB.
 static BODIES_KIB: Semaphore = Semaphore::const_new(128 << 10);
-/// Small documents that are being handled, in KiB.
+/// The budget for small documents in flight, in KiB.
 static SMALL_KIB: Semaphore = Semaphore::const_new(8 << 10);
-/// The large document that is being handled.
+/// Allows one large document at a time.
 static LARGE: Semaphore = Semaphore::const_new(1);
-/// Responses with many objects that are being built.
+/// Limits how many list responses are built concurrently.
 static LISTS: Semaphore = Semaphore::const_new(4);
-/// How long a request waits for its turn.
+/// How long a request waits for a permit.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request's share of the memory. Dropping it releases the memory.
+/// A memory reservation. Dropping it releases the memory.
 pub(crate) type Share = SemaphorePermit<'static>;
 
 /// Reserves memory to receive a body of this size.

@@ -1,5 +1,5 @@
-//! The setting `admin_certificate`: web browsers get a certificate of the config on the admin port,
-//! because they don't know the CA of the cluster.
+//! Implements the `admin_certificate` setting: the admin port presents a certificate from the
+//! config to web browsers, because they don't trust the cluster CA.
 
 use std::{
     fmt,
@@ -54,10 +54,10 @@ impl Resolver {
         loaded.as_ref()?.1.clone()
     }
 
-    /// The public certificate, if the client is no `gwctl` and asks for a host in this certificate.
+    /// Returns the public certificate if it matches the SNI and the client is not `gwctl`.
     fn public_for(&self, hello: &ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // gwctl trusts only the CA of the cluster, and may use the same host as browsers. Unlike
-        // them, it offers no protocols.
+        // gwctl trusts only the cluster CA, and may use the same host name as browsers. Unlike
+        // browsers, it does not send ALPN.
         hello.alpn()?.next()?;
         let host = ServerName::try_from(hello.server_name()?).ok()?;
         let public = self.public()?;

@@ -48,7 +48,7 @@ impl Refusal {
         Self { violations, ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail) }
     }
 
-    /// True if the config has changed in the meantime.
+    /// True for a conflict with a concurrent config change.
     pub(crate) fn is_conflict(&self) -> bool {
         self.status == StatusCode::CONFLICT && self.code == "conflict"
     }
@@ -140,7 +140,7 @@ impl From<Refusal> for Failure {
     }
 }
 
-/// A complete body.
+/// Returns a fully buffered body.
 pub(crate) fn whole(body: impl Into<Bytes>) -> Body {
     Full::new(body.into()).map_err(|never| match never {}).boxed_unsync()
 }
@@ -160,7 +160,7 @@ impl<T> Reply<T> {
         Self { status: None, headers: HeaderMap::new(), body, content: PhantomData }
     }
 
-    /// Chooses another of the declared statuses.
+    /// Overrides the default status with another declared status.
     pub(crate) fn with_status(self, status: StatusCode) -> Self {
         Self { status: Some(status), ..self }
     }

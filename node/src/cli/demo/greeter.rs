@@ -17,11 +17,11 @@ pub(super) const FILE: &str = "greeter.proto";
 /// The service.
 pub(super) const PROTO: &str = include_str!("greeter.proto");
 
-/// The first byte of a message whose field 1 is a text.
+/// The protobuf tag of a string in field 1.
 const TEXT_IN_FIELD_1: u8 = 0x0a;
-/// The length of the flag and the length before a message.
+/// The size of the gRPC message prefix: the compression flag and the length.
 const FRAME_HEAD: usize = 5;
-/// The longest name, so that a length is one byte.
+/// The maximum name length, so that the length varint fits in one byte.
 const NAME_BYTES_MAX: usize = 100;
 
 /// Serves the calls on this listener. Never returns.

@@ -9,8 +9,8 @@ use tokio::{
 
 /// The time between two requests.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The paths that are requested in turn. Some need the API key, one is out of order, one is an
-/// attack, and no route takes the last one. Their number is no multiple of the number of nodes.
+/// The paths that are requested in turn. Some need the API key, one fails, one is an attack, and
+/// the last matches no route. The count is not a multiple of the node count.
 const REQUESTS: [&str; 13] = [
     "GET /orders/7",
     "GET /private",

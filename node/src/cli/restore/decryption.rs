@@ -17,8 +17,8 @@ const MAGIC: &[u8] = b"age-encryption.org/";
 const HEADER_BYTES_MAX: u64 = 64 << 10;
 /// The longest passphrase, in bytes.
 const PASSPHRASE_BYTES_MAX: u64 = 1_024;
-/// The highest work factor of a passphrase that is accepted. The file says which one is needed, and
-/// 2^20 takes 1 GiB of memory. `gwctl` and the tool `age` use 2^18.
+/// The maximum scrypt work factor. The file chooses the factor, and 2^20 takes 1 GiB of memory.
+/// `gwctl` and the `age` tool use 2^18.
 const WORK_FACTOR_MAX: u8 = 20;
 
 /// The key for an encrypted backup.
@@ -52,7 +52,7 @@ impl Key {
         let input = Cursor::new(start).chain(input);
         match (encrypted, self.is_none()) {
             (false, true) => Ok(Box::new(input)),
-            // Someone may have replaced the encrypted file that the operator expects.
+            // A key was given for a plaintext file: someone may have swapped the encrypted backup.
             (false, false) => {
                 bail!("{} is not encrypted: leave out the key to read it anyway", file.display())
             }

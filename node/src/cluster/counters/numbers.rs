@@ -1,14 +1,14 @@
-//! Assigns the numbers by which the limiter knows the processes of other nodes. A restarted node
-//! gets a new number, because it counts from zero while its earlier counts stay valid.
+//! Assigns the numbers that identify peer processes in the limiter. A restarted node gets a new
+//! number, because it counts from zero while its earlier counts stay valid.
 
 use std::time::Instant;
 
 use model::{NodeId, usage::NodeProcess};
 
-/// How many processes of other nodes, running or ended, the limiter knows at a time.
+/// The maximum number of peer processes, running or exited, that the limiter tracks.
 pub(crate) const NUMBERS_MAX: usize = 64;
 
-/// The numbers, and the processes that have them.
+/// Maps limiter numbers to peer processes.
 #[derive(Default)]
 pub(super) struct Numbers {
     holders: Vec<Holder>,
@@ -56,7 +56,7 @@ impl Numbers {
         self.holders[number].heard_at = now;
     }
 
-    /// The process for each number, in order, and whether it has sent a datagram since `since`.
+    /// Returns the process of each number, in order, and whether it was heard from after `since`.
     pub(super) fn starts(&self, since: Option<Instant>) -> impl Iterator<Item = (NodeProcess, bool)> + '_ {
         self.holders.iter().map(move |holder| {
             let start = NodeProcess { node: holder.node, at_ms: holder.boot_ms };

@@ -21,9 +21,9 @@ use model::{
 /// The maximum number of key names kept in memory. Above that, names of unused keys are removed
 /// first.
 const NAMES_MAX: usize = 131_072;
-/// Key names in the Raft log are cut to this number of characters.
+/// Key names in the Raft log are truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 100;
-/// Seconds after the end of a period until it is over on all nodes, even if their clocks differ.
+/// Grace time for clock skew, in seconds, before a period counts as over on all nodes.
 const OVER_S: u64 = 3_600;
 const MONTH_HOURS: u64 = 31 * 24;
 
@@ -38,7 +38,7 @@ pub(crate) struct View {
 #[derive(Default)]
 struct Seen {
     names: HashMap<NonZeroU64, KeyName>,
-    /// For each number of the limiter, its process and whether that has sent a datagram lately.
+    /// The process of each limiter number, and whether it was heard from recently.
     starts: Vec<(NodeProcess, bool)>,
 }
 
@@ -86,7 +86,7 @@ impl View {
         (limiter.nodes(), limiter.is_isolated())
     }
 
-    /// Sets the known processes, and takes over the key names that workers have reported.
+    /// Updates the known processes, and collects the key names that workers have reported.
     pub(super) fn update(&self, starts: impl Iterator<Item = (NodeProcess, bool)>) {
         let mut seen = self.seen();
         seen.starts.clear();
@@ -99,7 +99,7 @@ impl View {
             let periods = limiter.periods(clock::unix_us()).map(|known| known.key);
             let used: HashSet<_> = counted.chain(in_flight).chain(periods).collect();
             seen.names.retain(|key, _| used.contains(key));
-            // Removes more than necessary, so that the next new name doesn't cause this work again.
+            // Evict in a batch, so that the next new name doesn't trigger another eviction.
             let surplus = seen.names.len().saturating_sub(NAMES_MAX / 4 * 3);
             let any: Vec<_> = seen.names.keys().copied().take(surplus).collect();
             any.iter().for_each(|key| drop(seen.names.remove(key)));
@@ -165,12 +165,12 @@ impl View {
     /// The quota usage that is not in the Raft log yet: this node's own counts, and the last counts
     /// received from nodes that can't report them now.
     pub(crate) fn unreported(&self, agreed: &CommittedUsage) -> Vec<QuotaUsage> {
-        // This reads the whole table, so it happens before the lock that the gossip task waits for.
+        // This scans the whole table, so do it before taking the lock that the gossip task needs.
         let known: Vec<PeriodUsage> = self.rates.limiter().periods(clock::unix_us()).collect();
         let mut seen = self.seen();
         self.take_names(&mut seen);
-        // When the replicated usage is full, the log accepts no new keys, so reporting them would
-        // be repeated forever.
+        // Once the replicated usage is full, skip new keys. The log would reject them, and they
+        // would be reported forever.
         let may_be = |known: &PeriodUsage| !agreed.is_full() || agreed.get(known.key.get()).is_some();
         let known = known.into_iter().filter(may_be);
         known.filter_map(|known| self.unreported_counts(&known, &seen, agreed.get(known.key.get()))).collect()

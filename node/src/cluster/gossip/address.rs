@@ -7,7 +7,7 @@ use model::NodeId;
 
 /// The virtual address that chitchat uses for this node.
 pub fn virtual_address(node: NodeId) -> SocketAddr {
-    // fd00::/8: addresses that exist nowhere outside of a site (RFC 4193).
+    // fd00::/8: unique local addresses (RFC 4193).
     SocketAddr::from((Ipv6Addr::from(0xfd << 120 | u128::from(node.0)), 1))
 }
 

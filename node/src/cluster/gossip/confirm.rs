@@ -1,8 +1,8 @@
 //! Asks members over TLS for their current session.
 //!
-//! The session contains the secret that opens the member's datagrams. Anyone can send a datagram
-//! whose head claims that a member has restarted. So such a datagram only makes this node ask the
-//! member: one question at a time, and at most four a second for each member.
+//! The session contains the secret that decrypts the member's datagrams. Anyone can send a datagram
+//! whose header claims that a member has restarted. So such a datagram only triggers a query to the
+//! member: one at a time, and at most four per second for each member.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -15,16 +15,16 @@ use tokio::{
 
 use super::seal::Session;
 
-/// The shortest time between two questions to the same member. After a restart, datagrams of a node
-/// are ignored for at most this time.
+/// The minimum interval between queries to the same member. After a restart, a node's datagrams are
+/// ignored for at most this time.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
-/// The time for an answer, the connection included.
+/// Time limit for a query, including connecting.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks one member over TLS.
 pub(crate) type Ask = Arc<dyn Fn(NodeId) -> BoxFuture<'static, anyhow::Result<Session>> + Send + Sync>;
 
-/// The questions to members, and their answers.
+/// The pending session queries.
 pub(super) struct Confirmations {
     ask: Ask,
     /// When each member was last asked.
@@ -37,13 +37,13 @@ impl Confirmations {
         Self { ask, asked: HashMap::new(), answers: JoinSet::new() }
     }
 
-    /// Asks this member, unless that was done a moment ago.
+    /// Queries this member, unless it was queried recently.
     pub(super) fn request(&mut self, node: NodeId) {
         let now = Instant::now();
         if self.asked.get(&node).is_some_and(|asked_at| now < *asked_at + ASK_INTERVAL) {
             return;
         }
-        // Until there is an answer, this is the deadline of the question.
+        // While the query is pending, store its deadline instead.
         self.asked.insert(node, now + ASK_TIMEOUT);
         let asking = (self.ask)(node);
         self.answers.spawn(async move {

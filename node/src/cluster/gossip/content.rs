@@ -22,7 +22,7 @@ use model::NodeId;
 
 use super::{address::virtual_address, seal::Drop};
 
-/// The names of the facts that chitchat stores of a member.
+/// The keys of the facts that chitchat stores for each member.
 pub const FACTS: [&str; 10] = [
     "phase",
     "version",
@@ -37,16 +37,16 @@ pub const FACTS: [&str; 10] = [
 ];
 /// The longest value of a fact, in bytes.
 pub(crate) const FACT_BYTES_MAX: usize = 1024;
-/// The maximum size of the facts in a message, once unpacked. The facts of 64 members take a
-/// quarter of it.
+/// The maximum decompressed size of the facts in a message. The facts of 64 members take a quarter
+/// of it.
 const UNPACKED_BYTES_MAX: usize = 256 << 10;
-/// The maximum number of starts of other nodes that chitchat may store. The list of some 900 would
-/// fill a datagram, and chitchat would end the process.
+/// The maximum number of peer boots that chitchat may store. With about 900, its digest would
+/// overflow a datagram, and chitchat would abort the process.
 const STARTS_MAX: usize = 512;
 /// chitchat forgets a node after this time without a heartbeat.
 pub(super) const FORGET_AFTER: Duration = Duration::from_secs(600);
-/// The time after which chitchat has forgotten a start for certain: it first takes some seconds to
-/// miss its heartbeat.
+/// The time after which chitchat has certainly forgotten a boot. It includes the time to detect the
+/// missing heartbeat.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(660);
 
 // The format of chitchat 0.11. The tests with real nodes fail if another version changes it.
@@ -61,23 +61,23 @@ const PLAIN: u8 = 2;
 const NODE: u8 = 0;
 const FACT: u8 = 1;
 const MAX_VERSION: u8 = 2;
-/// The state of a fact that was not deleted. Nodes delete none.
+/// The status byte of a fact that is not a tombstone. Nodes never delete facts.
 const PRESENT: u8 = 0;
 
-/// A start of a member: its id, and the time of the start in milliseconds since the Unix epoch.
+/// One boot of a member: the node id, and the boot time in milliseconds since the Unix epoch.
 pub type Start = (NodeId, u64);
 
-/// Checks messages, and remembers which starts chitchat has heard of.
+/// Validates messages, and tracks which boots chitchat knows.
 pub struct Content {
     cluster_id: String,
     me: Start,
-    /// When each start last sent a message.
+    /// When each boot last sent a message.
     starts: HashMap<Start, Instant>,
     unpacked: Vec<u8>,
 }
 
 impl Content {
-    /// Checks messages to this start of this node.
+    /// Creates a validator for messages to the local boot `me`.
     pub fn new(cluster_id: &str, me: Start) -> Self {
         Self {
             cluster_id: cluster_id.to_owned(),
@@ -87,12 +87,12 @@ impl Content {
         }
     }
 
-    /// Returns the message that chitchat may read. `sender` is the sender's current start, and
+    /// Returns the message that chitchat may read. `sender` is the sender's current boot, and
     /// `members` the number of members in the cluster.
     ///
     /// # Errors
     /// [`Drop::Message`] if the message is invalid or exceeds a limit, [`Drop::Busy`] if the member
-    /// has started too often.
+    /// has restarted too often.
     pub fn check(
         &mut self,
         message: &[u8],
@@ -105,7 +105,7 @@ impl Content {
         ChitchatMessage::deserialize(&mut &rewritten[..]).map_err(|_| Drop::Message)
     }
 
-    /// Limits how many starts each member may add to chitchat.
+    /// Limits how many boots each member may add to chitchat.
     fn admit(&mut self, sender: Start, members: usize, now: Instant) -> Result<(), Drop> {
         if !self.starts.contains_key(&sender) {
             self.starts.retain(|_, heard_at| now.saturating_duration_since(*heard_at) < FORGOTTEN_AFTER);
@@ -143,8 +143,8 @@ impl Content {
         Some(output)
     }
 
-    /// The list of the nodes that the sender knows, each with its heartbeat and the version of its
-    /// facts.
+    /// Rewrites the digest: the nodes that the sender knows, each with its heartbeat and fact
+    /// version.
     fn rewrite_digest(&self, input: &mut Input<'_>, sender: Start, output: &mut Vec<u8>) -> Option<()> {
         let mut nodes = Vec::new();
         for _ in 0..input.read_u16()? {
@@ -159,14 +159,14 @@ impl Content {
         u16::try_from(nodes.len()).ok()?.serialize(output);
         for (start, heartbeat, version) in nodes {
             id(start).serialize(output);
-            // In between is the version up to which deleted facts were forgotten. Nodes delete
-            // none.
+            // The middle field is the last garbage-collected version. It is 0: facts are never
+            // deleted.
             [heartbeat, 0, version].iter().for_each(|number| number.serialize(output));
         }
         Some(())
     }
 
-    /// The facts that the receiver lacks, by node.
+    /// Rewrites the delta: the facts that the receiver lacks, by node.
     fn rewrite_delta(&mut self, input: &mut Input<'_>, sender: Start, output: &mut Vec<u8>) -> Option<()> {
         let length = unpack(input, &mut self.unpacked)?;
         let mut input = Input(&self.unpacked[..length]);
@@ -197,7 +197,8 @@ impl Content {
                 MAX_VERSION => {
                     let version = input.read_u64()?;
                     if let Some((_, newest)) = own.as_mut().filter(|_| is_own) {
-                        // chitchat would end the process if a fact were newer.
+                        // chitchat would abort the process if a fact were newer than the maximum
+                        // version.
                         *newest = version.max(*newest);
                     }
                 }
@@ -232,12 +233,12 @@ fn is_fact(name: &str, value: &str) -> bool {
     FACTS.contains(&name) && value.len() <= FACT_BYTES_MAX && !value.chars().any(char::is_control)
 }
 
-/// The id that chitchat uses for this start of a node.
+/// Returns the chitchat id of this boot of a node.
 pub fn id((node, started_ms): Start) -> ChitchatId {
     ChitchatId::new(node.to_string(), started_ms, virtual_address(node))
 }
 
-/// Unpacks the blocks of a stream, one after the other, and returns their total length. Returns
+/// Decompresses the blocks of a stream into `buffer`, and returns their total length. Returns
 /// `None` if they don't fit.
 fn unpack(input: &mut Input<'_>, buffer: &mut [u8]) -> Option<usize> {
     let mut length = 0;
@@ -279,7 +280,7 @@ impl<'m> Input<'m> {
         Some(u64::from_le_bytes(self.take(8)?.try_into().ok()?))
     }
 
-    /// Bytes that begin with their length.
+    /// Reads length-prefixed bytes.
     fn part(&mut self) -> Option<&'m [u8]> {
         let length = self.read_u16()?;
         self.take(length.into())
@@ -289,8 +290,7 @@ impl<'m> Input<'m> {
         std::str::from_utf8(self.part()?).ok()
     }
 
-    /// Reads the id of a start of a node. The inner `None` means that the id is not one that nodes
-    /// use.
+    /// Reads a chitchat id. The inner `None` means that the id is well-formed but not one of ours.
     fn start(&mut self) -> Option<Option<Start>> {
         let name = self.text()?;
         let started_ms = self.read_u64()?;

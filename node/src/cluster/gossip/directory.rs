@@ -8,7 +8,7 @@ use tokio::{net::lookup_host, sync::watch, time::timeout};
 
 use super::{seal::Keyring, transport::Members};
 
-/// How often the DNS names of the members are looked up.
+/// How often the DNS names of the members are resolved.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(5);
 /// The time limit for a look-up.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,7 +36,7 @@ impl Directory {
         Self { node_id, cluster_id: cluster_id.to_owned(), local, cluster, members }
     }
 
-    /// Updates the members for as long as this is polled.
+    /// Keeps the members up to date. Never returns.
     pub(super) async fn keep<R>(&mut self) -> R {
         loop {
             self.refresh().await;

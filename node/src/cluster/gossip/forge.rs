@@ -4,7 +4,7 @@ use chitchat::Serializable;
 
 use super::content::{Start, id};
 
-/// The entry for one start of a node in a message.
+/// The digest entry for one boot of a node.
 #[derive(Debug, Clone, Copy)]
 pub struct Known {
     pub start: Start,
@@ -55,7 +55,7 @@ impl Delta {
     }
 }
 
-/// The first message of a round: what the sender knows.
+/// Encodes the first message of a round: the sender's digest.
 pub fn syn(cluster_id: &str, known: &[Known]) -> Vec<u8> {
     let mut message = begin(0);
     digest(known, &mut message);
@@ -63,7 +63,7 @@ pub fn syn(cluster_id: &str, known: &[Known]) -> Vec<u8> {
     message
 }
 
-/// The second message: what the sender knows, and the facts that the receiver lacks.
+/// Encodes the second message: the sender's digest, and the facts that the receiver lacks.
 pub fn syn_ack(known: &[Known], delta: &Delta) -> Vec<u8> {
     let mut message = begin(1);
     digest(known, &mut message);

@@ -16,12 +16,12 @@ use super::{
 /// The burst: after an idle period, a member may send this much time's worth of datagrams at once.
 const BURST: Duration = Duration::from_secs(1);
 
-/// Opens the datagrams of members that have confirmed their present start. It knows one start of
-/// each member.
+/// Decrypts the datagrams of members that have confirmed their current boot. It tracks one boot per
+/// member.
 ///
-/// It forgets everything when the process ends: then datagrams that were sent to the former process
-/// open once more. That is harmless. The numbers in gossip and in counters only grow, and a node
-/// checks for itself whether a target has failed.
+/// The replay state is not persisted, so after a restart, datagrams for the previous process can be
+/// replayed once. That is harmless: gossip versions and counters only grow, and a node verifies
+/// target failures itself.
 #[derive(Default)]
 pub struct Opener {
     senders: HashMap<NodeId, Sender>,
@@ -37,7 +37,7 @@ pub struct Opened<'d> {
 }
 
 impl Opener {
-    /// Forgets former members, and every derived key, since the gossip keys may have changed.
+    /// Drops former members and all derived keys, since the gossip keys may have changed.
     pub fn rekey(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.senders.retain(|node, _| is_member(*node));
         let inboxes = self.senders.values_mut().flat_map(|sender| &mut sender.inboxes);
@@ -51,10 +51,10 @@ impl Opener {
         }
     }
 
-    /// The sender and the body of a datagram.
+    /// Decrypts a datagram, and returns its sender and body.
     ///
     /// # Errors
-    /// [`Drop::Boot`] if the member that the head names must first confirm its start.
+    /// [`Drop::Boot`] if the member named in the header must first confirm its boot.
     pub fn open<'d>(
         &mut self,
         keyring: &Keyring,
@@ -90,7 +90,7 @@ struct Inbox {
 }
 
 impl Sender {
-    /// Opens the body in place, and returns its length.
+    /// Decrypts the body in place, and returns its length.
     fn open(
         &mut self,
         keyring: &Keyring,
@@ -125,8 +125,8 @@ impl Inbox {
     }
 }
 
-/// The mean time between the datagrams of one sender, at the highest accepted rate. That is several
-/// times the rate at which nodes send.
+/// Returns the minimum average interval between the datagrams of one sender. This allows several
+/// times the normal send rate.
 fn interval(kind: Kind) -> Duration {
     match kind {
         Kind::Gossip | Kind::Health => Duration::from_millis(1),

@@ -21,14 +21,12 @@ use super::{
 };
 use crate::cluster::{counters::Counters, health_gossip::HealthGossip};
 
-/// The maximum number of messages that wait for chitchat. Further ones are dropped, which gossip
-/// tolerates.
+/// The capacity of chitchat's message queue. Excess messages are dropped, which gossip tolerates.
 const MESSAGES_MAX: usize = 256;
 /// The maximum number of datagrams that are read in a row before counters and health checks are
 /// sent.
 const IN_A_ROW_MAX: usize = 64;
 
-/// Reads the socket.
 pub(super) struct Reader {
     port: Arc<Port>,
     /// The version of the members that the opener knows.
@@ -82,7 +80,8 @@ impl Reader {
                     let mut first = Some(received);
                     for _ in 0..IN_A_ROW_MAX {
                         match first.take().unwrap_or_else(|| self.port.socket.try_recv_from(&mut self.buffer)) {
-                            // Anyone can send a datagram. A panic is reported when it is dropped.
+                            // Catch panics, because anyone can send a datagram. Dropping a caught
+                            // panic reports it.
                             Ok((length, from)) => drop(panics::catch(|| self.take(length, from))),
                             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => break,
                             // An ICMP error about a datagram sent earlier. The socket still works.

@@ -8,7 +8,7 @@ use std::{
 use base::log_limit::LogLimit;
 use model::NodeId;
 
-/// The minimum time between two lines. It applies to all senders together, because anyone can forge
+/// The minimum interval between log records. It is shared by all senders, because anyone can forge
 /// the node id and the address of a datagram.
 const INTERVAL: Duration = Duration::from_secs(60);
 
@@ -19,7 +19,7 @@ pub(crate) struct RemovedSenderLog {
 }
 
 impl RemovedSenderLog {
-    /// `is_gone` must only return `true` for a node that may be stopped.
+    /// `is_gone` must only return `true` for a node that is safe to stop.
     pub(crate) fn new(is_gone: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
         Self { is_gone: Box::new(is_gone), limit: LogLimit::new(1, INTERVAL) }
     }

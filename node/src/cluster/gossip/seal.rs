@@ -1,8 +1,8 @@
 //! Sealed datagrams: only members can read and write them, and no member can write one in another
 //! member's name.
 //!
-//! A datagram is a head in clear text, which is authenticated, and a body sealed with AES-256-GCM.
-//! Numbers are big-endian.
+//! A datagram is an authenticated cleartext header and a body sealed with AES-256-GCM. Numbers are
+//! big-endian.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -11,12 +11,12 @@
 //! | 1 | id of the gossip key |
 //! | 4 | first bytes of the SHA-256 of the cluster id |
 //! | 8 | node id of the sender |
-//! | 8 | start of the sender: milliseconds since the Unix epoch, later for each start of that node |
-//! | 8 | 64 random bits, new for each start |
+//! | 8 | boot of the sender: milliseconds since the Unix epoch, later for each boot of that node |
+//! | 8 | 64 random bits, new for each boot |
 //! | 8 | counter of the sender's datagrams of this kind to this receiver |
 //!
 //! The key of a datagram is HKDF-SHA256(gossip key and [`Session`] secret, kind and sender and
-//! start). So each counter is used once with each key, and can be the nonce.
+//! boot). So each counter is used once with each key, and can be the nonce.
 
 use std::{collections::HashMap, fmt};
 
@@ -29,13 +29,13 @@ use model::{NodeId, cluster::GossipKey};
 
 use crate::tokens;
 
-/// Bytes before the body.
+/// The size of the datagram header.
 pub const HEAD_BYTES: usize = 40;
 /// Bytes that sealing adds to a body: the head and the authentication tag.
 pub const ADDED_BYTES: usize = HEAD_BYTES + 16;
 const MAGIC: [u8; 2] = *b"PG";
 
-/// The content of a datagram's body, with its number in the head.
+/// The type of a datagram's body. The discriminant is sent in the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// A message of chitchat.
@@ -50,7 +50,7 @@ impl Kind {
     /// Every kind.
     pub const ALL: [Self; 3] = [Self::Gossip, Self::Counters, Self::Health];
 
-    /// Names the purpose of a derived key.
+    /// Returns the label for key derivation.
     fn label(self) -> &'static [u8] {
         match self {
             Self::Gossip => b"phalanx gossip 1",
@@ -64,23 +64,23 @@ impl Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::AsRefStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum Drop {
-    /// It is not a datagram of a node, or it is incomplete.
+    /// Not a gossip datagram, or truncated.
     Unsealed,
-    /// Its kind is unknown: a newer version sent it.
+    /// The kind is unknown, so a newer version sent it.
     Version,
     /// It belongs to another cluster.
     Cluster,
     /// The sender is not a member.
     NotMember,
-    /// It is sealed with a key that is not in use here.
+    /// The gossip key is unknown here.
     Key,
     /// It can't be decrypted, so it is forged or damaged.
     Forged,
-    /// The sender has not confirmed the start that it names.
+    /// The sender has not confirmed the boot in the header.
     Boot,
-    /// It was already accepted before.
+    /// A replay of an accepted datagram.
     Replay,
-    /// It is so old that a repetition could not be detected.
+    /// Too old for the replay window.
     Old,
     /// Its content is invalid or exceeds a limit.
     Message,
@@ -90,20 +90,20 @@ pub enum Drop {
     Busy,
 }
 
-/// A start of a node.
+/// Identifies one run of a node's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Boot {
     /// Milliseconds since the Unix epoch.
     pub started_ms: u64,
-    /// Random, so that no two starts have the same keys.
+    /// Random, so that no two boots have the same keys.
     pub nonce: u64,
 }
 
-/// Identifies a start of a sender, and contains the secret with which one receiver decrypts the
+/// Identifies a sender's boot, and contains the secret with which one receiver decrypts the
 /// sender's datagrams.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Session {
-    /// The sender's start.
+    /// The sender's boot.
     pub boot: Boot,
     /// Known to the sender and the receiver alone.
     pub secret: Vec<u8>,
@@ -115,7 +115,7 @@ impl fmt::Debug for Session {
     }
 }
 
-/// The current start of this node. It creates a [`Session`] for every other member.
+/// The current boot of this node. It derives a [`Session`] for every other member.
 #[derive(Clone)]
 pub struct LocalBoot {
     pub(super) boot: Boot,
@@ -124,13 +124,13 @@ pub struct LocalBoot {
 }
 
 impl LocalBoot {
-    /// A start at this time, in milliseconds since the Unix epoch.
+    /// Creates a boot at this time, in milliseconds since the Unix epoch.
     pub fn new(started_ms: u64) -> Self {
         let nonce = u64::from_be_bytes(tokens::random());
         Self { boot: Boot { started_ms, nonce }, root: tokens::random() }
     }
 
-    /// The time and the random number of this start.
+    /// Returns the time and the nonce of this boot.
     pub fn boot(&self) -> Boot {
         self.boot
     }
@@ -151,7 +151,8 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// The keys of this cluster. Invalid ones are left out: nothing can have been sealed with them.
+    /// Creates the keyring of this cluster. Skips invalid keys, because no sender can have used
+    /// them.
     pub fn new(cluster_id: &str, keys: &[GossipKey]) -> Self {
         let hash = digest::digest(&digest::SHA256, cluster_id.as_bytes());
         let mut cluster = [0; 4];
@@ -190,8 +191,8 @@ pub struct Sealer {
     kind: Kind,
     node: NodeId,
     boot: LocalBoot,
-    /// The counters and keys for each receiver. Entries are never removed, because a counter that
-    /// starts again would use a nonce twice.
+    /// The counters and keys for each receiver. Entries are never removed, because resetting a
+    /// counter would reuse a nonce.
     receivers: HashMap<NodeId, Receiver>,
 }
 
@@ -206,12 +207,12 @@ impl Sealer {
         Self { kind, node, boot, receivers: HashMap::new() }
     }
 
-    /// Forgets every derived key, since the gossip keys may have changed.
+    /// Drops all derived keys, since the gossip keys may have changed.
     pub fn rekey(&mut self) {
         self.receivers.values_mut().for_each(|receiver| receiver.key = None);
     }
 
-    /// The datagram with this body for one member, or `None` while there is no gossip key.
+    /// Encrypts a body for one member. Returns `None` while there is no gossip key.
     pub fn seal(&mut self, keyring: &Keyring, to: NodeId, body: &[u8]) -> Option<Vec<u8>> {
         let boot = self.boot.boot;
         let receiver = self.receivers.entry(to).or_default();
@@ -236,7 +237,7 @@ impl Sealer {
     }
 }
 
-/// The head of a datagram. Anyone can write one: only the body proves who sent it.
+/// The header of a datagram. It is untrusted until the body has been decrypted.
 pub(super) struct Head {
     pub(super) kind: Kind,
     pub(super) key_id: u8,
@@ -268,7 +269,7 @@ impl Head {
         })
     }
 
-    /// Opens the body of this head's datagram in place, and returns its length.
+    /// Decrypts the body of this header's datagram in place, and returns its length.
     pub(super) fn open(&self, key: &LessSafeKey, datagram: &mut [u8]) -> Result<usize, Drop> {
         let (head, sealed) = datagram.split_at_mut(HEAD_BYTES);
         let opened = key.open_in_place(nonce(self.counter), Aad::from(&*head), sealed);

@@ -62,7 +62,7 @@ impl Port {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Contact {
     pub(super) at: Instant,
-    /// Its source, which is used while the member's name can't be looked up.
+    /// The source address, which is the fallback while the member's name does not resolve.
     pub(super) from: SocketAddr,
 }
 
@@ -157,7 +157,7 @@ impl Socket for SealedSocket {
     }
 }
 
-/// Seals bodies of one kind, and knows where to send them.
+/// Encrypts and sends datagrams of one kind.
 pub(super) struct Outlet {
     port: Arc<Port>,
     sealer: Sealer,
@@ -181,9 +181,9 @@ impl Outlet {
         }
     }
 
-    /// The datagram with this body for a member, and the member's address. `None` if either is
-    /// unknown: there is no gossip key, the name can't be looked up, or the node was removed, which
-    /// chitchat doesn't know for some minutes.
+    /// Returns the encrypted datagram for a member, and the member's address. Returns `None` if
+    /// there is no gossip key, the name does not resolve, or the node was removed (chitchat learns
+    /// that minutes later).
     fn seal(&mut self, members: &Members, node: NodeId, body: &[u8]) -> Option<(Vec<u8>, SocketAddr)> {
         if members.version != self.version {
             self.version = members.version;

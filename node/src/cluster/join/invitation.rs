@@ -10,7 +10,7 @@ use crate::{identity, tokens::JoinSecret};
 
 /// How often the leader checks that the token exists.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long the token is valid, in milliseconds. It is replaced in time.
+/// The lifetime of the token, in milliseconds. It is replaced before it expires.
 const TTL_MS: u64 = 365 * 86_400_000;
 /// How many nodes can join with it.
 const USES: u32 = 1_000_000;
@@ -19,8 +19,8 @@ const AUTHOR: &str = "join secret";
 /// Time limit for committing a change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Lets the leader create the join token that belongs to this secret, whenever it is missing: at
-/// the beginning, after a node was removed that had used it, and after the CA was replaced.
+/// On the leader, creates the join token derived from this secret whenever it is missing:
+/// initially, after the removal of a node that used it, and after a CA rotation.
 pub(crate) async fn keep_invitation(consensus: Consensus, secret: JoinSecret) {
     loop {
         if consensus.status().role == Role::Leader {

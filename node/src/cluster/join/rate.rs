@@ -9,9 +9,9 @@ use std::{
 
 /// The length of the interval in which requests are counted.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Requests from each address in a window.
+/// The maximum number of requests per address and window.
 const REQUESTS_MAX: u32 = 200;
-/// Addresses that are counted in a window. Requests from further ones are refused.
+/// The maximum number of addresses per window. Requests from further addresses are rejected.
 const ADDRESSES_MAX: usize = 4_096;
 
 /// Counts the requests of each address.

@@ -1,4 +1,4 @@
-//! Joins a cluster: the side of the members.
+//! The members' side of the join protocol.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -59,7 +59,7 @@ pub(crate) struct JoinService<G> {
     /// The queue for callers whose token is unknown. A new token may not have reached this node.
     unauthenticated: Queue,
     auth_failures: Arc<AuthFailures>,
-    /// The secret of the installation, for nodes that want to know whether to trust this one.
+    /// The join secret, with which this member authenticates itself to joining nodes.
     secret: Option<JoinSecret>,
 }
 
@@ -85,7 +85,6 @@ impl Queue {
 }
 
 impl<G: Group> JoinService<G> {
-    /// Creates the service of this member.
     pub(crate) fn new(
         group: G,
         identity: NodeIdentity,
@@ -202,7 +201,7 @@ impl<G: Group> JoinService<G> {
         })
     }
 
-    /// True for the join token that belongs to the join secret.
+    /// True if this join token is derived from the join secret.
     fn is_of_secret(&self, token_id: &str) -> bool {
         let secret = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
         secret.is_some_and(|(secret, ca_sha256)| secret.token(ca_sha256).id == token_id)
@@ -321,7 +320,7 @@ fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> R
     Ok(())
 }
 
-/// Returns the member with this address, unless it has this key.
+/// Returns the member that already uses this address with a different key.
 fn holder(cluster: &Cluster, address: &str, public_key: &str) -> Option<NodeId> {
     let mut members = cluster.nodes.iter();
     members.find(|(_, node)| node.address == address && node.public_key != public_key).map(|(id, _)| *id)

@@ -16,7 +16,7 @@ const AUTHOR: &str = "cluster_size";
 /// Time limit for a removal.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Lets the leader remove members that have been silent for `remove_after`, until `size` members
+/// On the leader, removes members that have been silent for `remove_after`, until `size` members
 /// are left.
 pub(crate) async fn remove_surplus(consensus: Consensus, size: usize, remove_after: Duration) {
     // When this leader first saw each member. A member that has never answered is silent since

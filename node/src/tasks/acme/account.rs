@@ -1,5 +1,5 @@
-//! Accounts at authorities. Certificates with the same authority and contact share one, because
-//! Let's Encrypt allows only ten new accounts from an address in three hours.
+//! ACME accounts. Certificates with the same authority and contact share an account, because Let's
+//! Encrypt allows only ten new accounts per IP address in three hours.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ impl Accounts {
     ) -> anyhow::Result<(Account, Credentials)> {
         let Some(credentials) = self.find(config, acme) else { return self.create(config, acme).await };
         let account = builder(acme)?.from_credentials(serde_json::from_str(&credentials.0)?).await?;
-        // An admin may have changed the contact. That is no reason to get no certificate.
+        // An admin may have changed the contact. A failed update must not block the order.
         if let Some(contact) = contact(acme)
             && let Err(error) = account.update_contacts(&[contact.as_str()]).await
         {
@@ -67,12 +67,12 @@ impl Accounts {
     }
 }
 
-/// Deactivates the stored accounts at their authorities, because a thief may have their keys (RFC
+/// Deactivates the stored accounts at their authorities, because their keys may be compromised (RFC
 /// 8555, section 7.3.6). The next order creates a new account. Returns the certificates whose
 /// accounts are still active at `deadline`.
 ///
-/// Accounts with an external account binding stay active, because the binding key may be valid only
-/// once.
+/// Accounts with an external account binding stay active, because the binding key may be
+/// single-use.
 pub(crate) async fn deactivate_accounts(config: &Config, deadline: Instant) -> Vec<Name> {
     let mut accounts = BTreeMap::<&str, (Option<&Acme>, Vec<Name>)>::new();
     for (name, entry) in &config.certificates {
@@ -122,14 +122,14 @@ pub(super) fn is_at(credentials: &Credentials, acme: &Acme) -> bool {
     read.is_ok_and(|credentials| credentials["directory"] == acme.directory.as_str())
 }
 
-/// Returns the key that binds a new account to the customer's account at the authority.
+/// Returns the key for the external account binding (EAB) of a new account.
 fn external_key(config: &Config, acme: &Acme) -> anyhow::Result<Option<ExternalAccountKey>> {
     let Some(account) = &acme.external_account else { return Ok(None) };
     let name = &account.secret;
     let secret = config.secrets.get(name).with_context(|| format!("there is no secret {name}"))?;
-    // Authorities differ in the alphabet and the padding.
+    // Normalize the key, because authorities differ in Base64 alphabet and padding.
     let text = secret.spec.value.0.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
-    // The error of the decoder would show a byte of the secret.
+    // Discard the decoder's error, which would reveal a byte of the secret.
     let key = URL_SAFE_NO_PAD.decode(text).ok();
     let key =
         key.with_context(|| format!("secret {name} is not in Base64: store the HMAC key of the authority"))?;

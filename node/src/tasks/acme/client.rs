@@ -1,4 +1,4 @@
-//! The HTTP client for authorities. The client of the library reads responses of any size.
+//! An ACME HTTP client with a response size limit, which the library's own client lacks.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;

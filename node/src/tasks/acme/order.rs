@@ -1,5 +1,5 @@
-//! One order of a certificate (RFC 8555, section 7.4). Before the authority checks a host, all
-//! nodes learn the answer to its challenge, because the check can arrive at any of them.
+//! Runs one certificate order (RFC 8555, section 7.4). Challenge responses are sent to all nodes
+//! first, because the authority's validation request can arrive at any node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use crate::cluster::{
 
 /// How long an order may take.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
-/// How the state of an order is polled. A check of a blocked port takes more than ten seconds.
+/// The polling policy for the order status. Validating a blocked port takes over ten seconds.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(Duration::from_secs(120));
 
 /// A certificate that an authority has issued.
@@ -31,7 +31,7 @@ pub(super) struct Issued {
     pub(super) account: Credentials,
 }
 
-/// Gives a node the answer to a challenge, before the authority asks for it.
+/// Sends a challenge response to a node, before the authority validates it.
 #[derive(Serialize, Deserialize)]
 struct AddChallenge(ChallengeAnswer);
 
@@ -40,7 +40,7 @@ impl Question for AddChallenge {
     type Answer = ();
 }
 
-/// Adds the responder with which this node stores the answers to challenges.
+/// Adds the responder that stores challenge responses on this node.
 pub(crate) fn add_responders(responders: &mut Responders, challenges: &Arc<Challenges>) {
     responders.add(challenges, |challenges, AddChallenge(answer): AddChallenge| async move {
         challenges.add(answer);
@@ -96,7 +96,7 @@ async fn create_order(
     Ok((placed.context("place the order")?, credentials))
 }
 
-/// Lets all nodes answer the challenges, and asks the authority to check them.
+/// Distributes the challenge responses to all nodes, and asks the authority to validate them.
 async fn answer_challenges(member: &Member, order: &mut Order, kind: ChallengeType) -> anyhow::Result<()> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
@@ -135,7 +135,7 @@ async fn failed_challenge(order: &mut Order) -> Option<String> {
     None
 }
 
-/// Makes the certificate with which a node answers in a TLS handshake (RFC 8737).
+/// Creates the certificate for a TLS-ALPN-01 challenge (RFC 8737).
 fn tls_answer(host: String, digest: &[u8]) -> anyhow::Result<ChallengeAnswer> {
     let mut params = CertificateParams::new([host.clone()])?;
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];

@@ -1,4 +1,4 @@
-//! Chooses the change that has most likely made a route worse.
+//! Finds the change that most likely caused a route to degrade.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use model::{Kind, Name, PolicyCatalog, Revision};
 use raft::Past;
 use traffic::{Start, Trace};
 
-/// Returns when the route became worse, and after which of the installed revisions.
+/// Returns when the route degraded, and which installed revision is the likely cause.
 ///
-/// The last revision before that time is often the wrong one: it may be about another route, or be
-/// the revert that has ended the errors in the same minute. So changes of the route and of the
-/// objects that it uses are preferred, and among them revisions that undo nothing.
+/// The last revision before that time is often the wrong one: it may affect another route, or be
+/// the revert that ended the errors in the same minute. So this prefers changes to the route and
+/// its dependencies, and among these, revisions that are not reverts or rollbacks.
 pub(super) fn find(
     catalog: &Catalog,
     trace: &Trace,
@@ -29,7 +29,7 @@ pub(super) fn find(
     starts.find(|start| start.cause.is_some()).or_else(|| trace.start(installs))
 }
 
-/// The route, its upstreams, its policies and the objects that these policies name.
+/// Returns the route, its upstreams, its policies and the objects that these policies reference.
 fn objects_of(catalog: &Catalog, past: &Past, route: &str) -> Vec<(Kind, Name)> {
     let Ok(name) = Name::new(route) else { return Vec::new() };
     let mut objects = Vec::new();

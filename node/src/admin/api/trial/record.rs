@@ -14,7 +14,7 @@ use crate::{
 const RECORDS_MAX: usize = 8;
 /// The maximum number of characters of the method and the URL in a record.
 const REQUEST_CHARS_MAX: usize = 200;
-/// Ends a list that does not fit into the records.
+/// The suffix of a truncated list.
 const MORE: &str = "; and more";
 
 /// Describes the request of a trial in one line, without its credentials and query.
@@ -62,8 +62,8 @@ pub(super) async fn record(
     Ok(())
 }
 
-/// Returns the messages of the records, or `None` if they can't have all new uses. So other objects
-/// can't push a new use out of the records.
+/// Returns the audit messages, or `None` if the new secret uses don't all fit. This prevents hiding
+/// a new use behind many other objects.
 fn messages(what: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
     let mut messages = vec![what.to_owned()];
     for one in uses {
