@@ -65,13 +65,13 @@ impl Api for Arc<Node> {
             panic.label("request_id", &request_id).report(panics::Operation::Admin);
             let detail = "a bug has ended this call. If it was a change, check whether it was made. Please \
                           report the line with this request id in the log of the node";
-            Err(Refusal::of_code(Code::Internal, detail))
+            Err(Refusal::from_code(Code::Internal, detail))
         })
         };
         // Dropping a request releases the parts of the node that it uses, so that they can stop.
         let answered = tokio::select! {
             answered = tokio::time::timeout(REQUEST_TIMEOUT, routing) => {
-                answered.unwrap_or_else(|_| Err(Refusal::of_code(Code::Timeout, "the request took longer than 90 s")))
+                answered.unwrap_or_else(|_| Err(Refusal::from_code(Code::Timeout, "the request took longer than 90 s")))
             }
             () = stopped => Err(Refusal::new(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -149,7 +149,7 @@ async fn route(
     if known.is_some() && response.headers().get(header::ETAG) == known.as_ref() {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response.headers_mut().remove(header::CONTENT_TYPE);
-        *response.body_mut() = reply::whole(Bytes::new());
+        *response.body_mut() = reply::full_body(Bytes::new());
     }
     Ok(response)
 }

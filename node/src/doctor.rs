@@ -49,7 +49,7 @@ const TICKS: u32 = 12;
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Everything that the checks read.
-struct Visit<'a> {
+struct CheckContext<'a> {
     doctor: &'a Doctor,
     node: &'a Node,
     member: &'a Member,
@@ -85,7 +85,7 @@ impl Finding {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&Visit<'_>) -> Vec<Finding>; 9] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<Finding>; 9] = [
     members::check,
     config::check,
     targets::check,
@@ -99,7 +99,7 @@ const CHECKS: [fn(&Visit<'_>) -> Vec<Finding>; 9] = [
 
 /// The result of running all checks on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Examined {
+pub(crate) struct CheckReport {
     pub(crate) problems: Vec<FoundProblem>,
     /// The settings that should be the same on all nodes, as text.
     pub(crate) settings: BTreeMap<String, String>,
@@ -111,7 +111,7 @@ pub(crate) struct Examine;
 
 impl Question for Examine {
     const NAME: &'static str = "problems";
-    type Answer = Examined;
+    type Answer = CheckReport;
 }
 
 /// Adds the responder for [`Examine`].
@@ -119,7 +119,7 @@ pub(crate) fn add_responders(responders: &mut Responders, doctor: &Arc<Doctor>, 
     responders.add(&(doctor.clone(), node.clone()), respond);
 }
 
-async fn respond((doctor, node): (Arc<Doctor>, Arc<Node>), _: Examine) -> Result<Examined, String> {
+async fn respond((doctor, node): (Arc<Doctor>, Arc<Node>), _: Examine) -> Result<CheckReport, String> {
     let member = node.member.read().await;
     Ok(doctor.examine(&node, member.as_ref().ok_or("the node is in no cluster")?).await)
 }
@@ -149,14 +149,14 @@ impl Doctor {
     }
 
     /// Runs all checks.
-    async fn examine(&self, node: &Node, member: &Member) -> Examined {
-        let looking = node.traffic.work(|traffic| traffic.worse_routes());
+    async fn examine(&self, node: &Node, member: &Member) -> CheckReport {
+        let looking = node.traffic.run_blocking(|traffic| traffic.worse_routes());
         let (followers, worse) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), looking);
         let (worse, now_ms) = (worse.unwrap_or_default(), clock::unix_ms());
-        let visit = Visit { doctor: self, node, member, followers, worse, now_ms };
+        let visit = CheckContext { doctor: self, node, member, followers, worse, now_ms };
         let found = CHECKS.iter().flat_map(|check| check(&visit)).collect();
         let problems = self.remember(found, member.identity.node_id, visit.now_ms);
-        Examined { problems, settings: settings::shared(&node.settings) }
+        CheckReport { problems, settings: settings::shared(&node.settings) }
     }
 
     /// Updates the metric, and adds the first-seen time to each problem.

@@ -160,7 +160,7 @@ pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
 
 /// Creates the first member of a cluster that is restored from a backup or from a member's data.
 /// Returns its identity, which is not stored yet, and its entry in the list of members.
-pub(crate) fn found_again(
+pub(crate) fn found_restored(
     data: &Path,
     info: &NodeInfo,
     cluster: &Cluster,
@@ -282,7 +282,7 @@ impl NodeIdentity {
     }
 
     /// True if the node's certificate is valid for the node's current addresses.
-    pub(crate) fn has_names_of(&self, node: &Node) -> bool {
+    pub(crate) fn covers_addresses_of(&self, node: &Node) -> bool {
         let names = ca::names(&self.cluster_id, self.node_id, node);
         names.into_iter().all(|name| self.live.0.load().is_valid_for(name))
     }

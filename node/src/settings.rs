@@ -130,7 +130,7 @@ impl Settings {
         proxy.data = Some(self.data.join("gateway"));
         proxy.options.clone_from(&self.options);
         proxy.limits.clone_from(&self.limits);
-        proxy.limits.connections_max = descriptors.clients(self.limits.connections_max);
+        proxy.limits.connections_max = descriptors.clamp_connections_max(self.limits.connections_max);
         proxy.limits.descriptors_end = descriptors.proxy_end;
         proxy
     }

@@ -55,7 +55,7 @@ pub(crate) struct Traffic {
     /// The samples that the workers take.
     pub(crate) samples: Arc<Samples>,
     /// The requests of the current step.
-    current: Mutex<Current>,
+    current: Mutex<CurrentStep>,
     /// Readers hold this lock while they also read `current` and `store`, so that a step that moves
     /// between them is counted exactly once.
     steps: RwLock<RecentSteps>,
@@ -68,7 +68,7 @@ pub(crate) struct Traffic {
     readers: Arc<Semaphore>,
 }
 
-struct Current {
+struct CurrentStep {
     from_s: u64,
     counts: Counts,
 }
@@ -89,7 +89,7 @@ impl Traffic {
         registry.register(Box::new(disk_bytes.clone()))?;
         let traffic = Self {
             samples: Arc::default(),
-            current: Mutex::new(Current { from_s: clock::unix_s(), counts: Counts::default() }),
+            current: Mutex::new(CurrentStep { from_s: clock::unix_s(), counts: Counts::default() }),
             steps: RwLock::default(),
             store: Store::open(folder, bytes_max),
             copies: Copies::open(folder.join("copies"), bytes_max / 2, clock::unix_s()),
@@ -106,7 +106,7 @@ impl Traffic {
     ///
     /// # Errors
     /// Fails if the node is stopping.
-    pub(crate) async fn work<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> anyhow::Result<T> {
@@ -125,7 +125,7 @@ impl Traffic {
         self.disk_bytes.set(i64::try_from(self.store.bytes() + copies).unwrap_or(i64::MAX));
     }
 
-    fn current(&self) -> MutexGuard<'_, Current> {
+    fn current(&self) -> MutexGuard<'_, CurrentStep> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -169,8 +169,8 @@ impl Traffic {
     /// Ends the current step, and stores the minute if that has ended too.
     fn end_step(&self, now_s: u64, is_last: bool) {
         let mut steps = self.steps.write().unwrap_or_else(PoisonError::into_inner);
-        let next = Current { from_s: now_s, counts: Counts::default() };
-        let Current { from_s, counts } = std::mem::replace(&mut *self.current(), next);
+        let next = CurrentStep { from_s: now_s, counts: Counts::default() };
+        let CurrentStep { from_s, counts } = std::mem::replace(&mut *self.current(), next);
         // The clock may have been set back.
         let to_s = now_s.max(from_s) + u64::from(is_last);
         steps.push(&counts.summary(from_s, to_s, Parts::ALL));

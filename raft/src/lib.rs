@@ -40,6 +40,6 @@ pub use state::{
 pub use storage::{
     Storage,
     backup::Backup,
-    restore::{EPOCH_STRIDE, Remains},
+    restore::{EPOCH_STRIDE, RestoreSource},
     sync::SyncCounts,
 };

@@ -97,7 +97,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
 }
 
 /// The kind with this byte.
-pub(crate) fn kind_of_byte(byte: u8) -> Result<Kind, BadRecord> {
+pub(crate) fn kind_from_byte(byte: u8) -> Result<Kind, BadRecord> {
     let kind = Kind::ALL.into_iter().find(|known| kind_byte(*known) == byte);
     kind.ok_or_else(|| BadRecord::Payload("an object of a kind that this version does not know".to_owned()))
 }

@@ -64,7 +64,7 @@ impl Storage {
     ///
     /// # Errors
     /// [`Error::Storage`] if there is no log.
-    pub fn must_be_there(dir: &Path) -> Result<(), Error> {
+    pub fn check_log_exists(dir: &Path) -> Result<(), Error> {
         let log = dir.join("log");
         if log.exists() {
             return Ok(());
@@ -116,15 +116,15 @@ impl Storage {
     /// Reads the state that results from the snapshot and the log in `dir`, up to the entry that
     /// `upto` returns.
     fn read(dir: &Path, upto: impl Fn(&Journal, &Mark) -> Option<u64>) -> Result<State, Error> {
-        Self::must_be_there(dir)?;
+        Self::check_log_exists(dir)?;
         let files: Arc<dyn Files> = Arc::new(SystemFiles);
         let snapshots = Snapshots::open(files.clone(), dir.join("snapshots"))?;
         let journal = Journal::open(files.clone(), dir.join("log"), SEGMENT_BYTES)?;
         let high_water = HighWater::open(&*files, &dir.join("high-water"), journal.is_empty())?;
         check_end(&journal, high_water.mark())?;
         let upto = upto(&journal, high_water.mark());
-        let current = Current { journal: &journal, snapshots: &snapshots, upto };
-        current.replay(current.of_snapshot()?, None)
+        let current = StateLoader { journal: &journal, snapshots: &snapshots, upto };
+        current.replay(current.load_from_snapshot()?, None)
     }
 
     /// Opens the storage like [`Storage::open`], on this `backend`. Also returns the worker that
@@ -137,11 +137,12 @@ impl Storage {
         let mark = high_water.mark().clone();
         check_end(&journal, &mark)?;
         let made = Boot::new(files, dir.join("store-boot"));
-        let current = Current { journal: &journal, snapshots: &snapshots, upto: mark.applied };
+        let current = StateLoader { journal: &journal, snapshots: &snapshots, upto: mark.applied };
         let mut known = None;
         if made.is(boot.as_deref())? {
-            let opened =
-                stores.open().and_then(|store| Ok(current.of_store(&*store)?.map(|state| (state, store))));
+            let opened = stores
+                .open()
+                .and_then(|store| Ok(current.load_from_store(&*store)?.map(|state| (state, store))));
             known = match opened {
                 // The store is only a copy of the log and the snapshot, which were checked.
                 Err(Error::Storage { file, location, reason }) => {
@@ -159,7 +160,7 @@ impl Storage {
                 (current.replay(state, Some(&*store))?, store)
             }
             None => {
-                let state = current.replay(current.of_snapshot()?, None)?;
+                let state = current.replay(current.load_from_snapshot()?, None)?;
                 // This is the first write: only now are the log and the snapshot known to be
                 // complete.
                 journal.begin()?;
@@ -204,23 +205,23 @@ impl Storage {
 }
 
 /// Rebuilds the last applied state.
-struct Current<'a> {
+struct StateLoader<'a> {
     journal: &'a Journal,
     snapshots: &'a Snapshots,
     /// The index of the last entry that was applied.
     upto: Option<u64>,
 }
 
-impl Current<'_> {
+impl StateLoader<'_> {
     /// The state in the store. `None` if the store is incomplete, or older than a snapshot that was
     /// about to be installed.
-    fn of_store(&self, store: &dyn Store) -> Result<Option<State>, Error> {
+    fn load_from_store(&self, store: &dyn Store) -> Result<Option<State>, Error> {
         let state = StateMachine::load(store)?;
         let whole = state.applied.is_some() && state.applied >= self.snapshots.last();
         Ok(whole.then_some(state))
     }
 
-    fn of_snapshot(&self) -> Result<State, Error> {
+    fn load_from_snapshot(&self) -> Result<State, Error> {
         self.snapshots.current().map_or_else(|| Ok(State::default()), |snapshot| snapshot.read())
     }
 

@@ -101,7 +101,7 @@ async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
     // The document is public, so it is built once and shared by all responses.
     static DOCUMENT: OnceLock<String> = OnceLock::new();
     let document = DOCUMENT.get_or_init(|| openapi_document(&node.catalog).to_string());
-    Ok(Reply::raw(reply::whole(document.as_str())))
+    Ok(Reply::raw(reply::full_body(document.as_str())))
 }
 
 async fn policy_types(node: Arc<Node>, _: Call<ListPolicyTypes>) -> Answer<Items<String>> {

@@ -87,7 +87,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
             data_dir::make_private(&dir).with_context(|| format!("use {}", dir.display()))?;
             (dir, None)
         }
-        None => temporary_folder().map(|folder| (folder.path().to_owned(), Some(folder)))?,
+        None => create_temp_dir().map(|folder| (folder.path().to_owned(), Some(folder)))?,
     };
     let mut origins = tokio::task::JoinSet::new();
     for (n, name) in [(0, "origin-1"), (1, "origin-2")] {
@@ -97,7 +97,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
     terminal::print(format_args!("Starting three nodes; their data and logs are in {}", dir.display()));
     let nodes: Vec<Node> = (1..=NODES).map(|number| start(number, &dir)).collect::<anyhow::Result<_>>()?;
     let ended = tokio::select! {
-        ended = play(&nodes, &dir) => ended,
+        ended = run_steps(&nodes, &dir) => ended,
         () = crate::os::shutdown_signal() => Ok(()),
     };
     if ended.is_err() && temporary.is_some() {
@@ -110,7 +110,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
 
 /// Creates a private directory with a random name, so that other users can't guess the name or
 /// create it first.
-fn temporary_folder() -> anyhow::Result<TempDir> {
+fn create_temp_dir() -> anyhow::Result<TempDir> {
     let private = Permissions::from_mode(0o700);
     let made = tempfile::Builder::new().prefix("phalanx-demo-").permissions(private).tempdir();
     made.context("create a temporary directory")
@@ -187,7 +187,7 @@ impl Stored {
     }
 }
 
-async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
+async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
     let [first, others @ ..] = nodes else { bail!("the demo has no nodes") };
     let defaults = CommonParameters::default();
     let known = local::ask(&first.data, &GetCluster {}, &NoBody, &defaults).await;
@@ -227,7 +227,7 @@ async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
     let key = match kept.key.clone() {
         Some(key) => key,
         None => {
-            let key = fill(first).await?;
+            let key = create_routes_and_key(first).await?;
             kept.key = Some(key.clone());
             kept.write(&file)?;
             key
@@ -241,7 +241,7 @@ async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Creates the demo's routes and an API key, which is returned.
-async fn fill(node: &Node) -> anyhow::Result<String> {
+async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
     let files = FilesRequest { files: [(greeter::FILE.to_owned(), greeter::PROTO.to_owned())].into() };
     let schema = PutSchema { name: Name::new("demo-greeter").context("a name")? };
     request_until_success(node, &schema, &files, &CommonParameters::default()).await?;
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn the_temporary_folder_is_new_and_private() {
-        let (one, other) = (temporary_folder().unwrap(), temporary_folder().unwrap());
+        let (one, other) = (create_temp_dir().unwrap(), create_temp_dir().unwrap());
         let (one, other) = (one.path(), other.path());
         assert_ne!(one, other);
         assert_eq!(std::fs::metadata(one).unwrap().permissions().mode() & 0o777, 0o700);

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use raft::Remains;
+use raft::RestoreSource;
 
 pub(crate) use self::decryption::Key;
 use crate::{
@@ -33,9 +33,9 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
         if !key.is_none() {
             bail!("{} is a data directory, which is never encrypted: leave out the key", from.display());
         }
-        Remains::of_member(&from)
+        RestoreSource::from_data_dir(&from)
     } else {
-        Remains::of_backup(&from, key.open(&from)?)
+        RestoreSource::from_backup(&from, key.open(&from)?)
     };
     // Erase the error type, so that a corrupt source is not mistaken for corrupt local data.
     let remains = remains.map_err(|error| anyhow::anyhow!("nothing was restored: {error}"))?;
@@ -64,7 +64,7 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
     let info = NodeInfo { name: settings.name, advertise, admin: settings.admin_advertise };
-    let (identity, node) = identity::found_again(&data, &info, cluster, remains.node_id())?;
+    let (identity, node) = identity::found_restored(&data, &info, cluster, remains.node_id())?;
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;

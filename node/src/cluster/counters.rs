@@ -26,16 +26,16 @@ use model::{
 };
 use tokio::sync::watch;
 
-use self::{metrics::Metrics, numbers::Numbers};
+use self::{metrics::Metrics, numbers::ProcessNumbers};
 pub(crate) use self::{
     numbers::NUMBERS_MAX,
-    view::{Used, View},
+    view::{NamedKeyUsage, View},
 };
 
 /// A member that sent nothing for this long is isolated or down.
-const HEARD_FOR: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval of empty keep-alive datagrams while there are no counters to send.
-const HELLO_INTERVAL: Duration = Duration::from_millis(250);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the number of reachable members is updated.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum average send rate, in bytes per second. Above it, records are delayed and batched
@@ -49,7 +49,7 @@ pub(crate) struct Counters {
     rates: Arc<RateLimits>,
     pushers: Pushers,
     peers: BTreeMap<NodeId, Peer>,
-    numbers: Numbers,
+    numbers: ProcessNumbers,
     view: Arc<View>,
     metrics: Metrics,
     /// The quota usage that is committed in the Raft log.
@@ -58,7 +58,7 @@ pub(crate) struct Counters {
     seeded: Usage,
     /// Peer processes that were assigned a number since the limiter was last seeded from `usage`.
     arrived: Vec<NodeProcess>,
-    /// When this node began to listen. For [`HEARD_FOR`] after that, all members count as
+    /// When this node began to listen. For [`PEER_TIMEOUT`] after that, all members count as
     /// reachable.
     began_at: Instant,
     members: BTreeSet<NodeId>,
@@ -98,7 +98,7 @@ impl Counters {
             rates,
             pushers,
             peers: BTreeMap::new(),
-            numbers: Numbers::default(),
+            numbers: ProcessNumbers::default(),
             metrics: Metrics::new(registry)?,
             usage: None,
             seeded: Usage::default(),
@@ -165,7 +165,7 @@ impl Counters {
                 // From now on, committed usage of this process counts under its number, together
                 // with the counters that it sends.
                 self.arrived.push(NodeProcess { node: from, at_ms: boot_ms });
-                self.view.update(self.numbers.starts(now.checked_sub(HEARD_FOR)));
+                self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));
                 if assigned.is_none() {
                     tracing::warn!(node = %from, "too many nodes: the rate limit counters of this node are ignored");
                 }
@@ -208,13 +208,13 @@ impl Counters {
         }
         let is_poll_due = self.poll_at.is_some_and(|at| at.max(self.not_before) <= now);
         let mut bodies = if is_poll_due { self.poll(now) } else { Vec::new() };
-        if bodies.is_empty() && now >= self.sent_at + HELLO_INTERVAL {
+        if bodies.is_empty() && now >= self.sent_at + KEEPALIVE_INTERVAL {
             bodies.push((wire::encode(&[]), 0));
         }
         for (body, records) in bodies {
             self.send(members, now, &body, records, &mut send);
         }
-        let next_at = self.update_at.min(self.sent_at + HELLO_INTERVAL);
+        let next_at = self.update_at.min(self.sent_at + KEEPALIVE_INTERVAL);
         self.poll_at.map_or(next_at, |poll_at| poll_at.max(self.not_before).min(next_at))
     }
 
@@ -256,15 +256,15 @@ impl Counters {
     fn update_reachable(&mut self, members: &BTreeMap<NodeId, Option<SocketAddr>>, now: Instant) {
         self.peers.retain(|node, _| members.contains_key(node));
         self.members = members.keys().copied().collect();
-        let is_heard = |peer: &Peer| now.saturating_duration_since(peer.heard_at) < HEARD_FOR;
+        let is_heard = |peer: &Peer| now.saturating_duration_since(peer.heard_at) < PEER_TIMEOUT;
         let reached = self.peers.values().filter(|peer| is_heard(peer)).count() + 1;
         let others = members.keys().filter(|node| **node != self.view.me()).count();
-        let is_early = now.saturating_duration_since(self.began_at) < HEARD_FOR;
+        let is_early = now.saturating_duration_since(self.began_at) < PEER_TIMEOUT;
         let (nodes, part) = share_of_limits(if is_early { others + 1 } else { reached }, others + 1);
         self.rates.limiter().set_nodes(nodes, part);
         self.pushers.in_flight.set_nodes(self.view.me().0, nodes, part);
         self.metrics.set_reachable(nodes, part);
-        self.view.update(self.numbers.starts(now.checked_sub(HEARD_FOR)));
+        self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));
     }
 
     /// Passes changes of the committed quota usage to the limiter.

@@ -51,7 +51,7 @@ use self::{
     content::{FACT_BYTES_MAX, FACTS, FORGET_AFTER},
     directory::Directory,
     reader::Reader,
-    transport::{Members, Metrics, Port, Sealed},
+    transport::{GossipSocket, Members, Metrics, Sealed},
 };
 pub(crate) use self::{
     confirm::Ask,
@@ -157,7 +157,7 @@ impl Gossip {
         let mut directory = Directory::new(node_id, cluster_id, address, cluster);
         let started_ms = boot.boot.started_ms;
         rates.view().set_start(NodeProcess { node: node_id, at_ms: started_ms });
-        let port = Arc::new(Port {
+        let port = Arc::new(GossipSocket {
             socket,
             node: node_id,
             boot,
@@ -264,7 +264,7 @@ fn started_ms(data: &Path) -> anyhow::Result<u64> {
 }
 
 struct Task {
-    port: Arc<Port>,
+    port: Arc<GossipSocket>,
     handle: ChitchatHandle,
     announcements: watch::Receiver<Facts>,
     peers: Arc<ArcSwap<Vec<PeerFacts>>>,
@@ -274,7 +274,7 @@ impl Task {
     async fn run(&mut self, directory: &mut Directory) {
         let mut copy = tokio::time::interval(COPY_INTERVAL);
         copy.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let looking_up = directory.keep();
+        let looking_up = directory.keep_updated();
         tokio::pin!(looking_up);
         loop {
             tokio::select! {

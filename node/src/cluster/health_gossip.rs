@@ -23,9 +23,9 @@ use self::metrics::Metrics;
 use super::counters::Malformed;
 
 /// After this long without a datagram from a node, the others no longer rely on its checks.
-const HEARD_FOR: Duration = Duration::from_secs(3);
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval of empty keep-alive datagrams from a node that runs checks.
-const HELLO_INTERVAL: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often results that are not urgent are sent.
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of datagrams per [`SEND_INTERVAL`]. Further results wait.
@@ -94,7 +94,7 @@ impl HealthGossip {
         now: Instant,
         mut send: impl FnMut(&[u8], &[NodeId]),
     ) -> Instant {
-        let is_heard = |at: &Instant| now.saturating_duration_since(*at) < HEARD_FOR;
+        let is_heard = |at: &Instant| now.saturating_duration_since(*at) < PEER_TIMEOUT;
         self.heard.retain(|node, at| members.contains_key(node) && is_heard(at));
         let others: Vec<NodeId> = self.heard.keys().copied().filter(|node| *node != me).collect();
         if self.shared.len() != others.len() + 1
@@ -109,7 +109,7 @@ impl HealthGossip {
             self.send_results(&others, &mut send);
         }
         if now >= self.hello_at {
-            self.hello_at = now + HELLO_INTERVAL;
+            self.hello_at = now + KEEPALIVE_INTERVAL;
             let all: Vec<NodeId> = members.keys().copied().filter(|node| *node != me).collect();
             if self.checks.is_running() && !all.is_empty() {
                 send(&wire::encode(&[]), &all);

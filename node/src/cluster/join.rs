@@ -111,10 +111,10 @@ pub(crate) async fn join(
     };
     let answering = answer(listener, &key)?;
     let asking = async {
-        let stream = connect_in_time(address, parsed.as_ref().map(|token| token.ca_sha256)).await?;
+        let stream = connect_with_timeout(address, parsed.as_ref().map(|token| token.ca_sha256)).await?;
         let token = match invitation {
             Invitation::Token(_) => parsed,
-            Invitation::Secret(secret) => ca_of(&stream).map(|ca_sha256| secret.token(ca_sha256)),
+            Invitation::Secret(secret) => server_ca_sha256(&stream).map(|ca_sha256| secret.token(ca_sha256)),
         };
         let token =
             token.ok_or_else(|| Error::refused(Code::NotFound, format!("{address} is in no cluster yet")))?;
@@ -142,14 +142,17 @@ pub(crate) async fn join(
 }
 
 /// Connects to a member within the time limit. `ca_sha256`, if given, pins the member's CA.
-async fn connect_in_time(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream<TcpStream>, Error> {
+async fn connect_with_timeout(
+    address: &str,
+    ca_sha256: Option<[u8; 32]>,
+) -> Result<TlsStream<TcpStream>, Error> {
     let connected = timeout(CONNECT_TIMEOUT, connect(address, ca_sha256)).await;
     connected.map_err(|_| Error::unreachable(address, "no answer within 5 s"))?
 }
 
 /// The hash of the CA that has signed the server's certificate. `None` for a node that is in no
 /// cluster.
-fn ca_of(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
+fn server_ca_sha256(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
     let (leaf, others) = stream.get_ref().1.peer_certificates()?.split_first()?;
     let now = UnixTime::now();
     others.iter().find(|other| identity::chain(leaf, other, now).is_ok()).map(|ca| identity::sha256(ca))
@@ -269,7 +272,7 @@ fn answer<'a, R>(
 }
 
 /// Converts a gRPC status to an error code.
-fn code_of(status: &tonic::Status) -> Code {
+fn status_to_code(status: &tonic::Status) -> Code {
     use Code::{Conflict, Denied, Exhausted, Invalid, NotFound, Timeout, Unauthenticated, Unavailable};
     [Invalid, Unauthenticated, Denied, NotFound, Conflict, Exhausted, Timeout]
         .into_iter()
@@ -279,7 +282,7 @@ fn code_of(status: &tonic::Status) -> Code {
 
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
-        Self::refused(code_of(&status), status.message())
+        Self::refused(status_to_code(&status), status.message())
     }
 }
 

@@ -3,15 +3,15 @@
 use gateway::CertificateInfo;
 use model::{Name, api::ProblemKind};
 
-use super::{Finding, Visit};
+use super::{CheckContext, Finding};
 use crate::tasks::{acme, certificates};
 
 /// Warn if the node certificate expires within this many milliseconds. Renewal is due much earlier.
-const NODE_SOON_MS: u64 = 5 * 86_400_000;
+const NODE_EXPIRY_WARNING_MS: u64 = 5 * 86_400_000;
 /// The maximum number of certificates that are reported.
-const NAMED_MAX: usize = 20;
+const REPORTED_MAX: usize = 20;
 
-pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     let config = visit.member.consensus.config().borrow().clone();
     let expiring = certificates::expiring(&config, visit.now_ms / 1_000);
     let failed = visit.node.failed_orders.list();
@@ -22,9 +22,9 @@ pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
     });
     let expiring = expiring.into_iter().filter(|(name, _)| !failed.contains_key(name));
     let expiring = expiring.map(|(name, days_left)| describe(name.as_str(), days_left));
-    let mut found: Vec<Finding> = orders.chain(expiring).take(NAMED_MAX).collect();
+    let mut found: Vec<Finding> = orders.chain(expiring).take(REPORTED_MAX).collect();
     let expires_ms = visit.member.identity.certificate_expires_at_ms();
-    if expires_ms < visit.now_ms + NODE_SOON_MS {
+    if expires_ms < visit.now_ms + NODE_EXPIRY_WARNING_MS {
         found.push(Finding::new(
             ProblemKind::CertificateEnds,
             "",

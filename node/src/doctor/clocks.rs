@@ -2,10 +2,10 @@
 
 use model::api::ProblemKind;
 
-use super::{Finding, Visit};
+use super::{CheckContext, Finding};
 use crate::tasks::clocks::OFFSET_MAX_MS;
 
-pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     let offsets = visit.member.consensus.clock_offsets().borrow().clone();
     let differing = offsets.into_iter().filter(|(_, ahead_ms)| ahead_ms.unsigned_abs() > OFFSET_MAX_MS);
     let found = differing.map(|(id, ahead_ms)| {

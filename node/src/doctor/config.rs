@@ -7,7 +7,7 @@ use std::{
 
 use model::{Revision, api::ProblemKind};
 
-use super::{Doctor, Finding, Visit};
+use super::{CheckContext, Doctor, Finding};
 use crate::{cluster::member::Member, node::Node};
 
 /// How long a node may take to use a new revision.
@@ -38,7 +38,7 @@ pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option
     lag.update(installed, newest, Instant::now()).map(|_| newest)
 }
 
-pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     let (newest, installed) =
         (track_lag(visit.doctor, visit.node, visit.member), *visit.node.installed.borrow());
     let (what, next) = match (panic_location(visit.node), newest) {

@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 use model::api::ProblemKind;
 use raft::SyncCounts;
 
-use super::{Doctor, Finding, Visit};
+use super::{CheckContext, Doctor, Finding};
 use crate::cluster::member::Member;
 
 /// A problem is reported below this many free bytes.
@@ -39,7 +39,7 @@ fn is_full(free_bytes: u64, total_bytes: u64) -> bool {
     free_bytes < FREE_BYTES_MIN || free_bytes < total_bytes / 10
 }
 
-pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     let data = &visit.node.settings.data;
     let mut found = Vec::new();
     if let Ok(disk) = rustix::fs::statvfs(data) {

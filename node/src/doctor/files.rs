@@ -2,9 +2,9 @@
 
 use model::api::ProblemKind;
 
-use super::{Finding, Visit};
+use super::{CheckContext, Finding};
 
-pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     let wanted = visit.node.settings.limits.connections_max;
     let possible = visit.node.descriptors.clients_max;
     if possible >= wanted {

@@ -4,7 +4,7 @@ use std::{sync::LazyLock, time::Duration};
 
 use model::{NodeId, api::ProblemKind, cluster};
 
-use super::{Finding, Visit};
+use super::{CheckContext, Finding};
 
 /// A member that was silent for longer has a problem. Tests shorten the time in debug builds.
 static SILENCE_MAX: LazyLock<Duration> = LazyLock::new(|| {
@@ -12,7 +12,7 @@ static SILENCE_MAX: LazyLock<Duration> = LazyLock::new(|| {
     Duration::from_secs(shortened.and_then(|seconds| seconds.parse().ok()).unwrap_or(60))
 });
 
-pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     let member = visit.member;
     let status = member.consensus.status();
     // An election takes a few seconds.

@@ -3,12 +3,12 @@
 use model::api::ProblemKind;
 use traffic::{Trace, Worse};
 
-use super::{Finding, Visit};
+use super::{CheckContext, Finding};
 
 /// The maximum number of routes that are reported.
 const ROUTES_MAX: usize = 20;
 
-pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     visit.worse.iter().take(ROUTES_MAX).map(|Trace { route, worse, .. }| describe(route, *worse)).collect()
 }
 

@@ -7,7 +7,7 @@ use model::{
     api::{FoundProblem, ProblemKind},
 };
 
-use super::Examined;
+use super::CheckReport;
 use crate::settings::Settings;
 
 /// The settings that should be the same on all nodes, as text.
@@ -31,7 +31,7 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
 }
 
 /// Compares the settings of all nodes. Returns a problem for each setting that differs.
-pub(crate) fn compare(examined: &BTreeMap<NodeId, Examined>, now_ms: u64) -> Vec<FoundProblem> {
+pub(crate) fn compare(examined: &BTreeMap<NodeId, CheckReport>, now_ms: u64) -> Vec<FoundProblem> {
     let Some(first) = examined.values().next() else { return Vec::new() };
     let found = first.settings.keys().filter_map(|name| {
         let mut by_value: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn a_setting_that_differs_names_the_nodes() {
-        let with = |value: &str| Examined {
+        let with = |value: &str| CheckReport {
             problems: Vec::new(),
             settings: [("headers_max".to_owned(), value.to_owned()), ("listeners".into(), "proxy".into())]
                 .into(),

@@ -5,21 +5,21 @@ use std::time::Duration;
 use gateway::{Gateway, SinkState};
 use model::api::ProblemKind;
 
-use super::{Finding, Visit};
+use super::{CheckContext, Finding};
 
 /// A sink is behind if data has waited this long.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 /// How long a loss of data is still reported as a problem.
-const DROPPED_FOR: Duration = Duration::from_secs(300);
+const DROP_REPORT_WINDOW: Duration = Duration::from_secs(300);
 
-pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     visit.node.with_gateway(Gateway::sinks).unwrap_or_default().iter().filter_map(describe).collect()
 }
 
 fn describe(sink: &SinkState) -> Option<Finding> {
     let SinkState { name, delay, failure, .. } = sink;
     let minutes = delay.as_secs() / 60;
-    let what = match (*delay > DELAY_MAX, sink.dropped_ago.is_some_and(|ago| ago < DROPPED_FOR)) {
+    let what = match (*delay > DELAY_MAX, sink.dropped_ago.is_some_and(|ago| ago < DROP_REPORT_WINDOW)) {
         (false, false) => return None,
         (true, false) => format!("sink {name} is {minutes} min behind"),
         (true, true) => format!("sink {name} is {minutes} min behind, and data for it is dropped"),

@@ -13,7 +13,7 @@ use model::{
 };
 use raft::Past;
 
-use super::{Finding, Visit};
+use super::{CheckContext, Finding};
 
 /// The maximum number of upstreams that are reported.
 const UPSTREAMS_MAX: usize = 20;
@@ -21,7 +21,7 @@ const UPSTREAMS_MAX: usize = 20;
 /// suggest a revert.
 const RECENT_MS: u64 = 24 * 3_600_000;
 
-pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     let gateway = visit.node.gateway.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(gateway) = gateway.as_ref() else { return Vec::new() };
     let mut out: BTreeMap<Name, Vec<TargetHealth>> = BTreeMap::new();
@@ -60,7 +60,7 @@ fn describe(catalog: &Catalog, past: &Past, upstream: &Name, out: &[TargetHealth
         next.push_str(&format!(". Revision {revision} added {targets}: gwctl revert {revision}"));
     } else if out.len() >= total
         && let Some((revision, route)) =
-            moved_here(past, upstream).filter(|(revision, _)| is_recent(revision))
+            find_route_move(past, upstream).filter(|(revision, _)| is_recent(revision))
     {
         next.push_str(&format!(". Revision {revision} moved route {route} there: gwctl revert {revision}"));
     }
@@ -88,7 +88,7 @@ fn is_needed_by_clients(catalog: &Catalog, config: &Config, upstream: &Name) -> 
 
 /// Returns the newest change of a route of the upstream, if the route had another destination
 /// before.
-fn moved_here<'a>(past: &'a Past, upstream: &Name) -> Option<(Revision, &'a Name)> {
+fn find_route_move<'a>(past: &'a Past, upstream: &Name) -> Option<(Revision, &'a Name)> {
     let routes = past.config.routes.iter().filter(|(_, route)| calls(&route.spec, upstream));
     let (revision, name) = routes.map(|(name, route)| (route.changed, name)).max()?;
     let changes = past.changes_of(revision).ok()?;

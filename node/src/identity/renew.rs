@@ -61,7 +61,7 @@ fn is_due(identity: &NodeIdentity, cluster: &Cluster, jitter_ms: u64) -> bool {
         // The clock was ahead when it was signed.
         || left_ms > LIFETIME_S * 1000 + 3_600_000
         || !has_current_ca(identity, cluster)
-        || !identity.has_names_of(node)
+        || !identity.covers_addresses_of(node)
 }
 
 /// Signs a new certificate for this node, stores it, and uses it from then on.

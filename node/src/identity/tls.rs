@@ -116,8 +116,9 @@ fn server(
 /// TLS of the peer port. Every client certificate is accepted, and none is needed: the crate `raft`
 /// decides by the certificate's public key who the client is.
 pub(super) fn peer_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConfig>, Error> {
-    let mut config =
-        server(&[&TLS13])?.with_client_cert_verifier(Arc::new(AnyClient)).with_cert_resolver(live.clone());
+    let mut config = server(&[&TLS13])?
+        .with_client_cert_verifier(Arc::new(AcceptAnyClient))
+        .with_cert_resolver(live.clone());
     config.alpn_protocols = vec![b"h2".to_vec()];
     // Sessions are not resumed, so each connection proves its identity again.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -139,9 +140,9 @@ const INTERMEDIATES_MAX: usize = 2;
 /// Accepts clients with any certificate or none. TLS still verifies that a client has the private
 /// key of its certificate.
 #[derive(Debug)]
-struct AnyClient;
+struct AcceptAnyClient;
 
-impl ClientCertVerifier for AnyClient {
+impl ClientCertVerifier for AcceptAnyClient {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -217,21 +218,21 @@ pub(crate) fn client_checked_by(check: Box<ServerCheck>) -> Result<ClientConfig,
     let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
     let config = config.map_err(certificate_error)?.dangerous();
     let mut config =
-        config.with_custom_certificate_verifier(Arc::new(CheckedBy(check))).with_no_client_auth();
+        config.with_custom_certificate_verifier(Arc::new(CallbackVerifier(check))).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
-struct CheckedBy(Box<ServerCheck>);
+struct CallbackVerifier(Box<ServerCheck>);
 
-impl fmt::Debug for CheckedBy {
+impl fmt::Debug for CallbackVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("CheckedBy")
     }
 }
 
-impl ServerCertVerifier for CheckedBy {
+impl ServerCertVerifier for CallbackVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

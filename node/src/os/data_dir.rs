@@ -15,9 +15,9 @@ use tokio::net::UnixListener;
 pub(crate) const SOCKET_FILE: &str = "admin.sock";
 
 /// The files and directories that contain secrets. Copying may have loosened their permissions.
-const OWN_FILES: [&str; 5] = ["identity.json", "forming.json", "log", "snapshots", "store"];
+const SECRET_FILES: [&str; 5] = ["identity.json", "forming.json", "log", "snapshots", "store"];
 /// The permission bits of all users except the owner.
-const OTHERS: u32 = 0o077;
+const NON_OWNER_BITS: u32 = 0o077;
 /// The sticky bit, which world-writable directories such as `/tmp` have.
 const STICKY: u32 = 0o1000;
 
@@ -36,7 +36,7 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
         }
         Err(error) => return Err(error),
     };
-    if mode & OTHERS == 0 {
+    if mode & NON_OWNER_BITS == 0 {
         return Ok(());
     }
     let is_shared = mode & STICKY != 0 || fs::canonicalize(folder)?.parent().is_none();
@@ -55,7 +55,7 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
     }
     // Restrict the files too, because another process may already have the directory open, or
     // restricting the directory may have failed.
-    for name in OWN_FILES {
+    for name in SECRET_FILES {
         close(&folder.join(name));
     }
     Ok(())
@@ -68,7 +68,7 @@ fn close(path: &Path) {
     if found.is_symlink() {
         return;
     }
-    if found.permissions().mode() & OTHERS != 0
+    if found.permissions().mode() & NON_OWNER_BITS != 0
         && let Err(error) =
             fs::set_permissions(path, Permissions::from_mode(found.permissions().mode() & 0o7700))
     {

@@ -16,7 +16,7 @@ const RESERVED_FROM_ADMIN: u64 = 100;
 /// Descriptors that the peer port can't use either. They are for storage.
 const RESERVED_FROM_PEERS: u64 = 50;
 /// Descriptors per client: one for its connection, and one for the connection to a target.
-const BY_CLIENT: u64 = 2;
+const DESCRIPTORS_PER_CLIENT: u64 = 2;
 
 /// How the descriptors of this process are divided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,8 @@ impl Descriptors {
         // If the limit is very low, half of the descriptors are reserved.
         let end = |reserved: u64| limit - reserved.min(limit / 2);
         let fd = |end: u64| RawFd::try_from(end).unwrap_or(RawFd::MAX);
-        let clients_max = usize::try_from(end(RESERVED) / BY_CLIENT).unwrap_or(usize::MAX).max(1);
+        let clients_max =
+            usize::try_from(end(RESERVED) / DESCRIPTORS_PER_CLIENT).unwrap_or(usize::MAX).max(1);
         Self {
             proxy_end: fd(end(RESERVED)),
             admin_end: fd(end(RESERVED_FROM_ADMIN)),
@@ -66,7 +67,7 @@ impl Descriptors {
     }
 
     /// Clamps `connections_max` to the number of available descriptors.
-    pub(crate) fn clients(&self, connections_max: usize) -> usize {
+    pub(crate) fn clamp_connections_max(&self, connections_max: usize) -> usize {
         if self.clients_max < connections_max {
             tracing::warn!(
                 connections_max = self.clients_max,
@@ -87,12 +88,12 @@ mod tests {
     fn clients_leave_descriptors_to_the_cluster() {
         let divided = Descriptors::divide(1_024);
         assert_eq!(divided, Descriptors { proxy_end: 824, admin_end: 924, peer_end: 974, clients_max: 412 });
-        assert_eq!((divided.clients(65_536), divided.clients(10)), (412, 10));
+        assert_eq!((divided.clamp_connections_max(65_536), divided.clamp_connections_max(10)), (412, 10));
         assert_eq!(
             Descriptors::divide(100),
             Descriptors { proxy_end: 50, admin_end: 50, peer_end: 50, clients_max: 25 }
         );
         let unlimited = Descriptors::divide(u64::MAX);
-        assert_eq!((unlimited.proxy_end, unlimited.clients(65_536)), (RawFd::MAX, 65_536));
+        assert_eq!((unlimited.proxy_end, unlimited.clamp_connections_max(65_536)), (RawFd::MAX, 65_536));
     }
 }

@@ -101,19 +101,19 @@ async fn start_member(
 
     let (consensus, me) = (member.consensus.clone(), identity.node_id);
     member.spawn(renew::keep_renewed(identity.clone(), consensus.cluster()));
-    member.spawn(lease::keep(consensus.clone(), node.installed.clone(), node.lease.clone()));
+    member.spawn(lease::renew_periodically(consensus.clone(), node.installed.clone(), node.lease.clone()));
     member.spawn(clocks::watch(clock_gauge, consensus.clock_offsets()));
-    member.spawn(quotas::keep(consensus.clone(), member.limits.clone()));
+    member.spawn(quotas::report_periodically(consensus.clone(), member.limits.clone()));
     // The leader's tasks restart after a panic. Otherwise one config would crash each new leader.
     let leader = consensus.clone();
-    member.spawn(panics::restart(move || expiry::keep(leader.clone(), me)));
+    member.spawn(panics::restart(move || expiry::remove_periodically(leader.clone(), me)));
     let (leader, catalog) = (consensus.clone(), node.catalog.clone());
-    member.spawn(panics::restart(move || rotation::keep(leader.clone(), catalog.clone(), me)));
+    member.spawn(panics::restart(move || rotation::rotate_periodically(leader.clone(), catalog.clone(), me)));
     let (cluster, failed) = (consensus.cluster(), member.failed.clone());
     let listing =
         Listing { consensus, identity, boot: member.boot.clone(), info: node.info(node.advertised()) };
     member.spawn(async move {
-        failed.send_replace(Some(listing.keep(cluster).await.to_string()));
+        failed.send_replace(Some(listing.keep_updated(cluster).await.to_string()));
     });
     Ok(member)
 }

@@ -13,9 +13,9 @@ use crate::{identity, node::Node};
 /// The marker, with the id of the removed member.
 const MARKER_FILE: &str = "removed.json";
 /// The name prefix of directories with old data.
-const OLD_FOLDER: &str = "removed-";
+const OLD_DIR_PREFIX: &str = "removed-";
 /// Entries of the data directory that don't belong to a member.
-const KEPT: [&str; 4] = [MARKER_FILE, "lock", "traffic", "lost+found"];
+const PRESERVED_ENTRIES: [&str; 4] = [MARKER_FILE, "lock", "traffic", "lost+found"];
 /// How often a starting node checks whether it was removed.
 const INTERVAL: Duration = Duration::from_millis(200);
 
@@ -48,7 +48,7 @@ pub(super) async fn end_if_removed(node: Arc<Node>, failed: watch::Sender<Option
 pub(super) fn set_old_data_aside(data: &Path) -> anyhow::Result<()> {
     let marker = data.join(MARKER_FILE);
     let Some(id) = identity::read_file::<NodeId>(&marker)? else { return Ok(()) };
-    let old = data.join(format!("{OLD_FOLDER}{id}"));
+    let old = data.join(format!("{OLD_DIR_PREFIX}{id}"));
     move_entries(data, &old).with_context(|| format!("move the old data to {}", old.display()))?;
     identity::remove_file(&marker)?;
     tracing::warn!(folder = %old.display(), "this node joins as a new member. You can delete its old data");
@@ -59,7 +59,9 @@ fn move_entries(data: &Path, old: &Path) -> io::Result<()> {
     fs::create_dir_all(old)?;
     for entry in fs::read_dir(data)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name();
-        let is_kept = name.to_str().is_some_and(|name| KEPT.contains(&name) || name.starts_with(OLD_FOLDER));
+        let is_kept = name
+            .to_str()
+            .is_some_and(|name| PRESERVED_ENTRIES.contains(&name) || name.starts_with(OLD_DIR_PREFIX));
         if !is_kept {
             fs::rename(entry.path(), old.join(name))?;
         }

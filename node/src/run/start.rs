@@ -49,7 +49,7 @@ pub(super) async fn open_storage(
     identity: Option<&NodeIdentity>,
 ) -> anyhow::Result<ControlFlow<(), Storage>> {
     match identity {
-        Some(_) => Storage::must_be_there(&settings.data)?,
+        Some(_) => Storage::check_log_exists(&settings.data)?,
         None => bootstrap::must_be_first_init(settings)?,
     }
     let storage = match (Storage::open(&settings.data), identity) {
@@ -168,7 +168,7 @@ pub(super) async fn start(
     runner.spawn_until_stop(audit_log::publish(node.member.clone(), audit_log));
     runner.spawn_restarted(|node| traffic::keep_copies(node.traffic.clone(), node.member.clone()));
     runner.spawn_restarted(|node| {
-        acme::keep(node.member.clone(), node.installed.clone(), node.failed_orders.clone())
+        acme::order_and_renew(node.member.clone(), node.installed.clone(), node.failed_orders.clone())
     });
     runner.spawn_until_stop(purges::follow(purge_listeners, known_purges, purge));
     policy_tasks.into_iter().for_each(|task| runner.spawn_until_stop(task));

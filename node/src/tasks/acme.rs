@@ -130,7 +130,7 @@ impl Attempts {
 }
 
 /// Orders certificates while this node is the leader. `installed` is the revision that it serves.
-pub(crate) async fn keep(
+pub(crate) async fn order_and_renew(
     membership: Membership,
     mut installed: watch::Receiver<Revision>,
     failed: Arc<FailedOrders>,

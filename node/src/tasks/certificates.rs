@@ -11,9 +11,9 @@ use crate::cluster::member::Membership;
 /// The time between two checks.
 const INTERVAL: Duration = Duration::from_secs(12 * 3_600);
 /// The log warns about certificates that expire within this time, in seconds.
-const SOON_S: u64 = 14 * 86_400;
+const EXPIRY_WARNING_S: u64 = 14 * 86_400;
 /// The maximum number of warnings per check.
-const NAMED_MAX: usize = 20;
+const WARNINGS_MAX: usize = 20;
 
 /// Checks the certificates at intervals, and once when the config of a cluster arrives.
 pub(crate) async fn watch(membership: Membership) {
@@ -25,7 +25,7 @@ pub(crate) async fn watch(membership: Membership) {
             Some(member) => member.consensus.config().borrow().clone(),
             None => continue,
         };
-        for (name, days_left) in expiring(&config, clock::unix_s()).into_iter().take(NAMED_MAX) {
+        for (name, days_left) in expiring(&config, clock::unix_s()).into_iter().take(WARNINGS_MAX) {
             if days_left < 0 {
                 tracing::warn!(certificate = %name, "a certificate has expired: clients reject it");
             } else {
@@ -45,7 +45,8 @@ pub(crate) fn expiring(config: &Config, now_s: u64) -> Vec<(model::Name, i64)> {
     let facts = config.certificates.iter().filter_map(|(name, entry)| {
         let facts = CertificateInfo::from_chain(&entry.spec.chain).ok()?;
         let lifetime_s = facts.not_after_s.saturating_sub(facts.not_before_s);
-        let soon_s = if entry.spec.acme.is_some() { SOON_S.min(lifetime_s / 6) } else { SOON_S };
+        let soon_s =
+            if entry.spec.acme.is_some() { EXPIRY_WARNING_S.min(lifetime_s / 6) } else { EXPIRY_WARNING_S };
         (facts.not_after_s < now_s + soon_s).then(|| (name.clone(), days(facts.not_after_s)))
     });
     facts.collect()

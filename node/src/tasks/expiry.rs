@@ -14,7 +14,7 @@ use raft::{Consensus, Edit};
 const INTERVAL: Duration = Duration::from_secs(3_600);
 /// How long expired keys and tokens are retained, in seconds: 30 days. Until then, `gwctl key list`
 /// shows why a client is refused.
-const KEPT_S: u64 = 30 * 86_400;
+const RETENTION_S: u64 = 30 * 86_400;
 /// Nothing is removed above this clock skew, because the local clock may be the wrong one.
 const CLOCK_OFFSET_MAX_MS: u64 = 86_400_000;
 /// The maximum number of objects that one change removes.
@@ -25,7 +25,7 @@ const AUTHOR: &str = "expiry";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Removes old keys and tokens at intervals, if this node is the leader.
-pub(crate) async fn keep(consensus: Consensus, me: NodeId) {
+pub(crate) async fn remove_periodically(consensus: Consensus, me: NodeId) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         if consensus.status().leader != Some(me) || !is_clock_confirmed(&consensus) {
@@ -72,18 +72,18 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
 }
 
 /// Returns the operations that delete expired revocations, and keys that expired more than
-/// [`KEPT_S`] before `now_s`.
+/// [`RETENTION_S`] before `now_s`.
 fn removals(config: &Config, now_s: u64) -> Vec<Op> {
-    let old = config.keys.iter().filter(|key| key.is_expired(now_s.saturating_sub(KEPT_S)));
+    let old = config.keys.iter().filter(|key| key.is_expired(now_s.saturating_sub(RETENTION_S)));
     let old = old.map(|key| Op::Delete { kind: Kind::Key, name: key.name() });
     let expired = config.revocations.iter().filter(|(_, revocation)| revocation.spec.has_expired(now_s));
     let expired = expired.map(|(name, _)| Op::Delete { kind: Kind::Revocation, name: name.clone() });
     old.chain(expired).take(REMOVALS_MAX).collect()
 }
 
-/// The ids of the admin tokens that expired more than [`KEPT_S`] before `now_s`.
+/// The ids of the admin tokens that expired more than [`RETENTION_S`] before `now_s`.
 fn expired_tokens(cluster: &Cluster, now_s: u64) -> Vec<String> {
-    let cutoff_ms = now_s.saturating_sub(KEPT_S) * 1_000;
+    let cutoff_ms = now_s.saturating_sub(RETENTION_S) * 1_000;
     let old =
         cluster.admin_tokens.iter().filter(|(_, token)| token.expires_at_ms.is_some_and(|at| at < cutoff_ms));
     old.map(|(id, _)| id.clone()).collect()
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(removals(&config, 2_000).len(), 1);
         config.remove(Kind::Revocation, &Name::new("r").unwrap());
         let removed: Vec<String> =
-            removals(&config, 1_000 + KEPT_S).iter().map(|op| op.target().1.to_string()).collect();
+            removals(&config, 1_000 + RETENTION_S).iter().map(|op| op.target().1.to_string()).collect();
         assert_eq!(removed, ["old"]);
         assert!(removals(&config, 0).is_empty());
     }
@@ -130,7 +130,7 @@ mod tests {
                 AdminToken { digest: "d".into(), role: Role::Viewer, label: "l".into(), expires_at_ms };
             cluster.admin_tokens.insert(id.to_owned(), token);
         }
-        assert_eq!(expired_tokens(&cluster, 2_000 + KEPT_S), ["old"]);
+        assert_eq!(expired_tokens(&cluster, 2_000 + RETENTION_S), ["old"]);
         assert!(expired_tokens(&cluster, 0).is_empty());
     }
 }

@@ -18,7 +18,11 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const ISOLATED_AFTER: Duration = Duration::from_secs(10);
 
 /// Renews the lease at intervals.
-pub(crate) async fn keep(consensus: Consensus, mut installed: watch::Receiver<Revision>, lease: Arc<Lease>) {
+pub(crate) async fn renew_periodically(
+    consensus: Consensus,
+    mut installed: watch::Receiver<Revision>,
+    lease: Arc<Lease>,
+) {
     let mut was_isolated = false;
     loop {
         let sent = Moment::now();

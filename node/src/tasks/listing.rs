@@ -50,7 +50,7 @@ pub(crate) struct Listing {
 impl Listing {
     /// Updates the entry whenever it differs from the node's present name, addresses and version.
     /// Returns only if another process runs with this node's identity.
-    pub(crate) async fn keep(self, mut cluster: watch::Receiver<Arc<Cluster>>) -> Duplicate {
+    pub(crate) async fn keep_updated(self, mut cluster: watch::Receiver<Arc<Cluster>>) -> Duplicate {
         let mut is_first = true;
         loop {
             let listed = cluster.borrow_and_update().nodes.get(&self.identity.node_id).cloned();

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// How long a report may take to be committed.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for all final reports at shutdown.
-const LAST_TIMEOUT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of keys in a report.
 const ITEMS_MAX: usize = 1_000;
 /// The maximum number of reports in a row. The remaining keys are reported after the next
@@ -24,7 +24,7 @@ const ITEMS_MAX: usize = 1_000;
 const REPORTS_MAX: usize = 10;
 
 /// Reports at intervals.
-pub(crate) async fn keep(consensus: Consensus, view: Arc<View>) {
+pub(crate) async fn report_periodically(consensus: Consensus, view: Arc<View>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let reporting = async {
@@ -35,9 +35,9 @@ pub(crate) async fn keep(consensus: Consensus, view: Arc<View>) {
     }
 }
 
-/// Reports the last counts before the node stops. Gives up after [`LAST_TIMEOUT`].
+/// Reports the last counts before the node stops. Gives up after [`SHUTDOWN_TIMEOUT`].
 pub(crate) async fn report_last(consensus: &Consensus, view: &View) {
-    if tokio::time::timeout(LAST_TIMEOUT, report(consensus, view)).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, report(consensus, view)).await.is_err() {
         tracing::warn!("the last quota usage is not saved: no majority of the voters answers");
     }
 }

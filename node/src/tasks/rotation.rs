@@ -29,7 +29,7 @@ const AUTHOR: &str = "rotation";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps the keys current.
-pub(crate) async fn keep(consensus: Consensus, catalog: Catalog, me: NodeId) {
+pub(crate) async fn rotate_periodically(consensus: Consensus, catalog: Catalog, me: NodeId) {
     let mut configs = consensus.config();
     loop {
         let config = configs.borrow_and_update().clone();

@@ -22,11 +22,11 @@ use crate::cluster::{
 };
 
 /// How far back to search for revision installations.
-const INSTALLED_S: u64 = 60 * DAY_S;
+const INSTALL_LOOKBACK_S: u64 = 60 * DAY_S;
 /// The query timeout is 1 s, plus 1 s for each period of this length in the query.
-const READ_IN_A_SECOND_S: u64 = 100 * DAY_S;
+const RANGE_PER_TIMEOUT_SECOND_S: u64 = 100 * DAY_S;
 /// The maximum query timeout, in seconds.
-const ANSWER_MAX_S: u64 = 5;
+const QUERY_TIMEOUT_MAX_S: u64 = 5;
 /// The maximum number of sums in a question.
 const SUMS_MAX: usize = 8;
 /// The maximum number of steps of minutes or hours in a question.
@@ -58,7 +58,7 @@ pub(super) async fn respond(
     question: TrafficQuestion,
 ) -> Result<TrafficAnswer, String> {
     question.check()?;
-    traffic.work(move |traffic| traffic.answer(&question)).await.map_err(|error| error.to_string())
+    traffic.run_blocking(move |traffic| traffic.answer(&question)).await.map_err(|error| error.to_string())
 }
 
 impl TrafficQuestion {
@@ -82,7 +82,9 @@ impl TrafficQuestion {
 
     fn time_limit(&self) -> Duration {
         let longest_s = self.times().map(|times_s| times_s.end.saturating_sub(times_s.start)).max();
-        Duration::from_secs((1 + longest_s.unwrap_or_default() / READ_IN_A_SECOND_S).min(ANSWER_MAX_S))
+        Duration::from_secs(
+            (1 + longest_s.unwrap_or_default() / RANGE_PER_TIMEOUT_SECOND_S).min(QUERY_TIMEOUT_MAX_S),
+        )
     }
 }
 
@@ -234,8 +236,8 @@ fn is_within(day: &Summary, times_s: &Range<u64>) -> bool {
 pub(crate) struct Received {
     pub(crate) sums: Vec<Option<Summary>>,
     pub(crate) steps: Vec<Summary>,
-    /// True if the first sum comes from daily copies, and omits days that only partly overlap the
-    /// range.
+    /// True if the first sum comes from daily copies and is incomplete, for example because a day
+    /// only partly overlaps the range.
     pub(crate) is_partial: bool,
 }
 
@@ -250,7 +252,7 @@ pub(crate) async fn ask(
     let _turn = OPEN_QUESTIONS.acquire().await;
     let answers = member.ask_except(&question, question.time_limit(), silent).await;
     let all = answers.answers.keys().chain(&answers.silent).copied().collect();
-    let completed = traffic.work(move |traffic| traffic.complete(&question, answers)).await;
+    let completed = traffic.run_blocking(move |traffic| traffic.complete(&question, answers)).await;
     completed.unwrap_or_else(|_| Answers { answers: BTreeMap::new(), silent: all })
 }
 
@@ -283,7 +285,7 @@ pub(crate) async fn installed_at(
     member: &Member,
     now_s: u64,
 ) -> (BTreeMap<u64, u64>, Vec<NodeId>) {
-    let asked = Span::new(now_s.saturating_sub(INSTALLED_S)..now_s + 1, Parts::default());
+    let asked = Span::new(now_s.saturating_sub(INSTALL_LOOKBACK_S)..now_s + 1, Parts::default());
     let question = TrafficQuestion { sums: vec![asked], steps: None };
     let Answers { answers, silent } = ask(traffic, member, question, &[]).await;
     let mut counts = Counts::default();

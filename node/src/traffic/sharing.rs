@@ -32,7 +32,7 @@ const INTERVAL: Duration = Duration::from_secs(3_600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after startup or a membership change. Until the others know of the change, they would
 /// reject this node's calls and log them as unauthenticated.
-const SETTLING: Duration = Duration::from_secs(5);
+const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// How long a member may take for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for copying the daily summaries of a node that stops or is removed.
@@ -139,7 +139,7 @@ impl Sharing {
                 && let Some(text) = self.ask(id, FetchDay(day)).await?
             {
                 let encoded = STANDARD.decode(text)?;
-                self.traffic.work(move |traffic| traffic.store_copy(day, &encoded)).await??;
+                self.traffic.run_blocking(move |traffic| traffic.store_copy(day, &encoded)).await??;
             }
         }
         Ok(())
@@ -191,7 +191,7 @@ pub(super) async fn list_days((traffic, membership): Handles, _: ListDays) -> Re
     let sharing = Sharing::from_membership(&traffic, &membership).await?;
     let me = sharing.identity.node_id;
     let mut days =
-        traffic.work(move |traffic| traffic.own_days(me)).await.map_err(|error| error.to_string())?;
+        traffic.run_blocking(move |traffic| traffic.own_days(me)).await.map_err(|error| error.to_string())?;
     // Skip the copies of current members: they serve their own summaries, which are never older.
     let members = sharing.others(me);
     days.extend(traffic.copies.days().into_iter().filter(|day| !members.contains(&day.node)));
@@ -207,7 +207,7 @@ pub(super) async fn fetch_day(
         true => traffic.own_day(day.number, DAY_PARTS).map(|summary| summary.encode()),
         false => traffic.copies.load(day),
     };
-    let encoded = traffic.work(load).await.map_err(|error| error.to_string())?;
+    let encoded = traffic.run_blocking(load).await.map_err(|error| error.to_string())?;
     Ok(encoded.map(|encoded| STANDARD.encode(encoded)))
 }
 
@@ -230,7 +230,7 @@ pub(crate) async fn hand_over_before_removal(traffic: &Arc<Traffic>, member: &Me
 /// Lets the other members copy today's statistics of this node, which may never start again.
 pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, membership: &Membership) {
     if let Ok(sharing) = Sharing::from_membership(traffic, membership).await
-        && sharing.traffic.work(Traffic::requests_today).await.is_ok_and(|requests| requests > 0)
+        && sharing.traffic.run_blocking(Traffic::requests_today).await.is_ok_and(|requests| requests > 0)
     {
         sharing.hand_over(sharing.identity.node_id).await;
     }
@@ -240,7 +240,7 @@ pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, membership: &M
 pub(crate) async fn keep_copies(traffic: Arc<Traffic>, membership: Membership) {
     loop {
         let sharing = Sharing::from_membership(&traffic, &membership).await;
-        tokio::time::sleep(SETTLING).await;
+        tokio::time::sleep(SETTLE_DELAY).await;
         if let Ok(sharing) = sharing {
             sharing.run_round().await;
         }

@@ -18,15 +18,15 @@ pub(super) const DAYS_MAX: u64 = 400;
 /// retained in minute and hour summaries.
 pub(super) const DAY_PARTS: Parts = Parts { sampled: false, ..Parts::ALL };
 /// How far out of order a summary may be, after the clock was set back a little.
-const LATE_S: u64 = 2 * MINUTE_S;
+const OUT_OF_ORDER_MAX_S: u64 = 2 * MINUTE_S;
 
 /// The lengths of summaries, in the order of [`SERIES`]. If there is no room, the oldest minutes
 /// are deleted first, then the oldest hours.
 const LENGTHS_S: [u64; 3] = [MINUTE_S, HOUR_S, DAY_S];
 const SERIES: [Series; 3] = [
-    Series { name: "minutes", keep_s: 7 * DAY_S, late_s: LATE_S },
-    Series { name: "hours", keep_s: 60 * DAY_S, late_s: LATE_S },
-    Series { name: "days", keep_s: DAYS_MAX * DAY_S, late_s: LATE_S },
+    Series { name: "minutes", keep_s: 7 * DAY_S, late_s: OUT_OF_ORDER_MAX_S },
+    Series { name: "hours", keep_s: 60 * DAY_S, late_s: OUT_OF_ORDER_MAX_S },
+    Series { name: "days", keep_s: DAYS_MAX * DAY_S, late_s: OUT_OF_ORDER_MAX_S },
 ];
 const MINUTES: usize = 0;
 const DAYS: usize = 2;

@@ -15,7 +15,7 @@ use tokio::{sync::OnceCell, time::Instant};
 use super::{Consensus, Edit};
 use crate::{
     Error,
-    consensus::{forward::Forwarded, membership, proposer::Conditions, removal},
+    consensus::{forward::ForwardError, membership, proposer::Conditions, removal},
     state::{
         outcomes::key_reused,
         types::{Command, Request, Response},
@@ -42,11 +42,11 @@ impl Consensus {
             match self.forward_to(leader, left)?.change(edit.clone()).await {
                 // Don't retry: against a newer config, the leader's check may have got further than
                 // the local one, and crashed the leader.
-                Err(Forwarded::Lost) if !is_valid => Err(Error::TimedOut(timeout).into()),
+                Err(ForwardError::Lost) if !is_valid => Err(Error::TimedOut(timeout).into()),
                 answer => answer,
             }
         };
-        match self.at_leader(timeout, attempt).await? {
+        match self.call_leader(timeout, attempt).await? {
             Response::Change(outcome) => Ok(outcome),
             Response::None | Response::Cluster(_) => Err(key_reused()),
         }
@@ -84,7 +84,7 @@ impl Consensus {
             self.check_leader(leader, || request.command.clone())?;
             self.forward_to(leader, left)?.cluster_change(request.clone()).await
         };
-        match self.at_leader(timeout, attempt).await? {
+        match self.call_leader(timeout, attempt).await? {
             Response::Cluster(outcome) => Ok(outcome),
             Response::None | Response::Change(_) => Err(key_reused()),
         }
@@ -96,7 +96,7 @@ impl Consensus {
         caller: Option<NodeId>,
         request: Request,
         timeout: Duration,
-    ) -> Result<Response, Forwarded> {
+    ) -> Result<Response, ForwardError> {
         if let Some(node) = request.command.removed_node() {
             return removal::commit(self, caller, node, request, timeout).await;
         }
@@ -127,12 +127,12 @@ impl Consensus {
                 Some(leader) => self.forward_to(leader, left)?.report_usage(report).await,
             }
         };
-        self.at_leader(timeout, attempt).await.map(drop)
+        self.call_leader(timeout, attempt).await.map(drop)
     }
 
     /// Checks the level of a command before it is forwarded to a leader that may be older. That
     /// leader would not recognize a new feature, and could accept the command at too low a level.
-    fn check_leader(&self, leader: NodeId, command: impl FnOnce() -> Command) -> Result<(), Forwarded> {
+    fn check_leader(&self, leader: NodeId, command: impl FnOnce() -> Command) -> Result<(), ForwardError> {
         let level = self.inner.levels.get(leader);
         if level >= Some(self.inner.levels.own()) {
             return Ok(());
@@ -140,7 +140,9 @@ impl Consensus {
         let needed = self.proposer().feature_level(&command());
         let checked = self.inner.levels.check(&needed, &self.cluster().borrow());
         // An unknown level arrives with the next member probe. The caller retries.
-        checked.map_err(|error| if level.is_some() { Forwarded::Failed(error) } else { Forwarded::NotReady })
+        checked.map_err(
+            |error| if level.is_some() { ForwardError::Failed(error) } else { ForwardError::NotReady },
+        )
     }
 
     /// Returns once everything that was committed before the call is applied here (ReadIndex:
@@ -148,7 +150,7 @@ impl Consensus {
     pub async fn read_barrier(&self, timeout: Duration) -> Result<(), Error> {
         let until = Instant::now() + timeout;
         let index = self
-            .at_leader(timeout, |leader, left| async move {
+            .call_leader(timeout, |leader, left| async move {
                 match leader {
                     None => self.read_index(left).await,
                     Some(leader) => self.forward_to(leader, left)?.read_index().await,
@@ -170,21 +172,21 @@ impl Consensus {
     }
 
     /// On the leader: returns the log index that must be applied before a read.
-    pub(crate) async fn read_index(&self, timeout: Duration) -> Result<u64, Forwarded> {
+    pub(crate) async fn read_index(&self, timeout: Duration) -> Result<u64, ForwardError> {
         let read_index =
             tokio::time::timeout(timeout, self.inner.raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
         match read_index {
             Ok(Ok((id, _))) => Ok(id.index()),
             // This node is no longer the leader, or got no majority in time. A read can always be
             // repeated.
-            Ok(Err(_)) | Err(_) => Err(Forwarded::NotReady),
+            Ok(Err(_)) | Err(_) => Err(ForwardError::NotReady),
         }
     }
 
     /// Transfers the leadership to the voter `to`, or with `None` to the voter with the newest log.
     /// Returns the new leader.
     pub async fn transfer(&self, to: Option<NodeId>, timeout: Duration) -> Result<NodeId, Error> {
-        self.at_leader(timeout, |leader, left| async move {
+        self.call_leader(timeout, |leader, left| async move {
             match leader {
                 None => membership::transfer(self, to, left).await,
                 Some(leader) => self.forward_to(leader, left)?.transfer(to).await,

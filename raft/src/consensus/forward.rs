@@ -18,7 +18,7 @@ use crate::{
 
 /// Why a call to the leader failed.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum Forwarded {
+pub(crate) enum ForwardError {
     /// The leader answered with this error.
     #[error(transparent)]
     Failed(#[from] Error),
@@ -47,22 +47,22 @@ const REPLY_BYTES_MAX: usize = 16 << 20;
 async fn call<T>(
     timeout: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
-) -> Result<T, Forwarded> {
+) -> Result<T, ForwardError> {
     match tokio::time::timeout(timeout, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
-        Ok(Err(status)) if never_connected(&status) => Err(Forwarded::NotReady),
+        Ok(Err(status)) if never_connected(&status) => Err(ForwardError::NotReady),
         // A status that the leader sent has no source. tonic adds a source to errors of a broken
         // connection, whatever their code.
-        Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(Forwarded::Lost),
-        Ok(Err(status)) if status.code() == tonic::Code::Unavailable => Err(Forwarded::Lost),
-        Ok(Err(status)) if status.code() == tonic::Code::Cancelled => Err(Forwarded::Lost),
+        Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(ForwardError::Lost),
+        Ok(Err(status)) if status.code() == tonic::Code::Unavailable => Err(ForwardError::Lost),
+        Ok(Err(status)) if status.code() == tonic::Code::Cancelled => Err(ForwardError::Lost),
         Ok(Err(status)) => {
             let reason = format!("the leader refused the call: {}", status.message());
             let code =
                 if status.code() == tonic::Code::Internal { Code::Internal } else { Code::Unavailable };
-            Err(Forwarded::Failed(Error::Refused { code, reason }))
+            Err(ForwardError::Failed(Error::Refused { code, reason }))
         }
-        Err(_) => Err(Forwarded::Lost),
+        Err(_) => Err(ForwardError::Lost),
     }
 }
 
@@ -73,13 +73,12 @@ fn never_connected(status: &Status) -> bool {
     std::iter::successors(first, |error| error.source()).any(|error| error.is::<tonic::ConnectError>())
 }
 
-fn read_reply(reply: proto::ForwardReply) -> Result<Response, Forwarded> {
+fn read_reply(reply: proto::ForwardReply) -> Result<Response, ForwardError> {
     match reply.result {
-        Some(proto::forward_reply::Result::Response(response)) => {
-            Response::try_from(response).map_err(|error| Forwarded::Failed(Error::Fatal(error.to_string())))
-        }
+        Some(proto::forward_reply::Result::Response(response)) => Response::try_from(response)
+            .map_err(|error| ForwardError::Failed(Error::Fatal(error.to_string()))),
         Some(proto::forward_reply::Result::Failure(failure)) => Err(read_failure(failure)),
-        None => Err(Forwarded::Lost),
+        None => Err(ForwardError::Lost),
     }
 }
 
@@ -93,8 +92,8 @@ pub(super) struct LeaderClient {
 impl Consensus {
     /// Prepares a call to `leader` that may take `timeout`. A node that has just joined may not know
     /// the leader's address yet. Then nothing was sent.
-    pub(super) fn forward_to(&self, leader: NodeId, timeout: Duration) -> Result<LeaderClient, Forwarded> {
-        let client = ForwardClient::new(self.channel(leader).map_err(|_| Forwarded::NotReady)?)
+    pub(super) fn forward_to(&self, leader: NodeId, timeout: Duration) -> Result<LeaderClient, ForwardError> {
+        let client = ForwardClient::new(self.channel(leader).map_err(|_| ForwardError::NotReady)?)
             .max_decoding_message_size(REPLY_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         Ok(LeaderClient { client, header: Some(self.header(leader)), timeout })
@@ -102,7 +101,7 @@ impl Consensus {
 }
 
 impl LeaderClient {
-    pub(super) async fn change(mut self, edit: Edit) -> Result<Response, Forwarded> {
+    pub(super) async fn change(mut self, edit: Edit) -> Result<Response, ForwardError> {
         let expect = edit.expect.iter().map(|expect| proto::Expect {
             kind: expect.kind.plural().to_owned(),
             name: expect.name.to_string(),
@@ -123,7 +122,7 @@ impl LeaderClient {
         read_reply(call(self.timeout, self.client.change(request)).await?)
     }
 
-    pub(super) async fn cluster_change(mut self, request: Request) -> Result<Response, Forwarded> {
+    pub(super) async fn cluster_change(mut self, request: Request) -> Result<Response, ForwardError> {
         let Command::Cluster(change) = &request.command else {
             return Err(Error::Fatal("a change to the config was sent as one to the cluster".into()).into());
         };
@@ -138,28 +137,28 @@ impl LeaderClient {
         read_reply(call(self.timeout, self.client.cluster_change(request)).await?)
     }
 
-    pub(super) async fn report_usage(mut self, report: &[QuotaUsage]) -> Result<Response, Forwarded> {
+    pub(super) async fn report_usage(mut self, report: &[QuotaUsage]) -> Result<Response, ForwardError> {
         let (report, timeout_ms) = (Some(usage_report(report)), millis(self.timeout));
         let request = proto::ReportUsageRequest { header: self.header, report, timeout_ms };
         read_reply(call(self.timeout, self.client.report_usage(request)).await?)
     }
 
-    pub(super) async fn read_index(mut self) -> Result<u64, Forwarded> {
+    pub(super) async fn read_index(mut self) -> Result<u64, ForwardError> {
         let request = proto::ReadIndexRequest { header: self.header };
         match call(self.timeout, self.client.read_index(request)).await?.result {
             Some(proto::read_index_reply::Result::Index(index)) => Ok(index),
             Some(proto::read_index_reply::Result::Failure(failure)) => Err(read_failure(failure)),
-            None => Err(Forwarded::Lost),
+            None => Err(ForwardError::Lost),
         }
     }
 
-    pub(super) async fn transfer(mut self, to: Option<NodeId>) -> Result<NodeId, Forwarded> {
+    pub(super) async fn transfer(mut self, to: Option<NodeId>) -> Result<NodeId, ForwardError> {
         let (to, timeout_ms) = (to.map(|id| id.0), millis(self.timeout));
         let request = proto::TransferRequest { header: self.header, to, timeout_ms };
         match call(self.timeout, self.client.transfer(request)).await?.result {
             Some(proto::transfer_reply::Result::Leader(leader)) => Ok(NodeId(leader)),
             Some(proto::transfer_reply::Result::Failure(failure)) => Err(read_failure(failure)),
-            None => Err(Forwarded::Lost),
+            None => Err(ForwardError::Lost),
         }
     }
 }
@@ -185,37 +184,37 @@ pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert
 }
 
 /// Encodes a failure for the reply.
-pub(crate) fn failure(why: &Forwarded) -> proto::Failure {
+pub(crate) fn failure(why: &ForwardError) -> proto::Failure {
     let plain =
         |code: &str, reason: String| proto::Failure { code: code.to_owned(), reason, ..Default::default() };
     match why {
-        Forwarded::NotReady => plain(NOT_READY, String::new()),
-        Forwarded::Lost | Forwarded::Failed(Error::TimedOut(_)) => plain(LOST, String::new()),
-        Forwarded::Failed(Error::NoQuorum) => plain("no_quorum", String::new()),
-        Forwarded::Failed(Error::Invalid(violations)) => {
+        ForwardError::NotReady => plain(NOT_READY, String::new()),
+        ForwardError::Lost | ForwardError::Failed(Error::TimedOut(_)) => plain(LOST, String::new()),
+        ForwardError::Failed(Error::NoQuorum) => plain("no_quorum", String::new()),
+        ForwardError::Failed(Error::Invalid(violations)) => {
             let encode = |Violation { path, message }| proto::Violation { path, message };
             let violations = violations.iter().cloned().map(encode).collect();
             proto::Failure { violations, ..plain(Code::Invalid.as_str(), String::new()) }
         }
-        Forwarded::Failed(Error::Conflict { what, current }) => {
+        ForwardError::Failed(Error::Conflict { what, current }) => {
             proto::Failure { current: current.0, ..plain(Code::Conflict.as_str(), what.clone()) }
         }
-        Forwarded::Failed(Error::Unconfirmed(reason)) => plain(UNCONFIRMED, reason.clone()),
-        Forwarded::Failed(Error::Refused { code, reason }) => {
+        ForwardError::Failed(Error::Unconfirmed(reason)) => plain(UNCONFIRMED, reason.clone()),
+        ForwardError::Failed(Error::Refused { code, reason }) => {
             plain(&format!("refused.{}", code.as_str()), reason.clone())
         }
-        Forwarded::Failed(error) => plain("fatal", error.to_string()),
+        ForwardError::Failed(error) => plain("fatal", error.to_string()),
     }
 }
 
-fn read_failure(failure: proto::Failure) -> Forwarded {
+fn read_failure(failure: proto::Failure) -> ForwardError {
     let proto::Failure { code, reason, violations, current } = failure;
     if let Some(code) = code.strip_prefix("refused.").and_then(Code::parse) {
-        return Forwarded::Failed(Error::Refused { code, reason });
+        return ForwardError::Failed(Error::Refused { code, reason });
     }
-    Forwarded::Failed(match code.as_str() {
-        NOT_READY => return Forwarded::NotReady,
-        LOST => return Forwarded::Lost,
+    ForwardError::Failed(match code.as_str() {
+        NOT_READY => return ForwardError::NotReady,
+        LOST => return ForwardError::Lost,
         "no_quorum" => Error::NoQuorum,
         UNCONFIRMED => Error::Unconfirmed(reason),
         "invalid" => {
@@ -237,9 +236,9 @@ mod tests {
             |status: Status| call(Duration::from_secs(1), async { Err::<tonic::Response<()>, _>(status) });
         let broken = Status::from_error(Box::new(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
         assert_eq!(broken.code(), tonic::Code::Unknown);
-        assert!(matches!(result(broken).await, Err(Forwarded::Lost)));
+        assert!(matches!(result(broken).await, Err(ForwardError::Lost)));
         let refused = result(Status::permission_denied("not a member")).await;
-        assert!(matches!(refused, Err(Forwarded::Failed(Error::Refused { .. }))));
+        assert!(matches!(refused, Err(ForwardError::Failed(Error::Refused { .. }))));
     }
 
     #[test]
@@ -253,12 +252,12 @@ mod tests {
             Error::Unconfirmed("revision 3".into()),
         ] {
             let text = format!("{error:?}");
-            let Forwarded::Failed(decoded) = read_failure(failure(&Forwarded::Failed(error))) else {
+            let ForwardError::Failed(decoded) = read_failure(failure(&ForwardError::Failed(error))) else {
                 panic!("{text}")
             };
             assert_eq!(format!("{decoded:?}"), text);
         }
-        assert!(matches!(read_failure(failure(&Forwarded::NotReady)), Forwarded::NotReady));
-        assert!(matches!(read_failure(failure(&Forwarded::Lost)), Forwarded::Lost));
+        assert!(matches!(read_failure(failure(&ForwardError::NotReady)), ForwardError::NotReady));
+        assert!(matches!(read_failure(failure(&ForwardError::Lost)), ForwardError::Lost));
     }
 }

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     consensus::{
         USAGE_ITEMS_MAX,
-        forward::{self, Forwarded},
+        forward::{self, ForwardError},
         membership,
         proposer::Conditions,
         service::{Reply, Service, convert_error},
@@ -28,7 +28,7 @@ fn timeout(ms: u64) -> Duration {
     Duration::from_millis(ms).min(TIMEOUT_MAX)
 }
 
-fn reply(result: Result<crate::state::types::Response, Forwarded>) -> Response<proto::ForwardReply> {
+fn reply(result: Result<crate::state::types::Response, ForwardError>) -> Response<proto::ForwardReply> {
     use proto::forward_reply::Result as To;
     let result = match result {
         Ok(response) => To::Response((&response).into()),

@@ -7,14 +7,14 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use super::Consensus;
-use crate::{Error, consensus::forward::Forwarded};
+use crate::{Error, consensus::forward::ForwardError};
 
 /// How long a call waits for a leader before it fails. An election takes less.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The backoff between two attempts.
 const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 /// The timeout of one attempt.
-const TRY_MAX: Duration = Duration::from_secs(10);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Consensus {
     /// Runs `call` with the leader, or with `None` if this node is the leader, until it returns a
@@ -23,13 +23,13 @@ impl Consensus {
     /// A newly elected leader can't commit yet. So this waits if there is no leader or the leader
     /// is not ready. Once the answer to an attempt was lost, the change may have happened, and no
     /// later error may say that nothing was changed.
-    pub(super) async fn at_leader<T, F>(
+    pub(super) async fn call_leader<T, F>(
         &self,
         timeout: Duration,
         call: impl Fn(Option<NodeId>, Duration) -> F,
     ) -> Result<T, Error>
     where
-        F: Future<Output = Result<T, Forwarded>>,
+        F: Future<Output = Result<T, ForwardError>>,
     {
         let until = Instant::now() + timeout;
         let mut leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
@@ -40,11 +40,11 @@ impl Consensus {
                 Err(error) => break error,
             };
             let left = until.saturating_duration_since(Instant::now());
-            match call(leader, left.min(TRY_MAX)).await {
+            match call(leader, left.min(ATTEMPT_TIMEOUT)).await {
                 Ok(answer) => return Ok(answer),
-                Err(Forwarded::Failed(error)) => break error,
-                Err(Forwarded::NotReady) => {}
-                Err(Forwarded::Lost) => {
+                Err(ForwardError::Failed(error)) => break error,
+                Err(ForwardError::NotReady) => {}
+                Err(ForwardError::Lost) => {
                     sent = true;
                     leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
                 }

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     consensus::Consensus,
     peer::{
-        authorize::says_removed,
+        authorize::is_removal_refusal,
         directory::{MemberReport, PublicKeys},
     },
     runtime::now_ms,
@@ -110,12 +110,12 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
                 // there.
                 let is_third = |id: u64| id != from.0 && id != me.node_id.0;
                 for member in members.iter().filter(|member| is_third(member.node_id)) {
-                    consensus.inner.addresses.set_passed_on(NodeId(member.node_id), &member.address);
+                    consensus.inner.addresses.set_relayed(NodeId(member.node_id), &member.address);
                 }
                 let (members, leaving) = (public_keys(members), public_keys(leaving));
                 answers.push(MemberReport { from, applied, may_lag, members, leaving });
             }
-            Some(Err(refusal)) if says_removed(&refusal) => refusals += 1,
+            Some(Err(refusal)) if is_removal_refusal(&refusal) => refusals += 1,
             Some(Err(_)) | None => {}
         }
     }

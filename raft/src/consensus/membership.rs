@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error,
-    consensus::{Consensus, forward::Forwarded, proposer::Conditions},
+    consensus::{Consensus, forward::ForwardError, proposer::Conditions},
     state::types::{Command, PeerNode, Request, Types},
 };
 
@@ -210,12 +210,12 @@ pub(crate) async fn transfer(
     consensus: &Consensus,
     to: Option<NodeId>,
     timeout: Duration,
-) -> Result<NodeId, Forwarded> {
+) -> Result<NodeId, ForwardError> {
     let me = consensus.identity().node_id;
     let refused = |code, reason: &str| Error::Refused { code, reason: reason.to_owned() };
     let metrics = consensus.inner.raft.metrics().borrow_watched().clone();
     if metrics.current_leader != Some(me.0) {
-        return Err(Forwarded::NotReady);
+        return Err(ForwardError::NotReady);
     }
     let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
     let stays = |id: &u64| consensus.cluster().borrow().nodes.contains_key(&NodeId(*id));

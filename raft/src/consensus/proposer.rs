@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use self::check::{Checked, check, find_violations};
 use crate::{
     Error,
-    consensus::{Admission, Edit, forward::Forwarded, levels::Levels, removal::Attendance},
+    consensus::{Admission, Edit, forward::ForwardError, levels::Levels, removal::Attendance},
     runtime::blocking,
     state::types::{Command, LogId, Request, Response, Types},
     storage::state_machine::StateMachine,
@@ -75,7 +75,7 @@ struct Job {
     /// Set by the worker when it starts this job, or by the caller when it gives up, whichever
     /// happens first. So the caller knows whether its edit may have been proposed.
     claimed: Arc<AtomicBool>,
-    answer: oneshot::Sender<Result<Response, Forwarded>>,
+    answer: oneshot::Sender<Result<Response, ForwardError>>,
 }
 
 fn claim(claimed: &AtomicBool) -> bool {
@@ -134,7 +134,7 @@ impl Proposer {
         edit: Edit,
         conditions: Conditions,
         timeout: Duration,
-    ) -> Result<Response, Forwarded> {
+    ) -> Result<Response, ForwardError> {
         self.submit(Proposal::Edit(Box::new(edit)), conditions, timeout).await
     }
 
@@ -144,7 +144,7 @@ impl Proposer {
         request: Request,
         conditions: Conditions,
         timeout: Duration,
-    ) -> Result<Response, Forwarded> {
+    ) -> Result<Response, ForwardError> {
         self.submit(Proposal::Request(Box::new(request)), conditions, timeout).await
     }
 
@@ -153,21 +153,21 @@ impl Proposer {
         proposal: Proposal,
         conditions: Conditions,
         timeout: Duration,
-    ) -> Result<Response, Forwarded> {
+    ) -> Result<Response, ForwardError> {
         let until = Instant::now() + timeout;
         let (answer, answer_receiver) = oneshot::channel();
         let claimed = Arc::new(AtomicBool::new(false));
         let job = Job { proposal, conditions, until, claimed: claimed.clone(), answer };
         let sent = tokio::time::timeout_at(until, self.jobs.send(job)).await;
         match sent {
-            Err(_) => return Err(Forwarded::NotReady),
+            Err(_) => return Err(ForwardError::NotReady),
             Ok(Err(_)) => return Err(Error::Fatal("this node is stopping".into()).into()),
             Ok(Ok(())) => {}
         }
         match tokio::time::timeout_at(until, answer_receiver).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) | Err(_) if claim(&claimed) => Err(Forwarded::NotReady),
-            Ok(Err(_)) | Err(_) => Err(Forwarded::Lost),
+            Ok(Err(_)) | Err(_) if claim(&claimed) => Err(ForwardError::NotReady),
+            Ok(Err(_)) | Err(_) => Err(ForwardError::Lost),
         }
     }
 }
@@ -213,7 +213,7 @@ impl Worker {
     async fn propose(&mut self, jobs: Vec<Job>) -> Vec<Job> {
         if !self.is_ready() {
             for job in jobs {
-                drop(job.answer.send(Err(Forwarded::NotReady)));
+                drop(job.answer.send(Err(ForwardError::NotReady)));
             }
             return Vec::new();
         }
@@ -223,9 +223,9 @@ impl Worker {
         let Ok(Checked { admitted, refused, revision }) = checking.await else { return Vec::new() };
         let (retry, all_applied) = self.commit(admitted).await;
         if !refused.is_empty() {
-            let is_confirmed = all_applied && self.is_at(revision).await;
+            let is_confirmed = all_applied && self.confirm_revision(revision).await;
             for (job, error) in refused {
-                let answer = if is_confirmed { Forwarded::Failed(error) } else { Forwarded::NotReady };
+                let answer = if is_confirmed { ForwardError::Failed(error) } else { ForwardError::NotReady };
                 drop(job.answer.send(Err(answer)));
             }
         }
@@ -258,8 +258,8 @@ impl Worker {
                             Ok(response)
                         }
                     },
-                    Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(Forwarded::NotReady),
-                    Ok(Err(_)) | Err(_) => Err(Forwarded::Lost),
+                    Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(ForwardError::NotReady),
+                    Ok(Err(_)) | Err(_) => Err(ForwardError::Lost),
                 };
                 drop(job.answer.send(answer));
             }
@@ -277,7 +277,7 @@ impl Worker {
     /// True if the config is at this revision once everything committed so far is applied.
     /// Otherwise checks against that revision are void: this node may be a stale leader, or may lag
     /// behind.
-    async fn is_at(&self, revision: Revision) -> bool {
+    async fn confirm_revision(&self, revision: Revision) -> bool {
         let reading = async {
             let (id, _) = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
             let mut applied = self.state_machine.applied();

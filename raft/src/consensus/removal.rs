@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::{
     Error,
-    consensus::{Consensus, forward::Forwarded, member_probe, proposer::Conditions},
+    consensus::{Consensus, forward::ForwardError, member_probe, proposer::Conditions},
     state::types::{Request, Response},
 };
 
@@ -119,7 +119,7 @@ pub(crate) async fn commit(
     node: NodeId,
     request: Request,
     timeout: Duration,
-) -> Result<Response, Forwarded> {
+) -> Result<Response, ForwardError> {
     let until = Instant::now() + timeout;
     let attendance = wait_for_majority_without(consensus, node, timeout.min(MAJORITY_TIMEOUT)).await?;
     // The proposer checks the attendance again, because concurrent removals could break the quorum.
@@ -129,7 +129,7 @@ pub(crate) async fn commit(
     if matches!(response, Response::Cluster(ClusterOutcome::Done)) {
         let released = tokio::time::timeout_at(until, wait_until_released(consensus, node)).await;
         // The next leader continues the removal and knows its outcome.
-        released.unwrap_or(Err(Forwarded::Lost))?;
+        released.unwrap_or(Err(ForwardError::Lost))?;
     }
     Ok(response)
 }
@@ -140,13 +140,13 @@ async fn wait_for_majority_without(
     consensus: &Consensus,
     node: NodeId,
     timeout: Duration,
-) -> Result<Attendance, Forwarded> {
+) -> Result<Attendance, ForwardError> {
     let (start, mut watched) = (Instant::now(), consensus.inner.raft.metrics());
     loop {
         let members: Vec<NodeId> = consensus.cluster().borrow().nodes.keys().copied().collect();
         let metrics = watched.borrow_watched().clone();
         if metrics.current_leader != Some(metrics.id) {
-            return Err(Forwarded::NotReady);
+            return Err(ForwardError::NotReady);
         }
         let has_answered = |id: &NodeId| {
             let at = metrics.heartbeat.as_ref().and_then(|all| all.get(&id.0)?.as_ref());
@@ -160,7 +160,7 @@ async fn wait_for_majority_without(
         // A timeout of only a few heartbeats is too short to conclude that a node is down.
         let is_too_short = timeout < consensus.inner.settings.election_min;
         if start.elapsed() >= timeout && (is_too_short || !consensus.status().quorum) {
-            return Err(Forwarded::NotReady);
+            return Err(ForwardError::NotReady);
         }
         if start.elapsed() >= timeout {
             let silent: Vec<String> = silent.iter().map(NodeId::to_string).collect();
@@ -174,13 +174,13 @@ async fn wait_for_majority_without(
         if let Ok(changed) =
             tokio::time::timeout_at(start + timeout, WatchReceiver::changed(&mut watched)).await
         {
-            changed.map_err(|_| Forwarded::NotReady)?;
+            changed.map_err(|_| ForwardError::NotReady)?;
         }
     }
 }
 
 /// Waits until a removed node has left the Raft group and the secrets that it knows are replaced.
-async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), Forwarded> {
+async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), ForwardError> {
     let mut watched = consensus.inner.raft.metrics();
     let mut cluster = consensus.cluster();
     loop {
@@ -191,12 +191,12 @@ async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), 
                 return Ok(());
             }
             if metrics.current_leader != Some(metrics.id) {
-                return Err(Forwarded::Lost);
+                return Err(ForwardError::Lost);
             }
         }
         tokio::select! {
-            changed = WatchReceiver::changed(&mut watched) => changed.map_err(|_| Forwarded::Lost)?,
-            changed = cluster.changed() => changed.map_err(|_| Forwarded::Lost)?,
+            changed = WatchReceiver::changed(&mut watched) => changed.map_err(|_| ForwardError::Lost)?,
+            changed = cluster.changed() => changed.map_err(|_| ForwardError::Lost)?,
         }
     }
 }

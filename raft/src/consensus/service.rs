@@ -133,7 +133,7 @@ impl RaftService for Service {
         message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
         let reply = self.consensus.inner.raft.append_entries(rpc).await.map_err(stopped)?;
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-            self.consensus.heard_from_leader();
+            self.consensus.record_leader_contact();
         }
         let outcome = match reply {
             AppendEntriesResponse::Success => Outcome::Success(true),

@@ -95,7 +95,7 @@ impl Consensus {
         }
     }
 
-    pub(crate) fn heard_from_leader(&self) {
+    pub(crate) fn record_leader_contact(&self) {
         let ms = u64::try_from(self.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX - 1);
         self.inner.leader_heard_ms.store(ms + 1, Ordering::Relaxed);
     }

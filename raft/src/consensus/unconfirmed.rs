@@ -7,8 +7,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error,
-    consensus::{Consensus, Edit, Role, forward::Forwarded, proposer::Conditions},
-    state::{history::Unconfirmed, waiting::Waiting},
+    consensus::{Consensus, Edit, Role, forward::ForwardError, proposer::Conditions},
+    state::{history::Unconfirmed, waiting::PendingConfirmation},
 };
 
 /// The author of a revert.
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks that an edit is allowed while a change awaits confirmation. Operators can still revoke
 /// keys, tokens and sessions. Any other edit could make the automatic revert invalid.
-pub(crate) fn check_edit(waiting: &Waiting, edit: &Edit) -> Result<(), Error> {
+pub(crate) fn check_edit(waiting: &PendingConfirmation, edit: &Edit) -> Result<(), Error> {
     let Unconfirmed { revision, author, .. } = &waiting.change;
     let is_revocation = |op: &Op| match op {
         Op::Delete { kind, .. } => matches!(kind, Kind::Key | Kind::Revocation | Kind::RotatingKey),
@@ -61,7 +61,7 @@ pub(crate) async fn revert_expired(consensus: Consensus, stop: CancellationToken
             },
             () = expiry => {}
         }
-        let Some(Waiting { change, .. }) = now else { continue };
+        let Some(PendingConfirmation { change, .. }) = now else { continue };
         let backoff = match consensus.status().role {
             Role::Leader => revert(&consensus, &change).await,
             Role::Voter | Role::Learner => RETRY_BACKOFF,
@@ -94,8 +94,8 @@ async fn revert(consensus: &Consensus, change: &Unconfirmed) -> Duration {
             tracing::warn!(%revision, message, "reverted a change");
             RETRY_BACKOFF
         }
-        Err(Forwarded::Failed(error)) => report(change, &error),
-        Err(Forwarded::NotReady | Forwarded::Lost) => RETRY_BACKOFF,
+        Err(ForwardError::Failed(error)) => report(change, &error),
+        Err(ForwardError::NotReady | ForwardError::Lost) => RETRY_BACKOFF,
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
     async fn only_revocations_are_possible_before_the_confirmation() {
         let change =
             Unconfirmed { revision: model::Revision(7), author: "ana".into(), at_ms: 0, within_ms: 60_000 };
-        let waiting = Waiting::from_now(change);
+        let waiting = PendingConfirmation::from_now(change);
         let name = || Name::new("a").unwrap();
         let put = |kind| Op::Put { kind, name: name(), doc: b"{}".as_slice().into() };
         let delete = |kind| Op::Delete { kind, name: name() };

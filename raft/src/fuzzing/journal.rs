@@ -121,7 +121,7 @@ impl Segments {
             journal.write(&[step.into()]).map_err(text)?;
             journal.barrier().map_err(text)?;
             if matches!(step, Step::Purged(_)) {
-                journal.forget_purged().map_err(text)?;
+                journal.remove_purged_segments().map_err(text)?;
             }
         }
         Ok(())

@@ -29,11 +29,11 @@ const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Member addresses learned outside the replicated state. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Addresses(Arc<Mutex<Known>>);
+pub(crate) struct Addresses(Arc<Mutex<AddressBook>>);
 
 #[derive(Debug, Default)]
-struct Known {
-    heard: BTreeMap<NodeId, Heard>,
+struct AddressBook {
+    heard: BTreeMap<NodeId, ReportedAddresses>,
     /// Suggested by an operator, who does not say which member has which address.
     suggested: Vec<String>,
     /// The addresses of other members in the replicated list. Members may have swapped addresses.
@@ -42,17 +42,17 @@ struct Known {
 
 /// The addresses that were reported for one member.
 #[derive(Debug, Default)]
-struct Heard {
+struct ReportedAddresses {
     /// The address that the member itself reported.
     own: Option<String>,
     /// The address that another member reported.
-    passed_on: Option<String>,
+    relayed: Option<String>,
     /// When the listed addresses of other members were last tried for this one.
     tried_all_at: Option<Instant>,
 }
 
 impl Addresses {
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, AddressBook> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -69,9 +69,9 @@ impl Addresses {
     }
 
     /// Stores the address that a member reports for another one.
-    pub(crate) fn set_passed_on(&self, node: NodeId, address: &str) {
+    pub(crate) fn set_relayed(&self, node: NodeId, address: &str) {
         if is_host_port(address) {
-            self.lock().heard.entry(node).or_default().passed_on = Some(address.to_owned());
+            self.lock().heard.entry(node).or_default().relayed = Some(address.to_owned());
         }
     }
 
@@ -94,7 +94,7 @@ impl Addresses {
     /// address in the replicated list.
     pub(crate) fn candidates(&self, node: NodeId, replicated: &str) -> Vec<String> {
         let mut known = self.lock();
-        let Known { heard, suggested, listed } = &mut *known;
+        let AddressBook { heard, suggested, listed } = &mut *known;
         let heard = heard.entry(node).or_default();
         let tries_all = heard.tried_all_at.is_none_or(|at| at.elapsed() >= TRY_ALL_INTERVAL);
         if tries_all {
@@ -102,7 +102,7 @@ impl Addresses {
         }
         let listed = listed.iter().filter(|_| tries_all);
         let mut addresses = vec![replicated.to_owned()];
-        for address in heard.own.iter().chain(&heard.passed_on).chain(&*suggested).chain(listed) {
+        for address in heard.own.iter().chain(&heard.relayed).chain(&*suggested).chain(listed) {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
@@ -155,7 +155,7 @@ mod tests {
     fn every_known_address_of_a_member_is_tried() {
         let addresses = Addresses::default();
         assert_eq!(addresses.candidates(NodeId(2), "a:1"), ["a:1"]);
-        addresses.set_passed_on(NodeId(2), "c:1");
+        addresses.set_relayed(NodeId(2), "c:1");
         addresses.set_own(NodeId(2), "b:1");
         assert_eq!(addresses.candidates(NodeId(2), "a:1"), ["a:1", "b:1", "c:1"]);
         assert_eq!(addresses.candidates(NodeId(2), "b:1"), ["b:1", "c:1"]);

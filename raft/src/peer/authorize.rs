@@ -31,7 +31,7 @@ const MEMBERS_PATH: &str = "/phalanx.raft.Raft/Members";
 const REMOVED: &str = "phalanx-removed";
 
 /// True if a member refused the call of this node because the cluster has removed it.
-pub(crate) fn says_removed(refusal: &Status) -> bool {
+pub(crate) fn is_removal_refusal(refusal: &Status) -> bool {
     refusal.code() == Code::PermissionDenied && refusal.metadata().contains_key(REMOVED)
 }
 

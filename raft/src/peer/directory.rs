@@ -25,12 +25,12 @@ use crate::{
 
 /// How long the applied state counts as current after a quorum has confirmed it. Members request a
 /// confirmation every second.
-const CURRENT_FOR: Duration = Duration::from_secs(15);
+const CONFIRMATION_TTL: Duration = Duration::from_secs(15);
 /// Maximum number of new members that the applied state does not contain yet. Nodes join one after
 /// the other, so there are few.
-const NEW_MAX: usize = 8;
+const ANNOUNCED_MAX: usize = 8;
 /// Maximum number of members that a node learns from others before it has any state.
-const FIRST_MAX: usize = 1_000;
+const INITIAL_MEMBERS_MAX: usize = 1_000;
 
 /// Public keys of nodes: the SHA-256 digest of each SubjectPublicKeyInfo (DER), 64 hexadecimal
 /// digits.
@@ -185,7 +185,7 @@ impl PeerReports {
     /// True if a quorum recently confirmed the applied state. It then overrides peer reports of
     /// removals.
     fn is_state_current(&self) -> bool {
-        self.confirmed_at.is_some_and(|at| at.elapsed() < CURRENT_FOR)
+        self.confirmed_at.is_some_and(|at| at.elapsed() < CONFIRMATION_TTL)
     }
 }
 
@@ -294,7 +294,7 @@ impl Directory {
         let new: BTreeMap<_, _> = unknown
             .filter_map(|(node, key)| Some((*node, announced_by_most(&trusted, *node, key)?)))
             .collect();
-        let new_max = if cluster.founding.is_some() { NEW_MAX } else { FIRST_MAX };
+        let new_max = if cluster.founding.is_some() { ANNOUNCED_MAX } else { INITIAL_MEMBERS_MAX };
         let new = new.into_iter().take(new_max).collect();
         let mut reports = self.reports();
         (reports.removed, reports.gone) = (removed, gone);
@@ -479,7 +479,7 @@ mod tests {
         directory.update(&[liar.clone(), honest], 0);
         assert_eq!(directory.status(&certificate(1 << 40, "invented")), PeerStatus::Unknown);
         directory.update(&[liar], 0);
-        assert_eq!(directory.reports().new.len(), NEW_MAX);
+        assert_eq!(directory.reports().new.len(), ANNOUNCED_MAX);
     }
 
     #[test]
@@ -516,7 +516,7 @@ mod tests {
         assert_eq!(is_excluded(), (true, true));
         directory.confirm_state();
         assert_eq!(is_excluded(), (false, false));
-        tokio::time::advance(CURRENT_FOR).await;
+        tokio::time::advance(CONFIRMATION_TTL).await;
         assert_eq!(is_excluded(), (true, true));
     }
 

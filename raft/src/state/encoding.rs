@@ -9,7 +9,7 @@ use prost::Message;
 use super::{
     APPLIED, CLUSTER, HISTORY, OBJECT, OUTCOME, PART, PART_BYTES, PURGE, State, USAGE,
     cluster::{cluster_parts, insert_cluster_part, secrets},
-    json, key, kind_of_byte, object_key, part_key, read_json,
+    json, key, kind_from_byte, object_key, part_key, read_json,
 };
 use crate::{
     error::BadRecord,
@@ -95,7 +95,7 @@ impl State {
         match space {
             OBJECT => {
                 let (kind, name) = rest.split_first().ok_or(journal::BadRecord::Short)?;
-                let (kind, name) = (kind_of_byte(*kind)?, read_name(name)?);
+                let (kind, name) = (kind_from_byte(*kind)?, read_name(name)?);
                 let object = record::decode(payload)?;
                 let doc = self.take_document(rest, &object)?;
                 self.config.insert(kind, name, stored_object(ObjectRecord { doc, ..object }));

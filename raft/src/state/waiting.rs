@@ -11,12 +11,12 @@ use crate::{runtime::now_ms, state::history::Unconfirmed};
 
 /// A change that must be confirmed, with its deadline on this node's clock.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingConfirmation {
     pub(crate) change: Unconfirmed,
     pub(crate) until: Instant,
 }
 
-impl Waiting {
+impl PendingConfirmation {
     /// Starts the deadline of a change that this node has just applied.
     pub(crate) fn from_now(change: Unconfirmed) -> Self {
         let until = Instant::now() + Duration::from_millis(change.within_ms);
@@ -47,11 +47,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_wrong_clock_never_makes_the_time_longer() {
         let hour_ms = 3_600_000;
-        let left_s = |at_ms| Waiting::after_restart(&change(at_ms)).left().as_secs_f64().round();
+        let left_s = |at_ms| PendingConfirmation::after_restart(&change(at_ms)).left().as_secs_f64().round();
         assert_eq!(left_s(now_ms() - 20_000), 40.0);
         assert_eq!((left_s(now_ms() + hour_ms), left_s(now_ms() - hour_ms)), (60.0, 0.0));
         // A running process does not use that clock.
-        let waiting = Waiting::from_now(change(now_ms() - hour_ms));
+        let waiting = PendingConfirmation::from_now(change(now_ms() - hour_ms));
         tokio::time::advance(Duration::from_secs(20)).await;
         assert_eq!(waiting.left(), Duration::from_secs(40));
     }

@@ -32,7 +32,7 @@ pub struct Backup {
 impl Backup {
     /// Writes a backup of `state` next to the snapshots. Blocks the thread.
     pub(crate) fn write(state: &State, snapshots: &Snapshots) -> Result<Self, Error> {
-        let snapshot = snapshots.write_aside(state)?;
+        let snapshot = snapshots.write_temporary(state)?;
         let failed = |error: io::Error| Error::io(snapshot.path(), &error);
         let file = snapshot.open().map_err(failed)?;
         let bytes = file.length().map_err(failed)?;

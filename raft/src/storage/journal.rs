@@ -135,7 +135,7 @@ impl Journal {
     }
 
     /// Removes segments that contain only purged entries. The purge itself must be durable already.
-    pub(crate) fn forget_purged(&self) -> Result<(), Error> {
+    pub(crate) fn remove_purged_segments(&self) -> Result<(), Error> {
         let mut inner = self.lock();
         let Inner { index, chain } = &mut *inner;
         Ok(chain.remove_oldest(|segment| index.is_purged(segment))?)

@@ -24,7 +24,7 @@ use crate::{
     },
     storage::{
         journal::{Journal, Record},
-        sync::{Raise, Syncer},
+        sync::{MarkUpdate, Syncer},
     },
 };
 
@@ -169,7 +169,7 @@ impl RaftLogStorage<Types> for Log {
         };
         let records: Vec<Record> = entries.into_iter().map(seal).collect();
         self.journal.write(&records)?;
-        let raise = last.map_or(Raise::Nothing, Raise::Last);
+        let raise = last.map_or(MarkUpdate::Nothing, MarkUpdate::Last);
         self.syncer.submit(raise, move |result| callback.io_completed(result.map_err(Into::into)));
         Ok(())
     }
@@ -178,19 +178,19 @@ impl RaftLogStorage<Types> for Log {
         let last = last.as_ref().map(LogIdRecord::from);
         // The mark is lowered before the log is truncated. Otherwise a crash in between would look
         // like a loss of entries.
-        self.syncer.wait(Raise::Lower(last.clone())).await?;
+        self.syncer.wait(MarkUpdate::Lower(last.clone())).await?;
         self.journal.write(&[Record::Truncated(last)])?;
-        Ok(self.syncer.wait(Raise::Nothing).await?)
+        Ok(self.syncer.wait(MarkUpdate::Nothing).await?)
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto = LogIdRecord::from(&upto);
         let raise = match self.journal.last() {
-            Some(last) if last.index > upto.index => Raise::Nothing,
-            _ => Raise::Last(upto.clone()),
+            Some(last) if last.index > upto.index => MarkUpdate::Nothing,
+            _ => MarkUpdate::Last(upto.clone()),
         };
         self.journal.write(&[Record::Purged(upto)])?;
         self.syncer.wait(raise).await?;
-        Ok(self.journal.forget_purged()?)
+        Ok(self.journal.remove_purged_segments()?)
     }
 }

@@ -38,19 +38,19 @@ use crate::{
 pub const EPOCH_STRIDE: u64 = 1_000_000_000;
 
 /// The state of an old cluster, read from a backup or a data directory.
-pub struct Remains {
+pub struct RestoreSource {
     state: State,
     /// The first log index of the new epoch, which is also the id of its first node.
     index: u64,
     term: u64,
 }
 
-impl Remains {
+impl RestoreSource {
     /// Reads and verifies the backup `input`. `file` is for error messages.
     ///
     /// # Errors
     /// [`Error::Storage`] if the backup can't be read, is damaged, or is not a backup.
-    pub fn of_backup(file: &Path, input: impl Read) -> Result<Self, Error> {
+    pub fn from_backup(file: &Path, input: impl Read) -> Result<Self, Error> {
         Self::new(file, snapshot::read_backup(file, input)?)
     }
 
@@ -61,7 +61,7 @@ impl Remains {
     ///
     /// # Errors
     /// [`Error::Storage`] if a file is damaged, [`Error::Io`] if a file can't be read.
-    pub fn of_member(dir: &Path) -> Result<Self, Error> {
+    pub fn from_data_dir(dir: &Path) -> Result<Self, Error> {
         Self::new(dir, Storage::salvage(dir)?)
     }
 

@@ -172,11 +172,11 @@ impl Snapshots {
 
     /// Writes `state` durably as the newest snapshot of this node.
     pub(crate) fn write(&self, state: &State) -> Result<SnapshotFile, Error> {
-        self.adopt(self.write_aside(state)?)
+        self.adopt(self.write_temporary(state)?)
     }
 
     /// Writes `state` to a temporary file.
-    pub(crate) fn write_aside(&self, state: &State) -> Result<SnapshotFile, Error> {
+    pub(crate) fn write_temporary(&self, state: &State) -> Result<SnapshotFile, Error> {
         let file = self.temporary();
         file.create()
             .and_then(|out| write_frames(out, state))

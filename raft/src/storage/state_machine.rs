@@ -23,12 +23,12 @@ use crate::{
         key,
         record::Step,
         types::{CommittedLeaderId, LogId, PeerNode, Response, SnapshotMeta, StoredMembership, Types},
-        waiting::Waiting,
+        waiting::PendingConfirmation,
     },
     storage::{
         snapshot::{SnapshotFile, Snapshots},
         store::Store,
-        sync::{Raise, SyncCounts, Syncer},
+        sync::{MarkUpdate, SyncCounts, Syncer},
     },
 };
 
@@ -52,7 +52,7 @@ pub(crate) struct StateMachine {
     usage: watch::Sender<Usage>,
     purges: watch::Sender<Purges>,
     applied: watch::Sender<Option<u64>>,
-    waiting: watch::Sender<Option<Waiting>>,
+    waiting: watch::Sender<Option<PendingConfirmation>>,
 }
 
 type RaftSnapshot = Snapshot<CommittedLeaderId, u64, PeerNode, SnapshotFile>;
@@ -73,7 +73,7 @@ impl StateMachine {
             usage: watch::Sender::new(state.usage.clone()),
             purges: watch::Sender::new(state.purges.clone()),
             applied: watch::Sender::new(state.applied.as_ref().map(|id| id.index)),
-            waiting: watch::Sender::new(state.history.unconfirmed().map(Waiting::after_restart)),
+            waiting: watch::Sender::new(state.history.unconfirmed().map(PendingConfirmation::after_restart)),
             state: Arc::new(Mutex::new(state)),
         }
     }
@@ -105,16 +105,16 @@ impl StateMachine {
     }
 
     /// The change that awaits confirmation, with its deadline.
-    pub(crate) fn waiting(&self) -> watch::Receiver<Option<Waiting>> {
+    pub(crate) fn waiting(&self) -> watch::Receiver<Option<PendingConfirmation>> {
         self.waiting.subscribe()
     }
 
     /// Returns this change with its deadline.
-    pub(crate) fn waiting_for(&self, change: &Unconfirmed) -> Waiting {
+    pub(crate) fn waiting_for(&self, change: &Unconfirmed) -> PendingConfirmation {
         let waiting = self.waiting.borrow().clone();
         waiting
             .filter(|waiting| waiting.change == *change)
-            .unwrap_or_else(|| Waiting::from_now(change.clone()))
+            .unwrap_or_else(|| PendingConfirmation::from_now(change.clone()))
     }
 
     /// Returns the outcome that is stored under this idempotency key, or an error if the key was
@@ -136,7 +136,7 @@ impl StateMachine {
     async fn publish(&self, state: State) -> Result<(), Error> {
         // Clients must not see a revision that could be lost in a power failure.
         let applied = state.applied.as_ref().map(|id| id.index);
-        self.syncer.wait(Raise::Applied(applied)).await?;
+        self.syncer.wait(MarkUpdate::Applied(applied)).await?;
         let (config, cluster) = (Arc::new(state.config.clone()), state.cluster.clone());
         let (usage, purges) = (state.usage.clone(), state.purges.clone());
         let unconfirmed = state.history.unconfirmed().cloned();
@@ -144,7 +144,7 @@ impl StateMachine {
         self.waiting.send_if_modified(|old| {
             let differs = old.as_ref().map(|old| &old.change) != unconfirmed.as_ref();
             if differs {
-                *old = unconfirmed.map(Waiting::from_now);
+                *old = unconfirmed.map(PendingConfirmation::from_now);
             }
             differs
         });

@@ -31,7 +31,7 @@ const RESERVED_TERMS: u64 = 16;
 
 /// How to update the high-water mark after a durable write.
 #[derive(Debug, Clone)]
-pub(crate) enum Raise {
+pub(crate) enum MarkUpdate {
     /// The vote changed to this one.
     Vote(VoteRecord),
     /// The log now ends with this entry.
@@ -68,7 +68,7 @@ struct Shared {
 /// A handle to the [`Worker`], which ends when the last handle is dropped and its queue is empty.
 #[derive(Clone)]
 pub(crate) struct Syncer {
-    jobs: mpsc::UnboundedSender<(Raise, Done)>,
+    jobs: mpsc::UnboundedSender<(MarkUpdate, Done)>,
     shared: Arc<Shared>,
 }
 
@@ -94,22 +94,22 @@ impl Syncer {
     pub(crate) async fn vote(&self, vote: VoteRecord) -> Result<(), Error> {
         if vote.term <= self.shared.vote_reserved_to.load(Ordering::SeqCst) {
             // If this sync fails, all later ones do, and the node stops.
-            self.submit(Raise::Vote(vote), drop);
+            self.submit(MarkUpdate::Vote(vote), drop);
             return Ok(());
         }
-        self.wait(Raise::Vote(vote)).await
+        self.wait(MarkUpdate::Vote(vote)).await
     }
 
     /// Calls `done` on the worker's thread once everything that was written before this call is
     /// durable.
-    pub(crate) fn submit(&self, raise: Raise, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
+    pub(crate) fn submit(&self, raise: MarkUpdate, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
         if let Err(mpsc::error::SendError((_, done))) = self.jobs.send((raise, Box::new(done))) {
             done(Err(Error::Fatal("the storage thread has ended".into())));
         }
     }
 
     /// Waits until everything written before is durable.
-    pub(crate) async fn wait(&self, raise: Raise) -> Result<(), Error> {
+    pub(crate) async fn wait(&self, raise: MarkUpdate) -> Result<(), Error> {
         let (sender, result) = tokio::sync::oneshot::channel();
         self.submit(raise, move |result| drop(sender.send(result)));
         result.await.unwrap_or_else(|_| Err(Error::Fatal("the storage thread has ended".into())))
@@ -121,7 +121,7 @@ pub(crate) struct Worker {
     shared: Arc<Shared>,
     journal: Arc<Journal>,
     high_water: HighWater,
-    queue: mpsc::UnboundedReceiver<(Raise, Done)>,
+    queue: mpsc::UnboundedReceiver<(MarkUpdate, Done)>,
     /// The first sync error. After it, the disk's state is unknown, so no more writes are
     /// acknowledged.
     failed: Option<Error>,
@@ -161,7 +161,7 @@ impl Worker {
     }
 
     /// Runs one sync for this job and all queued jobs. The sync began at `started`.
-    fn sync(&mut self, first: (Raise, Done), started: Instant) {
+    fn sync(&mut self, first: (MarkUpdate, Done), started: Instant) {
         let mut mark = self.high_water.mark().clone();
         let mut done = Vec::new();
         let mut next = Some(first);
@@ -202,13 +202,13 @@ impl Worker {
     }
 }
 
-fn raise_mark(mark: &mut Mark, raise: Raise) {
+fn raise_mark(mark: &mut Mark, raise: MarkUpdate) {
     match raise {
-        Raise::Vote(vote) => mark.vote = Some(vote),
-        Raise::Last(last) => mark.last = Some(last),
-        Raise::Lower(last) => mark.last = last,
-        Raise::Applied(applied) => mark.applied = applied,
-        Raise::Nothing => {}
+        MarkUpdate::Vote(vote) => mark.vote = Some(vote),
+        MarkUpdate::Last(last) => mark.last = Some(last),
+        MarkUpdate::Lower(last) => mark.last = last,
+        MarkUpdate::Applied(applied) => mark.applied = applied,
+        MarkUpdate::Nothing => {}
     }
 }
 
@@ -311,12 +311,12 @@ mod tests {
         let (journal, syncer) = start(&disk, dir.path());
         let purged = |index| journal.write(&[Record::Purged(last(index))]);
         purged(1).unwrap();
-        syncer.wait(Raise::Last(last(1))).await.unwrap();
+        syncer.wait(MarkUpdate::Last(last(1))).await.unwrap();
         disk.failing.store(true, Ordering::SeqCst);
         purged(2).unwrap();
-        assert!(syncer.wait(Raise::Last(last(2))).await.is_err());
+        assert!(syncer.wait(MarkUpdate::Last(last(2))).await.is_err());
         // The disk works again, but any earlier write may be lost.
-        assert!(syncer.wait(Raise::Last(last(3))).await.is_err());
+        assert!(syncer.wait(MarkUpdate::Last(last(3))).await.is_err());
         assert!(purged(3).is_err());
         let high_water = HighWater::open(&SystemFiles, &dir.path().join("high-water"), false).unwrap();
         assert_eq!(high_water.mark().last, Some(last(1)));
@@ -329,7 +329,7 @@ mod tests {
         let (sender, mut result) = tokio::sync::mpsc::unbounded_channel();
         for index in 1..=100 {
             let sender = sender.clone();
-            syncer.submit(Raise::Last(last(index)), move |_| sender.send(index).unwrap());
+            syncer.submit(MarkUpdate::Last(last(index)), move |_| sender.send(index).unwrap());
         }
         for index in 1..=100 {
             assert_eq!(result.recv().await, Some(index));

@@ -285,7 +285,7 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
         files.map(|file| (fs::read(&file).unwrap(), file)).collect()
     };
     let before = contents();
-    let remains = crate::Remains::of_member(dir.path()).unwrap();
+    let remains = crate::RestoreSource::from_data_dir(dir.path()).unwrap();
     assert!(contents() == before);
     assert_eq!((remains.revision(), remains.objects()), (Revision(3), 3));
     let (id, node) = (remains.node_id(), remains.cluster().nodes[&NodeId(1)].clone());

@@ -33,7 +33,7 @@ static CONCURRENT_BACKUPS: Semaphore = Semaphore::const_new(2);
 async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let Ok(slot) = CONCURRENT_BACKUPS.try_acquire() else {
         let reason = "this node is already sending two backups. Try again later, or at another node";
-        return Err(Refusal::of_code(model::Code::Exhausted, reason));
+        return Err(Refusal::from_code(model::Code::Exhausted, reason));
     };
     let backup = {
         let member = &*node.member().await?;

@@ -46,7 +46,7 @@ pub(super) async fn propose(member: &Member, call: &Context, change: ClusterChan
 fn outcome_to_result(outcome: ClusterOutcome) -> Result<(), Refusal> {
     match outcome {
         ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
-        ClusterOutcome::Refused { code, reason } => Err(Refusal::of_code(code, reason)),
+        ClusterOutcome::Refused { code, reason } => Err(Refusal::from_code(code, reason)),
     }
 }
 

@@ -123,7 +123,7 @@ fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<Strin
     };
     let accepted = call.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
     let gzip = file.gzip.as_ref().filter(|_| accepted.is_some_and(accepts_gzip));
-    let mut reply = Reply::raw(reply::whole(gzip.unwrap_or(&file.plain).clone()));
+    let mut reply = Reply::raw(reply::full_body(gzip.unwrap_or(&file.plain).clone()));
     let headers = [
         (header::CONTENT_TYPE, kind),
         (header::CACHE_CONTROL, cache_control),

@@ -24,13 +24,13 @@ use crate::{
 endpoints!(list, get, diff, revert, rollback, confirm);
 
 /// The default number of changes in a response.
-const PAGE: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 /// Maximum number of retries of a revert or rollback after a concurrent config change.
 const RETRIES: usize = 4;
 /// The maximum number of revisions in the error message for a conflict.
-const NAMED_MAX: usize = 5;
+const LISTED_REVISIONS_MAX: usize = 5;
 /// How long a conflict response waits for this node to apply the conflicting changes.
-const KNOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const CONFLICT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns this node's config and history. With `consistency=linearizable`, they include every
 /// change committed before this call.
@@ -51,7 +51,7 @@ impl<'a> Filter<'a> {
     pub(super) fn new(parameters: &'a EventFilter, limit_max: usize) -> Result<Self, Refusal> {
         let since_ms =
             parameters.since.map_or(0, |since| clock::unix_ms().saturating_sub(clock::millis(since)));
-        let limit = parameters.limit.unwrap_or(PAGE);
+        let limit = parameters.limit.unwrap_or(DEFAULT_PAGE_SIZE);
         if limit > limit_max {
             return Err(Refusal::invalid(format!("limit must be an integer from 1 to {limit_max}")));
         }
@@ -180,7 +180,7 @@ impl Undo {
                          Revoke them first, or use `gwctl revert`"
                     ),
                 };
-                return Err(Refusal::of_code(Code::Invalid, detail));
+                return Err(Refusal::from_code(Code::Invalid, detail));
             }
         }
         Ok(())
@@ -243,7 +243,7 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
     let member = &*node.member().await?;
     let waiting = member.consensus.unconfirmed().map(|(change, _)| change.revision);
     let revision = call.body.revision.or(waiting).ok_or_else(|| {
-        Refusal::of_code(
+        Refusal::from_code(
             Code::Conflict,
             "no change waits for a confirmation. If one did, it is confirmed or reverted: gwctl history",
         )
@@ -257,8 +257,10 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
 pub(super) async fn describe_since(member: &Member, base: Revision, current: Revision) -> String {
     let mut config = member.consensus.config();
     // Another node may be ahead of this one.
-    let _ = tokio::time::timeout(KNOWN_TIMEOUT, config.wait_for(|config| config.revision >= current)).await;
-    let changes = member.consensus.past().events_after(base, NAMED_MAX);
+    let _ =
+        tokio::time::timeout(CONFLICT_CATCH_UP_TIMEOUT, config.wait_for(|config| config.revision >= current))
+            .await;
+    let changes = member.consensus.past().events_after(base, LISTED_REVISIONS_MAX);
     let named: Vec<String> = changes.iter().map(|event| describe(event)).collect();
     match named.is_empty() {
         true => String::new(),

@@ -149,7 +149,7 @@ fn imported(
     let digests: BTreeSet<[u8; 32]> = peppers.map(|pepper| tokens::key_digest(pepper, credential)).collect();
     match config.keys.iter().find(|key| digests.contains(&key.digest)) {
         Some(key) if key.consumer == *consumer => Ok(Some(key.name())),
-        Some(key) => Err(Refusal::of_code(
+        Some(key) => Err(Refusal::from_code(
             model::Code::Conflict,
             format!("this key already exists: {}, of the consumer {}", key.id(), key.consumer),
         )),

@@ -12,7 +12,7 @@ use model::{
 use super::content;
 use crate::{
     admin::server::{Answer, Call, reply},
-    cluster::counters::Used,
+    cluster::counters::NamedKeyUsage,
     node::Node,
 };
 
@@ -27,9 +27,9 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let view = &node.member().await?.limits;
     let (used, keys) = view.most_used(top, policy);
     let (nodes, cut_off) = view.reached();
-    let mut items: Vec<_> = used.into_iter().map(shown).collect();
+    let mut items: Vec<_> = used.into_iter().map(to_limit_item).collect();
     let in_flight = view.in_flight(top, policy);
-    let mut in_flight: Vec<_> = in_flight.into_iter().map(shown_in_flight).collect();
+    let mut in_flight: Vec<_> = in_flight.into_iter().map(to_concurrency_item).collect();
     if !call.caller.role.may_see_values() {
         items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
         in_flight.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
@@ -37,7 +37,7 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     reply::json(&LimitReport { node_id: view.me(), nodes, cut_off, keys, items, in_flight })
 }
 
-fn shown_in_flight((usage, name): (GaugeUsage, Option<KeyName>)) -> ConcurrencyReportItem {
+fn to_concurrency_item((usage, name): (GaugeUsage, Option<KeyName>)) -> ConcurrencyReportItem {
     let (policy, by) = name.map_or((None, String::new()), |name| (Some(name.policy), name.by));
     ConcurrencyReportItem {
         key: format!("{:016x}", usage.key),
@@ -51,8 +51,8 @@ fn shown_in_flight((usage, name): (GaugeUsage, Option<KeyName>)) -> ConcurrencyR
     }
 }
 
-fn shown(used: Used) -> LimitReportItem {
-    let Used { usage, name, by_node } = used;
+fn to_limit_item(used: NamedKeyUsage) -> LimitReportItem {
+    let NamedKeyUsage { usage, name, by_node } = used;
     let (policy, limit, by) =
         name.map_or((None, None, String::new()), |name| (Some(name.policy), name.limit, name.by));
     LimitReportItem {

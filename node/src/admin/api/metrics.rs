@@ -117,5 +117,5 @@ async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         text.push_str(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n"));
     }
-    Ok(Reply::raw(reply::whole(text)))
+    Ok(Reply::raw(reply::full_body(text)))
 }

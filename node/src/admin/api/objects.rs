@@ -27,7 +27,7 @@ use crate::{
 endpoints!(list, get, put, delete, apply, export, explain_tcp);
 
 /// Default number of objects in a page.
-const PAGE: usize = 1_000;
+const DEFAULT_PAGE_SIZE: usize = 1_000;
 /// Maximum number of retries of an apply after a concurrent config change.
 const APPLY_RETRIES: usize = 4;
 /// Time limit for a linearizable read.
@@ -91,14 +91,14 @@ async fn config_to_plan(
 
 async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let ListObjects { kind, limit, traffic: last, last_use, ref after, ref q, ref sort } = call.parameters;
-    let (limit, after) = (limit.unwrap_or(PAGE), after.as_deref().unwrap_or_default());
+    let (limit, after) = (limit.unwrap_or(DEFAULT_PAGE_SIZE), after.as_deref().unwrap_or_default());
     let config = config(&node, &call).await?;
     let search = Search::read(kind, q.as_deref().unwrap_or_default(), sort.as_deref(), last.is_some())?;
     if search.is_sorted() && !after.is_empty() {
         return Err(Refusal::invalid("a sorted list has only one page: leave out after, and raise limit"));
     }
     let (mut used, mut silent) = match last {
-        Some(last) => traffic::of_objects(&node, kind, last.as_secs()).await?,
+        Some(last) => traffic::traffic_by_object(&node, kind, last.as_secs()).await?,
         None => Default::default(),
     };
     let _memory = memory::for_list().await?;
@@ -203,7 +203,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     let Call { context: call, body: request, .. } = call;
     let text = request.document;
     let read = panics::spawn_blocking(move || Document::read_leniently(&text)).await;
-    let (document, found) = read.map_err(|error| Refusal::of_code(Code::Internal, error.to_string()))?;
+    let (document, found) = read.map_err(|error| Refusal::from_code(Code::Internal, error.to_string()))?;
     if !found.is_empty() {
         let config = config(&node, &call).await?;
         let all = tokio::task::block_in_place(|| violations::all(&node.catalog, &config, &document, found));
@@ -273,7 +273,7 @@ async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
         return reply::tagged(&document, config.revision, config.revision);
     }
     let text = yaml::to_string(&document).map_err(|error| Refusal::invalid(error.to_string()))?;
-    let reply = Reply::raw(reply::whole(text)).with_revisions(config.revision, config.revision);
+    let reply = Reply::raw(reply::full_body(text)).with_revisions(config.revision, config.revision);
     Ok(reply.with_header(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/yaml")))
 }
 

@@ -38,7 +38,7 @@ pub(super) fn adapt(admin::Endpoint { signature, start }: admin::Endpoint) -> En
                 start(node.clone(), Box::new(Caller { node: node.clone(), context }), parameters, body)?;
             Ok(Box::pin(async move {
                 drop(node.member().await?);
-                Ok(Reply::raw(reply::whole(response.await?)))
+                Ok(Reply::raw(reply::full_body(response.await?)))
             }))
         }),
     )
@@ -74,9 +74,9 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
     tracing::info!(target: "audit", author, token_id = call.caller.token_id, count, outcome = ?purged, "purged");
     let number = match purged? {
         ClusterOutcome::Purged(number) => number,
-        ClusterOutcome::Refused { code, reason } => return Err(Refusal::of_code(code, reason)),
+        ClusterOutcome::Refused { code, reason } => return Err(Refusal::from_code(code, reason)),
         ClusterOutcome::Done | ClusterOutcome::Admitted(_) => {
-            return Err(Refusal::of_code(Code::Internal, "the purge has no number"));
+            return Err(Refusal::from_code(Code::Internal, "the purge has no number"));
         }
     };
     let lagging = write::wait_for(node, member, &options, Goal::Purged(number)).await;

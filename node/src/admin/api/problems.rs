@@ -11,7 +11,7 @@ use model::{
 use crate::{
     admin::server::{Answer, Call, reply},
     cluster::questions::Answers,
-    doctor::{self, Examine, Examined},
+    doctor::{self, CheckReport, Examine},
     node::Node,
 };
 
@@ -33,7 +33,7 @@ async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
 }
 
 /// Merges identical problems from several nodes. Problems without a subject are node-specific.
-fn merge(answers: &BTreeMap<NodeId, Examined>) -> Vec<FoundProblem> {
+fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
     let mut merged: Vec<FoundProblem> = Vec::new();
     for problem in answers.values().flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX)) {
         let is_same = |known: &&mut FoundProblem| {
@@ -65,7 +65,7 @@ mod tests {
             since_ms,
             nodes: vec![NodeId(node)],
         };
-        let examined = |problem| Examined { problems: vec![problem], settings: BTreeMap::new() };
+        let examined = |problem| CheckReport { problems: vec![problem], settings: BTreeMap::new() };
         let answers = BTreeMap::from([
             (NodeId(1), examined(problem(1, 9, "1 of 3"))),
             (NodeId(2), examined(problem(2, 7, "1 of 3"))),

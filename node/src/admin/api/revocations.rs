@@ -87,7 +87,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
         let text = format!(
             "{name} has a new key already, which is used within a day; --now rotates all keys at once"
         );
-        return Err(Refusal::of_code(Code::Conflict, text));
+        return Err(Refusal::from_code(Code::Conflict, text));
     }
     let rotated =
         panics::spawn_blocking(move || rotation::rotate(&catalog, &config, |one| *one == name, request.now));

@@ -8,9 +8,9 @@ use model::{Config, Kind, Name, api::TrafficRow, route::PathMatch};
 use crate::admin::server::Refusal;
 
 /// The maximum number of terms in a filter.
-const WORDS_MAX: usize = 16;
+const TERMS_MAX: usize = 16;
 /// The numeric fields. All but the first require the `traffic` parameter.
-const NUMBERS: [&str; 7] = ["changed", "requests", "4xx", "errors", "p99", "average", "last_use"];
+const NUMERIC_FIELDS: [&str; 7] = ["changed", "requests", "4xx", "errors", "p99", "average", "last_use"];
 
 /// The traffic of routes or consumers, by their names.
 pub(super) type Traffic = HashMap<String, TrafficRow>;
@@ -94,13 +94,13 @@ impl<'q> Search<'q> {
         sort: Option<&'q str>,
         has_traffic: bool,
     ) -> Result<Self, Refusal> {
-        let check_traffic = |field: &str| match has_traffic || !NUMBERS[1..].contains(&field) {
+        let check_traffic = |field: &str| match has_traffic || !NUMERIC_FIELDS[1..].contains(&field) {
             true => Ok(()),
             false => Err(Refusal::invalid(format!("{field} needs the parameter traffic, as traffic=1h"))),
         };
         let conditions: Vec<_> = filter.split_whitespace().map(|word| condition(kind, word)).collect();
-        if conditions.len() > WORDS_MAX {
-            return Err(Refusal::invalid(format!("q may have at most {WORDS_MAX} words")));
+        if conditions.len() > TERMS_MAX {
+            return Err(Refusal::invalid(format!("q may have at most {TERMS_MAX} words")));
         }
         for condition in &conditions {
             if let Condition::Compares(field, ..) = condition {
@@ -109,7 +109,7 @@ impl<'q> Search<'q> {
         }
         let order = sort.map(|sort| sort.strip_prefix('-').map_or((sort, false), |field| (field, true)));
         if let Some((field, _)) = order {
-            let fields = [text_fields(kind), &NUMBERS[..]].concat();
+            let fields = [text_fields(kind), &NUMERIC_FIELDS[..]].concat();
             if !fields.contains(&field) {
                 return Err(Refusal::invalid(format!("sort is {field:?}: say one of {}", fields.join(", "))));
             }
@@ -144,7 +144,7 @@ impl<'q> Search<'q> {
         let names = config.names(self.kind);
         let number = |name: &Name, field: &str| match field {
             "changed" => config.get(self.kind, name).map_or(0.0, |stored| stored.changed.0 as f64),
-            _ => traffic.get(name.as_str()).and_then(|row| traffic_number(row, field)).unwrap_or_default(),
+            _ => traffic.get(name.as_str()).and_then(|row| traffic_statistic(row, field)).unwrap_or_default(),
         };
         let mut found = Vec::new();
         for name in &names {
@@ -181,7 +181,7 @@ fn condition(kind: Kind, word: &str) -> Condition<'_> {
     let text = Condition::Contains(None, word);
     let Some(at) = word.find([':', '=', '<', '>']) else { return text };
     let (field, value) = (&word[..at], &word[at + 1..]);
-    let (has_text, has_number) = (text_fields(kind).contains(&field), NUMBERS.contains(&field));
+    let (has_text, has_number) = (text_fields(kind).contains(&field), NUMERIC_FIELDS.contains(&field));
     match (word.as_bytes()[at], value.parse::<f64>()) {
         (b':', _) if has_text => Condition::Contains(Some(field), value),
         (b'=', _) if has_text => Condition::Equals(field, value),
@@ -198,7 +198,7 @@ fn contains(text: &str, part: &str) -> bool {
 }
 
 /// Returns a traffic statistic of an object. Rates are in percent, and durations in milliseconds.
-fn traffic_number(row: &TrafficRow, field: &str) -> Option<f64> {
+fn traffic_statistic(row: &TrafficRow, field: &str) -> Option<f64> {
     let percent = |part: u64| 100.0 * part as f64 / row.requests.max(1) as f64;
     match field {
         "requests" => Some(row.requests as f64),

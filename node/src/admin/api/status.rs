@@ -51,7 +51,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             Some(_) => Some(Duration::ZERO),
             None => peer.and_then(|peer| peer.last_contact).map(|at| at.elapsed()),
         };
-        let reach = Reach::new(*id, silence, &status, followers);
+        let reach = Reachability::new(*id, silence, &status, followers);
         // If the leader did not answer, fall back to gossip for reachability.
         if reach.replicates.unwrap_or(reach.gossips) {
             reached.insert(*id);
@@ -105,14 +105,14 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
 
 /// The ways in which a member can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Reach {
+struct Reachability {
     /// True if the leader replicates to the member. `None` if unknown.
     replicates: Option<bool>,
     /// True if its gossip arrives at this node.
     gossips: bool,
 }
 
-impl Reach {
+impl Reachability {
     fn new(id: NodeId, silence: Option<Duration>, status: &Status, followers: Option<&Followers>) -> Self {
         let is_recent = |silence: Duration| silence <= SILENCE_MAX;
         let answers = |followers: &Followers| followers.get(&id).copied().flatten().is_some_and(is_recent);
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn a_member_is_healthy_only_if_both_ways_work() {
-        let health = |replicates, gossips| Reach { replicates, gossips }.verdict("a:1").0;
+        let health = |replicates, gossips| Reachability { replicates, gossips }.verdict("a:1").0;
         assert_eq!(health(Some(true), true), "healthy");
         assert_eq!(health(Some(false), true), "unreachable");
         assert_eq!(health(Some(true), false), "unreachable");

@@ -35,7 +35,7 @@ const DURATION: Duration = Duration::from_secs(60);
 /// The interval for polling the nodes.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Time limit for the client to read the final lines.
-const LAST_TIMEOUT: Duration = Duration::from_secs(5);
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest condition, in bytes.
 const WHEN_BYTES_MAX: usize = 2 << 10;
 
@@ -54,7 +54,7 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
     let id = hex::encode(&tokens::random::<16>());
     {
         let member = &*node.member().await?;
-        open_here(&node, &id, &filter).await?;
+        open_locally(&node, &id, &filter).await?;
         if filter.shows_content() {
             let what = describe(&filter, duration);
             tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, what, "tap");
@@ -85,13 +85,13 @@ fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
 }
 
 /// Opens the tap on this node, which also validates the condition.
-async fn open_here(node: &Node, id: &str, filter: &TapFilter) -> Result<(), Refusal> {
+async fn open_locally(node: &Node, id: &str, filter: &TapFilter) -> Result<(), Refusal> {
     let opening =
         node.with_gateway(|gateway| gateway.open_tap(id, filter)).map_err(|_| Refusal::draining())?;
     opening.await.map_err(|error| match error {
         TapError::Stopping => Refusal::draining(),
         TapError::Invalid(_) => Refusal::invalid(error.to_string()),
-        TapError::TooMany => Refusal::of_code(Code::Exhausted, error.to_string()),
+        TapError::TooMany => Refusal::from_code(Code::Exhausted, error.to_string()),
     })
 }
 
@@ -136,7 +136,7 @@ impl Tap {
                     None => {}
                 }
             }
-            let room = tokio::time::timeout(LAST_TIMEOUT, parts.reserve()).await.ok()?.ok()?;
+            let room = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, parts.reserve()).await.ok()?.ok()?;
             let mut last = self.ask(true).await?;
             for batch in last.answers.values_mut().flatten() {
                 batch.skipped = batch.skipped.saturating_add(batch.waiting);

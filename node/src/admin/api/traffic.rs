@@ -36,9 +36,9 @@ use crate::{
 endpoints!(report, compare, series, unused);
 
 /// The default report period.
-const LAST_S: u64 = 5 * MINUTE_S;
+const DEFAULT_PERIOD_S: u64 = 5 * MINUTE_S;
 /// A comparison needs this much time before and after the revision.
-const COMPARED_S: u64 = 10 * MINUTE_S;
+const COMPARISON_WINDOW_S: u64 = 10 * MINUTE_S;
 /// The maximum number of degraded routes in a report.
 const WORSE_MAX: usize = 50;
 /// A node that installs a revision this long after its commit was offline or is new.
@@ -52,7 +52,8 @@ fn seconds(last: Option<Duration>, default_s: u64) -> u64 {
 /// Returns the start and the end of a period, in seconds since the Unix epoch.
 fn times(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, Refusal> {
     let to_s = period.to_s.unwrap_or(now_s + 1);
-    let from_s = period.from_s.unwrap_or_else(|| to_s.saturating_sub(seconds(period.since, LAST_S)));
+    let from_s =
+        period.from_s.unwrap_or_else(|| to_s.saturating_sub(seconds(period.since, DEFAULT_PERIOD_S)));
     if from_s >= to_s {
         return Err(Refusal::invalid("the time ends before it begins"));
     }
@@ -173,18 +174,18 @@ async fn worse_routes(
     let suspects = traces.split_off(certain.min(WORSE_MAX));
     traces.extend(suspects.into_iter().filter_map(Trace::confirm));
     let past = member.consensus.past();
-    installs.retain(|revision, at_s| is_change(&past, *revision, *at_s));
+    installs.retain(|revision, at_s| is_timely_install(&past, *revision, *at_s));
     traces.iter().map(|trace| worse_route(&node.catalog, trace, &installs, &past)).collect()
 }
 
 /// Returns the commit time of a revision, if it is still in the history.
-fn made_at_s(past: &Past, revision: u64) -> Option<u64> {
+fn committed_at_s(past: &Past, revision: u64) -> Option<u64> {
     past.history.event_of(Revision(revision)).map(|event| event.at_ms / 1_000)
 }
 
 /// False if this installation was only a node catching up with an old revision.
-fn is_change(past: &Past, revision: u64, installed_s: u64) -> bool {
-    made_at_s(past, revision).is_none_or(|made_s| installed_s <= made_s + INSTALL_DELAY_MAX_S)
+fn is_timely_install(past: &Past, revision: u64, installed_s: u64) -> bool {
+    committed_at_s(past, revision).is_none_or(|made_s| installed_s <= made_s + INSTALL_DELAY_MAX_S)
 }
 
 fn worse_route(catalog: &Catalog, trace: &Trace, installs: &BTreeMap<u64, u64>, past: &Past) -> WorseRoute {
@@ -261,7 +262,7 @@ fn row(Row { keys, requests, columns }: Row) -> TrafficRow {
 
 /// The traffic of each route or consumer in the last `last_s` seconds, and the nodes that did not
 /// answer.
-pub(super) async fn of_objects(
+pub(super) async fn traffic_by_object(
     node: &Node,
     kind: Kind,
     last_s: u64,
@@ -308,7 +309,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
             "there is no revision {revision}: the config is at {newest}"
         )));
     }
-    let made_s = made_at_s(&past, revision);
+    let made_s = committed_at_s(&past, revision);
     let (installs, silent) = match made_s {
         Some(made_s) => (BTreeMap::from([(revision, made_s)]), Vec::new()),
         None => installed_at(&node.traffic, member, clock::unix_s()).await,
@@ -324,8 +325,8 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
     // Skip the minute of the change, because it has traffic from both revisions.
     let minute_s = installed_s / MINUTE_S * MINUTE_S;
     let sides = [
-        minute_s.saturating_sub(COMPARED_S)..minute_s,
-        minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARED_S,
+        minute_s.saturating_sub(COMPARISON_WINDOW_S)..minute_s,
+        minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARISON_WINDOW_S,
     ];
     let sums = sides.into_iter().map(|side| Span::new(side, Parts::ROUTES)).collect();
     let question = TrafficQuestion { sums, steps: None };
@@ -376,7 +377,7 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         })
     };
     let (past, mut installs) = (member.consensus.past(), add_up(&answers, 0).totals().installs.clone());
-    installs.retain(|revision, at_s| is_change(&past, *revision, *at_s));
+    installs.retain(|revision, at_s| is_timely_install(&past, *revision, *at_s));
     // Trim the empty start, or a new cluster's data would be squeezed against the chart's edge.
     let first_s = steps.keys().next().map_or(0, |first_s| (*first_s).min(now_s.saturating_sub(SPAN_S)));
     let series = TrafficSeries {
@@ -391,9 +392,9 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
 }
 
 async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
-    const LAST_S: u64 = 90 * 86_400;
+    const DEFAULT_PERIOD_S: u64 = 90 * 86_400;
     let now_s = clock::unix_s();
-    let from_s = now_s.saturating_sub(seconds(call.parameters.since, LAST_S));
+    let from_s = now_s.saturating_sub(seconds(call.parameters.since, DEFAULT_PERIOD_S));
     let member = &*node.member().await?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
     let question = TrafficQuestion { sums: vec![span], steps: None };

@@ -31,7 +31,7 @@ static TRIALS: Semaphore = Semaphore::const_new(2);
 fn acquire_permit() -> Result<SemaphorePermit<'static>, Refusal> {
     TRIALS.try_acquire().map_err(|_| {
         let detail = "this node runs two trials already: try again in a few seconds";
-        Refusal::of_code(Code::Exhausted, detail)
+        Refusal::from_code(Code::Exhausted, detail)
     })
 }
 
@@ -56,7 +56,7 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
     let outcome =
         trial::run(settings, node.catalog.clone(), config, &request).await.map_err(|error| match error {
             TrialError::Request(_) | TrialError::Config(_) => Refusal::invalid(error.to_string()),
-            TrialError::Failed(_) => Refusal::of_code(Code::Internal, error.to_string()),
+            TrialError::Failed(_) => Refusal::from_code(Code::Internal, error.to_string()),
         })?;
     reply::tagged(&outcome, revision, revision)
 }
@@ -81,7 +81,7 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     let explanation = explaining
         .map_err(|_| Refusal::draining())?
         .await
-        .map_err(|error| Refusal::of_code(Code::Internal, error.to_string()))?
+        .map_err(|error| Refusal::from_code(Code::Internal, error.to_string()))?
         .map_err(|error| Refusal::invalid(error.to_string()))?;
     reply::tagged(&explanation, explanation.revision, explanation.revision)
 }

@@ -26,7 +26,7 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let items =
         agreed.iter().filter(|used| policy.is_none_or(|policy| used.policy == policy.as_str())).map(|used| {
             let known = here.get(&used.key).filter(|(period, _)| *period == used.period);
-            shown(used, known.map_or(0, |(_, sum)| *sum), now_s)
+            to_quota_item(used, known.map_or(0, |(_, sum)| *sum), now_s)
         });
     let mut items: Vec<QuotaReportItem> = items.collect();
     let part = |item: &QuotaReportItem| item.used as f64 / item.requests.max(1) as f64;
@@ -42,7 +42,7 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     reply::json(&QuotaReport { keys, items })
 }
 
-fn shown(used: &QuotaUsage, known: u64, now_s: u64) -> QuotaReportItem {
+fn to_quota_item(used: &QuotaUsage, known: u64, now_s: u64) -> QuotaReportItem {
     let mut nodes = BTreeMap::<NodeId, u64>::new();
     for (start, count) in &used.counts {
         *nodes.entry(start.node).or_default() += count;

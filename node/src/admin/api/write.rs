@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum timeout that a client may request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The backoff before an unreachable member is queried again.
-const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// The longest time that a change may wait for its confirmation.
 const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(3_600);
 /// The longest idempotency key, in bytes.
@@ -171,7 +171,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     let what: Vec<String> =
         edit.ops.iter().take(8).map(|op| format!("{} {}", op.target().0, op.target().1)).collect();
     let base = edit.base;
-    let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(takes_access_away);
+    let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(revokes_access);
     let edit = Edit {
         author: call.caller.label.clone(),
         idempotency_key: options.idempotency_key.clone(),
@@ -247,7 +247,7 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
 }
 
 /// True if an operation revokes a credential, or disables a consumer.
-fn takes_access_away(op: &Op) -> bool {
+fn revokes_access(op: &Op) -> bool {
     match op {
         Op::Delete { kind: Kind::Key | Kind::Consumer | Kind::RotatingKey, .. }
         | Op::Put { kind: Kind::Revocation, .. } => true,
@@ -260,7 +260,7 @@ fn takes_access_away(op: &Op) -> bool {
 
 /// Waits up to `limit` until another member has reached the goal. A member that can't be reached
 /// may be restarting, so it is asked again.
-async fn is_reached_on(member: &Member, id: NodeId, goal: Goal, limit: Duration) -> bool {
+async fn wait_for_remote_goal(member: &Member, id: NodeId, goal: Goal, limit: Duration) -> bool {
     let until = Instant::now() + limit;
     let (consensus, identity) = (&member.consensus, &member.identity);
     loop {
@@ -278,15 +278,15 @@ async fn is_reached_on(member: &Member, id: NodeId, goal: Goal, limit: Duration)
         if is_reached {
             return true;
         }
-        if until.saturating_duration_since(Instant::now()) < ASK_AGAIN_INTERVAL {
+        if until.saturating_duration_since(Instant::now()) < RETRY_BACKOFF {
             return false;
         }
-        tokio::time::sleep(ASK_AGAIN_INTERVAL).await;
+        tokio::time::sleep(RETRY_BACKOFF).await;
     }
 }
 
 /// Waits up to `limit` until this node has reached the goal.
-async fn is_reached_here(node: &Node, goal: Goal, limit: Duration) -> bool {
+async fn wait_for_local_goal(node: &Node, goal: Goal, limit: Duration) -> bool {
     let (mut installed, mut purged) = (node.installed.clone(), node.purged.clone());
     let reached = async {
         match goal {
@@ -314,8 +314,8 @@ pub(crate) async fn wait_for(
     };
     let wait = |id: NodeId| async move {
         match id == me {
-            true => (id, is_reached_here(node, goal, options.timeout).await),
-            false => (id, is_reached_on(member, id, goal, options.timeout).await),
+            true => (id, wait_for_local_goal(node, goal, options.timeout).await),
+            false => (id, wait_for_remote_goal(member, id, goal, options.timeout).await),
         }
     };
     let mut waiting: FuturesUnordered<_> = nodes.iter().copied().map(wait).collect();
@@ -349,7 +349,7 @@ mod tests {
             (put(Kind::Key, "{}"), false),
             (delete(Kind::Revocation), false),
         ] {
-            assert_eq!(takes_access_away(&op), waits, "{op:?}");
+            assert_eq!(revokes_access(&op), waits, "{op:?}");
         }
     }
 }

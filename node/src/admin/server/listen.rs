@@ -173,7 +173,7 @@ mod tests {
 
         async fn answer(&self, _: Request<Incoming>, _: &Origin) -> Response<Body> {
             tokio::time::sleep(IDLE_TIMEOUT * 2).await;
-            Response::new(reply::whole(Bytes::new()))
+            Response::new(reply::full_body(Bytes::new()))
         }
     }
 

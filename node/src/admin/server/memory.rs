@@ -21,7 +21,7 @@ static LARGE: Semaphore = Semaphore::const_new(1);
 /// Limits how many list responses are built concurrently.
 static LISTS: Semaphore = Semaphore::const_new(4);
 /// How long a request waits for a permit.
-const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A memory reservation. Dropping it releases the memory.
 pub(crate) type Share = SemaphorePermit<'static>;
@@ -47,7 +47,7 @@ fn kib(bytes: usize) -> u32 {
 }
 
 async fn wait(budget: &'static Semaphore, permits: u32) -> Result<Share, Refusal> {
-    match timeout(TURN_TIMEOUT, budget.acquire_many(permits)).await {
+    match timeout(PERMIT_TIMEOUT, budget.acquire_many(permits)).await {
         Ok(Ok(share)) => Ok(share),
         _ => Err(Refusal::new(
             StatusCode::SERVICE_UNAVAILABLE,

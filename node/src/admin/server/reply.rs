@@ -80,7 +80,7 @@ impl Refusal {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "removed", detail)
     }
 
-    pub(crate) fn of_code(code: Code, detail: impl Into<String>) -> Self {
+    pub(crate) fn from_code(code: Code, detail: impl Into<String>) -> Self {
         Failure::new(code, detail).into()
     }
 
@@ -95,7 +95,7 @@ impl Refusal {
             request_id: request_id.to_owned(),
             more: Default::default(),
         };
-        let mut response = Response::new(whole(serde_json::to_vec(&problem).unwrap_or_default()));
+        let mut response = Response::new(full_body(serde_json::to_vec(&problem).unwrap_or_default()));
         *response.status_mut() = self.status;
         let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -117,14 +117,14 @@ impl From<raft::Error> for Refusal {
             raft::Error::Unconfirmed(_) => Self::new(StatusCode::CONFLICT, "unconfirmed", detail),
             // Status 412 is only for a failed If-Match or If-None-Match (RFC 9110, section
             // 15.5.13). The handlers know whether the request had one.
-            other => Self::of_code(other.code(), detail),
+            other => Self::from_code(other.code(), detail),
         }
     }
 }
 
 impl From<identity::Error> for Refusal {
     fn from(error: identity::Error) -> Self {
-        Self::of_code(error.code(), error.to_string())
+        Self::from_code(error.code(), error.to_string())
     }
 }
 
@@ -141,7 +141,7 @@ impl From<Refusal> for Failure {
 }
 
 /// Returns a fully buffered body.
-pub(crate) fn whole(body: impl Into<Bytes>) -> Body {
+pub(crate) fn full_body(body: impl Into<Bytes>) -> Body {
     Full::new(body.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
@@ -196,9 +196,10 @@ impl<T> Reply<T> {
 
 /// Returns a JSON response.
 pub(crate) fn json<T: Serialize>(value: &T) -> Answer<T> {
-    let body = serde_json::to_vec(value)
-        .map_err(|error| Refusal::of_code(Code::Internal, format!("the answer can't be written: {error}")))?;
-    Ok(Reply::raw(whole(body)))
+    let body = serde_json::to_vec(value).map_err(|error| {
+        Refusal::from_code(Code::Internal, format!("the answer can't be written: {error}"))
+    })?;
+    Ok(Reply::raw(full_body(body)))
 }
 
 /// Returns a JSON response that was read at `revision`, and whose own revision is `etag`.
@@ -208,5 +209,5 @@ pub(crate) fn tagged<T: Serialize>(value: &T, etag: Revision, revision: Revision
 
 /// Returns a response without a body.
 pub(crate) fn empty<T>() -> Reply<T> {
-    Reply::raw(whole(Bytes::new()))
+    Reply::raw(full_body(Bytes::new()))
 }

@@ -18,9 +18,9 @@ pub(super) const FILE: &str = "greeter.proto";
 pub(super) const PROTO: &str = include_str!("greeter.proto");
 
 /// The protobuf tag of a string in field 1.
-const TEXT_IN_FIELD_1: u8 = 0x0a;
+const STRING_FIELD_1_TAG: u8 = 0x0a;
 /// The size of the gRPC message prefix: the compression flag and the length.
-const FRAME_HEAD: usize = 5;
+const MESSAGE_PREFIX_BYTES: usize = 5;
 /// The maximum name length, so that the length varint fits in one byte.
 const NAME_BYTES_MAX: usize = 100;
 
@@ -36,15 +36,15 @@ pub(super) async fn serve(listener: TcpListener) {
 async fn greet(request: Request<Incoming>) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
     let body = Limited::new(request.into_body(), 1 << 10).collect().await.map(|body| body.to_bytes());
     let body = body.unwrap_or_default();
-    let name = match body.get(FRAME_HEAD..) {
-        Some([TEXT_IN_FIELD_1, _, name @ ..]) => {
+    let name = match body.get(MESSAGE_PREFIX_BYTES..) {
+        Some([STRING_FIELD_1_TAG, _, name @ ..]) => {
             String::from_utf8_lossy(&name[..name.len().min(NAME_BYTES_MAX)])
         }
         _ => "stranger".into(),
     };
     let text = format!("Hello, {name}!");
     let length = |length: usize| u8::try_from(length).unwrap_or(u8::MAX);
-    let head = [0, 0, 0, 0, length(text.len() + 2), TEXT_IN_FIELD_1, length(text.len())];
+    let head = [0, 0, 0, 0, length(text.len() + 2), STRING_FIELD_1_TAG, length(text.len())];
     let message = [&head[..], text.as_bytes()].concat();
     let mut status = HeaderMap::new();
     status.insert("grpc-status", HeaderValue::from_static("0"));

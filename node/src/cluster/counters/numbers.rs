@@ -10,7 +10,7 @@ pub(crate) const NUMBERS_MAX: usize = 64;
 
 /// Maps limiter numbers to peer processes.
 #[derive(Default)]
-pub(super) struct Numbers {
+pub(super) struct ProcessNumbers {
     holders: Vec<Holder>,
 }
 
@@ -20,7 +20,7 @@ struct Holder {
     heard_at: Instant,
 }
 
-impl Numbers {
+impl ProcessNumbers {
     /// Returns a number for this process of a node, and true if the number belonged to another
     /// process before. Returns `None` if all numbers belong to the newest processes of other
     /// members. A node that restarts often reuses the numbers of its own former processes first.
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn the_ended_process_that_was_silent_for_longest_loses_its_number() {
-        let (mut numbers, now) = (Numbers::default(), Instant::now());
+        let (mut numbers, now) = (ProcessNumbers::default(), Instant::now());
         let at = |s| now + Duration::from_secs(s);
         assert_eq!(numbers.assign(NodeId(1), 10, |_| true, at(0)), Some((0, false)));
         assert_eq!(numbers.assign(NodeId(1), 10, |_| true, at(0)), Some((0, false)));

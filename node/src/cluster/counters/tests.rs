@@ -59,8 +59,8 @@ fn a_node_sends_hellos_and_is_isolated_when_it_receives_none() {
     let next = send_due(&mut counters, start + UPDATE_INTERVAL);
     assert!(!counters.rates().limiter().is_isolated());
     assert!(next <= start + 2 * UPDATE_INTERVAL);
-    send_due(&mut counters, start + 2 * HELLO_INTERVAL);
-    send_due(&mut counters, start + HEARD_FOR + UPDATE_INTERVAL);
+    send_due(&mut counters, start + 2 * KEEPALIVE_INTERVAL);
+    send_due(&mut counters, start + PEER_TIMEOUT + UPDATE_INTERVAL);
     assert!(counters.rates().limiter().is_isolated(), "no datagram arrived for a second");
     assert_eq!(sent, [(vec![1], vec![NodeId(2), NodeId(3)]), (vec![1], vec![NodeId(2), NodeId(3)])]);
 }

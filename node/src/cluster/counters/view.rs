@@ -24,7 +24,7 @@ const NAMES_MAX: usize = 131_072;
 /// Key names in the Raft log are truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 100;
 /// Grace time for clock skew, in seconds, before a period counts as over on all nodes.
-const OVER_S: u64 = 3_600;
+const PERIOD_END_GRACE_S: u64 = 3_600;
 const MONTH_HOURS: u64 = 31 * 24;
 
 /// The rate limit usage that the admin API shows.
@@ -32,25 +32,25 @@ pub(crate) struct View {
     me: AtomicU64,
     started_ms: AtomicU64,
     rates: Arc<RateLimits>,
-    seen: Mutex<Seen>,
+    seen: Mutex<ViewState>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct ViewState {
     names: HashMap<NonZeroU64, KeyName>,
     /// The process of each limiter number, and whether it was heard from recently.
     starts: Vec<(NodeProcess, bool)>,
 }
 
-impl Seen {
+impl ViewState {
     /// True if the key is known to belong to `policy`, or if there is no such filter.
-    fn is_of_policy(&self, key: NonZeroU64, policy: Option<&str>) -> bool {
+    fn belongs_to_policy(&self, key: NonZeroU64, policy: Option<&str>) -> bool {
         policy.is_none_or(|policy| self.names.get(&key).is_some_and(|name| name.policy.as_str() == policy))
     }
 }
 
 /// The usage of one key.
-pub(crate) struct Used {
+pub(crate) struct NamedKeyUsage {
     pub(crate) usage: Usage,
     /// The name of the key. `None` until a worker has reported it.
     pub(crate) name: Option<KeyName>,
@@ -106,11 +106,11 @@ impl View {
         }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn seen(&self) -> MutexGuard<'_, ViewState> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take_names(&self, seen: &mut Seen) {
+    fn take_names(&self, seen: &mut ViewState) {
         while let Some(name) = self.rates.next_name() {
             seen.names.insert(name.key, name);
         }
@@ -121,7 +121,7 @@ impl View {
     pub(crate) fn in_flight(&self, count: usize, policy: Option<&str>) -> Vec<(GaugeUsage, Option<KeyName>)> {
         let seen = self.seen();
         let named = self.rates.gauges().usage().map(|usage| (usage, seen.names.get(&usage.key)));
-        let mut all: Vec<_> = named.filter(|(usage, _)| seen.is_of_policy(usage.key, policy)).collect();
+        let mut all: Vec<_> = named.filter(|(usage, _)| seen.belongs_to_policy(usage.key, policy)).collect();
         let full = |usage: &GaugeUsage| {
             (f64::from(usage.in_flight) + f64::from(usage.others)) / f64::from(usage.limit.limit())
         };
@@ -135,9 +135,9 @@ impl View {
     /// The `count` keys that have used most of their limits, and the number of all keys. Of keys
     /// with equal usage, those with more rejected requests come first. With `policy`, only keys of
     /// the policy with that name, as far as key names are known.
-    pub(crate) fn most_used(&self, count: usize, policy: Option<&str>) -> (Vec<Used>, usize) {
+    pub(crate) fn most_used(&self, count: usize, policy: Option<&str>) -> (Vec<NamedKeyUsage>, usize) {
         let seen = self.seen();
-        let is_wanted = |usage: &Usage| seen.is_of_policy(usage.key, policy);
+        let is_wanted = |usage: &Usage| seen.belongs_to_policy(usage.key, policy);
         let limiter = self.rates.limiter();
         let mut all: Vec<Usage> = limiter.usage(clock::unix_us()).filter(is_wanted).collect();
         let keys = all.len();
@@ -157,7 +157,11 @@ impl View {
                     *by_node.entry(start.node).or_default() += u64::from(peer.admitted);
                 }
             }
-            Used { name: seen.names.get(&usage.key).cloned(), by_node: by_node.into_iter().collect(), usage }
+            NamedKeyUsage {
+                name: seen.names.get(&usage.key).cloned(),
+                by_node: by_node.into_iter().collect(),
+                usage,
+            }
         });
         (used.collect(), keys)
     }
@@ -179,7 +183,7 @@ impl View {
     fn unreported_counts(
         &self,
         known: &PeriodUsage,
-        seen: &Seen,
+        seen: &ViewState,
         agreed: Option<&Arc<QuotaUsage>>,
     ) -> Option<QuotaUsage> {
         if agreed.is_some_and(|agreed| agreed.period > known.period) {
@@ -229,9 +233,9 @@ impl View {
         self.rates.limiter().end_periods(|key, number| {
             let quota = quotas.get(&key);
             match quota.filter(|quota| quota.number == number) {
-                Some(quota) => quota.ends_at_s + OVER_S < now_s,
+                Some(quota) => quota.ends_at_s + PERIOD_END_GRACE_S < now_s,
                 // No period is longer than a month.
-                None => (u64::from(number) + MONTH_HOURS) * 3_600 + OVER_S < now_s,
+                None => (u64::from(number) + MONTH_HOURS) * 3_600 + PERIOD_END_GRACE_S < now_s,
             }
         });
     }

@@ -37,7 +37,7 @@ impl Directory {
     }
 
     /// Keeps the members up to date. Never returns.
-    pub(super) async fn keep<R>(&mut self) -> R {
+    pub(super) async fn keep_updated<R>(&mut self) -> R {
         loop {
             self.refresh().await;
             let wait = timeout(LOOK_UP_INTERVAL, self.cluster.changed()).await;

@@ -17,7 +17,7 @@ use super::{
     open::Opener,
     removed::RemovedSenderLog,
     seal::{Drop, Head, Kind},
-    transport::{Contact, DATAGRAM_BYTES_MAX, Messages, Outlet, Port, is_transient},
+    transport::{Contact, DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Messages, is_transient},
 };
 use crate::cluster::{counters::Counters, health_gossip::HealthGossip};
 
@@ -25,18 +25,18 @@ use crate::cluster::{counters::Counters, health_gossip::HealthGossip};
 const MESSAGES_MAX: usize = 256;
 /// The maximum number of datagrams that are read in a row before counters and health checks are
 /// sent.
-const IN_A_ROW_MAX: usize = 64;
+const READ_BATCH_MAX: usize = 64;
 
 pub(super) struct Reader {
-    port: Arc<Port>,
+    port: Arc<GossipSocket>,
     /// The version of the members that the opener knows.
     version: u64,
     opener: Opener,
     confirmations: Confirmations,
     removed_senders: RemovedSenderLog,
     content: Content,
-    outlet: Outlet,
-    health_outlet: Outlet,
+    outlet: DatagramSender,
+    health_outlet: DatagramSender,
     messages: mpsc::Sender<std::io::Result<(NodeId, ChitchatMessage)>>,
     counters: Counters,
     health: HealthGossip,
@@ -46,7 +46,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Returns the reader of this socket, and the receiver of chitchat's messages.
     pub(super) fn new(
-        port: &Arc<Port>,
+        port: &Arc<GossipSocket>,
         cluster_id: &str,
         ask: Ask,
         removed_senders: RemovedSenderLog,
@@ -55,8 +55,8 @@ impl Reader {
         let (messages, taken) = mpsc::channel(MESSAGES_MAX);
         let reader = Self {
             port: port.clone(),
-            outlet: Outlet::new(Kind::Counters, port),
-            health_outlet: Outlet::new(Kind::Health, port),
+            outlet: DatagramSender::new(Kind::Counters, port),
+            health_outlet: DatagramSender::new(Kind::Health, port),
             version: 0,
             opener: Opener::default(),
             confirmations: Confirmations::new(ask),
@@ -78,7 +78,7 @@ impl Reader {
             tokio::select! {
                 received = self.port.socket.recv_from(&mut self.buffer) => {
                     let mut first = Some(received);
-                    for _ in 0..IN_A_ROW_MAX {
+                    for _ in 0..READ_BATCH_MAX {
                         match first.take().unwrap_or_else(|| self.port.socket.try_recv_from(&mut self.buffer)) {
                             // Catch panics, because anyone can send a datagram. Dropping a caught
                             // panic reports it.

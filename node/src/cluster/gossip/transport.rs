@@ -42,7 +42,7 @@ pub(super) struct Members {
 }
 
 /// The gossip socket, with the state that the reader and chitchat's transport share.
-pub(super) struct Port {
+pub(super) struct GossipSocket {
     pub(super) socket: UdpSocket,
     pub(super) node: NodeId,
     pub(super) boot: LocalBoot,
@@ -51,7 +51,7 @@ pub(super) struct Port {
     pub(super) contacts: Mutex<HashMap<NodeId, Contact>>,
 }
 
-impl Port {
+impl GossipSocket {
     /// The last valid datagram of each member.
     pub(super) fn contacts(&self) -> MutexGuard<'_, HashMap<NodeId, Contact>> {
         self.contacts.lock().unwrap_or_else(PoisonError::into_inner)
@@ -110,7 +110,7 @@ impl Metrics {
 
 /// The transport of one node, which chitchat opens once.
 pub(super) struct Sealed {
-    pub(super) port: Arc<Port>,
+    pub(super) port: Arc<GossipSocket>,
     /// The messages from the reader. Moved out when chitchat opens the transport.
     pub(super) messages: Mutex<Option<Messages>>,
 }
@@ -123,12 +123,12 @@ impl Transport for Sealed {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner).take();
         let messages = messages.context("gossip is opened once")?;
-        Ok(Box::new(SealedSocket { outlet: Outlet::new(Kind::Gossip, &self.port), messages }))
+        Ok(Box::new(SealedSocket { outlet: DatagramSender::new(Kind::Gossip, &self.port), messages }))
     }
 }
 
 struct SealedSocket {
-    outlet: Outlet,
+    outlet: DatagramSender,
     messages: Messages,
 }
 
@@ -158,15 +158,15 @@ impl Socket for SealedSocket {
 }
 
 /// Encrypts and sends datagrams of one kind.
-pub(super) struct Outlet {
-    port: Arc<Port>,
+pub(super) struct DatagramSender {
+    port: Arc<GossipSocket>,
     sealer: Sealer,
     /// The version of the members that the sealer knows.
     version: u64,
 }
 
-impl Outlet {
-    pub(super) fn new(kind: Kind, port: &Arc<Port>) -> Self {
+impl DatagramSender {
+    pub(super) fn new(kind: Kind, port: &Arc<GossipSocket>) -> Self {
         Self { port: port.clone(), sealer: Sealer::new(kind, port.node, port.boot.clone()), version: 0 }
     }
 

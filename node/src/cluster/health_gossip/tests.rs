@@ -29,10 +29,10 @@ fn a_node_shares_checks_until_it_is_silent_or_removed() {
     checks.receive(NodeId(3), &wire::encode(&[]), now + Duration::from_secs(2)).unwrap();
     sent(&mut checks, 3, now + Duration::from_secs(2));
     assert_eq!((&checks.shared[..], checks.metrics.nodes.get()), (&[1, 2, 3][..], 3));
-    sent(&mut checks, 3, now + HEARD_FOR);
+    sent(&mut checks, 3, now + PEER_TIMEOUT);
     assert_eq!(checks.shared, [1, 3]);
     // Node 3 was removed, so it no longer shares checks, although it sent a datagram just now.
-    sent(&mut checks, 2, now + HEARD_FOR);
+    sent(&mut checks, 2, now + PEER_TIMEOUT);
     assert_eq!(checks.shared, [1]);
 }
 

@@ -137,8 +137,8 @@ impl<G: Group> JoinService<G> {
         let cluster = self.cluster.borrow().clone();
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
         check_token(&cluster, &request.token_id, &digest, &public_key)?;
-        let replaced = holder(&cluster, &request.advertise, &public_key);
-        if let Some(id) = replaced.filter(|_| !self.is_of_secret(&request.token_id)) {
+        let replaced = find_address_owner(&cluster, &request.advertise, &public_key);
+        if let Some(id) = replaced.filter(|_| !self.is_derived_from_secret(&request.token_id)) {
             let address = &request.advertise;
             let reason = format!("node {id} already has the address {address}: remove that node first");
             return Err(status(Code::Conflict, reason));
@@ -202,7 +202,7 @@ impl<G: Group> JoinService<G> {
     }
 
     /// True if this join token is derived from the join secret.
-    fn is_of_secret(&self, token_id: &str) -> bool {
+    fn is_derived_from_secret(&self, token_id: &str) -> bool {
         let secret = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
         secret.is_some_and(|(secret, ca_sha256)| secret.token(ca_sha256).id == token_id)
     }
@@ -221,7 +221,7 @@ impl<G: Group> JoinService<G> {
         address: IpAddr,
         forwarded: bool,
     ) -> Result<JoinReply, Status> {
-        check_form(&request)?;
+        validate_request(&request)?;
         let leads = self.group.leader() == Some(self.identity.node_id);
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
         let is_usable = |token: &JoinToken| token.uses_left > 0 && token.expires_at_ms > clock::unix_ms();
@@ -263,7 +263,7 @@ impl<G: Group> Join for JoinService<G> {
 
 /// Checks the protocol version and the size of every field. This comes first, because anyone can
 /// send a request.
-fn check_form(request: &JoinRequest) -> Result<(), Status> {
+fn validate_request(request: &JoinRequest) -> Result<(), Status> {
     if request.protocol_min > PROTOCOL || request.protocol_max < PROTOCOL_MIN {
         let reason = format!(
             "version {} speaks protocols {} to {}, and this cluster {PROTOCOL_MIN} to {PROTOCOL}: \
@@ -321,7 +321,7 @@ fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> R
 }
 
 /// Returns the member that already uses this address with a different key.
-fn holder(cluster: &Cluster, address: &str, public_key: &str) -> Option<NodeId> {
+fn find_address_owner(cluster: &Cluster, address: &str, public_key: &str) -> Option<NodeId> {
     let mut members = cluster.nodes.iter();
     members.find(|(_, node)| node.address == address && node.public_key != public_key).map(|(id, _)| *id)
 }

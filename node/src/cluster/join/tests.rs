@@ -292,7 +292,7 @@ async fn without_a_leader_or_within_a_foreign_version_nobody_joins() {
     fixture.group.leader.store(1, Ordering::SeqCst);
     let request =
         JoinRequest { version: "9.0.0".to_owned(), protocol_min: 90, protocol_max: 91, ..Default::default() };
-    let stream = connect_in_time(&fixture.address, Some(fixture.token.ca_sha256)).await.unwrap();
+    let stream = connect_with_timeout(&fixture.address, Some(fixture.token.ca_sha256)).await.unwrap();
     let error = ask(&fixture.address, stream, request).await.err().unwrap();
     assert!(error.to_string().starts_with("version 9.0.0 speaks protocols 90 to 91"), "{error}");
 }
@@ -300,7 +300,7 @@ async fn without_a_leader_or_within_a_foreign_version_nobody_joins() {
 #[test]
 fn outcomes_cross_the_wire() {
     for code in [Code::Invalid, Code::Denied, Code::Conflict, Code::Unavailable, Code::Timeout] {
-        assert_eq!(code_of(&status(code, "")), code);
+        assert_eq!(status_to_code(&status(code, "")), code);
     }
-    assert_eq!(code_of(&tonic::Status::internal("")), Code::Unavailable);
+    assert_eq!(status_to_code(&tonic::Status::internal("")), Code::Unavailable);
 }

@@ -8,14 +8,14 @@ use model::{
 use super::{Job, Proposal};
 use crate::{
     Error,
-    consensus::{Admission, Edit, forward::Forwarded, levels::Levels, random, unconfirmed},
+    consensus::{Admission, Edit, forward::ForwardError, levels::Levels, random, unconfirmed},
     runtime::now_ms,
     state::{
         State,
         history::Unconfirmed,
         outcomes,
         types::{Command, Link, Request},
-        waiting::Waiting,
+        waiting::PendingConfirmation,
     },
     storage::state_machine::StateMachine,
 };
@@ -32,7 +32,7 @@ pub(super) struct Checked {
 }
 
 /// The state against which the next job is checked.
-struct Expected<'a> {
+struct ProjectedState<'a> {
     config: Config,
     /// The id of the change that produces the revision of `config`.
     made_by: u64,
@@ -41,7 +41,7 @@ struct Expected<'a> {
     removed: Vec<NodeId>,
     /// The ids of the admin tokens that earlier jobs of the batch delete.
     deleted_tokens: Vec<String>,
-    waiting: Option<Waiting>,
+    waiting: Option<PendingConfirmation>,
     admission: &'a dyn Admission,
 }
 
@@ -55,7 +55,7 @@ pub(super) fn check(
 ) -> Checked {
     let State { config, made_by, cluster, history, .. } = state_machine.state();
     let waiting = history.unconfirmed().map(|change| state_machine.waiting_for(change));
-    let mut expected = Expected {
+    let mut expected = ProjectedState {
         config,
         made_by,
         cluster: &cluster,
@@ -72,7 +72,7 @@ pub(super) fn check(
             Proposal::Edit(edit) => (&edit.idempotency_key, outcomes::fingerprint_of_ops(&edit.ops)),
         };
         if let Some(known) = key.as_deref().and_then(|key| state_machine.outcome(key, fingerprint)) {
-            drop(job.answer.send(known.map_err(Forwarded::Failed)));
+            drop(job.answer.send(known.map_err(ForwardError::Failed)));
             continue;
         }
         if let Err(error) = expected.check_sender(&job) {
@@ -81,7 +81,7 @@ pub(super) fn check(
         }
         // A concurrent removal came first. The caller retries with a fresh quorum check.
         if !expected.keeps_quorum(&job) {
-            drop(job.answer.send(Err(Forwarded::NotReady)));
+            drop(job.answer.send(Err(ForwardError::NotReady)));
             continue;
         }
         let feature_level = match &job.proposal {
@@ -90,7 +90,7 @@ pub(super) fn check(
         };
         // It is not known yet whether the new node supports a higher level. The caller retries.
         if admits_node && feature_level.level > cluster.feature_level.level {
-            drop(job.answer.send(Err(Forwarded::NotReady)));
+            drop(job.answer.send(Err(ForwardError::NotReady)));
             continue;
         }
         let request = levels.check(&feature_level, &cluster).and_then(|()| match &job.proposal {
@@ -135,7 +135,7 @@ fn removal_target(job: &Job) -> Option<NodeId> {
     }
 }
 
-impl Expected<'_> {
+impl ProjectedState<'_> {
     /// The members that are left after the earlier jobs of the batch.
     fn members(&self) -> Vec<NodeId> {
         self.cluster.nodes.keys().copied().filter(|id| !self.removed.contains(id)).collect()
@@ -231,7 +231,8 @@ impl Expected<'_> {
             self.made_by = link.id;
             if let Some(within_ms) = request.confirm_within_ms {
                 let (author, at_ms) = (edit.author.clone(), request.at_ms);
-                self.waiting = Some(Waiting::from_now(Unconfirmed { revision, author, at_ms, within_ms }));
+                self.waiting =
+                    Some(PendingConfirmation::from_now(Unconfirmed { revision, author, at_ms, within_ms }));
             }
         }
         Ok(request)

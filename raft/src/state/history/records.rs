@@ -7,7 +7,7 @@ use super::{Head, History};
 use crate::{
     error::BadRecord,
     state::{
-        encoding::read_name, json, kind_byte, kind_of_byte, object_record, read_json, record, stored_object,
+        encoding::read_name, json, kind_byte, kind_from_byte, object_record, read_json, record, stored_object,
     },
 };
 
@@ -48,7 +48,7 @@ impl HistoryKey {
         match (*sort, rest) {
             (EVENT, []) => Ok(Self::Event(number)),
             (OLD, [kind, name @ ..]) => {
-                Ok(Self::Old(Revision(number), kind_of_byte(*kind)?, read_name(name)?))
+                Ok(Self::Old(Revision(number), kind_from_byte(*kind)?, read_name(name)?))
             }
             _ => Err(BadRecord::payload("a part of the history that this version does not know")),
         }

@@ -85,7 +85,7 @@ fn segments_of_purged_entries_are_removed_and_the_vote_remains() {
     (0..40).for_each(|index| append(&journal, 1, index..=index));
     journal.write(&[Record::Purged(id(1, 39))]).unwrap();
     journal.barrier().unwrap();
-    journal.forget_purged().unwrap();
+    journal.remove_purged_segments().unwrap();
     assert_eq!(segments(dir.path()).len(), 1);
     for journal in [journal, begin_in(dir.path())] {
         assert!(entries(&journal).is_empty());
@@ -220,7 +220,7 @@ proptest! {
                     journal.write(&[Record::Purged(upto.clone())]).unwrap();
                     model.purged = Some(upto);
                     journal.barrier().unwrap();
-                    journal.forget_purged().unwrap();
+                    journal.remove_purged_segments().unwrap();
                 }
                 Operation::Vote => {
                     let vote = VoteRecord { term, node_id: 1, committed: false };

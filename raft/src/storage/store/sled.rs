@@ -72,7 +72,7 @@ impl SledStore {
         Error::Io { file: self.file.clone(), reason: format!("{doing}: {error}") }
     }
 
-    fn sound(&self) -> Result<(), Error> {
+    fn check_not_poisoned(&self) -> Result<(), Error> {
         if self.poisoned.load(Ordering::SeqCst) {
             let reason = "an earlier write failed; nothing is written until a restart".to_owned();
             return Err(Error::Io { file: self.file.clone(), reason });
@@ -95,7 +95,7 @@ impl Store for SledStore {
     }
 
     fn apply(&self, steps: Vec<Step>) -> Result<(), Error> {
-        self.sound()?;
+        self.check_not_poisoned()?;
         let mut batch = sled::Batch::default();
         for step in steps {
             match step {

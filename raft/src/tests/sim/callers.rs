@@ -19,7 +19,7 @@ use tower::ServiceExt;
 use super::{group::Group, runtime::seed};
 use crate::{
     Command, Consensus, Edit, Error, Request, Settings,
-    consensus::{forward::Forwarded, proposer::Conditions},
+    consensus::{forward::ForwardError, proposer::Conditions},
     peer::{
         authorize::{Authorized, PeerId},
         directory::{PeerCertificate, PeerConnection},
@@ -134,9 +134,9 @@ fn cluster_request(change: ClusterChange) -> Request {
     Request::new("test", Command::Cluster(change))
 }
 
-fn refusal_code<T>(result: Result<T, Forwarded>) -> Option<model::Code> {
+fn refusal_code<T>(result: Result<T, ForwardError>) -> Option<model::Code> {
     match result {
-        Err(Forwarded::Failed(Error::Refused { code, .. })) => Some(code),
+        Err(ForwardError::Failed(Error::Refused { code, .. })) => Some(code),
         _ => None,
     }
 }
@@ -214,8 +214,8 @@ async fn a_removal_is_checked_against_an_earlier_one_whose_caller_gave_up() {
     };
     let first = leader.identity().node_id;
     group.members.borrow()[&first].disk.set_sync_ms(20_000);
-    assert!(matches!(remove(second, Duration::from_secs(1)).await, Err(Forwarded::Lost)));
+    assert!(matches!(remove(second, Duration::from_secs(1)).await, Err(ForwardError::Lost)));
     let last = remove(first, 2 * LONG).await;
-    assert!(matches!(last, Err(Forwarded::NotReady | Forwarded::Failed(_))), "{last:?}");
+    assert!(matches!(last, Err(ForwardError::NotReady | ForwardError::Failed(_))), "{last:?}");
     group.net.close();
 }

@@ -42,7 +42,7 @@ pub(super) async fn record(
                 "the document changes how {object} uses {secrets}, which is not possible while {obstacle}. \
                  Nothing was sent. Try it later, or without this change"
             );
-            Err(Refusal::of_code(Code::Unavailable, detail))
+            Err(Refusal::from_code(Code::Unavailable, detail))
         }
         None => Ok(()),
     };

@@ -147,7 +147,7 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
         let ([high, low], mut request) = (number.to_be_bytes(), tonic::Request::new(request));
         let address = ([10, 0, high, low], 1).into();
         request.extensions_mut().insert(raft::PeerConnection { address, certificate: None });
-        code_of(&Join::join(&service, request).await.unwrap_err()) == Code::Exhausted
+        status_to_code(&Join::join(&service, request).await.unwrap_err()) == Code::Exhausted
     };
     let mut addresses = 0;
     while !is_limited(request_with_unknown_token(), addresses).await {
