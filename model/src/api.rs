@@ -33,7 +33,7 @@ pub use self::{
 };
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};
 
-/// A list without further information.
+/// A list response that has only `items`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "{T}List")]
 pub struct Items<T> {

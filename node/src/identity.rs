@@ -249,8 +249,8 @@ impl NodeIdentity {
         store::write(&self.file, &stored)
     }
 
-    /// Uses a renewed certificate for the same key, and the certificate of the CA that signed it.
-    /// Open connections keep the old one.
+    /// Installs and saves a renewed node certificate and its CA certificate. The key is unchanged.
+    /// Open connections keep the old node certificate.
     pub(crate) fn renew(&self, certificate_pem: &str, ca_pem: &str) -> Result<(), Error> {
         let before = self.live.0.swap(Arc::new(Certificate::new(&self.key, certificate_pem, ca_pem)?));
         self.store().inspect_err(|_| self.live.0.store(before))

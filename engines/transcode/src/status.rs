@@ -47,9 +47,9 @@ const CODES: [(&str, u16); 17] = [
 ];
 
 impl Schema {
-    /// Returns the error for the trailers `grpc-status` and `grpc-message`, and for the decoded bytes
-    /// of `grpc-status-details-bin`. Details of unknown types, and details that exceed a limit, have only
-    /// their `@type`.
+    /// Builds the status from the trailers `grpc-status`, `grpc-message` and
+    /// `grpc-status-details-bin` (already decoded). A detail that has an unknown type or is too
+    /// large keeps only its `@type`.
     pub fn status(&self, code: u32, message: &str, details: Option<&[u8]>) -> Status {
         let code = usize::try_from(code).ok().and_then(|code| CODES.get(code));
         let (name, http) = *code.unwrap_or(&CODES[2]);

@@ -44,7 +44,7 @@ fn max_default() -> u64 {
     1 << 20
 }
 
-/// The policy type, and a compiled policy of this type.
+/// A compiled `webhook-signature` policy. The struct also implements [`PolicyType`].
 #[derive(Debug)]
 pub struct WebhookSignature {
     name: Name,

@@ -1,7 +1,7 @@
 //! The cluster, as a policy type sees it: the other nodes, the config and the purge log.
 //!
-//! All of this runs on the threads of the control plane. A request must not wait for it without a
-//! timeout, and reaches it through a bounded channel.
+//! These calls run on the threads of the control plane. A request must reach them through a bounded
+//! channel, and must wait with a timeout.
 
 pub mod questions;
 

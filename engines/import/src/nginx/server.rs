@@ -185,7 +185,8 @@ impl<'n> Server<'n> {
         !other.hosts.is_empty() && (self.hosts.is_empty() || other.hosts.iter().any(covers))
     }
 
-    /// True if the server only redirects to the same URL with HTTPS, apart from some locations.
+    /// True if the server has a redirect to the same URL with HTTPS. The conditions of `if` and the
+    /// patterns of `rewrite` are not checked.
     fn redirects_to_https(&self) -> bool {
         let returns = |block: &Directive| block.all("return").any(reply::is_to_https);
         let has_rewrite = self.node.all("rewrite").any(reply::is_to_https);

@@ -99,7 +99,7 @@ fn is_normal(bytes: &[u8]) -> bool {
             match class {
                 // A dot at the beginning of a segment may be a dot segment, but `.well-known` is
                 // not.
-                SLASH | DOT if before == SLASH && !is_plain_dot(&bytes[at..]) => return false,
+                SLASH | DOT if before == SLASH && !starts_dotfile_name(&bytes[at..]) => return false,
                 SLASH | DOT => {}
                 _ if is_normal_escape(&bytes[at..]) => at += 2,
                 _ => return false,
@@ -112,7 +112,7 @@ fn is_normal(bytes: &[u8]) -> bool {
 }
 
 /// True if `rest` begins with a dot that certainly belongs to a name, such as `.well-known`.
-fn is_plain_dot(rest: &[u8]) -> bool {
+fn starts_dotfile_name(rest: &[u8]) -> bool {
     matches!(rest, [b'.', next, ..] if CLASS[usize::from(*next)] == PLAIN && *next != b';')
 }
 

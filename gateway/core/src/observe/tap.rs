@@ -77,7 +77,7 @@ pub struct Taps {
     /// The fields of policies, which conditions can read.
     policy_fields: Vec<LogField>,
     /// True if there is a tap or an access log. Combined, so that a request needs only one check.
-    is_every_request_wanted: AtomicBool,
+    records_all_requests: AtomicBool,
     body_memory: Arc<Memory>,
 }
 
@@ -116,7 +116,7 @@ impl Taps {
             is_active: AtomicBool::new(false),
             has_access_log,
             policy_fields,
-            is_every_request_wanted: AtomicBool::new(has_access_log),
+            records_all_requests: AtomicBool::new(has_access_log),
             body_memory: Memory::new(MEMORY_BYTES),
         }
     }
@@ -128,8 +128,8 @@ impl Taps {
 
     /// True if there is a tap, or if the node logs all requests.
     #[inline]
-    pub fn is_every_request_wanted(&self) -> bool {
-        self.is_every_request_wanted.load(Relaxed)
+    pub fn records_all_requests(&self) -> bool {
+        self.records_all_requests.load(Relaxed)
     }
 
     /// Returns the tap with this id and keeps it alive, or creates it. Compiling a condition can be
@@ -188,7 +188,7 @@ impl Taps {
         let is_active = !all.is_empty();
         self.all.store(Arc::new(all));
         self.is_active.store(is_active, Relaxed);
-        self.is_every_request_wanted.store(is_active || self.has_access_log, Relaxed);
+        self.records_all_requests.store(is_active || self.has_access_log, Relaxed);
         result
     }
 
@@ -320,9 +320,9 @@ mod tests {
         assert!(batch.skipped == 1_000 - waiting as u64 && batch.requests.len() < 40);
         let end_ms = tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX);
         taps.close_unread(end_ms);
-        assert!(taps.is_every_request_wanted());
+        assert!(taps.records_all_requests());
         taps.close_unread(end_ms + 1);
-        assert!(!taps.is_every_request_wanted());
+        assert!(!taps.records_all_requests());
     }
 
     #[test]

@@ -156,7 +156,7 @@ impl Traffic {
         let Some(counting) = &self.0 else { return };
         counting.unix_ms.set(clock::unix_ms());
         if timer::now_ms().saturating_sub(counting.given_at_ms.get()) >= INTERVAL_MS {
-            counting.give(&mut counting.recorder.borrow_mut());
+            counting.try_send_batch(&mut counting.recorder.borrow_mut());
         }
     }
 }
@@ -166,12 +166,12 @@ impl WorkerRecorder {
         let mut recorder = self.recorder.borrow_mut();
         add(&mut recorder);
         if recorder.is_full() {
-            self.give(&mut recorder);
+            self.try_send_batch(&mut recorder);
         }
     }
 
     #[cold]
-    fn give(&self, recorder: &mut Recorder) {
+    fn try_send_batch(&self, recorder: &mut Recorder) {
         self.given_at_ms.set(timer::now_ms());
         if !recorder.is_empty()
             && let Err(TrySendError::Full(batch)) = self.to.try_send(recorder.take())
@@ -183,7 +183,7 @@ impl WorkerRecorder {
 
 impl Drop for WorkerRecorder {
     fn drop(&mut self) {
-        self.give(&mut self.recorder.borrow_mut());
+        self.try_send_batch(&mut self.recorder.borrow_mut());
     }
 }
 
@@ -210,7 +210,7 @@ mod tests {
         for _ in 0..3 {
             traffic.count(&labels, &outcome(Some(Reason::RequestTimeout)));
             let counting = traffic.0.as_ref().unwrap();
-            counting.give(&mut counting.recorder.borrow_mut());
+            counting.try_send_batch(&mut counting.recorder.borrow_mut());
         }
         let mut sum = Counts::default();
         sum.add_batch(&receiver.recv().unwrap());

@@ -20,7 +20,7 @@ impl Services {
     /// True if the access log, a sink or a tap may want any request. Routes can also switch the log on.
     #[inline]
     pub(crate) fn records_all(&self, plan: &Plan) -> bool {
-        self.taps.is_every_request_wanted() || plan.sinks.wants_requests
+        self.taps.records_all_requests() || plan.sinks.wants_requests
     }
 
     /// Returns the log entry for a client's request.

@@ -1,5 +1,4 @@
-//! Removes silent members while the cluster has more members than the setting `cluster_size`
-//! (docs/adr/0066).
+//! Removes unresponsive members while the cluster is larger than `cluster_size` (docs/adr/0066).
 
 use std::{
     collections::BTreeMap,

@@ -73,7 +73,8 @@ impl PageAddress {
         self.paths.iter().map(|path| Mark::url(&self.host, path))
     }
 
-    /// The marks of all pages whose path begins with this one.
+    /// Returns the purge keys for this path as a prefix: one for its normalized form, and one for
+    /// its raw form.
     ///
     /// # Errors
     /// The path does not end with a slash, or has too many segments.

@@ -63,7 +63,7 @@ impl MatchedNames {
     }
 }
 
-/// Returns the name of a pair in a query, in its raw and its decoded form.
+/// Returns the raw and the decoded name of a query parameter (`name=value`).
 fn parameter_name(pair: &str) -> (&str, String) {
     let name = pair.split_once('=').map_or(pair, |(name, _)| name);
     (name, String::from_utf8_lossy(&percent::decode_form(name)).into_owned())
