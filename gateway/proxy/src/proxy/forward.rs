@@ -209,14 +209,8 @@ impl Flow<'_> {
         let (mut head, body) = response.into_parts();
         clean_head(&mut head, version);
         if public_urls::may_need_rewrite(head.status, public_urls) {
-            let is_complete = public_urls == Some(true);
-            self.rewrite_public_urls(
-                &mut head.headers,
-                (&to, answered_by),
-                target,
-                reported_host,
-                is_complete,
-            );
+            let (headers, is_complete) = (&mut head.headers, public_urls == Some(true));
+            self.rewrite_public_urls(headers, (&to, answered_by), target, reported_host, is_complete);
         }
         let timeout = BodyTimeout::new(client.deadlines.clone(), upstream.spec.timeout.idle, times.end_ms);
         let mut body = ResponseBody::stream(TargetBody::new(body, timeout, (lease, None)));
