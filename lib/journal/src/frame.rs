@@ -21,7 +21,7 @@ fn key(segment: u64, at: u64) -> [u8; 16] {
 }
 
 /// Encodes a frame with this payload for byte `at` of a segment. Returns `None` if the payload is
-/// larger than [`PAYLOAD_BYTES_MAX`].
+/// larger than 80 MiB.
 pub fn seal(segment: u64, at: u64, payload: &[u8]) -> Option<Vec<u8>> {
     if payload.len() > PAYLOAD_BYTES_MAX {
         return None;

@@ -68,7 +68,7 @@ pub trait ResponseHook: std::fmt::Debug {
     }
 
     /// Refunds a limit's charge for the request. The time is in microseconds since the Unix epoch.
-    /// See [`Hooks::refund`].
+    /// Called if a later limit refuses the request.
     fn refund(&mut self, _rates: &RateLimits, _now_us: u64) {}
 
     /// Returns the error that the client gets in place of the response. Called after
