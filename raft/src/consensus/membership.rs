@@ -150,7 +150,7 @@ fn matched_index(metrics: &Metrics, id: u64) -> Option<u64> {
 /// Updates the time since which each learner has been up to date without interruption.
 fn track_health(metrics: &Metrics, healthy_since: &mut HashMap<u64, Instant>) {
     let last = metrics.last_log_index.unwrap_or_default();
-    let learners: BTreeSet<u64> = metrics.membership_config.membership().learner_ids().collect();
+    let learners: BTreeSet<u64> = metrics.membership_config.membership().non_write_voter_ids().collect();
     healthy_since.retain(|id, _| learners.contains(id));
     for id in learners {
         let current = matched_index(metrics, id).is_some_and(|index| index + LAG_MAX >= last);

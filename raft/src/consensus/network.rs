@@ -12,10 +12,10 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+        AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError,
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
-    storage::Snapshot,
+    type_config::alias::SnapshotOf,
 };
 use tonic::{Request, Response, Status};
 
@@ -23,7 +23,7 @@ use crate::{
     peer::{dial::Channel, peers::Peers},
     runtime::blocking,
     state::{
-        types::{CommittedLeaderId, LogId, PeerNode, Types, Vote},
+        types::{LogId, PeerNode, Types, Vote},
         wire,
     },
     storage::snapshot::SnapshotFile,
@@ -104,7 +104,7 @@ impl Link {
             header: Some(self.peers.header(self.to)),
             vote: Some(wire::vote(&rpc.vote)),
             last: rpc.last_log_id.as_ref().map(wire::log_id_message),
-            leader_transfer: rpc.leadership_transfer,
+            transfer_from: rpc.leadership_transfer_from.as_ref().map(wire::vote),
         }
     }
 }
@@ -114,6 +114,26 @@ fn vote_response(reply: proto::VoteReply) -> Result<VoteResponse<Types>, RpcErro
     Ok(VoteResponse { vote, vote_granted: reply.granted, last_log_id: reply.last.map(wire::read_log_id) })
 }
 
+/// Reads the reply to the entries after `prev`, up to `last`. openraft trusts the log ids in the
+/// result, so a follower can't name any that contradict the request.
+fn append_result(
+    reply: proto::AppendReply,
+    prev: Option<LogId>,
+    last: Option<LogId>,
+) -> Result<AppendResult<Types>, RpcError> {
+    Ok(match reply.outcome.ok_or_else(|| missing("outcome"))? {
+        Outcome::Success(_) => Ok(last),
+        Outcome::Conflict(conflict) => {
+            let log_id = prev.ok_or_else(|| missing("entry that conflicts"))?;
+            let tail = conflict.last.map(wire::read_log_id);
+            let is_plausible = tail.is_none_or(|tail| tail.index < log_id.index);
+            let hint = is_plausible.then(|| ConflictHint::new(tail.into_iter().collect()));
+            Err(AppendError::Conflict { log_id, hint })
+        }
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(wire::read_vote(vote))),
+    })
+}
+
 impl RaftNetworkV2<Types> for Link {
     type SnapshotData = SnapshotFile;
 
@@ -121,10 +141,9 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RpcError> {
-        let total = rpc.entries.len();
+    ) -> Result<AppendResult<Types>, RpcError> {
         let mut bytes = 0;
-        let mut entries = Vec::with_capacity(total);
+        let mut entries = Vec::with_capacity(rpc.entries.len());
         let mut last: Option<LogId> = rpc.prev_log_id;
         for entry in &rpc.entries {
             let message = wire::entry(entry);
@@ -149,13 +168,7 @@ impl RaftNetworkV2<Types> for Link {
         let disk = if sent == 0 { HEARTBEAT_TIMEOUT } else { DISK_TIMEOUT };
         let timeout = option.hard_ttl().max(disk) + Duration::from_millis(bytes as u64 / 4_096);
         let reply = Self::call(timeout, self.client()?.append(request)).await?;
-        Ok(match reply.outcome.ok_or_else(|| missing("outcome"))? {
-            Outcome::Success(_) if sent < total => AppendEntriesResponse::PartialSuccess(last),
-            Outcome::Success(_) => AppendEntriesResponse::Success,
-            Outcome::Partial(id) => AppendEntriesResponse::PartialSuccess(Some(wire::read_log_id(id))),
-            Outcome::Conflict(_) => AppendEntriesResponse::Conflict,
-            Outcome::HigherVote(vote) => AppendEntriesResponse::HigherVote(wire::read_vote(vote)),
-        })
+        append_result(reply, rpc.prev_log_id, last)
     }
 
     async fn vote(
@@ -177,7 +190,7 @@ impl RaftNetworkV2<Types> for Link {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderId, u64, PeerNode, SnapshotFile>,
+        snapshot: SnapshotOf<Types, SnapshotFile>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {

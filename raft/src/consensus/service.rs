@@ -8,9 +8,7 @@ use cluster_proto::{
 use model::NodeId;
 use openraft::{
     async_runtime::WatchReceiver,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
-    },
+    raft::{AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest},
     storage::{Snapshot, SnapshotMeta},
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -105,7 +103,8 @@ impl Service {
         let vote = self.read_vote(message.vote, from)?;
         let last_log_id = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last_log_id.as_ref(), &vote)?;
-        Ok(VoteRequest { vote, last_log_id, leadership_transfer: message.leader_transfer })
+        let leadership_transfer_from = message.transfer_from.map(wire::read_vote);
+        Ok(VoteRequest { vote, last_log_id, leadership_transfer_from })
     }
 }
 
@@ -132,18 +131,16 @@ impl RaftService for Service {
         message_validation::check_entries(rpc.prev_log_id.as_ref(), &rpc.entries, &vote)?;
         message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
         let reply = self.consensus.inner.raft.append_entries(rpc).await.map_err(stopped)?;
-        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(reply, Err(AppendError::HigherVote(_))) {
             self.consensus.record_leader_contact();
         }
         let outcome = match reply {
-            AppendEntriesResponse::Success => Outcome::Success(true),
-            AppendEntriesResponse::PartialSuccess(Some(id)) => Outcome::Partial(wire::log_id_message(&id)),
-            // No entry was stored. The leader treats this like a conflict and sends earlier
-            // entries.
-            AppendEntriesResponse::PartialSuccess(None) | AppendEntriesResponse::Conflict => {
-                Outcome::Conflict(true)
+            Ok(_) => Outcome::Success(true),
+            Err(AppendError::Conflict { hint, .. }) => {
+                let last = hint.as_ref().and_then(|hint| hint.log_ids.last()).map(wire::log_id_message);
+                Outcome::Conflict(proto::Conflict { last })
             }
-            AppendEntriesResponse::HigherVote(vote) => Outcome::HigherVote(wire::vote(&vote)),
+            Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(wire::vote(&vote)),
         };
         Ok(Response::new(proto::AppendReply { outcome: Some(outcome) }))
     }

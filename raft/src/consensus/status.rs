@@ -85,7 +85,7 @@ impl Consensus {
             term: metrics.current_term,
             last_log_index: metrics.last_log_index,
             applied_index: metrics.last_applied.as_ref().map(|id| id.index),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             quorum: metrics.current_leader.is_some()
                 && (voters == [me] || contact.is_some_and(|ago| ago <= self.inner.settings.election_max)),
             voters,

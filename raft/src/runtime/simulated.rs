@@ -2,7 +2,8 @@
 
 use std::{cell::Cell, future::Future, time::Duration};
 
-use openraft::{OptionalSend, async_runtime::AsyncRuntime, impls::TokioRuntime};
+use openraft::{OptionalSend, async_runtime::AsyncRuntime};
+use openraft_rt_tokio::TokioRuntime;
 use rand::{SeedableRng, rngs::SmallRng};
 use tokio::time::Instant;
 

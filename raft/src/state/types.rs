@@ -22,13 +22,15 @@ impl openraft::RaftTypeConfig for Types {
     type R = Response;
     type NodeId = u64;
     type Node = PeerNode;
+    type Membership = Membership;
+    type MembershipEdit = openraft::impls::ChangeMembers<u64, PeerNode>;
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::impls::EntryPayload<Request, u64, PeerNode>;
+    type Payload = openraft::impls::EntryPayload<Request, Membership>;
     type Entry = openraft::impls::Entry<CommittedLeaderId, Self::Payload>;
     #[cfg(not(test))]
-    type AsyncRuntime = openraft::impls::TokioRuntime;
+    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     #[cfg(test)]
     type AsyncRuntime = crate::runtime::simulated::Seeded;
     type Responder<T>

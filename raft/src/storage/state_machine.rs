@@ -22,7 +22,7 @@ use crate::{
         history::Unconfirmed,
         key,
         record::Step,
-        types::{CommittedLeaderId, LogId, PeerNode, Response, SnapshotMeta, StoredMembership, Types},
+        types::{CommittedLeaderId, LogId, Membership, Response, SnapshotMeta, StoredMembership, Types},
         waiting::PendingConfirmation,
     },
     storage::{
@@ -55,7 +55,7 @@ pub(crate) struct StateMachine {
     waiting: watch::Sender<Option<PendingConfirmation>>,
 }
 
-type RaftSnapshot = Snapshot<CommittedLeaderId, u64, PeerNode, SnapshotFile>;
+type RaftSnapshot = Snapshot<CommittedLeaderId, Membership, SnapshotFile>;
 
 fn meta(state: &State) -> SnapshotMeta {
     RaftSnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() }

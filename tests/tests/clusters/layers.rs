@@ -148,8 +148,9 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Libraries that only some crates may use.
-const OWNED: [(&str, &[&str]); 7] = [
+const OWNED: [(&str, &[&str]); 8] = [
     ("openraft", &["raft"]),
+    ("openraft-rt-tokio", &["raft"]),
     ("sled", &["raft"]),
     ("bincode", &["raft"]),
     ("chitchat", &["fuzz", "node"]),
