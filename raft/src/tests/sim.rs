@@ -9,6 +9,7 @@
 mod callers;
 mod client;
 mod disk;
+mod elections;
 mod fault;
 mod files;
 mod folder;
@@ -22,6 +23,5 @@ mod records;
 mod replay;
 mod run;
 mod seeds;
-mod slow_disks;
 
 use crate::runtime::simulated as runtime;
