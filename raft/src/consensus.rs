@@ -2,6 +2,7 @@
 
 mod call;
 mod edit;
+mod failover;
 mod followers;
 pub(crate) mod forward;
 mod forward_service;
@@ -20,10 +21,7 @@ mod settings;
 mod status;
 mod unconfirmed;
 
-use std::{
-    sync::{Arc, atomic::AtomicU64},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use model::{
     Config, NodeId, Usage,
@@ -41,7 +39,7 @@ pub use self::{
     settings::Settings,
     status::{Role, Status},
 };
-use self::{incoming::Incoming, levels::Levels, proposer::Proposer, service::Service};
+use self::{failover::Contact, incoming::Incoming, levels::Levels, proposer::Proposer, service::Service};
 use crate::{
     Error,
     peer::{
@@ -71,10 +69,8 @@ struct Inner {
     snapshots: Snapshots,
     proposer: Proposer,
     settings: Settings,
-    started: Instant,
-    /// When the leader was last heard from, as milliseconds since `started` plus one. 0 means
-    /// never.
-    leader_heard_ms: AtomicU64,
+    /// The last message of a leader. `None` if this process has received none.
+    contact: watch::Sender<Option<Contact>>,
     fatal: watch::Receiver<Option<String>>,
     stop: CancellationToken,
     tasks: tokio::sync::Mutex<JoinSet<()>>,
@@ -147,8 +143,7 @@ impl Consensus {
             snapshots: storage.snapshots,
             proposer,
             settings,
-            started: Instant::now(),
-            leader_heard_ms: AtomicU64::new(0),
+            contact: watch::Sender::default(),
             fatal,
             stop: stop.clone(),
             tasks: tokio::sync::Mutex::new(tasks),
@@ -160,6 +155,7 @@ impl Consensus {
         let consensus = Self { inner: Arc::new(inner) };
         let mut tasks = consensus.inner.tasks.lock().await;
         tasks.spawn(member_probe::repeat(consensus.clone(), stop.clone()));
+        tasks.spawn(failover::watch_leader(consensus.clone(), stop.clone()));
         tasks.spawn(report::log_changes(consensus.clone(), stop.clone()));
         tasks.spawn(unconfirmed::revert_expired(consensus.clone(), stop.clone()));
         tasks.spawn(membership::reconcile(consensus.clone(), stop));

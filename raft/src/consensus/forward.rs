@@ -68,7 +68,7 @@ async fn call<T>(
 
 /// True if there was no connection, so the call was never sent. tonic uses the same code for this
 /// as for a broken connection.
-fn never_connected(status: &Status) -> bool {
+pub(super) fn never_connected(status: &Status) -> bool {
     let first = std::error::Error::source(status);
     std::iter::successors(first, |error| error.source()).any(|error| error.is::<tonic::ConnectError>())
 }

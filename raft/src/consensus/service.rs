@@ -132,7 +132,7 @@ impl RaftService for Service {
         message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
         let reply = self.consensus.inner.raft.append_entries(rpc).await.map_err(stopped)?;
         if !matches!(reply, Err(AppendError::HigherVote(_))) {
-            self.consensus.record_leader_contact();
+            self.consensus.record_leader_contact(vote);
         }
         let outcome = match reply {
             Ok(_) => Outcome::Success(true),
@@ -203,6 +203,14 @@ impl RaftService for Service {
             Err(TransferLeaderError::LogNotFlushed { .. }) => (false, None),
         };
         Ok(Response::new(proto::TransferLeaderReply { vote, accepted }))
+    }
+
+    async fn leader_state(
+        &self,
+        request: Request<proto::LeaderStateRequest>,
+    ) -> Reply<proto::LeaderStateReply> {
+        self.open(request, |message| message.header.take())?;
+        self.consensus.leader_state().await.map(Response::new).map_err(stopped)
     }
 
     async fn members(&self, request: Request<proto::MembersRequest>) -> Reply<proto::MembersReply> {

@@ -1,12 +1,14 @@
 //! The state of the Raft group as this node sees it: its leader, its members, and when the leader
 //! was last heard.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use model::NodeId;
 use openraft::{Instant as _, async_runtime::WatchReceiver};
+use tokio::time::Instant;
 
-use super::Consensus;
+use super::{Consensus, failover::Contact};
+use crate::state::types::Vote;
 
 /// The role of this node in the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +51,12 @@ pub struct Status {
 }
 
 impl Status {
+    /// True if `agrees` holds for a majority of each voter set.
+    pub(super) fn has_majority(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
+        let count = |voters: &BTreeSet<NodeId>| voters.iter().filter(|voter| agrees(**voter)).count();
+        self.voter_sets.iter().all(|voters| count(voters) > voters.len() / 2)
+    }
+
     /// Returns how many more voters may fail before the quorum is lost. `is_reached` says which
     /// voters are reachable now.
     pub fn tolerates(&self, is_reached: impl Fn(NodeId) -> bool) -> usize {
@@ -95,15 +103,15 @@ impl Consensus {
         }
     }
 
-    pub(crate) fn record_leader_contact(&self) {
-        let ms = u64::try_from(self.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX - 1);
-        self.inner.leader_heard_ms.store(ms + 1, Ordering::Relaxed);
+    /// Records that this node has accepted a message of the leader with this vote.
+    pub(crate) fn record_leader_contact(&self, vote: Vote) {
+        let (now, settings) = (Instant::now(), &self.inner.settings);
+        self.inner.contact.send_modify(|last| *last = Some(Contact::after(*last, vote, now, settings)));
     }
 
     /// How long ago this node last heard from a leader; `None` if it never did.
     pub(super) fn leader_silent_for(&self) -> Option<Duration> {
-        let at = self.inner.leader_heard_ms.load(Ordering::Relaxed).checked_sub(1)?;
-        Some(self.inner.started.elapsed().saturating_sub(Duration::from_millis(at)))
+        self.inner.contact.borrow().map(|contact| contact.at.elapsed())
     }
 
     /// True if this node was removed from its cluster, according to the applied state or to the

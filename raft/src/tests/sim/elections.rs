@@ -1,59 +1,149 @@
-//! Elections while every sync of a disk takes longer than the election timeout.
+//! How soon a failed leader is replaced, and that a working leader is not. All times are simulated.
 
 use std::time::Duration;
 
 use model::NodeId;
+use tokio::time::{Instant, sleep};
 
-use super::{disk::End, group::Group, runtime::seed};
+use super::{
+    disk::End,
+    group::{Group, Process},
+    net::Quality,
+    runtime::{ms, seed},
+};
 use crate::{Role, Settings};
 
-/// Kills the leader of three nodes whose syncs take up to `sync_ms`. Returns how long it took until
-/// the others could commit again, in simulated time.
-async fn failover(sync_ms: u64) -> Duration {
-    let group = Group::new(Settings { promote_after: Duration::from_secs(1), ..Settings::default() });
+/// Runs a scenario on a new group of `voters` for each of ten seeds, and returns the highest
+/// result. The scenario gets the group, its leader and its followers.
+fn worst<T: Ord>(voters: usize, scenario: impl AsyncFn(&Group, NodeId, &[NodeId]) -> T) -> T {
+    let run = async || {
+        let group = Group::new(Settings { promote_after: Duration::from_secs(1), ..Settings::default() });
+        let leader = form(&group, voters).await;
+        let followers: Vec<_> = group.ids().into_iter().filter(|id| *id != leader).collect();
+        let result = scenario(&group, leader, &followers).await;
+        group.net.close();
+        result
+    };
+    let results = (0..10).map(|number| {
+        seed(number);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        runtime.unwrap().block_on(run())
+    });
+    results.max().unwrap()
+}
+
+/// Forms a group with this number of voters, and returns its leader.
+async fn form(group: &Group, voters: usize) -> NodeId {
     group.form().await;
-    while group.ids().len() < 3 {
+    while group.ids().len() < voters {
         group.update_members().await;
         let Some((_, member)) = group.running().into_iter().next() else { continue };
         group.join(&member.consensus).await;
     }
-    let leader = loop {
+    group.members.borrow().values().for_each(|member| member.disk.stop_failures());
+    loop {
         for id in group.ids() {
             group.restart(id, true).await;
         }
-        let running = group.running();
-        let leads = |id: NodeId| {
-            let status = running.iter().find(|(running, _)| *running == id)?.1.consensus.status();
-            (status.role == Role::Leader && status.voters.len() == 3).then_some(id)
+        let has_all_voters = |(_, process): &(_, Process)| {
+            process.consensus.status().voter_sets.iter().all(|set| set.len() == voters)
         };
-        if let Some(leader) = group.ids().into_iter().find_map(leads) {
-            break leader;
+        // Faults begin at a random time between two heartbeats.
+        sleep(ms(1_000, 1_250)).await;
+        if let Some(leader) = leader_among(group, &group.ids())
+            && group.running().iter().filter(|node| has_all_voters(node)).count() == voters
+        {
+            return leader;
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    };
-    for member in group.members.borrow().values() {
-        member.disk.stop_failures();
-        member.disk.set_sync_ms(sync_ms);
     }
-    group.end(leader, End::Power);
-    let killed = tokio::time::Instant::now();
-    let (_, survivor) = group.running().into_iter().next().expect("two nodes run");
-    while survivor.consensus.read_barrier(Duration::from_secs(5)).await.is_err() {}
-    group.net.close();
-    killed.elapsed()
+}
+
+fn leader_among(group: &Group, nodes: &[NodeId]) -> Option<NodeId> {
+    group.running().into_iter().find_map(|(id, process)| {
+        let status = process.consensus.status();
+        (nodes.contains(&id) && status.role == Role::Leader && status.quorum).then_some(id)
+    })
+}
+
+fn term(group: &Group) -> u64 {
+    group.running().iter().map(|(_, process)| process.consensus.status().term).max().unwrap()
+}
+
+fn separate(group: &Group, some: &[NodeId], others: &[NodeId]) {
+    group.net.cut(some, others);
+    group.net.cut(others, some);
+}
+
+/// Returns the time until one of these nodes leads.
+async fn time_to_leader(group: &Group, nodes: &[NodeId]) -> Duration {
+    let began = Instant::now();
+    while leader_among(group, nodes).is_none() {
+        sleep(Duration::from_millis(5)).await;
+    }
+    began.elapsed()
+}
+
+/// Returns the number of elections in two minutes.
+async fn count_elections(group: &Group) -> u64 {
+    let before = term(group);
+    sleep(Duration::from_secs(120)).await;
+    term(group) - before
+}
+
+#[test]
+fn a_killed_leader_is_replaced_after_one_missing_heartbeat() {
+    for voters in [3, 5] {
+        let longest = worst(voters, async |group, leader, followers| {
+            group.end(leader, End::Kill);
+            time_to_leader(group, followers).await
+        });
+        assert!(longest < Duration::from_millis(600), "{voters} voters: {longest:?}");
+    }
+}
+
+#[test]
+fn a_silent_leader_is_replaced_by_any_majority_after_one_probe() {
+    for (voters, silent_followers) in [(3, 0), (5, 0), (5, 1)] {
+        let longest = worst(voters, async |group, leader, followers| {
+            let (silent, majority) = followers.split_at(silent_followers);
+            separate(group, &[silent, &[leader]].concat(), majority);
+            time_to_leader(group, majority).await
+        });
+        assert!(longest < Duration::from_millis(1_400), "{voters} voters: {longest:?}");
+    }
+}
+
+#[test]
+fn a_minority_that_has_lost_the_leader_starts_no_election() {
+    for voters in [3, 5] {
+        let elections = worst(voters, async |group, leader, followers| {
+            separate(group, &[leader], &followers[..voters / 2]);
+            count_elections(group).await
+        });
+        assert_eq!(elections, 0, "{voters} voters");
+    }
+}
+
+#[test]
+fn a_slow_network_causes_no_election() {
+    let elections = worst(3, async |group, _, _| {
+        group.net.set_quality(Quality { delay_ms: 600, ..Quality::default() });
+        count_elections(group).await
+    });
+    assert_eq!(elections, 0);
 }
 
 #[test]
 fn a_new_leader_is_elected_however_slow_the_disks_are() {
     for (sync_ms, limit_s) in [(8, 6), (500, 15), (1_000, 30), (2_000, 60)] {
-        let mut longest = Duration::ZERO;
-        for number in 0..10 {
-            seed(number);
-            let runtime =
-                tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-            longest = longest.max(runtime.unwrap().block_on(failover(sync_ms)));
-        }
-        println!("syncs of up to {sync_ms} ms: {longest:?}");
+        let longest = worst(3, async |group, leader, _| {
+            group.members.borrow().values().for_each(|member| member.disk.set_sync_ms(sync_ms));
+            group.end(leader, End::Power);
+            let killed = Instant::now();
+            let (_, survivor) = group.running().into_iter().next().expect("two nodes run");
+            while survivor.consensus.read_barrier(Duration::from_secs(5)).await.is_err() {}
+            killed.elapsed()
+        });
         assert!(longest.as_secs() < limit_s, "syncs of up to {sync_ms} ms: {longest:?}");
     }
 }

@@ -1,0 +1,239 @@
+//! Replaces a failed leader sooner than openraft's election timer does (docs/adr/0092).
+//!
+//! openraft waits for the leader's lease and then for an election timeout. This task only shortens
+//! that wait. Whenever it is in doubt it does nothing, and the timer still runs.
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use base::backoff::Backoff;
+use cluster_proto::raft::{LeaderStateReply, LeaderStateRequest, raft_client::RaftClient};
+use futures::{StreamExt, stream::FuturesUnordered};
+use model::NodeId;
+use openraft::{errors::Fatal, raft::TransferLeaderRequest};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use super::{Consensus, Role, Settings, forward::never_connected};
+use crate::state::{
+    types::{LogId, Types, Vote},
+    wire,
+};
+
+/// Lateness is forgotten at this fraction of the time that passes: one second in about a minute.
+const LATENESS_DECAY: u32 = 64;
+/// The timeout of a probe is counted in this many steps. If this node itself stalls, the stall uses
+/// up only one step, and is not mistaken for the leader's silence.
+const PROBE_STEPS: u32 = 5;
+/// The first backoff before a failed call is repeated, or a voter is polled again.
+const BACKOFF: Duration = Duration::from_millis(20);
+
+/// The last message that this node has accepted from a leader.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Contact {
+    /// The vote that identifies the leader and its term.
+    vote: Vote,
+    pub(super) at: Instant,
+    /// The longest recent delay of a heartbeat of this leader. It grows with the round trip, with
+    /// packet loss, and with the load on both machines.
+    lateness: Duration,
+    /// True if the leader has failed a probe since the message.
+    is_lost: bool,
+}
+
+impl Contact {
+    /// Returns the contact for a message that arrives `at` a time, after the `previous` one.
+    pub(super) fn after(previous: Option<Self>, vote: Vote, at: Instant, settings: &Settings) -> Self {
+        let lateness = previous.filter(|previous| previous.vote == vote).map(|previous| {
+            let gap = at.saturating_duration_since(previous.at);
+            let remembered = previous.lateness.saturating_sub(gap / LATENESS_DECAY);
+            gap.saturating_sub(settings.heartbeat).max(remembered).min(settings.election_min)
+        });
+        Self { vote, at, lateness: lateness.unwrap_or_default(), is_lost: false }
+    }
+
+    fn leader(&self) -> NodeId {
+        NodeId(self.vote.leader_id.voted_for)
+    }
+
+    /// The silence after which the leader is probed.
+    fn overdue_after(&self, settings: &Settings) -> Duration {
+        settings.heartbeat + settings.election_min / 10 + self.lateness
+    }
+
+    /// The time that the leader has to answer a probe.
+    fn probe_timeout(&self, settings: &Settings) -> Duration {
+        settings.election_min * 3 / 4 + self.lateness * 2
+    }
+}
+
+/// Watches the leader until `stop` is cancelled.
+pub(super) async fn watch_leader(consensus: Consensus, stop: CancellationToken) {
+    let mut contacts = consensus.inner.contact.subscribe();
+    let watching = async {
+        loop {
+            let contact = *contacts.borrow_and_update();
+            let replacing = async {
+                if let Some(contact) = contact {
+                    replace_if_lost(&consensus, contact).await;
+                }
+                std::future::pending::<()>().await;
+            };
+            // Each message of a leader cancels the attempt. `consensus` keeps the sender alive.
+            tokio::select! {
+                biased;
+                _ = contacts.changed() => {}
+                () = replacing => {}
+            }
+        }
+    };
+    stop.run_until_cancelled(watching).await;
+}
+
+/// Waits until the leader is overdue and fails a probe. Then stands for election, if a majority has
+/// lost the leader too and this node is its best candidate.
+async fn replace_if_lost(consensus: &Consensus, contact: Contact) {
+    let Settings { election_max, .. } = consensus.inner.settings;
+    let overdue_after = contact.overdue_after(&consensus.inner.settings);
+    sleep_until(contact.at + overdue_after).await;
+    loop {
+        let status = consensus.status();
+        if status.role != Role::Voter || status.term != contact.vote.leader_id.term {
+            return;
+        }
+        if !probe(consensus, &contact).await {
+            break;
+        }
+        sleep(overdue_after).await;
+    }
+    consensus.inner.contact.send_if_modified(|current| {
+        if let Some(current) = current.as_mut().filter(|current| current.at == contact.at) {
+            current.is_lost = true;
+        }
+        // A notification would cancel this attempt.
+        false
+    });
+    let Ok(Some(candidate)) = timeout(election_max, poll_voters(consensus, &contact)).await else { return };
+    let raft = &consensus.inner.raft;
+    if candidate == consensus.identity().node_id && raft.runtime_config().is_elect_enabled() {
+        tracing::info!(leader = %contact.leader(), "a majority has lost the leader: standing for election");
+        // Voters ignore the leader's lease for a transfer. That is safe, because no read relies on
+        // the lease. openraft ignores the request if the vote has changed.
+        drop(raft.handle_transfer_leader(TransferLeaderRequest::new(contact.vote, candidate.0, None)).await);
+    }
+}
+
+/// True if the leader answers in time that it still leads. A refused connection ends the probe at
+/// once.
+async fn probe(consensus: &Consensus, contact: &Contact) -> bool {
+    let settings = &consensus.inner.settings;
+    let calling = async {
+        let mut retry = 0;
+        loop {
+            match leader_state(consensus, contact.leader()).await {
+                Ok(reply) => return reply.is_leader,
+                Err(status) if never_connected(&status) => return false,
+                // A broken connection says nothing about the leader. The next call connects again.
+                Err(_) => sleep(Backoff { base: BACKOFF, max: settings.heartbeat }.delay(retry)).await,
+            }
+            retry += 1;
+        }
+    };
+    let expiring = async {
+        for _ in 0..PROBE_STEPS {
+            sleep(contact.probe_timeout(settings) / PROBE_STEPS).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        is_leader = calling => is_leader,
+        () = expiring => false,
+    }
+}
+
+/// Waits until a majority of the voters has lost the leader, and returns the one with the newest
+/// log, or with the lowest id among equals. All of them choose the same candidate, so the vote is
+/// not split.
+async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId> {
+    let (me, status, began) = (consensus.identity().node_id, consensus.status(), Instant::now());
+    let others = status.voters.iter().filter(|voter| ![me, contact.leader()].contains(voter));
+    let mut answers: FuturesUnordered<_> =
+        others.map(|voter| async move { (*voter, poll(consensus, *voter, contact.vote).await) }).collect();
+    let own = consensus.leader_state().await.ok()?.last.map(wire::read_log_id);
+    let mut logs = BTreeMap::from([(me, own)]);
+    while !status.has_majority(|voter| logs.contains_key(&voter)) {
+        logs.extend([answers.next().await?]);
+    }
+    // Voters that are a little slower may be better candidates, and would stand too.
+    let mut late = std::pin::pin!(answers.take_until(sleep(began.elapsed() + BACKOFF * 2)));
+    while let Some((voter, last)) = late.next().await {
+        logs.insert(voter, last);
+    }
+    logs.into_iter().max_by_key(|(voter, last)| (*last, Reverse(*voter))).map(|(voter, _)| voter)
+}
+
+/// Waits until `voter` has lost the leader with this vote. Returns the voter's last log entry.
+async fn poll(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId> {
+    let backoff = Backoff { base: BACKOFF, max: consensus.inner.settings.heartbeat };
+    let mut retry = 0;
+    loop {
+        if let Ok(reply) = leader_state(consensus, voter).await
+            && reply.lost == Some(wire::vote(&vote))
+        {
+            return reply.last.map(wire::read_log_id);
+        }
+        sleep(backoff.delay(retry)).await;
+        retry += 1;
+    }
+}
+
+async fn leader_state(consensus: &Consensus, of: NodeId) -> Result<LeaderStateReply, Status> {
+    let channel = consensus.channel(of).map_err(|error| Status::unavailable(error.to_string()))?;
+    let request = LeaderStateRequest { header: Some(consensus.header(of)) };
+    Ok(RaftClient::new(channel).leader_state(request).await?.into_inner())
+}
+
+impl Consensus {
+    /// Answers a probe or a poll. The answer comes from Raft's own task, so a node whose Raft hangs
+    /// gives none.
+    pub(super) async fn leader_state(&self) -> Result<LeaderStateReply, Fatal<Types>> {
+        let (vote, last) = self
+            .inner
+            .raft
+            .with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()))
+            .await?;
+        let is_lost =
+            self.inner.contact.borrow().is_some_and(|contact| contact.is_lost && contact.vote == vote);
+        Ok(LeaderStateReply {
+            is_leader: vote.committed && vote.leader_id.voted_for == self.identity().node_id.0,
+            lost: is_lost.then(|| wire::vote(&vote)),
+            last: last.as_ref().map(wire::log_id_message),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the lateness in milliseconds after messages with these gaps and terms.
+    fn lateness(messages: impl IntoIterator<Item = (u64, u64)>) -> u128 {
+        let (mut at, mut contact) = (Instant::now(), None);
+        for (gap_ms, term) in messages {
+            at += Duration::from_millis(gap_ms);
+            contact = Some(Contact::after(contact, Vote::new_committed(term, 1), at, &Settings::default()));
+        }
+        contact.unwrap().lateness.as_millis()
+    }
+
+    #[test]
+    fn lateness_follows_the_longest_recent_gap_of_the_same_leader() {
+        assert_eq!(lateness([(0, 1), (250, 1), (10, 1)]), 0);
+        assert_eq!(lateness([(0, 1), (600, 1), (600, 1)]), 350);
+        assert_eq!(lateness([(0, 1), (60_000, 1)]), 1_000);
+        assert_eq!(lateness([(0, 1), (600, 1), (3_000, 2)]), 0);
+        let punctual = |count| [(0, 1), (1_250, 1)].into_iter().chain(std::iter::repeat_n((250, 1), count));
+        assert_eq!(lateness(punctual(128)), 500);
+        assert_eq!(lateness(punctual(256)), 0);
+    }
+}
