@@ -14,7 +14,10 @@ use std::{
 use futures::StreamExt;
 use model::{Change, Config, NodeId, Outcome, Revision, feature::FeatureLevel};
 use openraft::{
-    Instant as _, Raft, async_runtime::WatchReceiver, errors::ClientWriteError, raft::ReadPolicy,
+    Instant as _, Raft,
+    async_runtime::WatchReceiver,
+    errors::ClientWriteError,
+    raft::{ReadPolicy, WriteOption},
 };
 use tokio::{
     sync::{mpsc, oneshot},
@@ -244,7 +247,9 @@ impl Worker {
         let (all, mut jobs) = (jobs.len(), jobs.into_iter());
         let (mut retry, mut applied) = (Vec::new(), 0);
         let committing = async {
-            let Ok(mut results) = self.raft.client_write_many(requests).await else { return };
+            let Ok(mut results) = self.raft.client_write_many(requests, WriteOption::default()).await else {
+                return;
+            };
             while let Some(result) = results.next().await {
                 let Some(job) = jobs.next() else { return };
                 let answer = match result {
