@@ -19,14 +19,18 @@ ROUTES_PER_DOCUMENT = 10_000
 
 
 class Node(Process):
-    """A `gwnode` that is not in a cluster yet. `port` is its port for clients."""
+    """A `gwnode` that is not in a cluster yet. `port` is its port for clients.
 
-    def __init__(self, *options, program=GWNODE):
+    On a `host` of a `Network`, only its admin socket can be reached from outside.
+    """
+
+    def __init__(self, *options, program=GWNODE, host=None):
         self.data, self.gwctl_program = temporary_path("data"), program.with_name("gwctl")
         self.socket = self.data / "admin.sock"
         self.port, self.peer_port, self.admin_port = free_port(), free_port(), free_port()
-        self.peer_address = f"127.0.0.1:{self.peer_port}"
+        self.host, self.peer_address = host, f"{host.address if host else '127.0.0.1'}:{self.peer_port}"
         super().__init__(
+            *(host.prefix if host else ()),
             program, "run", "--data", self.data, "--proxy", f"127.0.0.1:{self.port}",
             "--peer", self.peer_address, "--admin", f"127.0.0.1:{self.admin_port}",
             "--promote-after", "100ms", "--shutdown-delay", "0s", "--log", "warn", *options)
@@ -96,14 +100,20 @@ def start_node(*options, program=GWNODE):
 
 
 def start_cluster(count=3):
-    """Starts a cluster, and returns its nodes when as many as possible are voters."""
-    first = start_node()
-    nodes = [first, *(Node() for _ in range(count - 1))]
+    """Starts a cluster, and returns its nodes when it tolerates a failure, if it can."""
+    nodes = [Node() for _ in range(count)]
+    form_cluster(nodes)
+    return nodes
+
+
+def form_cluster(nodes):
+    """Makes a cluster of these nodes, and waits until it tolerates a failure, if it can."""
+    first = nodes[0]
+    first.formed = first.call("POST", "/v1/cluster/init", {})
     invitation = {"address": first.formed["join_address"], "token": first.formed["join_token"]}
     for node in nodes[1:]:
         node.call("POST", "/v1/cluster/join", invitation)
-    until(lambda: first.call("GET", "/v1/cluster")["tolerates"] == (count - 1) // 2)
-    return nodes
+    until(lambda: first.call("GET", "/v1/cluster")["tolerates"] >= (len(nodes) >= 3))
 
 
 def find_leader(nodes):

@@ -152,6 +152,15 @@ class Process:
         # The clock that clock_getcpuclockid(3) returns. Python does not offer this function.
         return time.clock_gettime_ns(~self.pid << 3 | 2) / 1000
 
+    def wakeups(self):
+        """Returns how often the running threads of the process have waited, and so were woken."""
+        total = 0
+        for thread in os.listdir(f"/proc/{self.pid}/task"):
+            # The thread may have ended since.
+            with contextlib.suppress(OSError):
+                total += int(read_status(f"{self.pid}/task/{thread}")["voluntary_ctxt_switches"])
+        return total
+
     def memory_mb(self, field="VmRSS"):
         return memory_mb(self.pid, field)
 

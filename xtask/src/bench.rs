@@ -23,8 +23,16 @@ use crate::{
 };
 
 /// The tools that the Python benchmarks need.
-const TOOLS: [Tool; 7] =
-    [Tool::Python, Tool::Iproute, Tool::Wrk, Tool::H2load, Tool::Nginx, Tool::Openssl, Tool::Chromium];
+const TOOLS: [Tool; 8] = [
+    Tool::Python,
+    Tool::Iproute,
+    Tool::Wrk,
+    Tool::H2load,
+    Tool::Nginx,
+    Tool::Openssl,
+    Tool::Chromium,
+    Tool::Etcd,
+];
 /// The Rust benchmarks that start real nodes. The others measure code in their own process.
 const RUST_ON_NODES: [&str; 2] = ["limits_live", "training"];
 /// The number of concurrent smoke runs. They mostly wait for nodes.

@@ -1,0 +1,109 @@
+"""Hosts in network namespaces, on a network that can delay packets and partition hosts.
+
+Each host has a TUN device, and a thread copies the IP packets between them. That needs neither root
+nor the kernel module netem. It adds about 0.1 ms to each packet.
+"""
+import collections
+import contextlib
+import fcntl
+import os
+import select
+import socket
+import struct
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+from .processes import Process, enter, run
+
+UNSHARE = "unshare", "--user", "--map-root-user", "--net"
+DEVICE = "peers"
+# From linux/if_tun.h.
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
+
+
+def is_available():
+    """True if this system lets us create network namespaces with TUN devices."""
+    return subprocess.run([*UNSHARE, "ip", "tuntap", "add", "mode", "tun"], capture_output=True).returncode == 0
+
+
+class Host:
+    """A network namespace with one address. A command runs in it if it begins with `prefix`."""
+
+    def __init__(self, address):
+        self.address, self.is_partitioned, self.lock = address, False, threading.Lock()
+        self.channel, remote = map(enter, socket.socketpair())
+        self.channel.settimeout(60)
+        self.keeper = Process(*UNSHARE, sys.executable, "-m", __name__, address,
+                              stdin=remote, cwd=Path(__file__).parents[1])
+        self.prefix = "nsenter", "--target", self.keeper.pid, "--user", "--net", "--preserve-credentials"
+        self.device = enter(open(self.receive_descriptor(), "r+b", buffering=0))
+
+    def receive_descriptor(self):
+        return socket.recv_fds(self.channel, 1, 1)[1][0]
+
+    def socket(self):
+        """Returns a TCP socket of this host. Connections to 127.0.0.1 don't use the network."""
+        with self.lock:
+            self.channel.send(b".")
+            return socket.socket(fileno=self.receive_descriptor())
+
+    def sent(self):
+        """Returns the bytes and the packets that the host has sent, including IP headers."""
+        counters = Path(f"/proc/{self.keeper.pid}/net/dev").read_text().partition(f"{DEVICE}:")[2].split()
+        return int(counters[8]), int(counters[9])
+
+    @contextlib.contextmanager
+    def partitioned(self):
+        """Drops all packets from and to this host while the block runs."""
+        self.is_partitioned = True
+        yield
+        self.is_partitioned = False
+
+
+class Network:
+    """`count` hosts, until the current scope ends. `round_trip_s` may be changed at any time."""
+
+    def __init__(self, count):
+        self.hosts, self.round_trip_s = [Host(f"10.0.0.{n + 1}") for n in range(count)], 0
+        stopped, stop = map(enter, socket.socketpair())
+        thread = threading.Thread(target=self.forward, args=[stopped])
+        thread.start()
+        cleanup = enter(contextlib.ExitStack())
+        cleanup.callback(thread.join)
+        cleanup.callback(stop.close)
+
+    def forward(self, stopped):
+        senders = {host.device: host for host in self.hosts}
+        receivers = {socket.inet_aton(host.address): host for host in self.hosts}
+        delayed = collections.deque()
+        while True:
+            wait_s = max(0, delayed[0][0] - time.monotonic()) if delayed else None
+            for device in select.select([stopped, *senders], [], [], wait_s)[0]:
+                if device is stopped:
+                    return
+                packet = device.read(65_536)
+                # The destination in an IPv4 header (RFC 791, section 3.1).
+                receiver = receivers.get(packet[16:20])
+                if receiver and not receiver.is_partitioned and not senders[device].is_partitioned:
+                    delayed.append((time.monotonic() + self.round_trip_s / 2, receiver, packet))
+            while delayed and delayed[0][0] <= time.monotonic():
+                _, receiver, packet = delayed.popleft()
+                receiver.device.write(packet)
+
+
+def keep_namespace(address):
+    """Runs in a host. Sends its device over standard input, and then a socket for each request."""
+    channel, device = socket.socket(fileno=0), os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), IFF_TUN | IFF_NO_PI))
+    run("ip", "-batch", "-", input=f"link set lo up\naddress add {address}/24 dev {DEVICE}\nlink set {DEVICE} up\n")
+    socket.send_fds(channel, [b"."], [device])
+    while channel.recv(1):
+        with socket.socket() as created:
+            socket.send_fds(channel, [b"."], [created.fileno()])
+
+
+if __name__ == "__main__":
+    keep_namespace(sys.argv[1])
