@@ -1,7 +1,6 @@
 //! The table of all targets. Each of these modules has a function `fuzz`.
 
 mod admin;
-mod chitchat;
 mod compressed;
 mod convert;
 mod document;
@@ -35,7 +34,7 @@ mod waf;
 macro_rules! with_target_names {
     ($callback:ident) => {
         $callback! {
-            admin chitchat compressed convert document expression framing gossip headers hello
+            admin compressed convert document expression framing gossip headers hello
             imports journal jwt login path peer_certificate proto proto_files proxy_header records request
             responses signing_request sinks summaries tokens transcode validate waf
         }

@@ -1,8 +1,8 @@
 //! Sends this node's rate limit counters to the other members by gossip, and receives theirs.
 //!
 //! The crate `limits` does the arithmetic. This module puts its records into datagrams for all
-//! other members and limits how many bytes per second it sends. A member that sent nothing for a
-//! second counts as unreachable. If most members are unreachable, this node may be the isolated
+//! other members and limits how many bytes per second it sends. A member that sent nothing within
+//! its timeout is unreachable. If most members are unreachable, this node may be the isolated
 //! one. It then admits only its share of each limit.
 
 mod metrics;
@@ -32,11 +32,11 @@ pub(crate) use self::{
     view::{NamedKeyUsage, View},
 };
 
-/// A member that sent nothing for this long is isolated or down.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval of empty keep-alive datagrams while there are no counters to send.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
-/// How often the number of reachable members is updated.
+/// On a good link, a member that sent nothing for this long is isolated or down.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same on the worst link. The failure detector chooses a timeout between the two.
+pub(crate) const PEER_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+/// The minimum time between two updates of the reachable members and the names of keys.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// The maximum average send rate, in bytes per second. Above it, records are delayed and batched
 /// into fewer datagrams.
@@ -58,24 +58,28 @@ pub(crate) struct Counters {
     seeded: Usage,
     /// Peer processes that were assigned a number since the limiter was last seeded from `usage`.
     arrived: Vec<NodeProcess>,
-    /// When this node began to listen. For [`PEER_TIMEOUT`] after that, all members count as
-    /// reachable.
+    /// When this node began to listen.
     began_at: Instant,
+    /// Until then, all members count as reachable, because their datagrams may not be readable yet.
+    early_until: Instant,
     members: BTreeSet<NodeId>,
     /// When the pushers must be polled next.
     poll_at: Option<Instant>,
     /// The pushers are not polled before this time, to stay below [`BYTES_PER_S_MAX`].
     not_before: Instant,
     update_at: Instant,
-    sent_at: Instant,
+    /// When an update is needed at the latest. An idle node updates only with each heartbeat.
+    wake_at: Instant,
 }
 
-/// Another member that has sent counters.
+/// Another member that has sent a datagram.
 struct Peer {
     boot_ms: u64,
     /// Its number in the limiter. `None` if all numbers are in use.
     number: Option<usize>,
     heard_at: Instant,
+    /// How long it may be silent.
+    timeout: Duration,
 }
 
 /// The body of a datagram can't be decoded.
@@ -104,11 +108,12 @@ impl Counters {
             seeded: Usage::default(),
             arrived: Vec::new(),
             began_at: now,
+            early_until: now + PEER_TIMEOUT,
             members: BTreeSet::new(),
             poll_at: None,
             not_before: now,
             update_at: now,
-            sent_at: now,
+            wake_at: now,
         })
     }
 
@@ -127,6 +132,7 @@ impl Counters {
     pub(crate) fn follow(&mut self, usage: watch::Receiver<Usage>, nodes: usize) {
         self.usage = Some(usage);
         self.began_at = Instant::now();
+        self.early_until = self.began_at + PEER_TIMEOUT;
         self.rates.limiter().set_nodes(u32::try_from(nodes).unwrap_or(u32::MAX), 1.0);
         self.seed();
     }
@@ -150,6 +156,44 @@ impl Counters {
         now: Instant,
     ) -> Result<(), Malformed> {
         let body = wire::decode(body).map_err(|_| Malformed)?;
+        let Some(number) = self.touch(from, boot_ms, now).number else { return Ok(()) };
+        let now_us = clock::unix_us();
+        let records = match &body {
+            wire::Body::Records(records) => {
+                records.iter().for_each(|record| self.pushers.counts.receive(number, record, now_us));
+                records.len()
+            }
+            wire::Body::Gauges(records) => {
+                records.iter().for_each(|record| self.pushers.in_flight.receive(from.0, record, now_us));
+                records.len()
+            }
+        };
+        self.metrics.received.inc_by(records as u64);
+        if records > 0 {
+            self.poll_at = Some(now);
+        }
+        Ok(())
+    }
+
+    /// Records any valid datagram of a member, which then counts as reachable for `timeout`.
+    pub(crate) fn hear(&mut self, from: NodeId, boot_ms: u64, timeout: Duration, now: Instant) {
+        self.touch(from, boot_ms, now).timeout = timeout;
+    }
+
+    /// Records a datagram that can't be read until its sender has confirmed its boot, which takes
+    /// several round trips. A node that has just started waits for that before it counts as
+    /// isolated.
+    pub(crate) fn await_members(&mut self, now: Instant) {
+        if now < self.early_until {
+            self.early_until = (now + PEER_TIMEOUT).min(self.began_at + PEER_TIMEOUT_MAX);
+        }
+    }
+
+    /// Marks a member as heard, and assigns a number to its process if that is new.
+    fn touch(&mut self, from: NodeId, boot_ms: u64, now: Instant) -> &mut Peer {
+        if self.peers.get(&from).is_none_or(|peer| now >= peer.heard_at + peer.timeout) {
+            self.wake_at = now;
+        }
         let known = self.peers.get(&from).filter(|peer| peer.boot_ms == boot_ms);
         let number = match known {
             Some(peer) => peer.number,
@@ -172,25 +216,13 @@ impl Counters {
                 assigned.map(|(number, _)| number)
             }
         };
-        self.peers.insert(from, Peer { boot_ms, number, heard_at: now });
-        let Some(number) = number else { return Ok(()) };
-        self.numbers.touch(number, now);
-        let now_us = clock::unix_us();
-        let records = match &body {
-            wire::Body::Records(records) => {
-                records.iter().for_each(|record| self.pushers.counts.receive(number, record, now_us));
-                records.len()
-            }
-            wire::Body::Gauges(records) => {
-                records.iter().for_each(|record| self.pushers.in_flight.receive(from.0, record, now_us));
-                records.len()
-            }
-        };
-        self.metrics.received.inc_by(records as u64);
-        if records > 0 {
-            self.poll_at = Some(now);
+        if let Some(number) = number {
+            self.numbers.touch(number, now);
         }
-        Ok(())
+        let peer =
+            self.peers.entry(from).or_insert(Peer { boot_ms, number, heard_at: now, timeout: PEER_TIMEOUT });
+        (peer.boot_ms, peer.number, peer.heard_at) = (boot_ms, number, now);
+        peer
     }
 
     /// Calls `send` with each body that is due and its receivers. Returns when to call this again,
@@ -206,15 +238,14 @@ impl Counters {
             self.update_at = now + UPDATE_INTERVAL;
             self.update_reachable(members, now);
         }
-        let is_poll_due = self.poll_at.is_some_and(|at| at.max(self.not_before) <= now);
-        let mut bodies = if is_poll_due { self.poll(now) } else { Vec::new() };
-        if bodies.is_empty() && now >= self.sent_at + KEEPALIVE_INTERVAL {
-            bodies.push((wire::encode(&[]), 0));
+        if self.poll_at.is_some_and(|at| at.max(self.not_before) <= now) {
+            // The poll may find keys that must be seeded.
+            self.wake_at = now;
+            for (body, records) in self.poll(now) {
+                self.send(members, now, &body, records, &mut send);
+            }
         }
-        for (body, records) in bodies {
-            self.send(members, now, &body, records, &mut send);
-        }
-        let next_at = self.update_at.min(self.sent_at + KEEPALIVE_INTERVAL);
+        let next_at = self.update_at.max(self.wake_at);
         self.poll_at.map_or(next_at, |poll_at| poll_at.max(self.not_before).min(next_at))
     }
 
@@ -243,7 +274,6 @@ impl Counters {
     ) {
         let to: Vec<NodeId> = members.keys().copied().filter(|node| *node != self.view.me()).collect();
         let bytes = to.len() * (body.len() + DATAGRAM_BYTES);
-        self.sent_at = now;
         self.not_before = self.not_before.max(now) + Duration::from_secs_f64(bytes as f64 / BYTES_PER_S_MAX);
         self.metrics.sent.inc_by((to.len() * records) as u64);
         self.metrics.sent_bytes.inc_by(bytes as u64);
@@ -256,15 +286,19 @@ impl Counters {
     fn update_reachable(&mut self, members: &BTreeMap<NodeId, Option<SocketAddr>>, now: Instant) {
         self.peers.retain(|node, _| members.contains_key(node));
         self.members = members.keys().copied().collect();
-        let is_heard = |peer: &Peer| now.saturating_duration_since(peer.heard_at) < PEER_TIMEOUT;
+        let is_heard = |peer: &Peer| now.saturating_duration_since(peer.heard_at) < peer.timeout;
         let reached = self.peers.values().filter(|peer| is_heard(peer)).count() + 1;
         let others = members.keys().filter(|node| **node != self.view.me()).count();
-        let is_early = now.saturating_duration_since(self.began_at) < PEER_TIMEOUT;
+        let is_early = now < self.early_until;
         let (nodes, part) = share_of_limits(if is_early { others + 1 } else { reached }, others + 1);
         self.rates.limiter().set_nodes(nodes, part);
         self.pushers.in_flight.set_nodes(self.view.me().0, nodes, part);
         self.metrics.set_reachable(nodes, part);
-        self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));
+        let has_new_names = self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));
+        let deadlines =
+            self.peers.values().map(|peer| peer.heard_at + peer.timeout).chain([self.early_until]);
+        let deadline = deadlines.filter(|deadline| *deadline > now).min().unwrap_or(now + PEER_TIMEOUT);
+        self.wake_at = if has_new_names { now } else { deadline };
     }
 
     /// Passes changes of the committed quota usage to the limiter.

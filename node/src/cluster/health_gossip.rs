@@ -2,8 +2,8 @@
 //! checked by few nodes.
 //!
 //! A result is sent once. A node that misses it uses the result of another node, or checks the
-//! target itself. A node that runs checks also sends an empty datagram at intervals. When a node
-//! has been silent for too long, the others take over its targets.
+//! target itself. The heartbeats of a node say whether it runs checks. When a node has been silent
+//! for too long, the others take over its targets.
 
 mod metrics;
 #[doc(hidden)]
@@ -24,10 +24,11 @@ use super::counters::Malformed;
 
 /// After this long without a datagram from a node, the others no longer rely on its checks.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The interval of empty keep-alive datagrams from a node that runs checks.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often results that are not urgent are sent.
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
+/// After this long without results, they wait for the next heartbeat, so that an idle node needs no
+/// timer for them.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// The maximum number of datagrams per [`SEND_INTERVAL`]. Further results wait.
 const DATAGRAMS_MAX: usize = 32;
 
@@ -40,7 +41,7 @@ pub(crate) struct HealthGossip {
     shared: Vec<u64>,
     metrics: Metrics,
     send_at: Instant,
-    hello_at: Instant,
+    idle_at: Instant,
 }
 
 impl HealthGossip {
@@ -59,7 +60,7 @@ impl HealthGossip {
             shared: Vec::new(),
             metrics: Metrics::new(registry)?,
             send_at: now,
-            hello_at: now,
+            idle_at: now,
         })
     }
 
@@ -73,27 +74,32 @@ impl HealthGossip {
         self.send_at = Instant::now();
     }
 
+    /// Records that the member `from` is alive and runs checks.
+    pub(crate) fn hear(&mut self, from: NodeId, now: Instant) {
+        self.heard.insert(from, now);
+    }
+
     /// Merges the results in a datagram from the member `from`.
     ///
     /// # Errors
     /// [`Malformed`] if the body can't be decoded. No result is merged then.
     pub(crate) fn receive(&mut self, from: NodeId, body: &[u8], now: Instant) -> Result<(), Malformed> {
         let results = wire::decode(body).ok_or(Malformed)?;
-        self.heard.insert(from, now);
+        self.hear(from, now);
         self.metrics.received.inc_by(results.len() as u64);
         results.into_iter().for_each(|result| self.checks.receive(from.0, result));
         Ok(())
     }
 
     /// Calls `send` with each body that is due and its receivers. Returns when to call this again,
-    /// unless [`Self::make_due`] is called earlier.
+    /// unless [`Self::make_due`] is called earlier, or `None` if the next heartbeat is soon enough.
     pub(crate) fn send_due(
         &mut self,
         me: NodeId,
         members: &BTreeMap<NodeId, Option<SocketAddr>>,
         now: Instant,
         mut send: impl FnMut(&[u8], &[NodeId]),
-    ) -> Instant {
+    ) -> Option<Instant> {
         let is_heard = |at: &Instant| now.saturating_duration_since(*at) < PEER_TIMEOUT;
         self.heard.retain(|node, at| members.contains_key(node) && is_heard(at));
         let others: Vec<NodeId> = self.heard.keys().copied().filter(|node| *node != me).collect();
@@ -106,25 +112,19 @@ impl HealthGossip {
         }
         if now >= self.send_at {
             self.send_at = now + SEND_INTERVAL;
-            self.send_results(&others, &mut send);
+            self.send_results(&others, now, &mut send);
         }
-        if now >= self.hello_at {
-            self.hello_at = now + KEEPALIVE_INTERVAL;
-            let all: Vec<NodeId> = members.keys().copied().filter(|node| *node != me).collect();
-            if self.checks.is_running() && !all.is_empty() {
-                send(&wire::encode(&[]), &all);
-            }
-        }
-        self.send_at.min(self.hello_at)
+        (now < self.idle_at).then_some(self.send_at)
     }
 
-    fn send_results(&mut self, others: &[NodeId], send: &mut impl FnMut(&[u8], &[NodeId])) {
+    fn send_results(&mut self, others: &[NodeId], now: Instant, send: &mut impl FnMut(&[u8], &[NodeId])) {
         for _ in 0..DATAGRAMS_MAX {
             let next = std::iter::from_fn(|| self.checks.next_outgoing());
             let results: Vec<CheckResult> = next.take(wire::RESULTS_MAX).collect();
             if results.is_empty() {
                 break;
             }
+            self.idle_at = now + IDLE_AFTER;
             if !others.is_empty() {
                 self.metrics.sent.inc_by((others.len() * results.len()) as u64);
                 send(&wire::encode(&results), others);

@@ -43,26 +43,32 @@ fn a_majority_admits_full_limits_and_a_minority_its_share() {
 }
 
 #[test]
-fn a_node_sends_hellos_and_is_isolated_when_it_receives_none() {
+fn an_idle_node_sends_nothing_and_is_isolated_when_the_timeouts_have_passed() {
     let mut counters = counters();
     counters.view().set_start(NodeProcess { node: NodeId(1), at_ms: 1 });
-    let (members, start) = (members(3), Instant::now());
-    let mut sent = Vec::new();
-    let mut send_due = |counters: &mut Counters, at: Instant| {
-        counters.send_due(&members, at, |body, to| sent.push((body.to_vec(), to.to_vec())))
-    };
-    send_due(&mut counters, start);
-    assert!(!counters.rates().limiter().is_isolated(), "no datagram can have arrived yet");
-    for node in [2, 3] {
-        counters.receive(NodeId(node), 1, &wire::encode(&[]), start).unwrap();
+    let (members, start) = (members(3), Instant::now() + PEER_TIMEOUT);
+    counters.hear(NodeId(2), 1, PEER_TIMEOUT, start);
+    counters.hear(NodeId(3), 1, 3 * PEER_TIMEOUT, start);
+    let mut at = start;
+    for (nodes, next_at) in [(3, start + PEER_TIMEOUT), (2, start + 3 * PEER_TIMEOUT)] {
+        at = counters.send_due(&members, at, |_, _| panic!("nothing is due"));
+        assert_eq!((counters.view().reached(), at), ((nodes, false), next_at));
     }
-    let next = send_due(&mut counters, start + UPDATE_INTERVAL);
-    assert!(!counters.rates().limiter().is_isolated());
-    assert!(next <= start + 2 * UPDATE_INTERVAL);
-    send_due(&mut counters, start + 2 * KEEPALIVE_INTERVAL);
-    send_due(&mut counters, start + PEER_TIMEOUT + UPDATE_INTERVAL);
-    assert!(counters.rates().limiter().is_isolated(), "no datagram arrived for a second");
-    assert_eq!(sent, [(vec![1], vec![NodeId(2), NodeId(3)]), (vec![1], vec![NodeId(2), NodeId(3)])]);
+    counters.send_due(&members, at, |_, _| ());
+    assert_eq!(counters.view().reached(), (1, true));
+}
+
+#[test]
+fn a_starting_node_is_not_isolated_while_distant_members_confirm_their_boots() {
+    let mut counters = counters();
+    counters.view().set_start(NodeProcess { node: NodeId(1), at_ms: 1 });
+    for step in 0..12_u32 {
+        let waited = PEER_TIMEOUT / 2 * step;
+        let now = counters.began_at + waited;
+        counters.await_members(now);
+        counters.send_due(&members(3), now, |_, _| ());
+        assert_eq!(counters.rates().limiter().is_isolated(), waited >= PEER_TIMEOUT_MAX, "{waited:?}");
+    }
 }
 
 #[test]

@@ -87,11 +87,12 @@ impl View {
     }
 
     /// Updates the known processes, and collects the key names that workers have reported.
-    pub(super) fn update(&self, starts: impl Iterator<Item = (NodeProcess, bool)>) {
+    /// Returns true if there were any.
+    pub(super) fn update(&self, starts: impl Iterator<Item = (NodeProcess, bool)>) -> bool {
         let mut seen = self.seen();
         seen.starts.clear();
         seen.starts.extend(starts);
-        self.take_names(&mut seen);
+        let has_new_names = self.take_names(&mut seen);
         if seen.names.len() > NAMES_MAX {
             let limiter = self.rates.limiter();
             let counted = limiter.usage(clock::unix_us()).map(|usage| usage.key);
@@ -104,16 +105,19 @@ impl View {
             let any: Vec<_> = seen.names.keys().copied().take(surplus).collect();
             any.iter().for_each(|key| drop(seen.names.remove(key)));
         }
+        has_new_names
     }
 
     fn seen(&self) -> MutexGuard<'_, ViewState> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take_names(&self, seen: &mut ViewState) {
-        while let Some(name) = self.rates.next_name() {
-            seen.names.insert(name.key, name);
-        }
+    /// Returns true if there were any.
+    fn take_names(&self, seen: &mut ViewState) -> bool {
+        let mut names = std::iter::from_fn(|| self.rates.next_name()).peekable();
+        let has_names = names.peek().is_some();
+        seen.names.extend(names.map(|name| (name.key, name)));
+        has_names
     }
 
     /// The `count` keys that have used most of their concurrency limit, with their names. With

@@ -18,8 +18,9 @@ use super::seal::Session;
 /// The minimum interval between queries to the same member. After a restart, a node's datagrams are
 /// ignored for at most this time.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
-/// Time limit for a query, including connecting.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit for a member that keeps its connection alive but never answers. The connection has
+/// shorter timeouts for a member that can't be reached.
+const ASK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Asks one member over TLS.
 pub(crate) type Ask = Arc<dyn Fn(NodeId) -> BoxFuture<'static, anyhow::Result<Session>> + Send + Sync>;

@@ -4,14 +4,12 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use model::{NodeId, cluster::Cluster};
-use tokio::{net::lookup_host, sync::watch, time::timeout};
+use tokio::{net::lookup_host, sync::watch, time::sleep};
 
 use super::{seal::Keyring, transport::Members};
 
 /// How often the DNS names of the members are resolved.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(5);
-/// The time limit for a look-up.
-const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Updates [`Members`] after changes in the cluster or in DNS.
 pub(super) struct Directory {
@@ -37,37 +35,48 @@ impl Directory {
     }
 
     /// Keeps the members up to date. Never returns.
-    pub(super) async fn keep_updated<R>(&mut self) -> R {
+    pub(super) async fn keep_updated(&self) {
+        let mut changes = self.cluster.clone();
         loop {
-            self.refresh().await;
-            let wait = timeout(LOOK_UP_INTERVAL, self.cluster.changed()).await;
-            if wait.is_ok_and(|changed| changed.is_err()) {
-                // The state machine has ended because this node is stopping, so nothing changes any
-                // more.
-                std::future::pending::<()>().await;
+            let cluster = changes.borrow_and_update().clone();
+            tokio::select! {
+                // The state machine ends when this node stops. Then nothing changes any more.
+                Ok(()) = changes.changed() => {}
+                () = self.follow(&cluster) => {}
             }
         }
     }
 
-    async fn refresh(&mut self) {
-        let cluster = self.cluster.borrow_and_update().clone();
+    /// Publishes these members at once, and then their addresses as DNS returns them. Never
+    /// returns.
+    async fn follow(&self, cluster: &Cluster) {
         let before = self.members.load_full();
-        // The list of members is updated before their names are looked up, so that a slow look-up
-        // does not delay a removal.
         let known = |node: &NodeId| before.addresses.get(node).copied().flatten();
         let parsed =
             cluster.nodes.iter().map(|(id, node)| (*id, node.address.parse().ok().or_else(|| known(id))));
-        self.publish(&cluster, parsed.collect());
-        let names = cluster.nodes.iter().filter(|(_, node)| node.address.parse::<SocketAddr>().is_err());
-        let local = self.local;
-        let look_ups = names.filter(|(id, _)| **id != self.node_id).map(|(id, node)| async move {
-            let mut found = timeout(LOOK_UP_TIMEOUT, lookup_host(&node.address)).await.ok()?.ok()?;
-            Some((*id, found.find(|address| address.is_ipv4() == local.is_ipv4())?))
-        });
-        let found = futures::future::join_all(look_ups).await;
-        let mut addresses = self.members.load().addresses.clone();
-        addresses.extend(found.into_iter().flatten().map(|(id, address)| (id, Some(address))));
-        self.publish(&cluster, addresses);
+        self.publish(cluster, parsed.collect());
+        let mut look_ups = Vec::new();
+        for (id, node) in &cluster.nodes {
+            if *id != self.node_id && node.address.parse::<SocketAddr>().is_err() {
+                look_ups.push(self.keep_resolved(cluster, *id, &node.address));
+            }
+        }
+        futures::future::join_all(look_ups).await;
+        std::future::pending().await
+    }
+
+    /// Resolves the name of one member at intervals. Only the resolver limits the time of a look-up,
+    /// because a slow one delays nothing else.
+    async fn keep_resolved(&self, cluster: &Cluster, id: NodeId, name: &str) {
+        let is_usable = |address: &SocketAddr| address.is_ipv4() == self.local.is_ipv4();
+        loop {
+            let found = lookup_host(name).await.ok().and_then(|mut found| found.find(is_usable));
+            let mut addresses = self.members.load().addresses.clone();
+            if found.is_some() && addresses.insert(id, found) != Some(found) {
+                self.publish(cluster, addresses);
+            }
+            sleep(LOOK_UP_INTERVAL).await;
+        }
     }
 
     fn publish(&self, cluster: &Cluster, addresses: BTreeMap<NodeId, Option<SocketAddr>>) {

@@ -1,28 +1,23 @@
-//! Reads the gossip socket: decrypts datagrams, checks them, and passes them to chitchat, to the
-//! rate limit counters or to the health checks. Also sends the datagrams of the counters and the
-//! health checks.
+//! The task that owns the gossip socket. It decrypts and checks datagrams, and passes them to the
+//! failure detector, the rate limit counters or the health checks. It also sends their datagrams.
 
-use std::{sync::Arc, time::Instant};
+use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
-use chitchat::ChitchatMessage;
 use model::NodeId;
-use tokio::{
-    sync::mpsc::{self, error::TrySendError},
-    time::sleep_until,
-};
+use tokio::{sync::watch, time::sleep_until};
 
 use super::{
     confirm::{Ask, Confirmations},
-    content::Content,
+    contact::Contact,
+    facts::Facts,
+    heartbeat::{Heartbeat, Heartbeats},
     open::Opener,
     removed::RemovedSenderLog,
     seal::{Drop, Head, Kind},
-    transport::{Contact, DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Messages, is_transient},
+    transport::{DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Members, is_transient},
 };
 use crate::cluster::{counters::Counters, health_gossip::HealthGossip};
 
-/// The capacity of chitchat's message queue. Excess messages are dropped, which gossip tolerates.
-const MESSAGES_MAX: usize = 256;
 /// The maximum number of datagrams that are read in a row before counters and health checks are
 /// sent.
 const READ_BATCH_MAX: usize = 64;
@@ -34,26 +29,26 @@ pub(super) struct Reader {
     opener: Opener,
     confirmations: Confirmations,
     removed_senders: RemovedSenderLog,
-    content: Content,
+    announcements: watch::Receiver<Facts>,
+    heartbeats: Heartbeats,
+    heartbeat_outlet: DatagramSender,
     outlet: DatagramSender,
     health_outlet: DatagramSender,
-    messages: mpsc::Sender<std::io::Result<(NodeId, ChitchatMessage)>>,
     counters: Counters,
     health: HealthGossip,
     buffer: Vec<u8>,
 }
 
 impl Reader {
-    /// Returns the reader of this socket, and the receiver of chitchat's messages.
     pub(super) fn new(
         port: &Arc<GossipSocket>,
-        cluster_id: &str,
+        mut announcements: watch::Receiver<Facts>,
         ask: Ask,
         removed_senders: RemovedSenderLog,
         (counters, health): (Counters, HealthGossip),
-    ) -> (Self, Messages) {
-        let (messages, taken) = mpsc::channel(MESSAGES_MAX);
-        let reader = Self {
+    ) -> Self {
+        let heartbeats = Heartbeats::new(&announcements.borrow_and_update());
+        Self {
             port: port.clone(),
             outlet: DatagramSender::new(Kind::Counters, port),
             health_outlet: DatagramSender::new(Kind::Health, port),
@@ -61,51 +56,48 @@ impl Reader {
             opener: Opener::default(),
             confirmations: Confirmations::new(ask),
             removed_senders,
-            content: Content::new(cluster_id, (port.node, port.boot.boot.started_ms)),
-            messages,
+            announcements,
+            heartbeats,
+            heartbeat_outlet: DatagramSender::new(Kind::Heartbeat, port),
             counters,
             health,
             buffer: vec![0; DATAGRAM_BYTES_MAX + 1],
-        };
-        (reader, taken)
+        }
     }
 
-    /// Reads until the socket fails or chitchat has ended.
-    pub(super) async fn run(mut self) {
+    /// Reads and sends until the socket fails, and returns its error.
+    pub(super) async fn run(&mut self) -> io::Error {
         let (rates, checks) = (self.counters.rates().clone(), self.health.checks().clone());
         loop {
             let at = self.send_due();
+            let mut first = None;
             tokio::select! {
-                received = self.port.socket.recv_from(&mut self.buffer) => {
-                    let mut first = Some(received);
-                    for _ in 0..READ_BATCH_MAX {
-                        match first.take().unwrap_or_else(|| self.port.socket.try_recv_from(&mut self.buffer)) {
-                            // Catch panics, because anyone can send a datagram. Dropping a caught
-                            // panic reports it.
-                            Ok((length, from)) => drop(panics::catch(|| self.take(length, from))),
-                            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => break,
-                            // An ICMP error about a datagram sent earlier. The socket still works.
-                            Err(error) if is_transient(&error) => {}
-                            Err(error) => {
-                                // The error ends chitchat. If chitchat has already ended, sending
-                                // fails, and that is fine.
-                                let _ = self.messages.send(Err(error)).await;
-                                return;
-                            }
-                        }
-                    }
-                }
+                received = self.port.socket.recv_from(&mut self.buffer) => first = Some(received),
                 (node, session) = self.confirmations.next() => self.opener.confirm(node, session),
+                Ok(()) = self.announcements.changed() => {
+                    self.heartbeats.announce(&self.announcements.borrow_and_update());
+                }
                 () = rates.due() => self.counters.make_due(),
                 () = checks.is_urgent() => self.health.make_due(),
                 () = sleep_until(at.into()) => {}
-                () = self.messages.closed() => return,
+            }
+            // Always read first. If this process was paused, the other members only seem silent.
+            for _ in 0..READ_BATCH_MAX {
+                match first.take().unwrap_or_else(|| self.port.socket.try_recv_from(&mut self.buffer)) {
+                    // Catch panics, because anyone can send a datagram. Dropping a caught panic
+                    // reports it.
+                    Ok((length, from)) => drop(panics::catch(|| self.take(length, from))),
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                    // An ICMP error about a datagram sent earlier. The socket still works.
+                    Err(error) if is_transient(&error) => {}
+                    Err(error) => return error,
+                }
             }
         }
     }
 
     /// Handles a datagram, or counts the reason for dropping it.
-    fn take(&mut self, length: usize, from: std::net::SocketAddr) {
+    fn take(&mut self, length: usize, from: SocketAddr) {
         match self.open(length, from) {
             Ok(()) => self.port.metrics.received.inc(),
             Err(reason) => {
@@ -115,7 +107,7 @@ impl Reader {
         }
     }
 
-    fn open(&mut self, length: usize, from: std::net::SocketAddr) -> Result<(), Drop> {
+    fn open(&mut self, length: usize, from: SocketAddr) -> Result<(), Drop> {
         let members = self.port.members.load_full();
         let me = self.port.node;
         let is_member = |node| node != me && members.addresses.contains_key(&node);
@@ -130,6 +122,7 @@ impl Reader {
         let opened = match self.opener.open(&members.keyring, datagram, is_member, now) {
             Err(Drop::Boot) => {
                 self.confirmations.request(Head::read(datagram, &members.keyring)?.node);
+                self.counters.await_members(now);
                 return Err(Drop::Boot);
             }
             Err(Drop::NotMember) => {
@@ -139,30 +132,55 @@ impl Reader {
             opened => opened?,
         };
         let (sender, started_ms) = (opened.from, opened.boot.started_ms);
+        let mut heartbeat = None;
         match opened.kind {
             Kind::Counters => {
                 self.counters.receive(sender, started_ms, opened.body, now).map_err(|_| Drop::Message)?
             }
             Kind::Health => self.health.receive(sender, opened.body, now).map_err(|_| Drop::Message)?,
-            Kind::Gossip => {
-                let start = (sender, started_ms);
-                let message = self.content.check(opened.body, start, members.addresses.len(), now)?;
-                if let Err(TrySendError::Full(_)) = self.messages.try_send(Ok((sender, message))) {
-                    return Err(Drop::Busy);
-                }
-            }
+            Kind::Heartbeat => heartbeat = Some(Heartbeat::decode(opened.body).ok_or(Drop::Message)?),
         }
-        self.port.contacts().insert(sender, Contact { at: now, from });
+        let mut contacts = self.port.contacts();
+        let contact = contacts.entry(sender).or_insert_with(|| Contact::new(opened.boot, from, now));
+        contact.record(opened.boot, from, now);
+        let timeout = contact.timeout();
+        if let Some(heartbeat) = heartbeat {
+            if heartbeat.runs_checks {
+                self.health.hear(sender, now);
+            }
+            if contact.received.is_empty() {
+                self.heartbeats.make_urgent();
+            }
+            contact.received.store(opened.counter, heartbeat);
+        }
+        drop(contacts);
+        self.counters.hear(sender, started_ms, timeout, now);
         Ok(())
     }
 
-    /// Sends the counters and health check results that are due. Returns when to call this again.
+    /// Sends the datagrams that are due. Returns when to call this again.
     fn send_due(&mut self) -> Instant {
         let members = self.port.members.load_full();
         let (now, addresses) = (Instant::now(), &members.addresses);
+        if self.heartbeats.due_at(now) <= now {
+            self.send_heartbeats(&members, now);
+        }
         let send_counters = |body: &[u8], to: &[NodeId]| self.outlet.try_send(&members, body, to);
         let send_health = |body: &[u8], to: &[NodeId]| self.health_outlet.try_send(&members, body, to);
         let counters_at = self.counters.send_due(addresses, now, send_counters);
-        counters_at.min(self.health.send_due(self.port.node, addresses, now, send_health))
+        let health_at = self.health.send_due(self.port.node, addresses, now, send_health);
+        health_at.into_iter().fold(counters_at.min(self.heartbeats.due_at(now)), Instant::min)
+    }
+
+    fn send_heartbeats(&mut self, members: &Members, now: Instant) {
+        let runs_checks = self.health.checks().is_running();
+        for node in members.addresses.keys().filter(|node| **node != self.port.node) {
+            let contacts = self.port.contacts();
+            let contact = contacts.get(node).filter(|contact| contact.health(now).is_reachable());
+            let body = self.heartbeats.encode(contact.map(|contact| &contact.received), runs_checks);
+            drop(contacts);
+            self.heartbeat_outlet.try_send(members, &body, &[*node]);
+        }
+        self.heartbeats.mark_sent(now);
     }
 }

@@ -38,8 +38,8 @@ const MAGIC: [u8; 2] = *b"PG";
 /// The type of a datagram's body. The discriminant is sent in the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// A message of chitchat.
-    Gossip = 1,
+    /// A heartbeat, with or without facts.
+    Heartbeat = 1,
     /// Counters of rate limits.
     Counters = 2,
     /// Results of health checks.
@@ -48,12 +48,12 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 3] = [Self::Gossip, Self::Counters, Self::Health];
+    pub const ALL: [Self; 3] = [Self::Heartbeat, Self::Counters, Self::Health];
 
     /// Returns the label for key derivation.
     fn label(self) -> &'static [u8] {
         match self {
-            Self::Gossip => b"phalanx gossip 1",
+            Self::Heartbeat => b"phalanx heartbeat 1",
             Self::Counters => b"phalanx counters 1",
             Self::Health => b"phalanx findings 1",
         }
@@ -84,9 +84,7 @@ pub enum Drop {
     Old,
     /// Its content is invalid or exceeds a limit.
     Message,
-    /// It is too large to be sent.
-    Size,
-    /// The sender, or all members together, exceed the rate that this node accepts.
+    /// The sender exceeds the rate that this node accepts.
     Busy,
 }
 

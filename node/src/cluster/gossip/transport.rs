@@ -1,33 +1,22 @@
-//! chitchat's messages over sealed UDP, addressed by node id rather than by socket address.
-//!
-//! chitchat knows each node by one fixed socket address. The real address may change, and may be a
-//! DNS name. So chitchat gets a virtual address that only holds the node id, and this transport
-//! looks up the real address.
+//! The gossip socket. Sends sealed datagrams to members, which are addressed by their node id.
 
 use std::{
     collections::{BTreeMap, HashMap},
     io::{self, ErrorKind},
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
 };
 
-use anyhow::Context as _;
 use arc_swap::ArcSwap;
-use async_trait::async_trait;
-use chitchat::{
-    ChitchatMessage, Serializable,
-    transport::{Socket, Transport},
-};
 use gateway::Registry;
 use model::NodeId;
 use prometheus::{IntCounter, IntCounterVec, Opts};
 use strum::VariantArray;
-use tokio::{net::UdpSocket, sync::mpsc};
+use tokio::net::UdpSocket;
 
 use super::{
-    address::{node_of, virtual_address},
-    seal::{ADDED_BYTES, Drop, Keyring, Kind, LocalBoot, Sealer},
+    contact::Contact,
+    seal::{Drop, Keyring, Kind, LocalBoot, Sealer},
 };
 
 /// The maximum size of a UDP datagram over IPv4.
@@ -41,7 +30,7 @@ pub(super) struct Members {
     pub(super) addresses: BTreeMap<NodeId, Option<SocketAddr>>,
 }
 
-/// The gossip socket, with the state that the reader and chitchat's transport share.
+/// The gossip socket, with the state that the reader shares with other tasks.
 pub(super) struct GossipSocket {
     pub(super) socket: UdpSocket,
     pub(super) node: NodeId,
@@ -52,18 +41,10 @@ pub(super) struct GossipSocket {
 }
 
 impl GossipSocket {
-    /// The last valid datagram of each member.
+    /// The members from which a valid datagram has arrived.
     pub(super) fn contacts(&self) -> MutexGuard<'_, HashMap<NodeId, Contact>> {
         self.contacts.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// The last valid datagram of a member.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Contact {
-    pub(super) at: Instant,
-    /// The source address, which is the fallback while the member's name does not resolve.
-    pub(super) from: SocketAddr,
 }
 
 /// Counts of datagrams, for `/metrics`.
@@ -108,55 +89,6 @@ impl Metrics {
     }
 }
 
-/// The transport of one node, which chitchat opens once.
-pub(super) struct Sealed {
-    pub(super) port: Arc<GossipSocket>,
-    /// The messages from the reader. Moved out when chitchat opens the transport.
-    pub(super) messages: Mutex<Option<Messages>>,
-}
-
-/// Incoming messages for chitchat with their senders, or the error that broke the socket.
-pub(super) type Messages = mpsc::Receiver<io::Result<(NodeId, ChitchatMessage)>>;
-
-#[async_trait]
-impl Transport for Sealed {
-    async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let messages = messages.context("gossip is opened once")?;
-        Ok(Box::new(SealedSocket { outlet: DatagramSender::new(Kind::Gossip, &self.port), messages }))
-    }
-}
-
-struct SealedSocket {
-    outlet: DatagramSender,
-    messages: Messages,
-}
-
-#[async_trait]
-impl Socket for SealedSocket {
-    async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        let Some(node) = node_of(to) else { return Ok(()) };
-        let body = message.serialize_to_vec();
-        if body.len() + ADDED_BYTES > DATAGRAM_BYTES_MAX {
-            self.outlet.port.metrics.drop(Drop::Size);
-            return Ok(());
-        }
-        let members = self.outlet.port.members.load_full();
-        let Some((datagram, address)) = self.outlet.seal(&members, node, &body) else { return Ok(()) };
-        match self.outlet.port.socket.send_to(&datagram, address).await {
-            Ok(_) => self.outlet.port.metrics.sent.inc(),
-            // Gossip itself detects unreachable members, so this error is not reported.
-            Err(error) => tracing::debug!(%node, %address, %error, "gossip was not sent"),
-        }
-        Ok(())
-    }
-
-    async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        let (node, message) = self.messages.recv().await.context("the socket is not read any more")??;
-        Ok((virtual_address(node), message))
-    }
-}
-
 /// Encrypts and sends datagrams of one kind.
 pub(super) struct DatagramSender {
     port: Arc<GossipSocket>,
@@ -175,15 +107,16 @@ impl DatagramSender {
     pub(super) fn try_send(&mut self, members: &Members, body: &[u8], to: &[NodeId]) {
         for node in to {
             let Some((datagram, address)) = self.seal(members, *node, body) else { continue };
-            if let Err(error) = self.port.socket.try_send_to(&datagram, address) {
-                tracing::debug!(%node, %address, %error, "a datagram was not sent");
+            match self.port.socket.try_send_to(&datagram, address) {
+                Ok(_) => self.port.metrics.sent.inc(),
+                // Gossip itself detects unreachable members, so this error is not reported.
+                Err(error) => tracing::debug!(%node, %address, %error, "a datagram was not sent"),
             }
         }
     }
 
     /// Returns the encrypted datagram for a member, and the member's address. Returns `None` if
-    /// there is no gossip key, the name does not resolve, or the node was removed (chitchat learns
-    /// that minutes later).
+    /// there is no gossip key, the name does not resolve, or the node was removed.
     fn seal(&mut self, members: &Members, node: NodeId, body: &[u8]) -> Option<(Vec<u8>, SocketAddr)> {
         if members.version != self.version {
             self.version = members.version;

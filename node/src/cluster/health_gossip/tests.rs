@@ -13,33 +13,31 @@ fn members(count: u64) -> BTreeMap<NodeId, Option<SocketAddr>> {
     (1..=count).map(|node| (NodeId(node), None)).collect()
 }
 
-fn sent(checks: &mut HealthGossip, count: u64, now: Instant) -> Vec<(Vec<u8>, Vec<NodeId>)> {
-    let mut sent = Vec::new();
-    checks.send_due(ME, &members(count), now, |body, to| sent.push((body.to_vec(), to.to_vec())));
-    sent
+fn update(checks: &mut HealthGossip, count: u64, now: Instant) {
+    checks.send_due(ME, &members(count), now, |_, _| ());
 }
 
 #[test]
 fn a_node_shares_checks_until_it_is_silent_or_removed() {
     let mut checks = HealthGossip::without_targets(&gateway::Registry::new());
     let now = Instant::now();
-    sent(&mut checks, 3, now);
+    update(&mut checks, 3, now);
     assert_eq!(checks.shared, [1]);
-    checks.receive(NodeId(2), &wire::encode(&[]), now).unwrap();
+    checks.hear(NodeId(2), now);
     checks.receive(NodeId(3), &wire::encode(&[]), now + Duration::from_secs(2)).unwrap();
-    sent(&mut checks, 3, now + Duration::from_secs(2));
+    update(&mut checks, 3, now + Duration::from_secs(2));
     assert_eq!((&checks.shared[..], checks.metrics.nodes.get()), (&[1, 2, 3][..], 3));
-    sent(&mut checks, 3, now + PEER_TIMEOUT);
+    update(&mut checks, 3, now + PEER_TIMEOUT);
     assert_eq!(checks.shared, [1, 3]);
     // Node 3 was removed, so it no longer shares checks, although it sent a datagram just now.
-    sent(&mut checks, 2, now + PEER_TIMEOUT);
+    update(&mut checks, 2, now + PEER_TIMEOUT);
     assert_eq!(checks.shared, [1]);
 }
 
 #[test]
-fn a_node_that_does_not_check_is_silent() {
+fn a_node_without_results_is_silent_and_needs_no_timer() {
     let mut checks = HealthGossip::without_targets(&gateway::Registry::new());
-    assert_eq!(sent(&mut checks, 3, Instant::now()), []);
+    assert_eq!(checks.send_due(ME, &members(3), Instant::now(), |_, _| panic!("nothing is due")), None);
 }
 
 #[test]

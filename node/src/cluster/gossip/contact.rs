@@ -1,0 +1,144 @@
+//! The failure detector: decides from the arrival times of datagrams whether a member is alive.
+//!
+//! Only the gaps between datagrams count, so the round trip plays no part. The timeout follows the
+//! longest recent gap. It is short on a good link, and grows on a link that loses or holds back
+//! datagrams.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use super::{heartbeat::Received, seal::Boot};
+use crate::cluster::counters::{PEER_TIMEOUT, PEER_TIMEOUT_MAX};
+
+/// The timeout is this many times the longest recent gap.
+const GAP_FACTOR: u32 = 4;
+/// A gap counts for between one and two of these periods.
+const PERIOD: Duration = Duration::from_secs(30);
+/// A member that was silent for this long is down.
+const DOWN_AFTER: Duration = Duration::from_secs(10);
+
+/// The health of a member, as this node sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Health {
+    /// Its messages arrive as often as expected.
+    Healthy,
+    /// Its messages are late, but one arrived within the last 10 seconds.
+    Suspect,
+    /// No message arrived within the last 10 seconds.
+    Down,
+}
+
+impl Health {
+    /// True if a message of the member arrived within the last 10 seconds.
+    pub(crate) fn is_reachable(self) -> bool {
+        self != Self::Down
+    }
+}
+
+/// The valid datagrams of one boot of a member.
+pub(super) struct Contact {
+    boot: Boot,
+    /// When the last one arrived.
+    pub(super) at: Instant,
+    /// Its source address, which is the fallback while the member's name does not resolve.
+    pub(super) from: SocketAddr,
+    /// The longest gap in the current period, and in the previous one.
+    longest_gaps: [Duration; 2],
+    period_began_at: Instant,
+    pub(super) received: Received,
+}
+
+impl Contact {
+    pub(super) fn new(boot: Boot, from: SocketAddr, now: Instant) -> Self {
+        let longest_gaps = [Duration::ZERO; 2];
+        Self { boot, at: now, from, longest_gaps, period_began_at: now, received: Received::default() }
+    }
+
+    /// Records a valid datagram.
+    pub(super) fn record(&mut self, boot: Boot, from: SocketAddr, now: Instant) {
+        if boot != self.boot {
+            *self = Self::new(boot, from, now);
+        }
+        if now.saturating_duration_since(self.period_began_at) >= PERIOD {
+            (self.longest_gaps, self.period_began_at) = ([Duration::ZERO, self.longest_gaps[0]], now);
+        }
+        // A longer gap was an outage, which says nothing about the link while it works.
+        let gap = now.saturating_duration_since(self.at);
+        if gap < PEER_TIMEOUT_MAX {
+            self.longest_gaps[0] = self.longest_gaps[0].max(gap);
+        }
+        (self.at, self.from) = (now, from);
+    }
+
+    /// Returns how long the member may be silent before it counts as unreachable.
+    pub(super) fn timeout(&self) -> Duration {
+        (self.longest_gaps[0].max(self.longest_gaps[1]) * GAP_FACTOR).clamp(PEER_TIMEOUT, PEER_TIMEOUT_MAX)
+    }
+
+    pub(super) fn health(&self, now: Instant) -> Health {
+        match now.saturating_duration_since(self.at) {
+            silence if silence < self.timeout() => Health::Healthy,
+            silence if silence < DOWN_AFTER => Health::Suspect,
+            _ => Health::Down,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::heartbeat::INTERVAL, *};
+
+    const BOOT: Boot = Boot { started_ms: 1, nonce: 1 };
+
+    fn contact() -> Contact {
+        Contact::new(BOOT, SocketAddr::from(([127, 0, 0, 1], 1)), Instant::now())
+    }
+
+    fn hear_after(contact: &mut Contact, gap: Duration) {
+        contact.record(BOOT, contact.from, contact.at + gap);
+    }
+
+    #[test]
+    fn on_a_good_link_a_silent_member_is_suspect_after_a_second_and_down_after_ten() {
+        let mut contact = contact();
+        (0..100).for_each(|_| hear_after(&mut contact, INTERVAL));
+        let health = |ms| contact.health(contact.at + Duration::from_millis(ms));
+        let expected = [Health::Healthy, Health::Suspect, Health::Suspect, Health::Down];
+        assert_eq!([999, 1_000, 9_999, 10_000].map(health), expected);
+    }
+
+    #[test]
+    fn a_link_that_loses_a_quarter_of_the_heartbeats_for_an_hour_causes_no_suspicion() {
+        let (mut contact, mut random) = (contact(), 1_u64);
+        let start = contact.at;
+        for beat in 1..=14_400_u32 {
+            // The linear congruential generator of Knuth's MMIX.
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let now = start + INTERVAL * beat;
+            assert_eq!(contact.health(now), Health::Healthy, "at heartbeat {beat}");
+            if random >> 62 != 0 {
+                contact.record(BOOT, contact.from, now);
+            }
+        }
+    }
+
+    #[test]
+    fn the_timeout_is_bounded_and_returns_to_a_second_within_a_minute() {
+        let mut contact = contact();
+        hear_after(&mut contact, Duration::from_secs(3));
+        assert_eq!(contact.timeout(), PEER_TIMEOUT_MAX);
+        (0..240).for_each(|_| hear_after(&mut contact, INTERVAL));
+        assert_eq!(contact.timeout(), PEER_TIMEOUT);
+    }
+
+    #[test]
+    fn an_outage_or_a_restart_does_not_lengthen_the_timeout() {
+        let mut contact = contact();
+        hear_after(&mut contact, PEER_TIMEOUT_MAX);
+        assert_eq!(contact.timeout(), PEER_TIMEOUT);
+        contact.record(Boot { started_ms: 2, nonce: 2 }, contact.from, contact.at + Duration::from_secs(3));
+        assert_eq!(contact.timeout(), PEER_TIMEOUT);
+    }
+}
