@@ -21,8 +21,7 @@ use crate::{
         high_water::{HighWater, Mark},
         log,
         snapshot::Snapshots,
-        state_machine::StateMachine,
-        store::Store,
+        store::{self, Store},
     },
 };
 
@@ -110,7 +109,7 @@ pub fn wire_vote_again(message: proto::Vote) -> proto::Vote {
     wire::vote(&wire::read_vote(message))
 }
 
-/// A state record: the key's first byte, the key suffix after the generation, and the payload.
+/// A state record: the key's first byte, the rest of the key, and the payload.
 pub type StateRecord = (u8, Vec<u8>, Vec<u8>);
 
 /// A state machine over a store in memory.
@@ -149,7 +148,7 @@ impl Machine {
             records.push((space, rest.to_vec(), payload.to_vec()));
             Ok::<_, std::convert::Infallible>(())
         });
-        (self.state.applied_payload(0), records)
+        (self.state.applied_payload(), records)
     }
 
     /// Restarts: returns a machine with the state that the store contains.
@@ -157,7 +156,7 @@ impl Machine {
     /// # Errors
     /// If the store is damaged.
     pub fn restarted(self) -> Result<Self, String> {
-        Ok(Self { state: StateMachine::load(&self.store).map_err(text)?, store: self.store })
+        Ok(Self { state: store::load(&self.store).map_err(text)?, store: self.store })
     }
 
     /// Returns a snapshot of the state.

@@ -42,8 +42,8 @@ const PURGE: u8 = b'p';
 const HISTORY: u8 = b'h';
 /// Parts of large objects. They are read before the objects.
 const PART: u8 = b'l';
-/// The key prefixes of all records that belong to a generation. The cluster is read first, because
-/// its first record says whether this build is too old to read the rest.
+/// The key prefixes of all other records. The cluster is read first, because its first record says
+/// whether this build is too old to read the rest.
 pub(crate) const SPACES: [u8; 7] = [CLUSTER, PART, OBJECT, OUTCOME, USAGE, PURGE, HISTORY];
 
 /// Maximum number of bytes of a document in one record: the store can't hold values of 64 KiB.
@@ -63,18 +63,13 @@ pub(crate) struct State {
     pub purges: Purges,
     pub history: History,
     outcomes: Outcomes,
-    pub generation: u32,
     /// Buffered parts of large objects, until the object's own record is read.
     parts: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-/// The key of a record of this generation.
-pub(crate) fn key(space: u8, generation: u32, rest: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(5 + rest.len());
-    key.push(space);
-    key.extend_from_slice(&generation.to_be_bytes());
-    key.extend_from_slice(rest);
-    key
+/// The key of a record.
+pub(crate) fn key(space: u8, rest: &[u8]) -> Vec<u8> {
+    [&[space], rest].concat()
 }
 
 pub(crate) fn kind_byte(kind: Kind) -> u8 {
@@ -102,7 +97,7 @@ pub(crate) fn kind_from_byte(byte: u8) -> Result<Kind, BadRecord> {
     kind.ok_or_else(|| BadRecord::Payload("an object of a kind that this version does not know".to_owned()))
 }
 
-/// Returns the key suffix of an object, which follows the generation.
+/// Returns the key suffix of an object, which follows the first byte.
 fn object_key(kind: Kind, name: &Name) -> Vec<u8> {
     [&[kind_byte(kind)], name.as_str().as_bytes()].concat()
 }
@@ -249,7 +244,7 @@ impl State {
     }
 
     fn history_step(&self, part: &HistoryKey) -> Step {
-        Step::set(key(HISTORY, self.generation, &part.to_bytes()), self.history.payload(part))
+        Step::set(key(HISTORY, &part.to_bytes()), self.history.payload(part))
     }
 
     /// Returns the outcome that is stored under this idempotency key, or an error if the key was
@@ -259,7 +254,7 @@ impl State {
     }
 
     fn store_outcome(&mut self, index: u64, outcome: StoredOutcome, steps: &mut Vec<Step>) {
-        let at = |index: u64| key(OUTCOME, self.generation, &index.to_be_bytes());
+        let at = |index: u64| key(OUTCOME, &index.to_be_bytes());
         steps.push(Step::set(at(index), Some(OutcomeRecord::from(&outcome).encode_to_vec())));
         self.outcomes.insert(index, outcome);
         while let Some(oldest) = self.outcomes.evict() {
@@ -270,11 +265,11 @@ impl State {
     fn usage_step(&self, usage_key: u64) -> Step {
         let payload =
             self.usage.get(usage_key).map(|used| command::QuotaUsage::from(&**used).encode_to_vec());
-        Step::set(key(USAGE, self.generation, &usage_key.to_be_bytes()), payload)
+        Step::set(key(USAGE, &usage_key.to_be_bytes()), payload)
     }
 
     fn purge_step(&self, number: u64) -> Step {
-        Step::set(key(PURGE, self.generation, &number.to_be_bytes()), self.purges.get(number).map(json))
+        Step::set(key(PURGE, &number.to_be_bytes()), self.purges.get(number).map(json))
     }
 
     /// Changes the cluster state, and adds the records that have changed to `steps`.
@@ -283,11 +278,11 @@ impl State {
         let changed = change(Arc::make_mut(&mut self.cluster));
         let after = cluster_parts(&self.cluster);
         for part in before.keys().filter(|part| !after.contains_key(*part)) {
-            steps.push(Step::Delete(key(CLUSTER, self.generation, part)));
+            steps.push(Step::Delete(key(CLUSTER, part)));
         }
         for (part, value) in after {
             if before.get(&part) != Some(&value) {
-                steps.push(Step::set(key(CLUSTER, self.generation, &part), Some(value)));
+                steps.push(Step::set(key(CLUSTER, &part), Some(value)));
             }
         }
         changed

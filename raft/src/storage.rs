@@ -25,7 +25,11 @@ use self::{
     log::Log,
     snapshot::Snapshots,
     state_machine::StateMachine,
-    store::{Store, Stores, sled::SledStores},
+    store::{
+        Stores,
+        sled::SledStores,
+        writer::{StoreLimits, StoreWriter},
+    },
     sync::{Syncer, Worker},
 };
 use crate::{
@@ -33,16 +37,13 @@ use crate::{
     state::{State, record::VoteRecord, types::LogId},
 };
 
-/// The number of replayed entries per store batch.
-const REPLAY_BATCH: usize = 256;
-
 /// Everything that this node has on disk, in its data directory:
 ///
 /// - `log`: the journal with the log and the vote.
 /// - `snapshots`: the newest snapshot.
 /// - `high-water`: how far the log was at least. A log that ends earlier has lost writes.
 /// - `store`: the applied state, in sled. It is only a copy, and is rebuilt from the log and the
-///   snapshot if it is damaged or the machine has restarted.
+///   snapshot if it is damaged or mostly unused, or if the machine has restarted.
 /// - `store-boot`: the boot id of the machine under which the store was built.
 pub struct Storage {
     pub(crate) log: Log,
@@ -57,6 +58,7 @@ pub(crate) struct Backend {
     /// The boot id of the machine; `None` if the system has none.
     pub(crate) boot: Option<String>,
     pub(crate) segment_bytes: u64,
+    pub(crate) store_limits: StoreLimits,
 }
 
 impl Storage {
@@ -90,6 +92,7 @@ impl Storage {
             stores: Arc::new(SledStores(dir.join("store"))),
             boot: boot::current(),
             segment_bytes: SEGMENT_BYTES,
+            store_limits: StoreLimits::default(),
         };
         let (storage, worker) = Self::open_over(backend, dir)?;
         worker.start()?;
@@ -130,34 +133,19 @@ impl Storage {
     /// Opens the storage like [`Storage::open`], on this `backend`. Also returns the worker that
     /// makes writes durable.
     pub(crate) fn open_over(backend: Backend, dir: &Path) -> Result<(Self, Worker), Error> {
-        let Backend { files, stores, boot, segment_bytes } = backend;
+        let Backend { files, stores, boot, segment_bytes, store_limits } = backend;
         let snapshots = Snapshots::open(files.clone(), dir.join("snapshots"))?;
         let journal = Arc::new(Journal::open(files.clone(), dir.join("log"), segment_bytes)?);
         let mut high_water = HighWater::open(&*files, &dir.join("high-water"), journal.is_empty())?;
         let mark = high_water.mark().clone();
         check_end(&journal, &mark)?;
-        let made = Boot::new(files, dir.join("store-boot"));
+        let store = StoreWriter::new(stores, Boot::new(files, dir.join("store-boot")), boot, store_limits);
         let current = StateLoader { journal: &journal, snapshots: &snapshots, upto: mark.applied };
-        let mut known = None;
-        if made.is(boot.as_deref())? {
-            let opened = stores
-                .open()
-                .and_then(|store| Ok(current.load_from_store(&*store)?.map(|state| (state, store))));
-            known = match opened {
-                // The store is only a copy of the log and the snapshot, which were checked.
-                Err(Error::Storage { file, location, reason }) => {
-                    let store = file.display();
-                    tracing::error!(%store, location, reason, "the store is damaged. It is rebuilt from the log");
-                    None
-                }
-                opened => opened?,
-            };
-        }
-        let (state, store) = match known {
-            Some((state, store)) => {
+        let state = match store.load(snapshots.last())? {
+            Some(state) => {
                 journal.begin()?;
                 abstain_from_reserved_terms(&journal, &mark)?;
-                (current.replay(state, Some(&*store))?, store)
+                current.replay(state, Some(&store))?
             }
             None => {
                 let state = current.replay(current.load_from_snapshot()?, None)?;
@@ -165,17 +153,13 @@ impl Storage {
                 // complete.
                 journal.begin()?;
                 abstain_from_reserved_terms(&journal, &mark)?;
-                made.forget()?;
-                let store = stores.make()?;
-                StateMachine::fill(&*store, &state)?;
-                made.remember(boot.as_deref())?;
-                (state, store)
+                store.replace(&state)?;
+                state
             }
         };
         // Raise the mark: the log may be ahead of it, and from now on peers can see these entries.
         let applied = state.applied.as_ref().map(|id| id.index);
         high_water.write(Mark { vote: journal.vote(), last: journal.last(), applied, ..Mark::default() })?;
-        StateMachine::delete_other_generations(&*store, state.generation)?;
         let (syncer, worker) = Syncer::new(journal.clone(), high_water);
         let log = Log::new(journal.clone(), syncer.clone());
         cover_purged_entries(&journal, &state, &snapshots)?;
@@ -213,48 +197,36 @@ struct StateLoader<'a> {
 }
 
 impl StateLoader<'_> {
-    /// The state in the store. `None` if the store is incomplete, or older than a snapshot that was
-    /// about to be installed.
-    fn load_from_store(&self, store: &dyn Store) -> Result<Option<State>, Error> {
-        let state = StateMachine::load(store)?;
-        let whole = state.applied.is_some() && state.applied >= self.snapshots.last();
-        Ok(whole.then_some(state))
-    }
-
     fn load_from_snapshot(&self) -> Result<State, Error> {
         self.snapshots.current().map_or_else(|| Ok(State::default()), |snapshot| snapshot.read())
     }
 
     /// Applies the missing entries of the log to this state, and to the store if there is one.
-    fn replay(&self, mut state: State, store: Option<&dyn Store>) -> Result<State, Error> {
+    fn replay(&self, mut state: State, store: Option<&StoreWriter>) -> Result<State, Error> {
         let Some(upto) = self.upto else { return Ok(state) };
+        let mut next = state.applied.as_ref().map_or(0, |applied| applied.index + 1);
         let mut steps = Vec::new();
-        loop {
-            let from = state.applied.as_ref().map_or(0, |applied| applied.index + 1);
-            if from > upto {
-                return Ok(state);
+        log::read(self.journal, next, upto.saturating_add(1), |entry| {
+            if entry.log_id.index != next {
+                return Ok(());
             }
-            let to = upto.saturating_add(1).min(from.saturating_add(REPLAY_BATCH as u64));
-            let mut next = from;
-            log::read(self.journal, from, to, |entry| {
-                if entry.log_id.index == next {
-                    state.apply(&entry, &mut steps);
-                    next += 1;
-                }
-                Ok(())
-            })?;
-            if next < to {
-                let reason = "it is missing. This node had applied it, but neither the snapshot nor the store contains it";
-                return Err(Error::damaged(self.journal.folder(), format!("log entry {next}"), reason));
-            }
+            state.apply(&entry, &mut steps);
+            next += 1;
             match store {
-                Some(store) => {
-                    steps.push(state.applied_step());
-                    store.apply(std::mem::take(&mut steps))?;
+                Some(store) if next > upto || store.is_batch_full(&steps) => {
+                    store.write(std::mem::take(&mut steps), &state)?;
                 }
+                Some(_) => {}
                 None => steps.clear(),
             }
+            Ok(())
+        })?;
+        if next <= upto {
+            let reason =
+                "it is missing. This node had applied it, but neither the snapshot nor the store contains it";
+            return Err(Error::damaged(self.journal.folder(), format!("log entry {next}"), reason));
         }
+        Ok(state)
     }
 }
 

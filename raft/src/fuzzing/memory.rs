@@ -42,6 +42,18 @@ impl Store for MemoryStore {
         Ok(())
     }
 
+    fn write(&self, step: Step) -> Result<(), Error> {
+        self.apply(vec![step])
+    }
+
+    fn flush(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn bytes(&self) -> Option<u64> {
+        None
+    }
+
     fn file(&self) -> &Path {
         Path::new("memory")
     }

@@ -15,7 +15,7 @@ use crate::error::BadRecord;
 /// The key of the feature level, which sorts before all other records of the cluster.
 const FEATURE_LEVEL: &[u8] = b"a";
 
-/// Splits the cluster state into records, by key suffix (the part after the generation).
+/// Splits the cluster state into records, by key suffix (the part after the first byte).
 pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut parts = BTreeMap::new();
     if cluster.feature_level.level > 0 {

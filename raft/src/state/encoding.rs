@@ -33,7 +33,7 @@ impl State {
         let object = object_key(kind, name);
         let stored = self.config.get(kind, name);
         if kind.has_files() {
-            let part_at = |number| key(PART, self.generation, &part_key(&object, number));
+            let part_at = |number| key(PART, &part_key(&object, number));
             let old = before.get(kind, name);
             let old = old.iter().flat_map(|old| further_parts(kind, &old.doc));
             steps.extend(old.map(|(number, _)| Step::Delete(part_at(number))));
@@ -42,7 +42,7 @@ impl State {
             }
         }
         let payload = stored.map(|stored| object_record(kind, &stored).encode_to_vec());
-        steps.push(Step::set(key(OBJECT, self.generation, &object), payload));
+        steps.push(Step::set(key(OBJECT, &object), payload));
     }
 
     /// Reassembles an object's document from its buffered parts.
@@ -59,16 +59,15 @@ impl State {
 
     /// The step that stores the index of the last applied entry.
     pub(crate) fn applied_step(&self) -> Step {
-        Step::set(APPLIED.to_vec(), Some(self.applied_payload(self.generation)))
+        Step::set(APPLIED.to_vec(), Some(self.applied_payload()))
     }
 
-    /// Encodes the [`AppliedRecord`]. Snapshots have the generation 0.
-    pub(crate) fn applied_payload(&self, generation: u32) -> Vec<u8> {
+    /// Encodes the [`AppliedRecord`].
+    pub(crate) fn applied_payload(&self) -> Vec<u8> {
         let record = AppliedRecord {
             last: self.applied.as_ref().map(Into::into),
             membership: Some(wire::stored_membership(&self.membership)),
             revision: self.config.revision.0,
-            generation,
             made_by: self.made_by,
         };
         record.encode_to_vec()
@@ -81,7 +80,6 @@ impl State {
         let mut state = Self {
             applied: applied.last.map(Into::into),
             membership,
-            generation: applied.generation,
             made_by: applied.made_by,
             ..Self::default()
         };
@@ -89,7 +87,7 @@ impl State {
         Ok(state)
     }
 
-    /// Adds one record to the state. `rest` is the part of its key after the generation.
+    /// Adds one record to the state. `rest` is the part of its key after `space`.
     pub(crate) fn load(&mut self, space: u8, rest: &[u8], payload: &[u8]) -> Result<(), BadRecord> {
         let number = || rest.try_into().map(u64::from_be_bytes).map_err(|_| journal::BadRecord::Short);
         match space {
@@ -123,8 +121,8 @@ impl State {
         Ok(())
     }
 
-    /// Calls `each` with every record of the state: the key's first byte, the key suffix after the
-    /// generation, and the payload.
+    /// Calls `each` with every record of the state: the key's first byte, the rest of the key, and
+    /// the payload.
     pub(crate) fn records<E>(
         &self,
         mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,

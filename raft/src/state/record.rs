@@ -27,6 +27,15 @@ impl Step {
             None => Self::Delete(key),
         }
     }
+
+    /// The memory that the step needs.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Put(key, value) => key.len() + value.len(),
+                Self::Delete(key) => key.len(),
+            }
+    }
 }
 
 /// Decodes the payload of a record.
@@ -112,9 +121,6 @@ pub(crate) struct AppliedRecord {
     pub membership: Option<cluster_proto::raft::StoredMembership>,
     #[prost(uint64, tag = "3")]
     pub revision: u64,
-    /// The current generation of state records. Installing a snapshot increments it.
-    #[prost(uint32, tag = "4")]
-    pub generation: u32,
     /// The id of the change that produced the current revision.
     #[prost(fixed64, tag = "5")]
     pub made_by: u64,

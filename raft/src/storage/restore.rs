@@ -130,10 +130,13 @@ impl RestoreSource {
         cluster.freeze = None;
         cluster.gossip_keys = vec![gossip_key];
         Snapshots::open(Arc::new(SystemFiles), dir.join("snapshots"))?.write(&state)?;
+        // The storage reads its own copy of the state.
+        let revision = state.config.revision;
+        drop(state);
         let mut storage = Storage::open(dir)?;
         // The term continues from the old cluster, because the terms in a log never decrease.
         let voted = storage.log.save_vote(&Vote::new(term, me)).await;
         voted.map_err(|error| Error::io(dir.join("log"), &error))?;
-        Ok(state.config.revision)
+        Ok(revision)
     }
 }

@@ -123,6 +123,8 @@ impl Drop for SnapshotFile {
 pub(crate) struct Snapshots {
     files: Arc<dyn Files>,
     folder: PathBuf,
+    /// The size of the newest snapshot.
+    bytes: Arc<AtomicU64>,
 }
 
 impl Snapshots {
@@ -136,7 +138,13 @@ impl Snapshots {
         // Sync the directory: an earlier process may have been killed between a rename and its
         // sync.
         files.sync_folder(&folder).map_err(|error| Error::io(&folder, &error))?;
-        Ok(Self { files, folder })
+        let bytes = files.open(&folder.join("current")).and_then(|file| file.length()).unwrap_or(0);
+        Ok(Self { files, folder, bytes: Arc::new(AtomicU64::new(bytes)) })
+    }
+
+    /// The size of the newest snapshot, or 0 if there is none.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     fn file(&self, name: impl AsRef<Path>, temporary: bool) -> SnapshotFile {
@@ -192,6 +200,7 @@ impl Snapshots {
             .and_then(|()| self.files.rename(file.path(), current.path()))
             .and_then(|()| self.files.sync_folder(&self.folder))
             .map_err(|error| Error::io(current.path(), &error))?;
+        self.bytes.store(current.open().and_then(|file| file.length()).unwrap_or(0), Ordering::Relaxed);
         Ok(current)
     }
 }
@@ -199,7 +208,7 @@ impl Snapshots {
 fn write_frames(file: Arc<dyn OpenFile>, state: &State) -> std::io::Result<()> {
     let mut out = Writer { out: BufWriter::new(Sequential::new(file)), frames: 0 };
     out.out.write_all(MAGIC)?;
-    out.frame(&state.applied_payload(0))?;
+    out.frame(&state.applied_payload())?;
     state.records(|space, rest, payload| {
         let length = u16::try_from(rest.len()).map_err(std::io::Error::other)?;
         out.frame(&[&[space][..], &length.to_le_bytes(), rest, payload].concat())

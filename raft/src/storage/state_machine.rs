@@ -1,5 +1,5 @@
-//! The state machine for openraft. It writes each batch of log entries atomically to the store, and
-//! then publishes the new state.
+//! The state machine for openraft. It writes each batch of log entries to the store, and then
+//! publishes the new state.
 
 use std::{
     io,
@@ -18,29 +18,27 @@ use crate::{
     Error,
     runtime::blocking,
     state::{
-        APPLIED, SPACES, State,
+        State,
         history::Unconfirmed,
-        key,
-        record::Step,
-        types::{CommittedLeaderId, LogId, Membership, Response, SnapshotMeta, StoredMembership, Types},
+        types::{
+            CommittedLeaderId, Entry, LogId, Membership, Response, SnapshotMeta, StoredMembership, Types,
+        },
         waiting::PendingConfirmation,
     },
     storage::{
         snapshot::{SnapshotFile, Snapshots},
-        store::Store,
+        store::writer::StoreWriter,
         sync::{MarkUpdate, SyncCounts, Syncer},
     },
 };
 
 /// Maximum number of log entries in one batch.
 const BATCH_ENTRIES_MAX: usize = 256;
-/// Maximum number of records of a snapshot in one batch.
-const INSTALL_BATCH: usize = 4_096;
 
 /// A handle to the state machine.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
-    store: Arc<dyn Store>,
+    store: Arc<StoreWriter>,
     syncer: Syncer,
     snapshots: Snapshots,
     state: Arc<Mutex<State>>,
@@ -62,9 +60,9 @@ fn meta(state: &State) -> SnapshotMeta {
 }
 
 impl StateMachine {
-    pub(crate) fn new(store: Arc<dyn Store>, syncer: Syncer, snapshots: Snapshots, state: State) -> Self {
+    pub(crate) fn new(store: StoreWriter, syncer: Syncer, snapshots: Snapshots, state: State) -> Self {
         Self {
-            store,
+            store: Arc::new(store),
             syncer,
             snapshots,
             own_snapshot: Arc::default(),
@@ -132,7 +130,7 @@ impl StateMachine {
         self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Publishes a state whose records are already in the store.
+    /// Publishes a state that the next start can load or rebuild.
     async fn publish(&self, state: State) -> Result<(), Error> {
         // Clients must not see a revision that could be lost in a power failure.
         let applied = state.applied.as_ref().map(|id| id.index);
@@ -158,88 +156,41 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Deletes the records of all other generations.
-    pub(crate) fn delete_other_generations(store: &dyn Store, generation: u32) -> Result<(), Error> {
-        for space in SPACES {
-            let older = (key(space, 0, b""), key(space, generation, b""));
-            let newer = (generation_end(space, generation), vec![space + 1]);
-            for (from, to) in [older, newer] {
-                loop {
-                    let pairs = store.scan(&from, &to).take(INSTALL_BATCH);
-                    let steps =
-                        pairs.map(|pair| Ok(Step::Delete(pair?.0))).collect::<Result<Vec<_>, Error>>()?;
-                    if steps.is_empty() {
-                        break;
-                    }
-                    store.apply(steps)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Installs a snapshot: makes it the node's newest, writes its records next to the current
-    /// ones, switches to them in one step, and then deletes the old ones. If the node restarts in
-    /// between, it finds that the snapshot is newer than its store, and uses the snapshot.
+    /// Installs a snapshot: makes it the node's newest, publishes its state, and replaces the store.
+    /// If the node restarts in between, it finds that the snapshot is newer than its store, and uses
+    /// the snapshot.
     async fn install(&self, file: SnapshotFile) -> Result<(), Error> {
         // On a blocking thread, because a large snapshot takes a while.
-        let (mut state, file) = blocking::run(move || file.read().map(|state| (state, file))).await??;
-        let own_snapshot = self.own_snapshot.lock().await;
+        let (state, file) = blocking::run(move || file.read().map(|state| (state, file))).await??;
+        let _own_snapshot = self.own_snapshot.lock().await;
         self.snapshots.adopt(file)?;
-        drop(own_snapshot);
-        let old = self.lock().generation;
-        state.generation = old.wrapping_add(1);
-        Self::delete_other_generations(&*self.store, old)?;
-        Self::fill(&*self.store, &state)?;
-        let generation = state.generation;
-        self.publish(state).await?;
-        Self::delete_other_generations(&*self.store, generation)
+        self.publish(state.clone()).await?;
+        let store = self.store.clone();
+        blocking::run(move || store.replace(&state)).await?
     }
+}
 
-    /// Writes the records of a state with its generation, and in the last step makes this
-    /// generation the current one.
-    pub(crate) fn fill(store: &dyn Store, state: &State) -> Result<(), Error> {
-        let mut steps = Vec::with_capacity(INSTALL_BATCH);
-        state.records(|space, rest, payload| {
-            steps.push(Step::set(key(space, state.generation, rest), Some(payload)));
-            if steps.len() == INSTALL_BATCH {
-                return store.apply(std::mem::take(&mut steps));
-            }
-            Ok::<_, Error>(())
-        })?;
-        store.apply(steps)?;
-        store.apply(vec![state.applied_step()])
-    }
-
-    /// Reads the state from the store.
-    pub(crate) fn load(store: &dyn Store) -> Result<State, Error> {
-        use crate::state::record::{self, AppliedRecord};
-        let Some(applied) = store.get(APPLIED)? else { return Ok(State::default()) };
-        let bad = |location: &str, error| Error::bad_record(store.file(), location, error);
-        let applied: AppliedRecord =
-            record::open_message(APPLIED, &applied).map_err(|error| bad("the applied record", error))?;
-        let generation = applied.generation;
-        let mut state = State::begin(applied).map_err(|error| bad("the applied record", error))?;
-        for space in SPACES {
-            for pair in store.scan(&key(space, generation, b""), &generation_end(space, generation)) {
-                let (key, value) = pair?;
-                let location = || format!("record {}", String::from_utf8_lossy(&key[5..]));
-                let payload = record::open(&key, &value).map_err(|error| bad(&location(), error))?;
-                state.load(space, &key[5..], payload).map_err(|error| bad(&location(), error))?;
-            }
+/// Applies entries to `state` and writes them to the store. Returns the new state, and a response
+/// for each entry.
+fn apply_entries(
+    mut state: State,
+    entries: Vec<Entry>,
+    store: &StoreWriter,
+) -> Result<(State, Vec<Response>), Error> {
+    let (mut steps, mut responses) = (Vec::new(), Vec::with_capacity(entries.len()));
+    let mut entries = entries.into_iter();
+    while let Some(entry) = entries.next() {
+        responses.push(state.apply(&entry, &mut steps));
+        if entries.as_slice().is_empty() || store.is_batch_full(&steps) {
+            store.write(std::mem::take(&mut steps), &state)?;
         }
-        Ok(state)
     }
+    Ok((state, responses))
 }
 
 /// Replaces the value of a channel. Wakes the receivers only if the new value differs.
 fn replace<T>(channel: &watch::Sender<T>, new: T, is_same: impl FnOnce(&T, &T) -> bool) {
     channel.send_if_modified(|value| !is_same(&std::mem::replace(value, new), value));
-}
-
-/// Returns the first key after the records of this generation.
-fn generation_end(space: u8, generation: u32) -> Vec<u8> {
-    generation.checked_add(1).map_or(vec![space + 1], |next| key(space, next, b""))
 }
 
 impl RaftSnapshotBuilder<Types> for StateMachine {
@@ -251,6 +202,8 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
         let snapshots = self.snapshots.clone();
         let meta = meta(&state);
         let snapshot = blocking::run(move || snapshots.write(&state)).await??;
+        let (store, snapshot_bytes) = (self.store.clone(), self.snapshots.bytes());
+        blocking::run(move || store.shrink(snapshot_bytes)).await??;
         Ok(Snapshot { meta, snapshot })
     }
 }
@@ -270,19 +223,16 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         let mut entries = entries.ready_chunks(BATCH_ENTRIES_MAX);
         while let Some(chunk) = entries.next().await {
-            let mut state = self.lock().clone();
-            let mut steps = Vec::new();
-            let mut answers = Vec::with_capacity(chunk.len());
-            for item in chunk {
-                let (entry, responder) = item?;
-                let response = state.apply(&entry, &mut steps);
-                answers.extend(responder.map(|responder| (responder, response)));
-            }
-            steps.push(state.applied_step());
-            self.store.apply(steps)?;
+            let chunk = chunk.into_iter().collect::<Result<Vec<_>, _>>()?;
+            let (batch, responders): (Vec<_>, Vec<_>) = chunk.into_iter().unzip();
+            let (state, store) = (self.state(), self.store.clone());
+            // On a blocking thread, because a large change takes seconds.
+            let (state, responses) = blocking::run(move || apply_entries(state, batch, &store)).await??;
             self.publish(state).await?;
-            for (responder, response) in answers {
-                responder.send(response);
+            for (responder, response) in responders.into_iter().zip(responses) {
+                if let Some(responder) = responder {
+                    responder.send(response);
+                }
             }
         }
         Ok(())

@@ -6,10 +6,17 @@
 //! or the machine has restarted (docs/adr/0011).
 
 pub(crate) mod sled;
+pub(crate) mod writer;
 
 use std::{path::Path, sync::Arc};
 
-use crate::{Error, state::record::Step};
+use crate::{
+    Error,
+    state::{
+        APPLIED, SPACES, State,
+        record::{self, AppliedRecord, Step},
+    },
+};
 
 /// A key and its value.
 pub(crate) type KeyValue = (Vec<u8>, Vec<u8>);
@@ -26,6 +33,13 @@ pub(crate) trait Store: Send + Sync + 'static {
     /// Applies all of these steps or none. Readers see them when this returns. If the process ends
     /// soon after, the last batches may be lost.
     fn apply(&self, batch: Vec<Step>) -> Result<(), Error>;
+    /// Applies one step. If the process ends, the store keeps the writes and batches up to some
+    /// point, and loses all later ones.
+    fn write(&self, step: Step) -> Result<(), Error>;
+    /// Passes all earlier writes to the operating system.
+    fn flush(&self) -> Result<(), Error>;
+    /// The size on the disk, or `None` if it can't be read.
+    fn bytes(&self) -> Option<u64>;
     /// The path for error messages.
     fn file(&self) -> &Path;
 }
@@ -36,4 +50,22 @@ pub(crate) trait Stores: Send + Sync {
     fn open(&self) -> Result<Arc<dyn Store>, Error>;
     /// Replaces the existing store by a new, empty one.
     fn make(&self) -> Result<Arc<dyn Store>, Error>;
+}
+
+/// Reads the state in a store. An incomplete store has an empty state.
+pub(crate) fn load(store: &dyn Store) -> Result<State, Error> {
+    let Some(applied) = store.get(APPLIED)? else { return Ok(State::default()) };
+    let bad = |location: &str, error| Error::bad_record(store.file(), location, error);
+    let applied: AppliedRecord =
+        record::open_message(APPLIED, &applied).map_err(|error| bad("the applied record", error))?;
+    let mut state = State::begin(applied).map_err(|error| bad("the applied record", error))?;
+    for space in SPACES {
+        for pair in store.scan(&[space], &[space + 1]) {
+            let (key, value) = pair?;
+            let location = || format!("record {}", String::from_utf8_lossy(&key[1..]));
+            let payload = record::open(&key, &value).map_err(|error| bad(&location(), error))?;
+            state.load(space, &key[1..], payload).map_err(|error| bad(&location(), error))?;
+        }
+    }
+    Ok(state)
 }

@@ -123,6 +123,19 @@ fn settings() -> Settings {
     }
 }
 
+/// Opens a storage, and waits for its lock. A node that was stopped while it applied a change holds
+/// the lock until the change is stored.
+async fn open_storage(dir: &Path) -> Storage {
+    let mut ticks = tokio::time::interval(Duration::from_millis(5));
+    loop {
+        ticks.tick().await;
+        match Storage::open(dir) {
+            Err(Error::Io { reason, .. }) if reason.contains("lock") => {}
+            opened => return opened.unwrap(),
+        }
+    }
+}
+
 struct Running {
     id: u64,
     consensus: Consensus,
@@ -158,7 +171,7 @@ impl Running {
             address: address.to_string(),
         };
         let key = ca.key(dir);
-        let (storage, tls) = (Storage::open(dir).unwrap(), ca.tls(id, &key));
+        let (storage, tls) = (open_storage(dir).await, ca.tls(id, &key));
         let consensus =
             Consensus::start(storage, identity, &tls, members, Arc::new(NoBadNames), settings).await.unwrap();
         let stop = CancellationToken::new();

@@ -11,7 +11,7 @@ use crate::{
     },
 };
 
-/// The key of a record of the history, after the generation.
+/// The key of a record of the history, after its first byte.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HistoryKey {
     /// The record with the beginning of the history and the unconfirmed change.

@@ -106,6 +106,24 @@ impl Store for SledStore {
         self.db.apply_batch(batch).map_err(|error| self.poison("writing", &error))
     }
 
+    fn write(&self, step: Step) -> Result<(), Error> {
+        self.check_not_poisoned()?;
+        let written = match step {
+            Step::Put(key, value) => self.db.insert(key, value),
+            Step::Delete(key) => self.db.remove(key),
+        };
+        written.map(drop).map_err(|error| self.poison("writing", &error))
+    }
+
+    fn flush(&self) -> Result<(), Error> {
+        self.check_not_poisoned()?;
+        self.db.flush().map(drop).map_err(|error| self.poison("writing", &error))
+    }
+
+    fn bytes(&self) -> Option<u64> {
+        self.db.size_on_disk().ok()
+    }
+
     fn file(&self) -> &Path {
         &self.file
     }

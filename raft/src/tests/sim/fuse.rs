@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 pub(crate) type Counts = BTreeMap<&'static str, u64>;
 
 /// All kinds of disk operations of a node. A crash at each of them is a separate test case.
-pub(crate) const STEPS: [&str; 30] = [
+pub(crate) const STEPS: [&str; 29] = [
     // Operations of the journal: journal.rs, log.rs.
     "log create",
     "log head",
@@ -17,12 +17,11 @@ pub(crate) const STEPS: [&str; 30] = [
     "log sync",
     "log folder sync",
     "log remove",
-    // Operations of the store: state_machine.rs, storage.rs.
+    // Operations of the store: store/writer.rs, boot.rs.
     "store make",
     "apply",
-    "install records",
-    "install switch",
-    "forget records",
+    "store write",
+    "store flush",
     "boot create",
     "boot write",
     "boot remove",
@@ -44,12 +43,9 @@ pub(crate) const STEPS: [&str; 30] = [
 
 /// Steps that are too rare for a fuse, and the probability in percent that the process crashes at
 /// each.
-const RARE_STEPS: [(&str, u64); 9] = [
+const RARE_STEPS: [(&str, u64); 6] = [
     ("truncate", 60),
     ("store make", 2),
-    ("install records", 3),
-    ("install switch", 10),
-    ("forget records", 10),
     ("boot create", 3),
     ("boot write", 3),
     ("boot remove", 5),

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     Admission, Consensus, Error, Identity, PublicKeys, Settings, Storage,
     peer::{addresses::Addresses, directory::Directory},
-    storage::Backend,
+    storage::{Backend, store::writer::StoreLimits},
 };
 
 pub(super) const CLUSTER: &str = "simulated";
@@ -176,6 +176,8 @@ impl Group {
             stores: Arc::new(SimStores { mount }),
             // Small segments, so that there are many.
             segment_bytes: 1_024 << below(5),
+            // Some changes don't fit into a batch, and the store is rebuilt now and then.
+            store_limits: StoreLimits { batch_steps: 4 << below(4), slack_bytes: below(4_096) },
         };
         let (storage, worker) = Storage::open_over(backend, Path::new("simulated"))?;
         tokio::spawn(worker.simulate(alive.clone(), move || disk.sync_time()));

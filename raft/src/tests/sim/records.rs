@@ -17,10 +17,7 @@ use super::{
 };
 use crate::{
     Error,
-    state::{
-        APPLIED,
-        record::{self, AppliedRecord, Step},
-    },
+    state::record::Step,
     storage::store::{Pair, Store, Stores},
 };
 
@@ -35,6 +32,8 @@ pub(super) struct Records {
     current: Map,
     /// The batches that are in `current` but not in `written` yet, in order.
     pending: Vec<Vec<Step>>,
+    /// The size of all steps so far. Like sled, the store returns no space.
+    bytes: usize,
 }
 
 fn play(map: &mut Map, batch: &[Step]) {
@@ -59,26 +58,11 @@ impl Records {
         self.current.clone_from(&self.written);
     }
 
-    /// Returns the step that a batch belongs to. This follows from the order of its keys: see
-    /// state.rs and state_machine.rs.
-    fn step_name(&self, batch: &[Step]) -> &'static str {
-        let (Some(first), Some(last)) = (batch.first(), batch.last()) else { return "nothing" };
-        match (first, last) {
-            (Step::Put(key, value), _) if key == APPLIED => {
-                let old = self.current.get(APPLIED).map(|value| generation(value));
-                if old.is_some_and(|old| old != generation(value)) { "install switch" } else { "apply" }
-            }
-            (_, Step::Put(key, _)) if key == APPLIED => "apply",
-            (_, Step::Put(..)) => "install records",
-            (_, Step::Delete(_)) => "forget records",
-        }
+    fn add(&mut self, batch: Vec<Step>) {
+        play(&mut self.current, &batch);
+        self.bytes += batch.iter().map(Step::bytes).sum::<usize>();
+        self.pending.push(batch);
     }
-}
-
-fn generation(applied: &[u8]) -> u32 {
-    let applied: AppliedRecord =
-        record::open_message(APPLIED, applied).expect("a record that was just sealed");
-    applied.generation
 }
 
 /// Opens and creates the store of a node.
@@ -117,7 +101,7 @@ impl SimStore {
         Error::io("simulated/store", error)
     }
 
-    fn write(&self, step: &'static str, work: impl FnOnce(&mut Records)) -> Result<(), Error> {
+    fn operate(&self, step: &'static str, work: impl FnOnce(&mut Records)) -> Result<(), Error> {
         if self.poisoned.load(Ordering::SeqCst) {
             return Err(Self::failed(&io::Error::other("an earlier write failed")));
         }
@@ -155,12 +139,19 @@ impl Store for SimStore {
     }
 
     fn apply(&self, batch: Vec<Step>) -> Result<(), Error> {
-        let step_name =
-            self.mount.contents().map_err(|error| Self::failed(&error))?.records.step_name(&batch);
-        self.write(step_name, |records| {
-            play(&mut records.current, &batch);
-            records.pending.push(batch);
-        })
+        self.operate("apply", |records| records.add(batch))
+    }
+
+    fn write(&self, step: Step) -> Result<(), Error> {
+        self.operate("store write", |records| records.add(vec![step]))
+    }
+
+    fn flush(&self) -> Result<(), Error> {
+        self.operate("store flush", |_| {})
+    }
+
+    fn bytes(&self) -> Option<u64> {
+        Some(self.mount.contents().ok()?.records.bytes as u64)
     }
 
     fn file(&self) -> &Path {

@@ -1,0 +1,203 @@
+//! Keeps the store equal to the applied state, with bounded memory and disk space (docs/adr/0100).
+//!
+//! A store is valid only while it has the record [`APPLIED`]. A change that is too large for one
+//! batch deletes this record first and writes it last. If the process ends in between, the next
+//! start rebuilds the store.
+
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicU64, Ordering},
+};
+
+use super::{Store, Stores, load};
+use crate::{
+    Error,
+    state::{APPLIED, State, key, record::Step, types::LogId},
+    storage::boot::Boot,
+};
+
+/// The store is rebuilt if it is this many times larger than a snapshot, plus the slack.
+const AMPLIFICATION_MAX: u64 = 4;
+/// Maximum size of the changes that wait in memory during a rebuild. Further changes block.
+const BACKLOG_BYTES_MAX: usize = 16 << 20;
+/// The size of the store is measured again after this many bytes were written.
+const MEASURE_AFTER_BYTES: usize = 64 << 10;
+
+/// The limits of a [`StoreWriter`]. Simulations use small ones.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoreLimits {
+    /// Maximum number of steps in an atomic batch. sled needs several KiB for each step, and frees
+    /// nothing before the batch ends.
+    pub(crate) batch_steps: usize,
+    /// The unused disk space that is not worth a rebuild, in bytes.
+    pub(crate) slack_bytes: u64,
+}
+
+impl Default for StoreLimits {
+    fn default() -> Self {
+        Self { batch_steps: 256, slack_bytes: 16 << 20 }
+    }
+}
+
+/// The only user of a node's store. All methods except [`StoreWriter::bytes`] block the thread.
+pub(crate) struct StoreWriter {
+    stores: Arc<dyn Stores>,
+    boot: Boot,
+    boot_id: Option<String>,
+    limits: StoreLimits,
+    /// `None` before the store is loaded or built, and after a failed rebuild.
+    open: Mutex<Option<OpenStore>>,
+    /// `Some` during [`StoreWriter::shrink`].
+    backlog: Mutex<Option<Backlog>>,
+    bytes: AtomicU64,
+}
+
+struct OpenStore {
+    store: Arc<dyn Store>,
+    /// The state that the store contains.
+    state: State,
+    /// The bytes that were written since the size was measured.
+    unmeasured_bytes: usize,
+}
+
+/// The changes that were applied while the store was rebuilt.
+struct Backlog {
+    steps: Vec<Step>,
+    bytes: usize,
+    /// The state after these steps.
+    state: State,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl StoreWriter {
+    /// Returns a writer without a store. `boot_id` is the id of the machine's current boot.
+    pub(crate) fn new(
+        stores: Arc<dyn Stores>,
+        boot: Boot,
+        boot_id: Option<String>,
+        limits: StoreLimits,
+    ) -> Self {
+        let (open, backlog, bytes) = Default::default();
+        Self { stores, boot, boot_id, limits, open, backlog, bytes }
+    }
+
+    /// The size of the store on the disk. It may lack the last small changes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Opens the existing store, and returns its state. Returns `None` if the store must be
+    /// replaced: it is from another boot, incomplete, damaged, or older than the `snapshot`.
+    pub(crate) fn load(&self, snapshot: Option<LogId>) -> Result<Option<State>, Error> {
+        if !self.boot.is(self.boot_id.as_deref())? {
+            return Ok(None);
+        }
+        match self.stores.open().and_then(|store| Ok((load(&*store)?, store))) {
+            Ok((state, store)) if state.applied.is_some() && state.applied >= snapshot => {
+                self.measure(&*store);
+                *lock(&self.open) = Some(OpenStore { store, state: state.clone(), unmeasured_bytes: 0 });
+                Ok(Some(state))
+            }
+            Ok(_) => Ok(None),
+            // The store is only a copy of the log and the snapshot, which were checked.
+            Err(Error::Storage { file, location, reason }) => {
+                let store = file.display();
+                tracing::error!(%store, location, reason, "the store is damaged. It is rebuilt from the log");
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// True if these steps should be written before more are added, so that small changes always
+    /// fit into an atomic batch.
+    pub(crate) fn is_batch_full(&self, steps: &[Step]) -> bool {
+        steps.len() >= self.limits.batch_steps / 2
+    }
+
+    /// Writes the steps that lead from the previous state to `state`. Calls must not overlap.
+    pub(crate) fn write(&self, mut steps: Vec<Step>, state: &State) -> Result<(), Error> {
+        let bytes: usize = steps.iter().map(Step::bytes).sum();
+        if let Some(backlog) = &mut *lock(&self.backlog)
+            && backlog.bytes + bytes <= BACKLOG_BYTES_MAX
+        {
+            backlog.steps.append(&mut steps);
+            backlog.bytes += bytes;
+            backlog.state = state.clone();
+            return Ok(());
+        }
+        let mut open = lock(&self.open);
+        let open = open.as_mut().ok_or_else(|| Error::Fatal("the store could not be rebuilt".into()))?;
+        self.write_to(open, steps, state)
+    }
+
+    fn write_to(&self, open: &mut OpenStore, mut steps: Vec<Step>, state: &State) -> Result<(), Error> {
+        steps.push(state.applied_step());
+        open.unmeasured_bytes += steps.iter().map(Step::bytes).sum::<usize>();
+        if steps.len() <= self.limits.batch_steps {
+            open.store.apply(steps)?;
+        } else {
+            open.store.write(Step::Delete(APPLIED.to_vec()))?;
+            steps.into_iter().try_for_each(|step| open.store.write(step))?;
+            open.store.flush()?;
+        }
+        open.state = state.clone();
+        if open.unmeasured_bytes >= MEASURE_AFTER_BYTES {
+            open.unmeasured_bytes = 0;
+            self.measure(&*open.store);
+        }
+        Ok(())
+    }
+
+    /// Replaces the store by a new one that contains `state`.
+    pub(crate) fn replace(&self, state: &State) -> Result<(), Error> {
+        let mut open = lock(&self.open);
+        // The old store is closed before its files are removed.
+        *open = None;
+        *open = Some(self.build(state.clone())?);
+        Ok(())
+    }
+
+    /// Rebuilds the store if most of its disk space is unused, because sled hardly ever returns
+    /// space. Changes continue meanwhile.
+    pub(crate) fn shrink(&self, snapshot_bytes: u64) -> Result<(), Error> {
+        let bytes_max = self.limits.slack_bytes + AMPLIFICATION_MAX * snapshot_bytes;
+        let mut open = lock(&self.open);
+        let is_too_large = |open: &mut OpenStore| self.measure(&*open.store) > bytes_max;
+        let Some(OpenStore { store, state, .. }) = open.take_if(is_too_large) else { return Ok(()) };
+        *lock(&self.backlog) = Some(Backlog { steps: Vec::new(), bytes: 0, state: state.clone() });
+        drop(store);
+        let built = self.build(state);
+        let backlog = lock(&self.backlog).take();
+        let open = open.insert(built?);
+        match backlog.filter(|backlog| backlog.state.applied != open.state.applied) {
+            Some(backlog) => self.write_to(open, backlog.steps, &backlog.state),
+            None => Ok(()),
+        }
+    }
+
+    fn build(&self, state: State) -> Result<OpenStore, Error> {
+        self.boot.forget()?;
+        let store = self.stores.make()?;
+        state.records(|space, rest, payload| store.write(Step::set(key(space, rest), Some(payload))))?;
+        store.write(state.applied_step())?;
+        store.flush()?;
+        self.boot.remember(self.boot_id.as_deref())?;
+        self.measure(&*store);
+        Ok(OpenStore { store, state, unmeasured_bytes: 0 })
+    }
+
+    /// Updates and returns [`StoreWriter::bytes`].
+    fn measure(&self, store: &dyn Store) -> u64 {
+        if let Some(bytes) = store.bytes() {
+            self.bytes.store(bytes, Ordering::Relaxed);
+        }
+        self.bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests;
