@@ -1,6 +1,7 @@
 //! The Raft group as the rest of the node uses it.
 
 mod call;
+mod compaction;
 mod edit;
 mod failover;
 mod followers;
@@ -33,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::call::{USAGE_ITEMS_MAX, random, usage_request};
 pub use self::{
+    compaction::DiskUsage,
     edit::{Admission, Edit, Expect},
     followers::Followers,
     member_probe::ClockOffsets,
@@ -56,7 +58,9 @@ use crate::{
         history::{Past, Unconfirmed},
         types::{PeerNode, Types},
     },
-    storage::{Storage, backup::Backup, snapshot::Snapshots, state_machine::StateMachine, sync::SyncCounts},
+    storage::{
+        Storage, backup::Backup, log::Log, snapshot::Snapshots, state_machine::StateMachine, sync::SyncCounts,
+    },
 };
 
 /// Time limit for committing the first entry of a cluster.
@@ -67,6 +71,7 @@ struct Inner {
     peers: Peers,
     state_machine: StateMachine,
     snapshots: Snapshots,
+    log: Log,
     proposer: Proposer,
     settings: Settings,
     /// The last message of a leader. `None` if this process has received none.
@@ -118,7 +123,7 @@ impl Consensus {
         let identity = Arc::new(identity);
         let config = Arc::new(settings.openraft(&identity.cluster_id)?);
         let peers = Peers::new(identity.clone(), dial);
-        let state_machine = storage.state_machine.clone();
+        let (state_machine, log) = (storage.state_machine.clone(), storage.log.clone());
         let raft = Raft::new(identity.node_id.0, config, peers.clone(), storage.log, storage.state_machine)
             .await
             .map_err(|error| Error::Fatal(error.to_string()))?;
@@ -141,6 +146,7 @@ impl Consensus {
             peers,
             state_machine,
             snapshots: storage.snapshots,
+            log,
             proposer,
             settings,
             contact: watch::Sender::default(),
@@ -156,6 +162,7 @@ impl Consensus {
         let mut tasks = consensus.inner.tasks.lock().await;
         tasks.spawn(member_probe::repeat(consensus.clone(), stop.clone()));
         tasks.spawn(failover::watch_leader(consensus.clone(), stop.clone()));
+        tasks.spawn(compaction::run(consensus.clone(), stop.clone()));
         tasks.spawn(report::log_changes(consensus.clone(), stop.clone()));
         tasks.spawn(unconfirmed::revert_expired(consensus.clone(), stop.clone()));
         tasks.spawn(membership::reconcile(consensus.clone(), stop));

@@ -25,7 +25,9 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-pub use consensus::{Admission, ClockOffsets, Consensus, Edit, Expect, Followers, Role, Settings, Status};
+pub use consensus::{
+    Admission, ClockOffsets, Consensus, DiskUsage, Edit, Expect, Followers, Role, Settings, Status,
+};
 pub use error::Error;
 pub use peer::{
     authorize::{OnRefusal, PeerId},

@@ -10,11 +10,14 @@ pub(crate) mod types;
 pub(crate) mod waiting;
 pub(crate) mod wire;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use cluster_proto::command;
 use model::{
-    Code, Config, Kind, Name, Outcome, Purges, Revision, Usage,
+    Code, Config, Kind, Name, Op, Outcome, Purges, Revision, Usage,
     cluster::{Cluster, ClusterChange, ClusterOutcome},
 };
 use openraft::EntryPayload;
@@ -63,6 +66,8 @@ pub(crate) struct State {
     pub purges: Purges,
     pub history: History,
     outcomes: Outcomes,
+    /// The size of the config's objects.
+    object_bytes: u64,
     /// Buffered parts of large objects, until the object's own record is read.
     parts: BTreeMap<Vec<u8>, Vec<u8>>,
 }
@@ -117,6 +122,11 @@ pub(crate) fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BadRecor
 }
 
 impl State {
+    /// The approximate size of the config and its history, which make up most of a large state.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.object_bytes + self.history.bytes()
+    }
+
     /// Applies a committed entry, and adds the resulting changes of the store to `steps`.
     pub(crate) fn apply(&mut self, entry: &Entry, steps: &mut Vec<Step>) -> Response {
         self.applied = Some(entry.log_id);
@@ -155,7 +165,9 @@ impl State {
                 let outcome = self.config.apply(change);
                 if let Outcome::Applied(_) = outcome {
                     self.made_by = request.link.id;
-                    change.ops.iter().for_each(|op| self.add_object_steps(op, &before, steps));
+                    for (kind, name) in change.ops.iter().map(Op::target).collect::<BTreeSet<_>>() {
+                        self.add_object_steps(kind, name, &before, steps);
+                    }
                     let configs = (&before, &self.config);
                     self.history.add_change(&applied(request), &change.ops, configs, &mut touched);
                 }

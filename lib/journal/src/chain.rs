@@ -132,6 +132,12 @@ impl Chain {
         self.segments.is_empty() && self.leftovers.is_empty()
     }
 
+    /// The size of all segments, without preallocated space.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.segments.values().map(|segment| segment.end).sum()
+    }
+
     /// The file and position at which the chain ends, for an error about missing records.
     #[must_use]
     pub fn end(&self) -> (PathBuf, String) {

@@ -21,9 +21,14 @@ pub struct Settings {
     pub snapshot_timeout: Duration,
     /// The number of log entries after which a new snapshot is made and the log is purged.
     pub snapshot_after_entries: u64,
+    /// The size of new log entries after which a snapshot is made too. If half the size of the last
+    /// snapshot is more, that counts.
+    pub snapshot_after_bytes: u64,
     /// The number of entries before the snapshot that remain in the log, for followers that are a
     /// little behind.
     pub log_kept_entries: u64,
+    /// The maximum total size of these entries.
+    pub log_kept_bytes: u64,
     /// How long a learner must be up to date before it gets a vote.
     pub promote_after: Duration,
     /// From this file descriptor number on, the peer port evicts unauthenticated connections to
@@ -42,7 +47,9 @@ impl Default for Settings {
             election_max: Duration::from_secs(2),
             snapshot_timeout: Duration::from_secs(60),
             snapshot_after_entries: 10_000,
+            snapshot_after_bytes: 32 << 20,
             log_kept_entries: 1_000,
+            log_kept_bytes: 16 << 20,
             promote_after: Duration::from_secs(10),
             descriptors_end: i32::MAX,
             feature_level: supported_level(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cluster_proto::command;
-use model::{Config, Kind, Name, Op, Revision, config::StoredObject};
+use model::{Config, Kind, Name, Revision, config::StoredObject};
 use prost::Message;
 
 use super::{
@@ -26,15 +26,26 @@ fn further_parts(kind: Kind, doc: &[u8]) -> impl Iterator<Item = (usize, &[u8])>
     doc.chunks(PART_BYTES).enumerate().skip(1)
 }
 
+/// The size of an object's name and document, or 0 if the object does not exist.
+fn object_bytes(name: &Name, stored: Option<&StoredObject>) -> u64 {
+    stored.map_or(0, |stored| name.as_str().len() + stored.doc.len()) as u64
+}
+
 impl State {
     /// Adds the steps that store an object of a new config, or delete it.
-    pub(super) fn add_object_steps(&self, op: &Op, before: &Config, steps: &mut Vec<Step>) {
-        let (kind, name) = op.target();
+    pub(super) fn add_object_steps(
+        &mut self,
+        kind: Kind,
+        name: &Name,
+        before: &Config,
+        steps: &mut Vec<Step>,
+    ) {
         let object = object_key(kind, name);
-        let stored = self.config.get(kind, name);
+        let (old, stored) = (before.get(kind, name), self.config.get(kind, name));
+        self.object_bytes += object_bytes(name, stored.as_ref());
+        self.object_bytes = self.object_bytes.saturating_sub(object_bytes(name, old.as_ref()));
         if kind.has_files() {
             let part_at = |number| key(PART, &part_key(&object, number));
-            let old = before.get(kind, name);
             let old = old.iter().flat_map(|old| further_parts(kind, &old.doc));
             steps.extend(old.map(|(number, _)| Step::Delete(part_at(number))));
             for (number, part) in stored.iter().flat_map(|stored| further_parts(kind, &stored.doc)) {
@@ -96,7 +107,9 @@ impl State {
                 let (kind, name) = (kind_from_byte(*kind)?, read_name(name)?);
                 let object = record::decode(payload)?;
                 let doc = self.take_document(rest, &object)?;
-                self.config.insert(kind, name, stored_object(ObjectRecord { doc, ..object }));
+                let stored = stored_object(ObjectRecord { doc, ..object });
+                self.object_bytes += object_bytes(&name, Some(&stored));
+                self.config.insert(kind, name, stored);
             }
             PART => drop(self.parts.insert(rest.to_vec(), payload.to_vec())),
             CLUSTER => {

@@ -85,6 +85,11 @@ impl History {
         self.head.since
     }
 
+    /// The approximate size of the history.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// The change that awaits confirmation.
     pub fn unconfirmed(&self) -> Option<&Unconfirmed> {
         self.head.unconfirmed.as_ref()

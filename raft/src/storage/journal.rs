@@ -13,7 +13,10 @@ mod tests;
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use ::journal::{Chain, Files, Stored};
@@ -34,6 +37,8 @@ pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
 pub(crate) struct Journal {
     folder: PathBuf,
     inner: Mutex<Inner>,
+    /// See [`Journal::bytes`].
+    bytes: AtomicU64,
 }
 
 struct Inner {
@@ -55,7 +60,7 @@ impl Journal {
             let location = format!("log entries {from} to {to}");
             return Err(Error::damaged(&folder, location, "they are missing. Was a segment file deleted?"));
         }
-        Ok(Self { folder, inner: Mutex::new(Inner { index, chain }) })
+        Ok(Self { folder, bytes: AtomicU64::new(chain.bytes()), inner: Mutex::new(Inner { index, chain }) })
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -95,6 +100,32 @@ impl Journal {
         self.lock().index.last()
     }
 
+    /// The size of all segments. Takes no lock, so it never waits for the disk.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// The size of the stored entries from index `from` up to, but not including, `to`.
+    pub(crate) fn entry_bytes(&self, from: u64, to: u64) -> u64 {
+        self.lock().index.bytes(from, to)
+    }
+
+    /// The end of the longest range from index `from` that has at most `bytes_max` and ends at `to`
+    /// or earlier. The range includes the first entry, whatever its size.
+    pub(crate) fn end_within(&self, from: u64, to: u64, bytes_max: u64) -> u64 {
+        let inner = self.lock();
+        let is_excess = |index: &u64| inner.index.bytes(from, index + 1) > bytes_max;
+        inner.index.range(from, to).skip(1).map(|entry| entry.id.index).find(is_excess).unwrap_or(to)
+    }
+
+    /// The last entry that must be purged so that the entries before index `to` have at most
+    /// `bytes_max`. `None` if they fit already.
+    pub(crate) fn last_excess(&self, to: u64, bytes_max: u64) -> Option<u64> {
+        let inner = self.lock();
+        let indexes = inner.index.range(0, to).map(|entry| entry.id.index);
+        indexes.take_while(|index| inner.index.bytes(*index, to) > bytes_max).last()
+    }
+
     /// Calls `each` with the stored entries from index `from` up to, but not including, `to`, in
     /// order.
     pub(crate) fn read(
@@ -120,6 +151,7 @@ impl Journal {
         let mut inner = self.lock();
         let Inner { index, chain } = &mut *inner;
         let positions = chain.append(&payloads, || index.state())?;
+        self.bytes.store(chain.bytes(), Ordering::Relaxed);
         for (record, position) in records.iter().zip(positions) {
             index.play(record, position).map_err(bad)?;
         }
@@ -138,7 +170,9 @@ impl Journal {
     pub(crate) fn remove_purged_segments(&self) -> Result<(), Error> {
         let mut inner = self.lock();
         let Inner { index, chain } = &mut *inner;
-        Ok(chain.remove_oldest(|segment| index.is_purged(segment))?)
+        chain.remove_oldest(|segment| index.is_purged(segment))?;
+        self.bytes.store(chain.bytes(), Ordering::Relaxed);
+        Ok(())
     }
 
     /// The folder of the segment files.

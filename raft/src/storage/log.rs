@@ -28,6 +28,9 @@ use crate::{
     },
 };
 
+/// Maximum size of the entries that are read at once for a follower, unless one entry is larger.
+const READ_BYTES_MAX: u64 = 4 << 20;
+
 /// A handle to the log.
 #[derive(Clone)]
 pub(crate) struct Log {
@@ -79,6 +82,10 @@ impl Log {
         Self { journal, syncer }
     }
 
+    pub(crate) fn journal(&self) -> &Arc<Journal> {
+        &self.journal
+    }
+
     /// The id of the last entry, or of the last purged one if the log is empty.
     #[cfg(test)]
     pub(crate) fn last(&self) -> Option<LogId> {
@@ -126,6 +133,10 @@ impl RaftLogReader<Types> for Log {
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
         Ok(self.read(range)?)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        Ok(self.read(start..self.journal.end_within(start, end, READ_BYTES_MAX))?)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

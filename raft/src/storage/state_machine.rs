@@ -102,6 +102,11 @@ impl StateMachine {
         self.syncer.counts()
     }
 
+    /// The size of the store on the disk.
+    pub(crate) fn store_bytes(&self) -> u64 {
+        self.store.bytes()
+    }
+
     /// The change that awaits confirmation, with its deadline.
     pub(crate) fn waiting(&self) -> watch::Receiver<Option<PendingConfirmation>> {
         self.waiting.subscribe()

@@ -154,6 +154,33 @@ async fn a_new_node_receives_a_snapshot() {
     first.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_few_large_changes_are_compacted() {
+    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let settings = Settings { snapshot_after_bytes: 8 << 20, log_kept_bytes: 1 << 20, ..settings() };
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings).await;
+    form(&first).await;
+    // Files have no old versions, so the state stays small. The log gets a second segment.
+    for letter in ["a", "b", "c", "d", "e", "f"] {
+        let doc = format!(r#"{{"packed":"{}"}}"#, letter.repeat(3 << 20));
+        let put =
+            Op::Put { kind: Kind::Schema, name: Name::new("shop").unwrap(), doc: doc.as_bytes().into() };
+        applied(first.consensus.change(Edit { ops: vec![put], ..Edit::default() }, LONG).await);
+        // Otherwise it would depend on timing which entries a snapshot covers.
+        let has_snapshot = |_: &raft::Status| first.consensus.disk_usage().snapshot_bytes > 3 << 20;
+        if letter == "c" {
+            first.until("it has a snapshot", has_snapshot).await;
+        }
+    }
+    first.until("its log is small", |_| first.consensus.disk_usage().log_bytes < 8 << 20).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let revision = first.consensus.config().borrow().revision;
+    second.until_revision(revision).await;
+    assert!(second.consensus.disk_usage().snapshot_bytes > 3 << 20);
+    second.stop().await;
+    first.stop().await;
+}
+
 /// Freezes the config through this node once the cluster allows that. Before, the cluster must
 /// refuse it for `reason`.
 async fn freeze_when_allowed(through: &Running, reason: &str) {

@@ -19,10 +19,11 @@ endpoints!(metrics);
 /// its name ends with `_total`, and otherwise a gauge.
 type Computed = (&'static str, &'static str, Option<f64>);
 
-/// The state of a node. The first three fields are `None` while it is in no cluster.
+/// The state of a node. The first four fields are `None` while it is in no cluster.
 #[derive(Default)]
 struct State {
     raft: Option<raft::Status>,
+    disk: Option<raft::DiskUsage>,
     revision: Option<u64>,
     installed_revision: Option<u64>,
     confirmed_age: Option<Duration>,
@@ -38,13 +39,14 @@ impl State {
         };
         if let Some(member) = &*node.member.read().await {
             state.raft = Some(member.consensus.status());
+            state.disk = Some(member.consensus.disk_usage());
             state.revision = Some(member.consensus.config().borrow().revision.0);
             state.installed_revision = Some(node.installed.borrow().0);
         }
         state
     }
 
-    fn metrics(&self) -> [Computed; 9] {
+    fn metrics(&self) -> [Computed; 12] {
         let raft = |read: fn(&raft::Status) -> u64| self.raft.as_ref().map(|status| read(status) as f64);
         [
             ("phalanx_raft_term", "The current term of Raft.", raft(|status| status.term)),
@@ -67,6 +69,21 @@ impl State {
                 "phalanx_raft_quorum",
                 "1 if this node is in contact with a majority.",
                 raft(|status| u64::from(status.quorum)),
+            ),
+            (
+                "phalanx_raft_log_bytes",
+                "Size of the Raft log on the disk.",
+                self.disk.map(|disk| disk.log_bytes as f64),
+            ),
+            (
+                "phalanx_raft_snapshot_bytes",
+                "Size of the newest snapshot of the replicated state.",
+                self.disk.map(|disk| disk.snapshot_bytes as f64),
+            ),
+            (
+                "phalanx_raft_store_bytes",
+                "Size of the store with the applied state on the disk.",
+                self.disk.map(|disk| disk.store_bytes as f64),
             ),
             (
                 "phalanx_config_revision",

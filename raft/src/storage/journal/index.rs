@@ -17,6 +17,14 @@ use crate::{
 pub(super) struct Entry {
     pub(super) id: LogIdRecord,
     pub(super) position: Position,
+    /// The total size of the entries before this one, counted from an arbitrary entry.
+    offset: u64,
+}
+
+impl Entry {
+    fn next_offset(&self) -> u64 {
+        self.offset + self.position.bytes as u64
+    }
 }
 
 /// The vote, the last purged entry, and the position of each log entry.
@@ -26,7 +34,7 @@ pub(super) struct Index {
     pub(super) purged: Option<LogIdRecord>,
     /// All entries that are not purged, ordered by index.
     entries: VecDeque<Entry>,
-    /// The highest entry index in each segment, including truncated entries.
+    /// The highest entry index in each segment, including truncated entries, unless it is purged.
     highest: BTreeMap<u64, u64>,
 }
 
@@ -62,7 +70,8 @@ impl Index {
                 }
                 let highest = self.highest.entry(position.segment).or_default();
                 *highest = id.index.max(*highest);
-                self.entries.push_back(Entry { id, position });
+                let offset = self.entries.back().map_or(0, Entry::next_offset);
+                self.entries.push_back(Entry { id, position, offset });
             }
             Record::Vote(vote) => self.vote = Some(vote.clone()),
             Record::Truncated(last) => {
@@ -72,6 +81,7 @@ impl Index {
             Record::Purged(upto) => {
                 self.purged = Some(upto.clone());
                 while self.entries.pop_front_if(|entry| entry.id.index <= upto.index).is_some() {}
+                self.highest.retain(|_, highest| *highest > upto.index);
             }
         }
         Ok(())
@@ -93,6 +103,13 @@ impl Index {
         let first = self.entries.front().map_or(0, |entry| entry.id.index);
         let skipped = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
         self.entries.iter().skip(skipped).take_while(move |entry| entry.id.index < to)
+    }
+
+    /// The size of the entries from index `from` up to, but not including, `to`.
+    pub(super) fn bytes(&self, from: u64, to: u64) -> u64 {
+        let end = self.entries.back().map_or(0, Entry::next_offset);
+        let offset = |index| self.range(index, u64::MAX).next().map_or(end, |entry| entry.offset);
+        offset(to).saturating_sub(offset(from))
     }
 
     /// The range of missing indexes between the last purged entry and the first stored one.

@@ -56,6 +56,27 @@ fn written(segment: &Path) -> Vec<u8> {
 }
 
 #[test]
+fn ranges_of_entries_are_limited_in_bytes() {
+    let dir = tempfile::tempdir().unwrap();
+    let journal = begin_in(dir.path());
+    // All these entries have the same size.
+    journal.write(&[Record::Purged(id(1, 9))]).unwrap();
+    (10..50).for_each(|index| append(&journal, 1, index..=index));
+    let one = journal.entry_bytes(10, 11);
+    assert_eq!((journal.entry_bytes(0, 99), journal.entry_bytes(20, 23)), (40 * one, 3 * one));
+    assert_eq!([0, 3 * one, 99 * one].map(|bytes| journal.end_within(20, 30, bytes)), [21, 23, 30]);
+    assert_eq!(
+        [0, 3 * one, 20 * one].map(|bytes| journal.last_excess(30, bytes)),
+        [Some(29), Some(26), None]
+    );
+    assert!(journal.bytes() > 40 * one);
+    journal.write(&[Record::Purged(id(1, 47))]).unwrap();
+    journal.remove_purged_segments().unwrap();
+    assert_eq!(journal.entry_bytes(0, 99), 2 * one);
+    assert!(journal.bytes() < 3 * SMALL);
+}
+
+#[test]
 fn entries_in_many_segments_are_read_back() {
     let dir = tempfile::tempdir().unwrap();
     let journal = begin_in(dir.path());

@@ -69,6 +69,9 @@ impl Simulation {
         let settings = Settings {
             snapshot_after_entries: 10 + below(60),
             log_kept_entries: below(20),
+            // In some runs, the limits in bytes come first.
+            snapshot_after_bytes: 1_024 << below(6),
+            log_kept_bytes: below(4_096),
             promote_after: Duration::from_secs(1),
             ..Settings::default()
         };

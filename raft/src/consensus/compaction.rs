@@ -1,0 +1,127 @@
+//! Compacts the log by bytes (docs/adr/0100). openraft itself only counts entries.
+
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use tokio_util::sync::CancellationToken;
+
+use super::{Consensus, Settings};
+use crate::runtime::blocking;
+
+/// After this time without a new snapshot, the request for one is repeated. openraft ignores a
+/// request while it builds a snapshot.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The disk space that the replicated state needs on this node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DiskUsage {
+    /// The size of the log's segment files, without preallocated space.
+    pub log_bytes: u64,
+    /// The size of the newest snapshot, or 0 if there is none.
+    pub snapshot_bytes: u64,
+    /// The size of the store with the applied state.
+    pub store_bytes: u64,
+}
+
+impl Consensus {
+    /// The disk space that the replicated state needs on this node. Never waits for the disk.
+    pub fn disk_usage(&self) -> DiskUsage {
+        DiskUsage {
+            log_bytes: self.inner.log.journal().bytes(),
+            snapshot_bytes: self.inner.snapshots.bytes(),
+            store_bytes: self.inner.state_machine.store_bytes(),
+        }
+    }
+}
+
+/// The sizes that decide whether a snapshot is due, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+struct Sizes {
+    snapshot: u64,
+    /// The applied entries after the snapshot.
+    new_entries: u64,
+    /// The state now, and at its largest since the snapshot.
+    state: u64,
+    state_peak: u64,
+}
+
+impl Sizes {
+    /// True if the log has grown enough, or the state has lost half of its size. The threshold
+    /// rises with the snapshot, so that snapshots write at most twice as much as the log.
+    fn is_snapshot_due(self, settings: &Settings) -> bool {
+        let exceeds = |bytes: u64, whole: u64| bytes >= settings.snapshot_after_bytes.max(whole / 2);
+        let shrunk_by = self.state_peak.saturating_sub(self.state);
+        self.new_entries > 0
+            && (exceeds(self.new_entries, self.snapshot) || exceeds(shrunk_by, self.state_peak))
+    }
+}
+
+/// Requests snapshots and purges after changes, until `stop` is cancelled or Raft ends.
+pub(super) async fn run(consensus: Consensus, stop: CancellationToken) {
+    stop.run_until_cancelled(compact(&consensus)).await;
+}
+
+async fn compact(consensus: &Consensus) -> Option<()> {
+    let inner = &*consensus.inner;
+    let mut applied = inner.state_machine.applied();
+    let (mut snapshot, mut requested_purge) = (inner.raft.metrics().borrow_watched().snapshot, None);
+    let (mut state, mut state_peak) = (0, inner.snapshots.bytes());
+    loop {
+        let applied_index = *applied.borrow_and_update();
+        let newest = inner.raft.metrics().borrow_watched().snapshot;
+        if newest != snapshot {
+            // The snapshot may be older than the changes since the last round.
+            (snapshot, state_peak) = (newest, state);
+        }
+        state = consensus.state().bytes();
+        state_peak = state_peak.max(state);
+        let (journal, kept_bytes) = (inner.log.journal().clone(), inner.settings.log_kept_bytes);
+        // On a blocking thread, because the journal is locked while a write waits for the disk.
+        let reading = blocking::run(move || {
+            let end = |index: Option<u64>| index.map_or(0, |index| index + 1);
+            let snapshot_end = end(newest.map(|id| id.index));
+            (
+                journal.entry_bytes(snapshot_end, end(applied_index)),
+                journal.last_excess(snapshot_end, kept_bytes),
+            )
+        });
+        let (new_entries, excess) = reading.await.ok()?;
+        if let Some(upto) = excess.filter(|_| excess > requested_purge) {
+            requested_purge = excess;
+            inner.raft.trigger().purge_log(upto).await.ok()?;
+        }
+        let sizes = Sizes { snapshot: inner.snapshots.bytes(), new_entries, state, state_peak };
+        if sizes.is_snapshot_due(&inner.settings) {
+            inner.raft.trigger().snapshot().await.ok()?;
+            let wait = inner.raft.wait(Some(REQUEST_INTERVAL));
+            drop(wait.metrics(move |metrics| metrics.snapshot != newest, "a new snapshot").await);
+        } else {
+            applied.changed().await.ok()?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_due_when_the_log_has_grown_or_the_state_has_shrunk() {
+        let settings = Settings { snapshot_after_bytes: 30, ..Settings::default() };
+        for (snapshot, new_entries, state_peak, state, is_due) in [
+            (0, 29, 0, 29, false),
+            (0, 30, 0, 30, true),
+            // A large state is not written again for each few changes.
+            (1_000, 499, 1_000, 1_000, false),
+            (1_000, 500, 1_000, 1_000, true),
+            (1_000, 1, 1_000, 501, false),
+            (1_000, 1, 1_000, 500, true),
+            (20, 1, 20, 0, false),
+            // The snapshot is up to date.
+            (1_000, 0, 1_000, 0, false),
+        ] {
+            let sizes = Sizes { snapshot, new_entries, state, state_peak };
+            assert_eq!(sizes.is_snapshot_due(&settings), is_due, "{sizes:?}");
+        }
+    }
+}
