@@ -24,10 +24,12 @@ pub(crate) use self::records::HistoryKey;
 pub const CHANGES_MAX: usize = 1_000;
 /// Maximum total size of old versions, in bytes. The newest change can always be undone.
 const OLD_BYTES_MAX: u64 = 64 << 20;
-/// How many events are kept, besides the events of changes that can be undone.
+/// How many events are kept at most, besides the events of changes that can be undone.
 pub const EVENTS_MAX: u64 = 10_000;
-/// The memory overhead of an old version besides its document and name, in bytes.
-const OLD_OVERHEAD_BYTES: u64 = 100;
+/// Maximum total size of events, in bytes. The newest [`CHANGES_MAX`] events are always kept.
+const EVENT_BYTES_MAX: u64 = 32 << 20;
+/// The memory overhead of an old version or of an object in an event, besides its texts, in bytes.
+const OVERHEAD_BYTES: u64 = 100;
 
 /// A change of the config that is reverted unless somebody confirms it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +57,8 @@ pub struct History {
     changes: OrdMap<Revision, u64>,
     /// The size of all old versions.
     bytes: u64,
+    /// The size of all events.
+    event_bytes: u64,
 }
 
 /// The history fields that share the head record.
@@ -69,7 +73,14 @@ struct Head {
 /// Returns the size that an old version counts towards the limit.
 fn size(name: &Name, stored: Option<&StoredObject>) -> u64 {
     let doc = stored.map_or(0, |stored| stored.doc.len());
-    OLD_OVERHEAD_BYTES + (name.as_str().len() + doc) as u64
+    OVERHEAD_BYTES + (name.as_str().len() + doc) as u64
+}
+
+/// Returns the size that an event counts towards the limit.
+fn event_size(event: &Event) -> u64 {
+    let texts = event.author.len() + event.action.request.len() + event.action.message.len();
+    let objects: u64 = event.objects.iter().map(|object| OVERHEAD_BYTES + object.name.len() as u64).sum();
+    4 * OVERHEAD_BYTES + texts as u64 + objects
 }
 
 /// An action that was applied, for a new event.
@@ -87,7 +98,7 @@ impl History {
 
     /// The approximate size of the history.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes + self.event_bytes
     }
 
     /// The change that awaits confirmation.
@@ -173,6 +184,19 @@ impl History {
         if let Some(old) = number.checked_sub(EVENTS_MAX) {
             self.drop_event(old, touched);
         }
+        self.drop_excess_events(number, touched);
+    }
+
+    /// Drops the oldest events until the others are within the limit in bytes.
+    fn drop_excess_events(&mut self, newest_event: u64, touched: &mut Vec<HistoryKey>) {
+        let mut from = 0_u64;
+        while self.event_bytes > EVENT_BYTES_MAX
+            && let Some(oldest) = self.events.range(from..).next().map(|(number, _)| *number)
+            && oldest + CHANGES_MAX as u64 <= newest_event
+        {
+            self.drop_event(oldest, touched);
+            from = oldest + 1;
+        }
     }
 
     /// Sets or clears the change that awaits confirmation.
@@ -191,6 +215,7 @@ impl History {
         if let Some(revision) = event.revision {
             self.event_of.insert(revision, event.number);
         }
+        self.event_bytes += event_size(&event);
         self.events.insert(event.number, Arc::new(event));
     }
 
@@ -232,7 +257,8 @@ impl History {
         if let Some(revision) = revision {
             self.event_of.remove(&revision);
         }
-        if self.events.remove(&number).is_some() {
+        if let Some(event) = self.events.remove(&number) {
+            self.event_bytes -= event_size(&event);
             touched.push(HistoryKey::Event(number));
         }
     }

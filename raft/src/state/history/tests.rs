@@ -199,6 +199,20 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
 }
 
 #[test]
+fn large_events_are_dropped_early_unless_their_change_can_be_undone() {
+    let mut log = Log::default();
+    let undoable = log.change(vec![put(Kind::Upstream, "a", 1)]);
+    let applied = Applied { at_ms: 1, author: "ana", action: None };
+    let objects = vec![Subject::object(Kind::Key, &name(&"k".repeat(100))); OBJECTS_MAX];
+    for _ in 0..2_000 {
+        log.history.add_event(&applied, (objects.clone(), OBJECTS_MAX), None, &mut log.touched);
+    }
+    assert!((EVENT_BYTES_MAX / 2..=EVENT_BYTES_MAX).contains(&log.history.event_bytes));
+    assert!(log.history.event_of(undoable).is_some() && !log.history.events.contains_key(&2));
+    assert_eq!(log.history.events().map(|event| event_size(event)).sum::<u64>(), log.history.event_bytes);
+}
+
+#[test]
 fn large_old_versions_are_dropped_early_but_never_the_newest() {
     let mut log = Log::default();
     let large = |value: u64| Op::Put {
