@@ -104,13 +104,18 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let _memory = memory::for_list().await?;
     // This is slow for large configs, and must not block heartbeats.
     let (names, total) = tokio::task::block_in_place(|| search.page(&config, &used, after, limit + 1));
+    // Lists don't show the contents of files.
+    let bytes = |name: &Name| {
+        config.get(kind, name).filter(|_| !kind.has_files()).map_or(0, |stored| stored.doc.len())
+    };
+    let count = memory::count_fitting(names.iter().take(limit).map(bytes));
     let object = |name: &Name| {
         let object = show(&call.caller, kind, name, &config.get(kind, name)?);
         Some(Object { traffic: used.remove(name.as_str()), ..object })
     };
-    let mut items: Vec<Object> = names.iter().take(limit).filter_map(object).collect();
-    let has_next = names.len() > limit && !search.is_sorted();
-    let next = names.get(limit - 1).filter(|_| has_next).cloned();
+    let mut items: Vec<Object> = names.iter().take(count).filter_map(object).collect();
+    let has_next = names.len() > count && !search.is_sorted();
+    let next = names[..count].last().filter(|_| has_next).cloned();
     let has_last_use = kind == Kind::Key && last_use == Some(true);
     if has_last_use {
         silent = keys::add_last_use(&node, &mut items).await?;

@@ -9,22 +9,28 @@ use raft::Difference;
 use serde_json::Value;
 
 use super::objects::show;
-use crate::admin::server::Caller;
+use crate::admin::server::{Caller, memory};
 
 /// The maximum number of steps in a response. The counts still cover all steps.
 const STEPS_MAX: usize = 10_000;
 
 /// Counts all changes, and describes the first ones. Deletions come first, then updates, so that
-/// potentially harmful steps are not left out.
+/// potentially harmful steps are not left out. `bytes` returns the size of the documents of a step.
 fn summarize<T>(
     changes: &[T],
     verb: impl Fn(&T) -> Verb,
+    bytes: impl Fn(&T) -> usize,
     step: impl Fn(Verb, &T) -> Step,
 ) -> (Counts, Vec<Step>) {
     let mut all: Vec<(Verb, &T)> = changes.iter().map(|change| (verb(change), change)).collect();
     all.sort_by_key(|(verb, _)| (*verb != Verb::Delete, *verb != Verb::Update));
     let counts = all.iter().map(|(verb, _)| *verb).collect();
-    (counts, all.into_iter().take(STEPS_MAX).map(|(verb, change)| step(verb, change)).collect())
+    let count = memory::count_fitting(all.iter().take(STEPS_MAX).map(|(_, change)| bytes(change)));
+    (counts, all.into_iter().take(count).map(|(verb, change)| step(verb, change)).collect())
+}
+
+fn doc_bytes(stored: Option<&StoredObject>) -> usize {
+    stored.map_or(0, |stored| stored.doc.len())
 }
 
 /// Summarizes these operations on `config`.
@@ -34,7 +40,12 @@ pub(super) fn describe(caller: &Caller, config: &Config, ops: &[Op]) -> (Counts,
         Op::Put { kind, name, .. } if config.get(*kind, name).is_none() => Verb::Create,
         Op::Put { .. } | Op::SetCreated { .. } => Verb::Update,
     };
-    summarize(ops, verb, |verb, op| {
+    let bytes = |op: &Op| {
+        let (kind, name) = op.target();
+        let after = if let Op::Put { doc, .. } = op { doc.len() } else { 0 };
+        doc_bytes(config.get(kind, name).as_ref()) + after
+    };
+    summarize(ops, verb, bytes, |verb, op| {
         let (kind, name) = op.target();
         let after = match op {
             Op::Put { doc, .. } => serde_json::from_slice(doc).ok(),
@@ -52,7 +63,8 @@ pub(super) fn compare(caller: &Caller, differences: &[Difference]) -> (Counts, V
         (_, None) => Verb::Delete,
         _ => Verb::Update,
     };
-    summarize(differences, verb, |verb, Difference { kind, name, before, after }| {
+    let bytes = |one: &Difference| doc_bytes(one.before.as_ref()) + doc_bytes(one.after.as_ref());
+    summarize(differences, verb, bytes, |verb, Difference { kind, name, before, after }| {
         let spec = |stored: &Option<StoredObject>| {
             stored.as_ref().map(|stored| show(caller, *kind, name, stored).spec)
         };

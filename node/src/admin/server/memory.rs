@@ -20,6 +20,8 @@ static SMALL_KIB: Semaphore = Semaphore::const_new(8 << 10);
 static LARGE: Semaphore = Semaphore::const_new(1);
 /// Limits how many list responses are built concurrently.
 static LISTS: Semaphore = Semaphore::const_new(4);
+/// Maximum size of the documents in one list response, unless the first item is larger.
+const LIST_BYTES_MAX: usize = 16 << 20;
 /// How long a request waits for a permit.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -42,6 +44,17 @@ pub(crate) async fn for_list() -> Result<Share, Refusal> {
     wait(&LISTS, 1).await
 }
 
+/// Returns how many items fit into one list response, given the sizes of their documents. The first
+/// item always fits.
+pub(crate) fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
+    let mut total = 0;
+    let fits = |(position, bytes): &(usize, usize)| {
+        total += bytes;
+        *position == 0 || total <= LIST_BYTES_MAX
+    };
+    sizes.enumerate().take_while(fits).count()
+}
+
 fn kib(bytes: usize) -> u32 {
     u32::try_from(bytes / 1_024 + 1).unwrap_or(u32::MAX)
 }
@@ -62,6 +75,13 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn a_list_ends_at_its_limit_in_bytes_but_is_never_empty() {
+        for (bytes, count) in [(1, 10), (LIST_BYTES_MAX / 4, 4), (LIST_BYTES_MAX + 1, 1)] {
+            assert_eq!(count_fitting(std::iter::repeat_n(bytes, 10)), count);
+        }
+    }
 
     #[tokio::test]
     async fn large_documents_are_handled_one_at_a_time_and_small_ones_beside_them() {
