@@ -40,7 +40,10 @@ pub use gateway_core::{
     tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate},
 };
 pub use policy::Catalog;
-pub use upstream::health::checks::{CheckResult, Checks};
+pub use upstream::{
+    health::checks::{CheckResult, Checks},
+    retry::retry_after,
+};
 
 pub use gateway::{Gateway, Installed, trial};
 pub use plan::{Plan, check::check};

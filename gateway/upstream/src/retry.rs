@@ -205,7 +205,7 @@ pub(crate) fn backoff(backoff: &Backoff, retry: u32) -> Duration {
 }
 
 /// Returns the delay in the `Retry-After` header (RFC 9110, section 10.2.3).
-pub(crate) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));

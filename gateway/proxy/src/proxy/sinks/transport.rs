@@ -15,13 +15,13 @@ use gateway_core::{
     },
     support::timer,
 };
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Limited};
 use model::sink::SinkType;
 use policy::outbound::Outbound;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use traffic::otlp::Rejected;
-use upstream::forward::stream::open_for_gateway;
+use upstream::{forward::stream::open_for_gateway, retry::retry_after};
 
 use crate::{plan::sinks::CompiledSink, proxy::services::Services};
 
@@ -136,27 +136,5 @@ async fn post(services: &Rc<Services>, sink: &CompiledSink, uri: &Uri, buffers: 
             Answer::Failed { reason: status.to_string(), retry_after }
         }
         status => Answer::refused(status),
-    }
-}
-
-/// Reads `Retry-After`, which has seconds or a date (RFC 9110, section 10.2.3).
-fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
-    let date = || httpdate::parse_http_date(text).ok()?.duration_since(now).ok();
-    text.parse().ok().map(Duration::from_secs).or_else(date)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_receiver_can_request_a_backoff_in_seconds_or_by_a_date() {
-        for (text, seconds) in [("7", Some(7)), ("Thu, 01 Jan 1970 00:02:00 GMT", Some(120)), ("soon", None)]
-        {
-            let headers: HeaderMap =
-                [(header::RETRY_AFTER, HeaderValue::from_static(text))].into_iter().collect();
-            assert_eq!(retry_after(&headers, SystemTime::UNIX_EPOCH), seconds.map(Duration::from_secs));
-        }
     }
 }
