@@ -36,6 +36,15 @@ pub struct Certificate {
     pub acme_account: Option<Secret<String>>,
 }
 
+impl Certificate {
+    /// True if an authority renews this certificate, and `new` differs only in the fields that an
+    /// order replaces: the chain, the key and the account.
+    pub fn is_renewed_by(&self, new: Self) -> bool {
+        let Self { chain, key, acme_account, .. } = self.clone();
+        self.acme.is_some() && *self == Self { chain, key, acme_account, ..new }
+    }
+}
+
 /// An authority that issues and renews certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -96,6 +105,19 @@ pub enum ClientMode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_renewal_changes_no_setting() {
+        let read = |chain: &str, rest: &str| -> Certificate {
+            serde_json::from_str(&format!(r#"{{"chain":"{chain}","key":"{chain}"{rest}}}"#)).unwrap()
+        };
+        let old = read("a", r#","acme":{}"#);
+        assert!(old.is_renewed_by(read("b", r#","acme":{},"acme_account":"c""#)));
+        for rest in ["", r#","acme":{},"default":true"#, r#","acme":{},"hosts":["a.example"]"#] {
+            assert!(!old.is_renewed_by(read("b", rest)), "{rest}");
+        }
+        assert!(!read("a", "").is_renewed_by(read("b", "")));
+    }
 
     #[test]
     fn debug_output_does_not_contain_the_private_key() {

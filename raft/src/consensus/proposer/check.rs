@@ -1,7 +1,7 @@
 //! Checks a batch of jobs in order, each against the config as changed by the jobs before it.
 
 use model::{
-    Change, Code, Config, NodeId, Op, Outcome, Revision, Violation,
+    Change, Code, Config, Kind, NodeId, Op, Outcome, Revision, Violation,
     cluster::{Cluster, ClusterChange, ConfigFreeze},
 };
 
@@ -190,7 +190,10 @@ impl ProjectedState<'_> {
 
     /// Checks an edit, and returns the request to propose.
     fn admit(&mut self, edit: &Edit) -> Result<Request, Error> {
+        // A certificate must not expire because admins have stopped their own changes.
+        let is_renewal = self.is_renewal(edit);
         if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
+            && !is_renewal
             && edit.reverts_unconfirmed.is_none()
             && !self.only_revokes_access(edit)
         {
@@ -199,7 +202,9 @@ impl ProjectedState<'_> {
             );
             return Err(Error::Refused { code: Code::Unavailable, reason });
         }
-        self.check_unconfirmed(edit)?;
+        if !is_renewal {
+            self.check_unconfirmed(edit)?;
+        }
         self.check_expectations(edit)?;
         let change = Change { base: self.config.revision, ops: edit.ops.clone() };
         let violations = find_violations(self.admission, &self.config, &change)?;
@@ -244,6 +249,16 @@ impl ProjectedState<'_> {
         edit.confirm_within.is_none()
             && !edit.ops.is_empty()
             && edit.ops.iter().all(|op| self.config.only_revokes_access(op, now_s))
+    }
+
+    /// True if the cluster itself stores a certificate that an ACME authority has issued.
+    fn is_renewal(&self, edit: &Edit) -> bool {
+        let [Op::Put { kind: Kind::Certificate, name, doc }] = &edit.ops[..] else { return false };
+        let both = self.config.certificates.get(name).zip(serde_json::from_slice(doc).ok());
+        edit.action.is_none()
+            && edit.confirm_within.is_none()
+            && edit.reverts_unconfirmed.is_none()
+            && both.is_some_and(|(old, new)| old.spec.is_renewed_by(new))
     }
 
     fn check_unconfirmed(&self, edit: &Edit) -> Result<(), Error> {
