@@ -9,7 +9,11 @@ use std::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Code, NodeId, Purge, Revision, feature::FeatureLevel};
+use crate::{
+    Code, NodeId, Purge, Revision,
+    feature::FeatureLevel,
+    orders::{OrderChange, Orders},
+};
 
 /// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 64;
@@ -51,6 +55,8 @@ pub struct Cluster {
     pub leaving: BTreeMap<NodeId, String>,
     /// Earlier peppers by their numbers. API keys that were issued with them are still valid.
     pub old_peppers: BTreeMap<u32, Secret<String>>,
+    /// The progress of ACME orders.
+    pub orders: Orders,
     /// The highest feature level of any log entry so far. It never decreases, because logs and
     /// snapshots may still contain these entries.
     pub feature_level: FeatureLevel,
@@ -259,6 +265,11 @@ pub enum ClusterChange {
         /// The id of the token.
         id: String,
     },
+    /// Record the progress of an ACME order.
+    Order {
+        /// The change.
+        change: OrderChange,
+    },
     /// Freeze the configuration, or replace the reason if it is already frozen.
     Freeze {
         /// The reason, which is shown to users.
@@ -285,7 +296,7 @@ pub enum ClusterChange {
 impl ClusterChange {
     /// True if the change is idempotent, so that its outcome need not be stored.
     pub fn is_repeatable(&self) -> bool {
-        matches!(self, Self::Purge { .. })
+        matches!(self, Self::Purge { .. } | Self::Order { .. })
     }
 }
 
@@ -399,6 +410,10 @@ impl Cluster {
                 Some(_) => ClusterOutcome::Done,
                 None => refused(Code::NotFound, "no such admin token"),
             },
+            ClusterChange::Order { change } => {
+                self.orders.apply(change, at_ms / 1_000);
+                ClusterOutcome::Done
+            }
             ClusterChange::Freeze { reason, by } => {
                 self.freeze = Some(ConfigFreeze { reason: reason.clone(), by: by.clone(), since_ms: at_ms });
                 ClusterOutcome::Done

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Kind, Name, Revision,
     cluster::{ClusterChange, Role},
+    orders::OrderChange,
 };
 
 /// The maximum length of a message about a change, in bytes.
@@ -96,7 +97,11 @@ impl ClusterChange {
             // Several tokens can have the same label.
             Self::PutAdminToken { id, token } => one("admin_token", format!("{id} ({})", token.label)),
             Self::DeleteAdminToken { id } => one("admin_token", id.clone()),
+            Self::Order { change: OrderChange::Request { name, .. } } => {
+                vec![Subject::object(Kind::Certificate, name)]
+            }
             Self::Release { .. }
+            | Self::Order { .. }
             | Self::ReplaceSecrets { .. }
             | Self::Freeze { .. }
             | Self::Unfreeze

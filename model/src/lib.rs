@@ -30,6 +30,7 @@ pub mod key;
 mod kind;
 pub mod named_secret;
 pub mod objects;
+pub mod orders;
 mod pattern;
 pub mod policy;
 pub mod purge;

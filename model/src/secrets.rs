@@ -59,6 +59,7 @@ pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredS
         ticket_secret,
         leaving: _,
         old_peppers,
+        orders: _,
         feature_level: _,
         freeze: _,
     } = cluster;

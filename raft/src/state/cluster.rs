@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
-    NodeId,
+    Name, NodeId,
     cluster::{Cluster, Secret},
     config::Secrets,
     feature::FeatureLevel,
@@ -36,6 +36,12 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     for (id, token) in &cluster.admin_tokens {
         parts.insert([b"t", id.as_bytes()].concat(), json(token));
     }
+    for (name, order) in &cluster.orders.pending {
+        parts.insert([b"o", name.as_str().as_bytes()].concat(), json(order));
+    }
+    for (key, until_s) in &cluster.orders.waits {
+        parts.insert([b"w", key.as_bytes()].concat(), json(until_s));
+    }
     if !cluster.gossip_keys.is_empty() {
         parts.insert(b"g".to_vec(), json(&cluster.gossip_keys));
     }
@@ -53,7 +59,7 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
 
 pub(super) fn insert_cluster_part(cluster: &mut Cluster, part: &[u8], value: &[u8]) -> Result<(), BadRecord> {
     let bad = |what: &str| BadRecord::Payload(what.to_owned());
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| bad("a token's id is not UTF-8"));
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| bad("an id is not UTF-8"));
     match part.split_first() {
         _ if part == FEATURE_LEVEL => {
             let needed: FeatureLevel = read_json(value)?;
@@ -66,6 +72,13 @@ pub(super) fn insert_cluster_part(cluster: &mut Cluster, part: &[u8], value: &[u
         Some((b's', [])) => cluster.ticket_secret = Some(read_json(value)?),
         Some((b'l', [])) => cluster.leaving = read_json(value)?,
         Some((b'p', [])) => cluster.old_peppers = read_json(value)?,
+        Some((b'o', name)) => {
+            let name = Name::new(&text(name)?).map_err(|_| bad("a certificate's name is not valid"))?;
+            cluster.orders.pending.insert(name, read_json(value)?);
+        }
+        Some((b'w', key)) => {
+            cluster.orders.waits.insert(text(key)?, read_json(value)?);
+        }
         Some((b'n', id)) => {
             let id = id.try_into().map_err(|_| bad("a node's id is not 8 bytes"))?;
             cluster.nodes.insert(NodeId(u64::from_be_bytes(id)), read_json(value)?);

@@ -1,0 +1,143 @@
+//! The replicated progress of ACME orders. With it, a new leader continues each backoff, and each
+//! wait that an authority has asked for.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Name;
+
+/// The longest wait that an authority can ask for, in seconds. The rate limits of Let's Encrypt
+/// count a week.
+pub const WAIT_MAX_S: u64 = 7 * 86_400;
+
+/// The unfinished orders of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Orders {
+    /// The orders that were requested or have begun, by the name of their certificate.
+    pub pending: BTreeMap<Name, Order>,
+    /// The end of each wait, in seconds since the Unix epoch. The key is a digest of the authority
+    /// and of the requests that must wait. So a wait outlasts the certificate that has caused it.
+    pub waits: BTreeMap<String, u64>,
+}
+
+/// The attempts to replace one certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Order {
+    /// The fingerprint of the certificate to replace.
+    pub leaf: String,
+    /// True if an admin has requested the order.
+    pub is_requested: bool,
+    /// A digest of the hosts and the ACME settings that the attempts have used.
+    pub settings: String,
+    /// The number of attempts that have begun.
+    pub attempts: usize,
+    /// True if the next attempt uses the challenge TLS-ALPN-01 instead of HTTP-01.
+    pub uses_tls: bool,
+    /// The end of the backoff, in seconds since the Unix epoch.
+    pub retry_at_s: u64,
+    /// Why the last attempt has failed.
+    pub error: Option<String>,
+}
+
+/// A change of the [`Orders`]. Each can be applied twice without harm.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OrderChange {
+    /// Order a certificate now. This ends its backoff, but no wait.
+    Request {
+        /// The name of the certificate.
+        name: Name,
+        /// The fingerprint of the certificate to replace.
+        leaf: String,
+    },
+    /// Record an attempt. A request for the same certificate stays.
+    Put {
+        /// The name of the certificate.
+        name: Name,
+        /// The order after the attempt has begun or failed.
+        order: Order,
+    },
+    /// Delete an order that is no longer needed, unless it has changed in the meantime.
+    Delete {
+        /// The name of the certificate.
+        name: Name,
+        /// The expected order.
+        order: Order,
+    },
+    /// Start or extend a wait.
+    Wait {
+        /// The key in [`Orders::waits`].
+        key: String,
+        /// The end of the wait, in seconds since the Unix epoch.
+        until_s: u64,
+    },
+}
+
+impl Orders {
+    /// Applies a change that was proposed at `at_s`, in seconds since the Unix epoch.
+    pub fn apply(&mut self, change: &OrderChange, at_s: u64) {
+        match change {
+            OrderChange::Request { name, leaf } => {
+                let order = Order { leaf: leaf.clone(), is_requested: true, ..Order::default() };
+                self.pending.insert(name.clone(), order);
+            }
+            OrderChange::Put { name, order } => {
+                let old = self.pending.get(name);
+                let is_requested = old.is_some_and(|old| old.is_requested && old.leaf == order.leaf);
+                self.pending.insert(name.clone(), Order { is_requested, ..order.clone() });
+            }
+            OrderChange::Delete { name, order } => {
+                if self.pending.get(name) == Some(order) {
+                    self.pending.remove(name);
+                }
+            }
+            OrderChange::Wait { key, until_s } => {
+                self.waits.retain(|_, until_s| left_s(*until_s, at_s) > 0);
+                let end_s = self.waits.entry(key.clone()).or_default();
+                *end_s = (*end_s).max(*until_s);
+            }
+        }
+    }
+
+    /// Returns the seconds that are left of a wait, or 0.
+    pub fn wait_s(&self, key: &str, now_s: u64) -> u64 {
+        self.waits.get(key).map_or(0, |until_s| left_s(*until_s, now_s))
+    }
+}
+
+/// A wait that ends much too late was recorded under a wrong clock, and must not stop renewals.
+fn left_s(until_s: u64, now_s: u64) -> u64 {
+    let left_s = until_s.saturating_sub(now_s);
+    if left_s > WAIT_MAX_S + 86_400 { 0 } else { left_s }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_is_never_shortened_and_ends_by_itself() {
+        let mut orders = Orders::default();
+        let wait = |key: &str, until_s| OrderChange::Wait { key: key.to_owned(), until_s };
+        orders.apply(&wait("a", 100), 0);
+        orders.apply(&wait("a", 50), 0);
+        orders.apply(&wait("wrong clock", 2 * WAIT_MAX_S), 0);
+        assert_eq!(["a", "b", "wrong clock"].map(|key| orders.wait_s(key, 10)), [90, 0, 0]);
+        orders.apply(&wait("b", 200), 100);
+        assert_eq!(orders.waits, BTreeMap::from([("b".to_owned(), 200)]));
+    }
+
+    #[test]
+    fn a_request_survives_concurrent_changes_of_the_leader() {
+        let (mut orders, name) = (Orders::default(), Name::new("a").unwrap());
+        let attempt = |leaf: &str| Order { leaf: leaf.to_owned(), attempts: 1, ..Order::default() };
+        orders.apply(&OrderChange::Request { name: name.clone(), leaf: "old".to_owned() }, 0);
+        orders.apply(&OrderChange::Put { name: name.clone(), order: attempt("old") }, 0);
+        orders.apply(&OrderChange::Delete { name: name.clone(), order: attempt("old") }, 0);
+        assert!(orders.pending[&name].is_requested);
+        orders.apply(&OrderChange::Put { name: name.clone(), order: attempt("new") }, 0);
+        orders.apply(&OrderChange::Delete { name, order: attempt("new") }, 0);
+        assert_eq!(orders, Orders::default());
+    }
+}
