@@ -31,7 +31,6 @@ use crate::{
     identity::{self, NodeInfo},
     os::{data_dir::SOCKET_FILE, descriptors::Descriptors},
     settings::{Bootstrap, Settings},
-    tasks::acme::FailedOrders,
     traffic::Traffic,
 };
 
@@ -90,7 +89,6 @@ pub(crate) struct Node {
     pub(crate) auth_failures: Arc<AuthFailures>,
     pub(crate) refusals: Refusals,
     pub(crate) traffic: Arc<Traffic>,
-    pub(crate) failed_orders: Arc<FailedOrders>,
     /// `None` once the node drains.
     pub(crate) gateway: Mutex<Option<Gateway>>,
     /// The newest committed config.

@@ -26,8 +26,8 @@ use crate::{
     tokens::JoinSecret,
 };
 
-/// The maximum size of a request, in bytes.
-const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// The maximum size of a request, in bytes. A relayed ACME request for 100 hosts has up to 50 KiB.
+const REQUEST_BYTES_MAX: usize = 128 << 10;
 /// The maximum size of an answer to a question, in bytes.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// The maximum time that [`Peer::await_installed`] waits.

@@ -1,5 +1,7 @@
 //! Checks for certificates that expire soon, and for failed ACME orders.
 
+use std::collections::BTreeMap;
+
 use gateway::CertificateInfo;
 use model::{Name, api::ProblemKind};
 
@@ -14,15 +16,18 @@ const REPORTED_MAX: usize = 20;
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     let config = visit.member.consensus.config().borrow().clone();
     let expiring = certificates::expiring(&config, visit.now_ms / 1_000);
-    let failed = visit.node.failed_orders.list();
-    let orders = failed.iter().filter_map(|(name, error)| {
+    let (cluster, now_s) = (visit.member.consensus.cluster().borrow().clone(), visit.now_ms / 1_000);
+    let failed = cluster.orders.pending.keys().filter_map(|name| {
+        let target = acme::Target::find(&config, name)?;
+        let (error, wait_s) = (target.order(&cluster.orders)?.error?, target.wait_s(&cluster.orders, now_s));
         let leaf = CertificateInfo::from_chain(&config.certificates.get(name)?.spec.chain).ok()?;
-        let is_valid = !acme::is_provisional(&leaf) && leaf.not_after_s > visit.now_ms / 1_000;
-        Some(describe_order(name, error, is_valid))
+        let is_valid = !acme::is_provisional(&leaf) && leaf.not_after_s > now_s;
+        Some((name, describe_order(name, &error, is_valid, wait_s)))
     });
+    let failed: BTreeMap<&Name, Finding> = failed.take(REPORTED_MAX).collect();
     let expiring = expiring.into_iter().filter(|(name, _)| !failed.contains_key(name));
     let expiring = expiring.map(|(name, days_left)| describe(name.as_str(), days_left));
-    let mut found: Vec<Finding> = orders.chain(expiring).take(REPORTED_MAX).collect();
+    let mut found: Vec<Finding> = failed.values().cloned().chain(expiring).take(REPORTED_MAX).collect();
     let expires_ms = visit.member.identity.certificate_expires_at_ms();
     if expires_ms < visit.now_ms + NODE_EXPIRY_WARNING_MS {
         found.push(Finding::new(
@@ -36,7 +41,13 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     found
 }
 
-fn describe_order(name: &Name, error: &str, is_valid: bool) -> Finding {
+fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> Finding {
+    let next = match wait_s.div_ceil(60) {
+        0 => format!(
+            "remove the cause. The cluster tries again within an hour, or now: gwctl certificate renew {name}"
+        ),
+        minutes => format!("the authority has asked for a wait. The cluster tries again in {minutes} min"),
+    };
     Finding::new(
         ProblemKind::CertificateEnds,
         name,
@@ -46,7 +57,7 @@ fn describe_order(name: &Name, error: &str, is_valid: bool) -> Finding {
         } else {
             "reject the certificate"
         },
-        "remove the cause. The leader tries again within an hour, and at once after `gwctl cluster transfer`",
+        next,
     )
 }
 

@@ -19,7 +19,7 @@ use crate::{
     },
     identity::{NodeIdentity, renew},
     node::Node,
-    tasks::{clocks, expiry, lease, listing::Listing, quotas, rotation},
+    tasks::{acme, clocks, expiry, lease, listing::Listing, quotas, rotation},
 };
 
 /// The parts that a [`Member`] takes over when the node is in a cluster.
@@ -70,7 +70,9 @@ impl Runner {
             let (consensus, after) = (member.consensus.clone(), settings.remove_after);
             self.spawn_until_stop(join::remove_surplus(consensus, size, after));
         }
+        let handles = acme::Handles { consensus: member.consensus.clone(), cluster: node.clone() };
         *node.member.write().await = Some(member);
+        self.spawn_restarted(move |_| acme::order_and_renew(handles.clone()));
         self.spawn(admin::serve_tls(node.clone(), admin, tls, node.stop.clone()));
         Ok(())
     }

@@ -119,7 +119,6 @@ pub(super) async fn start(
             auth_failures,
             refusals,
             traffic,
-            failed_orders: Arc::default(),
             gateway: Mutex::new(Some(gateway)),
             config: storage.config(),
             installed,
@@ -138,7 +137,7 @@ pub(super) async fn start(
         doctor::add_responders(&mut responders, &doctor, &node);
         traffic::add_responders(&mut responders, &node.traffic, &node.member);
         purges::add_responders(&mut responders, &node.purged);
-        acme::add_responders(&mut responders, &challenges);
+        acme::add_responders(&mut responders, &challenges, node.settings.acme_proxy.clone());
         let parts = MemberParts { storage, port, counters, health, responders };
         Runner {
             node,
@@ -167,9 +166,6 @@ pub(super) async fn start(
     runner.spawn_restarted(move |node| doctor::watch(doctor.clone(), node.clone()));
     runner.spawn_until_stop(audit_log::publish(node.member.clone(), audit_log));
     runner.spawn_restarted(|node| traffic::keep_copies(node.traffic.clone(), node.member.clone()));
-    runner.spawn_restarted(|node| {
-        acme::order_and_renew(node.member.clone(), node.installed.clone(), node.failed_orders.clone())
-    });
     runner.spawn_until_stop(purges::follow(purge_listeners, known_purges, purge));
     policy_tasks.into_iter().for_each(|task| runner.spawn_until_stop(task));
     Ok((runner, collector))

@@ -101,6 +101,8 @@ impl clap::Args for RawSettings {
             Arg::new(setting.name)
                 .long(flag.as_str())
                 .env(variable.as_str())
+                // The URL of a proxy may contain a password.
+                .hide_env_values(true)
                 .value_name(setting.value_name)
                 .help(&setting.help)
                 .help_heading(setting.heading.as_str())

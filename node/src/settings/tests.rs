@@ -207,3 +207,16 @@ fn http2_limits_are_checked() {
     ];
     assert_errors(invalid, &expected);
 }
+
+#[test]
+fn the_credentials_of_a_proxy_are_decoded_and_never_shown() {
+    let proxy = super::HttpProxy::parse("http://ann:a+%40@proxy.example:3128").unwrap();
+    assert_eq!(
+        format!("{proxy:?}"),
+        "HttpProxy { uri: http://proxy.example:3128/, authorization: Some(Sensitive) }"
+    );
+    assert_eq!(proxy.authorization.unwrap(), "Basic YW5uOmErQA==");
+    for invalid in ["proxy.example:3128", "socks5://proxy.example", "http://proxy.example/path", ""] {
+        assert!(super::HttpProxy::parse(invalid).is_none(), "{invalid}");
+    }
+}

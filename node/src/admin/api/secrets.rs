@@ -68,10 +68,11 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         }
     };
     let config = member.consensus.config().borrow().clone();
+    let handles = acme::Handles { consensus: member.consensus.clone(), cluster: node.clone() };
     // The response names the members and the accounts that miss the deadline.
     let (_, still_active) = tokio::join!(
         tokio::time::timeout_at(deadline, renewed),
-        acme::deactivate_accounts(&config, deadline)
+        acme::deactivate_accounts(&handles, &config, deadline)
     );
     let cluster = member.consensus.cluster().borrow().clone();
     let members =

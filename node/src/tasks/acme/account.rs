@@ -1,7 +1,10 @@
 //! ACME accounts. Certificates with the same authority and contact share an account, because Let's
 //! Encrypt allows only ten new accounts per IP address in three hours.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use anyhow::Context;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -10,61 +13,82 @@ use model::{Acme, Config, Name, cluster::Secret};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::client::builder;
+use super::session::{self, Handles, Scope, Session};
 
 /// The credentials of an account in JSON, as a certificate stores them.
 pub(super) type Credentials = Secret<String>;
+/// Its lock is held while the account is created, so that concurrent orders create only one.
+type Slot = Arc<tokio::sync::Mutex<Option<Credentials>>>;
 
 /// The accounts that this process has created. The config has an account only after its first
 /// successful order.
 #[derive(Default)]
-pub(super) struct Accounts(Vec<(Acme, Credentials)>);
+pub(super) struct Accounts(Mutex<Vec<(Acme, Slot)>>);
 
 impl Accounts {
-    /// Returns a known account at this authority, or creates one.
-    pub(super) async fn open(
-        &mut self,
-        config: &Config,
-        acme: &Acme,
-    ) -> anyhow::Result<(Account, Credentials)> {
-        let Some(credentials) = self.find(config, acme) else { return self.create(config, acme).await };
-        let account = builder(acme)?.from_credentials(serde_json::from_str(&credentials.0)?).await?;
-        // An admin may have changed the contact. A failed update must not block the order.
-        if let Some(contact) = contact(acme)
-            && let Err(error) = account.update_contacts(&[contact.as_str()]).await
-        {
-            tracing::debug!(%error, "the authority has not accepted the contact");
+    /// Returns a known account at the authority that is not `gone`, or creates one.
+    pub(super) async fn find_or_create(
+        &self,
+        session: &Session,
+        gone: Option<&Credentials>,
+    ) -> anyhow::Result<Credentials> {
+        let (slot, acme) = (self.slot(&session.acme), &*session.acme);
+        let mut created = slot.lock().await;
+        let config = session.handles.cluster.config();
+        // The other stored accounts are probably gone as well.
+        let stored = || find_stored(&config, acme).filter(|_| gone.is_none());
+        if let Some(known) = created.clone().filter(|known| Some(known) != gone).or_else(stored) {
+            return Ok(known);
         }
-        Ok((account, credentials))
-    }
-
-    fn find(&self, config: &Config, acme: &Acme) -> Option<Credentials> {
-        if let Some((_, created)) = self.0.iter().find(|(of, _)| of == acme) {
-            return Some(created.clone());
-        }
-        let others = config.certificates.values().filter(|entry| entry.spec.acme.as_ref() == Some(acme));
-        let mut stored = others.filter_map(|entry| entry.spec.acme_account.as_ref());
-        stored.find(|credentials| is_at(credentials, acme)).cloned()
-    }
-
-    /// Creates an account, which replaces the known ones at this authority.
-    pub(super) async fn create(
-        &mut self,
-        config: &Config,
-        acme: &Acme,
-    ) -> anyhow::Result<(Account, Credentials)> {
         let contact = contact(acme);
         let contact: Vec<&str> = contact.as_deref().into_iter().collect();
         let new =
             NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
-        let external = external_key(config, acme)?;
-        let (account, credentials) =
-            builder(acme)?.create(&new, acme.directory.clone(), external.as_ref()).await?;
+        let external = external_key(&config, acme)?;
+        let builder = session.builder(Scope::NewAccount);
+        let (_, credentials) = builder.create(&new, acme.directory.clone(), external.as_ref()).await?;
         let credentials = Secret(serde_json::to_string(&credentials)?);
-        self.0.retain(|(of, _)| of != acme);
-        self.0.push((acme.clone(), credentials.clone()));
-        Ok((account, credentials))
+        *created = Some(credentials.clone());
+        Ok(credentials)
     }
+
+    fn slot(&self, acme: &Acme) -> Slot {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, slot)) = slots.iter().find(|(of, _)| of == acme) {
+            return slot.clone();
+        }
+        let slot = Slot::default();
+        slots.push((acme.clone(), slot.clone()));
+        slot
+    }
+}
+
+/// Returns the account of the certificate with these settings that has changed last.
+fn find_stored(config: &Config, acme: &Acme) -> Option<Credentials> {
+    let same = config.certificates.values().filter(|entry| entry.spec.acme.as_ref() == Some(acme));
+    let stored = same.filter_map(|entry| Some((entry.changed, entry.spec.acme_account.as_ref()?)));
+    let usable = stored.filter(|(_, credentials)| is_at(credentials, acme));
+    usable.max_by_key(|(changed, _)| *changed).map(|(_, credentials)| credentials.clone())
+}
+
+/// Opens an account for requests of this scope.
+pub(super) async fn open(
+    session: &Session,
+    scope: Scope<'_>,
+    credentials: &Credentials,
+) -> anyhow::Result<Account> {
+    Ok(session.builder(scope).from_credentials(serde_json::from_str(&credentials.0)?).await?)
+}
+
+/// Sends the contact, which an admin may have changed. A refusal must not block the order.
+pub(super) async fn update_contact(account: &Account, acme: &Acme) -> Result<(), Error> {
+    let Some(contact) = contact(acme) else { return Ok(()) };
+    match account.update_contacts(&[contact.as_str()]).await {
+        Err(error) if session::is_unavailable(&error) => return Err(error),
+        Err(error) => tracing::debug!(%error, "the authority has not accepted the contact"),
+        Ok(()) => {}
+    }
+    Ok(())
 }
 
 /// Deactivates the stored accounts at their authorities, because their keys may be compromised (RFC
@@ -73,7 +97,7 @@ impl Accounts {
 ///
 /// Accounts with an external account binding stay active, because the binding key may be
 /// single-use.
-pub(crate) async fn deactivate_accounts(config: &Config, deadline: Instant) -> Vec<Name> {
+pub(crate) async fn deactivate_accounts(handles: &Handles, config: &Config, deadline: Instant) -> Vec<Name> {
     let mut accounts = BTreeMap::<&str, (Option<&Acme>, Vec<Name>)>::new();
     for (name, entry) in &config.certificates {
         if let Some(credentials) = &entry.spec.acme_account {
@@ -85,7 +109,8 @@ pub(crate) async fn deactivate_accounts(config: &Config, deadline: Instant) -> V
     for (credentials, (acme, certificates)) in accounts {
         deactivations.push(async move {
             let Some(acme) = acme else { return certificates };
-            let Err(error) = deactivate(acme, credentials, deadline).await else { return Vec::new() };
+            let (session, credentials) = (Session::new(handles, acme, 0), Secret(credentials.to_owned()));
+            let Err(error) = deactivate(&session, &credentials, deadline).await else { return Vec::new() };
             tracing::warn!(
                 authority = acme.directory,
                 ?certificates,
@@ -98,9 +123,9 @@ pub(crate) async fn deactivate_accounts(config: &Config, deadline: Instant) -> V
     futures::future::join_all(deactivations).await.concat()
 }
 
-async fn deactivate(acme: &Acme, credentials: &str, deadline: Instant) -> anyhow::Result<()> {
+async fn deactivate(session: &Session, credentials: &Credentials, deadline: Instant) -> anyhow::Result<()> {
     let deactivating = async {
-        let account = builder(acme)?.from_credentials(serde_json::from_str(credentials)?).await?;
+        let account = open(session, Scope::Deactivation, credentials).await?;
         match account.deactivate().await {
             Err(error) if !is_account_gone(&error) => Err(error.into()),
             _ => Ok(()),

@@ -1,22 +1,29 @@
 //! Runs one certificate order (RFC 8555, section 7.4). Challenge responses are sent to all nodes
 //! first, because the authority's validation request can arrive at any node.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, bail};
+use futures::future::join_all;
 use gateway::{ChallengeAnswer, Challenges};
 use instant_acme::{
-    AuthorizationStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
+    Account, AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use model::{Acme, cluster::Secret};
+use model::{NodeId, cluster::Secret};
+use policy::cluster::ANSWER_TIMEOUT;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use serde::{Deserialize, Serialize};
 
-use super::account::{Accounts, Credentials, is_account_gone};
-use crate::cluster::{
-    member::Member,
-    questions::{Question, Responders},
+use super::{
+    account::{self, Accounts, Credentials, is_account_gone},
+    renewal_info,
+    session::{Handles, Scope, Session, is_unavailable},
+    target::Target,
 };
+use crate::cluster::questions::{Question, Responders};
 
 /// How long an order may take.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -41,63 +48,87 @@ impl Question for AddChallenge {
 }
 
 /// Adds the responder that stores challenge responses on this node.
-pub(crate) fn add_responders(responders: &mut Responders, challenges: &Arc<Challenges>) {
+pub(super) fn add_responder(responders: &mut Responders, challenges: &Arc<Challenges>) {
     responders.add(challenges, |challenges, AddChallenge(answer): AddChallenge| async move {
         challenges.add(answer);
         Ok(())
     });
 }
 
-/// Orders a certificate for these hosts, which the authority checks with this kind of challenge.
+/// Orders a certificate, whose hosts the authority checks with this kind of challenge.
 pub(super) async fn order(
-    member: &Member,
-    accounts: &mut Accounts,
-    hosts: &[String],
-    acme: &Acme,
+    session: &Session,
+    accounts: &Accounts,
+    target: &Target,
     kind: ChallengeType,
 ) -> anyhow::Result<Issued> {
-    let ordering = async {
-        let (mut order, account) = create_order(member, accounts, hosts, acme).await?;
-        answer_challenges(member, &mut order, kind).await?;
-        let status = order.poll_ready(&POLLING).await;
-        if !matches!(status, Ok(OrderStatus::Ready)) {
-            // Only the challenges say which host has failed, and why.
-            if let Some(reason) = failed_challenge(&mut order).await {
-                bail!("{reason}");
+    let ordering = Box::pin(async {
+        let (mut order, account) = create_order(session, accounts, target).await?;
+        answer_challenges(&session.handles, &mut order, kind).await?;
+        match order.poll_ready(&POLLING).await {
+            Ok(OrderStatus::Ready) => {}
+            Err(error @ Error::Timeout(Some(_))) => return Err(error).context("wait for the checks"),
+            status => {
+                // Only the challenges say which host has failed, and why.
+                if let Some(reason) = failed_challenge(&mut order).await {
+                    bail!("{reason}");
+                }
+                bail!("the order is {:?}", status.context("wait for the checks")?);
             }
-            bail!("the order is {:?}", status.context("wait for the checks")?);
         }
         let key = order.finalize().await.context("request the certificate")?;
         let chain = order.poll_certificate(&POLLING).await.context("get the certificate")?;
         Ok::<_, anyhow::Error>(Issued { chain, key: Secret(key), account })
-    };
-    tokio::time::timeout(ORDER_TIMEOUT, ordering).await.context("wait for the authority")?
+    });
+    let ordered = tokio::time::timeout(ORDER_TIMEOUT, ordering).await.context("wait for the authority")?;
+    // While polling, the authority has asked for a wait that is longer than an attempt.
+    if let Err(error) = &ordered
+        && let Some(Error::Timeout(Some(until))) = error.downcast_ref::<Error>()
+    {
+        let wait_s = until.saturating_duration_since(Instant::now()).as_secs();
+        session.handles.record_wait(Scope::Order(&target.hosts).key(&target.acme), wait_s).await;
+    }
+    ordered
 }
 
 /// Creates the order. Replaces the account if the authority does not accept it any more.
 async fn create_order(
-    member: &Member,
-    accounts: &mut Accounts,
-    hosts: &[String],
-    acme: &Acme,
+    session: &Session,
+    accounts: &Accounts,
+    target: &Target,
 ) -> anyhow::Result<(Order, Credentials)> {
-    let mut hosts = hosts.to_vec();
-    hosts.sort();
-    hosts.dedup();
-    let hosts: Vec<Identifier> = hosts.into_iter().map(Identifier::Dns).collect();
-    let config = member.consensus.config().borrow().clone();
-    let (account, credentials) = accounts.open(&config, acme).await.context("open an account")?;
-    let placed = account.new_order(&NewOrder::new(&hosts)).await;
-    if !placed.as_ref().is_err_and(is_account_gone) {
-        return Ok((placed.context("place the order")?, credentials));
+    let mut gone = None;
+    loop {
+        let credentials = accounts.find_or_create(session, gone.as_ref()).await.context("open an account")?;
+        let opening = account::open(session, Scope::Order(&target.hosts), &credentials);
+        let account = opening.await.context("open an account")?;
+        account::update_contact(&account, &target.acme).await.context("open an account")?;
+        match place(&account, target).await {
+            Err(error) if is_account_gone(&error) && gone.is_none() => gone = Some(credentials),
+            placed => return Ok((placed.context("place the order")?, credentials)),
+        }
     }
-    let (account, credentials) = accounts.create(&config, acme).await.context("open a new account")?;
-    let placed = account.new_order(&NewOrder::new(&hosts)).await;
-    Ok((placed.context("place the order")?, credentials))
+}
+
+/// Places the order, and names the certificate that it replaces (RFC 9773, section 5). Let's Encrypt
+/// exempts such orders from its rate limits.
+async fn place(account: &Account, target: &Target) -> Result<Order, Error> {
+    let hosts: Vec<Identifier> = target.hosts.iter().cloned().map(Identifier::Dns).collect();
+    if let Some(id) = renewal_info::identifier(target) {
+        match account.new_order(&NewOrder::new(&hosts).replaces(id)).await {
+            // Authorities refuse the field with various errors: without ARI, for another account,
+            // or after an earlier order with it.
+            Err(error) if !is_unavailable(&error) => tracing::debug!(%error, "ordering without `replaces`"),
+            placed => return placed,
+        }
+    }
+    account.new_order(&NewOrder::new(&hosts)).await
 }
 
 /// Distributes the challenge responses to all nodes, and asks the authority to validate them.
-async fn answer_challenges(member: &Member, order: &mut Order, kind: ChallengeType) -> anyhow::Result<()> {
+async fn answer_challenges(handles: &Handles, order: &mut Order, kind: ChallengeType) -> anyhow::Result<()> {
+    let members = handles.cluster.members().await.context("the node is in no cluster")?;
+    let mut nodes = [vec![members.me], members.others].concat();
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.context("get a challenge")?;
@@ -113,13 +144,21 @@ async fn answer_challenges(member: &Member, order: &mut Order, kind: ChallengeTy
             ChallengeType::TlsAlpn01 => tls_answer(host, proof.digest().as_ref())?,
             _ => ChallengeAnswer::Http { token: challenge.token.clone(), content: proof.as_str().to_owned() },
         };
-        let silent = member.ask(&AddChallenge(answer)).await.silent;
-        if !silent.is_empty() {
-            tracing::debug!(nodes = ?silent, "some nodes can't answer the authority");
-        }
+        // A silent node would otherwise cost a timeout for each of up to 100 hosts.
+        nodes = distribute(handles, nodes, &AddChallenge(answer)).await;
         challenge.set_ready().await.context("start a check")?;
     }
     Ok(())
+}
+
+/// Sends a challenge response to these nodes, and returns those that have stored it.
+async fn distribute(handles: &Handles, nodes: Vec<NodeId>, challenge: &AddChallenge) -> Vec<NodeId> {
+    let send = |node: NodeId| async move {
+        let sent = handles.cluster.ask(node, challenge, ANSWER_TIMEOUT).await;
+        sent.inspect_err(|error| tracing::debug!(%node, %error, "a node can't answer the authority")).ok()?;
+        Some(node)
+    };
+    join_all(nodes.into_iter().map(send)).await.into_iter().flatten().collect()
 }
 
 /// Returns the first host whose check has failed, with the reason that the authority gives.

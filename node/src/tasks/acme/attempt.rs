@@ -1,0 +1,123 @@
+//! One attempt to replace a certificate: records it, runs the order, and stores the result.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use base::clock;
+use instant_acme::ChallengeType;
+use model::{
+    Certificate, Kind, Op, Outcome, document,
+    orders::{Order, OrderChange},
+};
+use raft::{Edit, Expect};
+
+use super::{
+    account::Accounts,
+    order::{self, Issued},
+    schedule::backoff_s,
+    session::{self, AUTHOR, COMMIT_TIMEOUT, Handles, Session},
+    target::Target,
+};
+
+/// The backoff after the cluster could not store a certificate.
+const STORE_BACKOFF: Duration = Duration::from_secs(5);
+/// The maximum size of a replicated error, in bytes.
+const ERROR_BYTES_MAX: usize = 1_000;
+/// The longest time in which the authority can't advance a second renewal, in seconds. An
+/// authority that wants each new certificate replaced would otherwise cause a loop.
+const EARLY_ORDER_INTERVAL_MAX_S: u64 = 6 * 3_600;
+
+/// Makes the next attempt of an order.
+///
+/// # Errors
+/// If the cluster can't record the attempt. A failure of the order itself is recorded instead.
+pub(super) async fn run(
+    handles: &Handles,
+    accounts: &Accounts,
+    target: &Target,
+    mut order: Order,
+) -> Result<(), raft::Error> {
+    let (name, session) = (&target.name, Session::new(handles, &target.acme, order.attempts));
+    // The attempt counts before it begins, so that leaders that crash don't flood the authority.
+    order.attempts = order.attempts.saturating_add(1);
+    let backoff_s = backoff_s(order.attempts);
+    order.retry_at_s = clock::unix_s() + backoff_s;
+    handles.record(OrderChange::Put { name: name.clone(), order: order.clone() }).await?;
+
+    let Err(error) = replace(&session, accounts, target, &mut order).await else {
+        return handles.consensus.read_barrier(COMMIT_TIMEOUT).await;
+    };
+    // Try the other challenge next, because one of the two ports may be blocked.
+    order.uses_tls ^= !error.downcast_ref::<instant_acme::Error>().is_some_and(session::is_unavailable);
+    let (mut error, now_s) = (format!("{error:#}"), clock::unix_s());
+    let wait_s = target.wait_s(&handles.consensus.cluster().borrow().orders, now_s);
+    tracing::warn!(
+        certificate = %name, authority = target.acme.directory, error,
+        "got no certificate; trying again in {}",
+        model::duration::format(Duration::from_secs(backoff_s.max(wait_s)))
+    );
+    // Another leader may have replaced the certificate in the meantime.
+    if Target::find(&handles.cluster.config(), name).is_none_or(|now| now.leaf != order.leaf) {
+        return Ok(());
+    }
+    error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
+    (order.error, order.retry_at_s) = (Some(error), now_s + backoff_s);
+    handles.record(OrderChange::Put { name: name.clone(), order }).await
+}
+
+/// Orders and stores a certificate. If the new one is due already, `order` continues with it.
+async fn replace(
+    session: &Session,
+    accounts: &Accounts,
+    target: &Target,
+    order: &mut Order,
+) -> anyhow::Result<()> {
+    let handles = &session.handles;
+    let is_early = !order.is_requested && clock::unix_s() < target.due_at_s;
+    let kind = if order.uses_tls { ChallengeType::TlsAlpn01 } else { ChallengeType::Http01 };
+    let issued = Box::pin(order::order(session, accounts, target, kind)).await?;
+    if is_early {
+        let interval_s = (target.lifetime_s / 10).min(EARLY_ORDER_INTERVAL_MAX_S);
+        handles.record_wait(target.early_key.clone(), interval_s).await;
+    }
+    // Keep the certificate until it is stored, because the authority limits duplicates.
+    while let Err(error) = store(handles, target, &issued).await {
+        if matches!(error.downcast_ref::<raft::Error>(), Some(raft::Error::Invalid(_))) {
+            return Err(error);
+        }
+        tracing::warn!(certificate = %target.name, error = format!("{error:#}"), "a new certificate is not stored yet");
+        tokio::time::sleep(STORE_BACKOFF).await;
+    }
+    if let Some(new) = Target::find(&handles.cluster.config(), &target.name)
+        && new.spec.chain == issued.chain
+    {
+        if new.due_at_s <= clock::unix_s() {
+            order.leaf = new.leaf;
+            bail!(
+                "the new certificate lacks a host, or must be renewed already: check the clock of the node"
+            );
+        }
+        tracing::info!(certificate = %target.name, authority = target.acme.directory, "the authority has issued a certificate");
+    }
+    Ok(())
+}
+
+/// Stores a certificate, unless the old one or its settings have changed in the meantime.
+async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::Result<()> {
+    let (config, name) = (handles.cluster.config(), &target.name);
+    let is_same = |now: &Target| now.leaf == target.leaf && now.settings == target.settings;
+    let Some(now) = Target::find(&config, name).filter(is_same) else { return Ok(()) };
+    let Issued { chain, key, account } = issued.clone();
+    let spec = Certificate { chain, key, acme_account: Some(account), ..Certificate::clone(&now.spec) };
+    let doc = document::canonical(&serde_json::to_value(&spec)?);
+    let changed = config.certificates.get(name).map(|entry| entry.changed);
+    let edit = Edit {
+        ops: vec![Op::Put { kind: Kind::Certificate, name: name.clone(), doc }],
+        expect: vec![Expect { kind: Kind::Certificate, name: name.clone(), changed }],
+        author: AUTHOR.to_owned(),
+        ..Edit::default()
+    };
+    let outcome = handles.consensus.change(edit, COMMIT_TIMEOUT).await.context("store the certificate")?;
+    ensure!(!matches!(outcome, Outcome::Conflict(_)), "the config has changed in the meantime");
+    handles.consensus.read_barrier(COMMIT_TIMEOUT).await.context("read the stored certificate")
+}

@@ -1,0 +1,278 @@
+//! The HTTP client of the ACME library. It picks a node that reaches the authority, records each
+//! wait that the authority asks for (RFC 8555, section 6.6), and sends nothing during a wait.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use base::{clock, hex};
+use bytes::Bytes;
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use http::{Request, Response, header};
+use http_body_util::{BodyExt, Full};
+use instant_acme::{Account, AccountBuilder, BodyWrapper, BytesResponse, Error, HttpClient, Problem};
+use model::{
+    Acme, NodeId,
+    cluster::ClusterChange,
+    orders::{OrderChange, WAIT_MAX_S},
+};
+use policy::cluster::Cluster;
+use raft::Consensus;
+
+use super::relay::{self, AcmeRequest, AcmeResponse};
+
+/// The author of new certificates in the audit log.
+pub(super) const AUTHOR: &str = "acme";
+/// How long the cluster may take to commit a change.
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node may try to reach the authority before the next node tries as well.
+const HEAD_START: Duration = Duration::from_secs(2);
+/// The time that a request may spend between the nodes.
+const RELAY_MARGIN: Duration = Duration::from_secs(5);
+/// The time between two requests for renewal information if the authority names none, in seconds
+/// (RFC 9773, section 4.3.3).
+pub(super) const LOOKUP_INTERVAL_S: u64 = 6 * 3_600;
+
+/// The parts of the node that orders use. They don't keep the node from stopping.
+#[derive(Clone)]
+pub(crate) struct Handles {
+    pub(crate) consensus: Consensus,
+    pub(crate) cluster: Arc<dyn Cluster>,
+}
+
+impl Handles {
+    /// Commits a change, and waits until this node has applied it.
+    pub(super) async fn record(&self, change: OrderChange) -> Result<(), raft::Error> {
+        self.consensus.cluster_change(ClusterChange::Order { change }, AUTHOR, None, COMMIT_TIMEOUT).await?;
+        self.consensus.read_barrier(COMMIT_TIMEOUT).await
+    }
+
+    /// Starts a wait for the whole cluster.
+    pub(super) async fn record_wait(&self, key: String, wait_s: u64) {
+        // The extra second makes up for the fraction that the clock drops.
+        let until_s = clock::unix_s() + wait_s.min(WAIT_MAX_S) + 1;
+        while let Err(error) = self.record(OrderChange::Wait { key: key.clone(), until_s }).await {
+            tracing::debug!(%error, "a wait for an ACME authority is not stored yet");
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
+/// The requests to which a wait applies.
+#[derive(Clone, Copy)]
+pub(super) enum Scope<'a> {
+    /// All requests to the authority.
+    Authority,
+    /// Orders for these sorted hosts.
+    Order(&'a [String]),
+    /// Orders for these sorted hosts that only the renewal information asks for.
+    EarlyOrder(&'a [String]),
+    NewAccount,
+    Deactivation,
+    RenewalInfo,
+}
+
+impl Scope<'_> {
+    /// Returns the key of the wait in the replicated state.
+    pub(super) fn key(self, acme: &Acme) -> String {
+        let kind = match self {
+            Self::Authority => "authority".to_owned(),
+            Self::Order(hosts) => format!("order {hosts:?}"),
+            Self::EarlyOrder(hosts) => format!("early order {hosts:?}"),
+            Self::NewAccount => "new account".to_owned(),
+            Self::Deactivation => "deactivation".to_owned(),
+            Self::RenewalInfo => "renewal information".to_owned(),
+        };
+        digest(&format!("{kind} at {}", acme.directory))
+    }
+}
+
+/// Returns the SHA-256 hash of a text in hexadecimal digits.
+pub(super) fn digest(text: &str) -> String {
+    hex::encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes()).as_ref())
+}
+
+/// The authority can't be reached, is overloaded, or has asked for a wait. A different request
+/// would fail as well.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unavailable(String);
+
+/// True if the error says nothing about the content of the request.
+pub(super) fn is_unavailable(error: &Error) -> bool {
+    matches!(error, Error::Other(error) if error.is::<Unavailable>())
+}
+
+/// The requests of one attempt. They all leave through the same node.
+#[derive(Clone)]
+pub(super) struct Session {
+    pub(super) handles: Handles,
+    pub(super) acme: Arc<Acme>,
+    /// The number of earlier attempts. Each attempt begins with another node, because a node may
+    /// get the directory and still fail to complete an order.
+    attempts: usize,
+    node: Arc<OnceLock<NodeId>>,
+}
+
+impl Session {
+    pub(super) fn new(handles: &Handles, acme: &Acme, attempts: usize) -> Self {
+        Self { handles: handles.clone(), acme: Arc::new(acme.clone()), attempts, node: Arc::default() }
+    }
+
+    /// Returns a builder for an account whose requests have this scope.
+    pub(super) fn builder(&self, scope: Scope<'_>) -> AccountBuilder {
+        let (key, is_lookup) = (scope.key(&self.acme), matches!(scope, Scope::RenewalInfo));
+        Account::builder_with_http(Box::new(ScopedClient { session: self.clone(), key, is_lookup }))
+    }
+
+    /// Sends a request. The first request picks the node. It gets the directory, so several nodes
+    /// can send it without harm.
+    async fn send(&self, request: &AcmeRequest) -> Result<AcmeResponse, String> {
+        if let Some(node) = self.node.get() {
+            return self.send_through(*node, request).await;
+        }
+        let members = self.handles.cluster.members().await.ok_or("the node is in no cluster")?;
+        let mut nodes = vec![members.me];
+        nodes.extend(members.others.iter().filter(|node| members.reachable.contains(node)));
+        let first = self.attempts % nodes.len();
+        nodes.rotate_left(first);
+        let send = |node: NodeId| async move {
+            match self.send_through(node, request).await? {
+                // A firewall or the authority blocks the address of this node.
+                AcmeResponse { status: 403, .. } => Err(format!("node {node}: the authority answers 403")),
+                response => Ok((node, response)),
+            }
+        };
+        let (node, response) = first_success(nodes, send).await?;
+        self.node.get_or_init(|| node);
+        Ok(response)
+    }
+
+    async fn send_through(&self, node: NodeId, request: &AcmeRequest) -> Result<AcmeResponse, String> {
+        let asked = self.handles.cluster.ask(node, request, relay::REQUEST_TIMEOUT + RELAY_MARGIN).await;
+        asked.map_err(|error| format!("node {node}: {error}"))
+    }
+}
+
+/// Tries the nodes in order, and returns the first success. The next node starts after a failure,
+/// or after [`HEAD_START`].
+async fn first_success<T, F>(nodes: Vec<NodeId>, send: impl Fn(NodeId) -> F) -> Result<T, String>
+where
+    F: Future<Output = Result<T, String>>,
+{
+    let (count, mut nodes) = (nodes.len(), nodes.into_iter());
+    let (mut running, mut first_error) = (FuturesUnordered::new(), None::<String>);
+    loop {
+        if let Some(node) = nodes.next() {
+            running.push(send(node));
+        }
+        match tokio::time::timeout(HEAD_START, running.next()).await {
+            Ok(Some(Ok(response))) => return Ok(response),
+            Ok(Some(Err(error))) => first_error = first_error.or(Some(error)),
+            Ok(None) => break,
+            Err(_) => {}
+        }
+    }
+    let error = first_error.unwrap_or_default();
+    Err(if count > 1 { format!("all {count} nodes have failed; {error}") } else { error })
+}
+
+#[derive(Clone)]
+struct ScopedClient {
+    session: Session,
+    /// The key of the scope.
+    key: String,
+    /// True if the client gets renewal information, which must never delay an order.
+    is_lookup: bool,
+}
+
+impl HttpClient for ScopedClient {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> BoxFuture<'static, Result<BytesResponse, Error>> {
+        let client = self.clone();
+        Box::pin(async move {
+            let sent = client.send(request).await;
+            let response = sent.map_err(|reason| Error::Other(Box::new(Unavailable(reason))))?;
+            let mut head = Response::builder().status(response.status);
+            for (name, value) in response.headers {
+                head = head.header(name, value);
+            }
+            // The library needs the header in renewal information, and panics for a huge value.
+            if let Some(wait_s) = response.retry_after_s.or(client.is_lookup.then_some(LOOKUP_INTERVAL_S)) {
+                head = head.header(header::RETRY_AFTER, wait_s.min(WAIT_MAX_S));
+            }
+            Ok(BytesResponse::from(head.body(Full::new(Bytes::from(response.body)))?))
+        })
+    }
+}
+
+impl ScopedClient {
+    async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<AcmeResponse, String> {
+        let Session { handles, acme, .. } = &self.session;
+        let authority = Scope::Authority.key(acme);
+        let (state, now_s) = (handles.consensus.cluster().borrow().clone(), clock::unix_s());
+        let wait_s = state.orders.wait_s(&authority, now_s).max(state.orders.wait_s(&self.key, now_s));
+        if wait_s > 0 {
+            return Err(format!("the authority has asked to wait for another {wait_s}s"));
+        }
+        let (head, body) = request.into_parts();
+        let Ok(body) = body.collect().await;
+        let request = AcmeRequest {
+            ca: acme.ca.clone(),
+            method: head.method.to_string(),
+            uri: head.uri.to_string(),
+            headers: relay::select_headers(&head.headers),
+            body: String::from_utf8_lossy(&body.to_bytes()).into_owned(),
+        };
+        let response = self.session.send(&request).await?;
+        let AcmeResponse { status, retry_after_s, .. } = response;
+        if status < 400 {
+            return Ok(response);
+        }
+        let problem = serde_json::from_str::<Problem>(&response.body).ok();
+        let kind = problem.as_ref().and_then(|problem| problem.r#type.as_deref());
+        if status != 429 && status < 500 && kind != Some("urn:ietf:params:acme:error:rateLimited") {
+            return Ok(response);
+        }
+        if let Some(wait_s) = retry_after_s.filter(|wait_s| *wait_s > 0) {
+            // 503 is about the whole service (RFC 9110, section 15.6.4). A rate limit may be about
+            // these hosts only.
+            let key = if status == 503 && !self.is_lookup { authority } else { self.key.clone() };
+            handles.record_wait(key, wait_s).await;
+        }
+        Err(match problem.and_then(|problem| problem.detail) {
+            Some(detail) => format!("the authority answers {status}: {detail}"),
+            None => format!("the authority answers {status}"),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 1 hangs, node 2 fails, node 3 is slow, and the others answer at once.
+    async fn send(node: NodeId) -> Result<u64, String> {
+        match node.0 {
+            1 => std::future::pending().await,
+            2 => Err("refused".to_owned()),
+            3 => {
+                tokio::time::sleep(10 * HEAD_START).await;
+                Ok(3)
+            }
+            other => Ok(other),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_node_tries_while_one_hangs_and_a_slow_one_still_counts() {
+        let first = |nodes: &[u64]| first_success(nodes.iter().copied().map(NodeId).collect(), send);
+        assert_eq!(first(&[4, 5]).await, Ok(4));
+        assert_eq!(first(&[1, 2, 4]).await, Ok(4));
+        assert_eq!(first(&[3, 2, 1]).await, Ok(3));
+        assert_eq!(first(&[2, 2]).await, Err("all 2 nodes have failed; refused".to_owned()));
+    }
+}

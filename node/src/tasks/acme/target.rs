@@ -1,0 +1,91 @@
+//! A certificate that an authority renews, with the facts that follow from its config.
+
+use std::sync::Arc;
+
+use gateway::CertificateInfo;
+use model::{
+    Acme, Certificate, Config, Name,
+    orders::{Order, Orders},
+};
+use serde_json::json;
+
+use super::{
+    account,
+    session::{Scope, digest},
+};
+
+/// The common name of the provisional certificate.
+pub(super) const PROVISIONAL_NAME: &str = "not issued yet";
+
+/// True for the placeholder that is served until the first certificate is issued.
+pub(crate) fn is_provisional(leaf: &CertificateInfo) -> bool {
+    leaf.subject.contains(PROVISIONAL_NAME)
+}
+
+/// A certificate that an authority renews.
+#[derive(Debug)]
+pub(crate) struct Target {
+    pub(super) name: Name,
+    pub(super) spec: Arc<Certificate>,
+    pub(super) acme: Acme,
+    /// The hosts, sorted and without repetitions.
+    pub(super) hosts: Vec<String>,
+    /// The fingerprint of the current certificate. Empty if it can't be read.
+    pub(crate) leaf: String,
+    /// A digest of the hosts and the ACME settings. If an admin changes them, the backoff ends.
+    pub(super) settings: String,
+    /// The lifetime of the current certificate, in seconds.
+    pub(super) lifetime_s: u64,
+    /// When two thirds of the lifetime have passed, in seconds since the Unix epoch. 0 if the
+    /// certificate is provisional, lacks a host, or is from another authority.
+    pub(super) due_at_s: u64,
+    /// The keys of the waits that apply to an order.
+    wait_keys: [String; 2],
+    /// The key of the wait that applies to an order before `due_at_s`.
+    pub(super) early_key: String,
+}
+
+impl Target {
+    /// Returns `None` if there is no such certificate, or no authority renews it.
+    pub(crate) fn find(config: &Config, name: &Name) -> Option<Self> {
+        let entry = config.certificates.get(name)?;
+        let (spec, acme) = (entry.spec.clone(), entry.spec.acme.clone()?);
+        let mut hosts = spec.hosts.clone();
+        hosts.sort();
+        hosts.dedup();
+        let (mut leaf, mut lifetime_s, mut due_at_s) = (String::new(), 0, 0);
+        if let Ok(info) = CertificateInfo::from_chain(&spec.chain) {
+            let is_named = |host: &String| info.hosts.iter().any(|name| name.eq_ignore_ascii_case(host));
+            let is_from_authority = spec.acme_account.as_ref().is_none_or(|at| account::is_at(at, &acme));
+            lifetime_s = info.not_after_s.saturating_sub(info.not_before_s);
+            if !is_provisional(&info) && hosts.iter().all(is_named) && is_from_authority {
+                due_at_s = info.not_after_s - lifetime_s / 3;
+            }
+            leaf = info.fingerprint;
+        }
+        let settings = digest(&json!([entry.created, hosts, acme]).to_string());
+        let wait_keys = [Scope::Authority.key(&acme), Scope::Order(&hosts).key(&acme)];
+        let early_key = Scope::EarlyOrder(&hosts).key(&acme);
+        let name = name.clone();
+        Some(Self { name, spec, acme, hosts, leaf, settings, lifetime_s, due_at_s, wait_keys, early_key })
+    }
+
+    /// Returns the unfinished order for this certificate and its current settings.
+    pub(crate) fn order(&self, orders: &Orders) -> Option<Order> {
+        let order = orders.pending.get(&self.name).filter(|order| order.leaf == self.leaf)?;
+        if order.settings == self.settings {
+            return Some(order.clone());
+        }
+        order.is_requested.then(|| Order { is_requested: true, ..self.new_order() })
+    }
+
+    /// Returns an order without attempts.
+    pub(super) fn new_order(&self) -> Order {
+        Order { leaf: self.leaf.clone(), settings: self.settings.clone(), ..Order::default() }
+    }
+
+    /// Returns the seconds until the authority accepts an order again, or 0.
+    pub(crate) fn wait_s(&self, orders: &Orders, now_s: u64) -> u64 {
+        self.wait_keys.iter().map(|key| orders.wait_s(key, now_s)).max().unwrap_or_default()
+    }
+}
