@@ -4,6 +4,7 @@
 //! OpenAPI document, the requests of `gwctl` and the types of the console follow from that.
 
 mod cache;
+mod certificates;
 mod cluster;
 mod doctor;
 mod explain;
@@ -28,8 +29,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::{
-    cache::*, cluster::*, doctor::*, explain::*, history::*, keys::*, node::*, objects::*, openapi::*,
-    operation::*, parameters::*, report::*, session::*, tap::*, traffic::*, trial::*, waf::*,
+    cache::*, certificates::*, cluster::*, doctor::*, explain::*, history::*, keys::*, node::*, objects::*,
+    openapi::*, operation::*, parameters::*, report::*, session::*, tap::*, traffic::*, trial::*, waf::*,
 };
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};
 

@@ -14,7 +14,8 @@ use crate::{Config, Kind, Name, cluster::Cluster, credential};
 
 /// The name under which lists of secrets show the keys of ACME accounts.
 pub const ACME_ACCOUNTS: &str = "keys of ACME accounts";
-const CERTIFICATES: &str = "private keys of certificates";
+/// The name under which lists of secrets show the keys of certificates.
+pub const CERTIFICATES: &str = "private keys of certificates";
 const SECRETS: &str = "secrets of policies and upstreams";
 const CREDENTIALS: &str = "credentials in the config";
 const ADMIN_TOKENS: &str = "admin tokens, as digests";

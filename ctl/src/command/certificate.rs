@@ -1,20 +1,31 @@
-//! `gwctl certificate`: options for certificates, and a list of expiry dates.
+//! `gwctl certificate`: options for certificates, a list of expiry dates, and renewals.
+
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
-use model::Kind;
+use model::{
+    Kind, Name,
+    api::{CommonParameters, Consistency, GetRenewal, NoBody, RenewCertificate},
+};
 use serde_json::{Value, json};
 
 use crate::{
+    client::Call,
     command::{
         object::{Spec, Verbs, list, table},
         read,
+        token::format_span,
     },
     failure::Failure,
     global::Global,
     input::field,
     output::{self, table::join_strings},
+    text::sanitize,
 };
+
+/// How often `renew` asks for the progress of the order.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Commands for certificates.
 #[derive(Debug, Subcommand)]
@@ -24,6 +35,18 @@ pub(crate) enum Command {
     Object(Verbs<CertificateSpec>),
     /// List all certificates, sorted by expiry date.
     Expiry,
+    /// Order a new certificate with a new key from the ACME authority, and wait for it.
+    #[command(before_help = "\
+Examples:
+  gwctl certificate renew shop
+  gwctl certificate renew shop --message 'the key was stolen' --timeout 5m")]
+    Renew {
+        /// Name of the certificate.
+        name: Name,
+        /// Reason for the renewal, which is kept in the audit log.
+        #[arg(short, long, value_name = "TEXT")]
+        message: Option<String>,
+    },
 }
 
 impl Command {
@@ -31,6 +54,7 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
             Self::Object(verb) => verb.run(global).await,
+            Self::Renew { name, message } => renew(global, name, message).await,
             Self::Expiry => {
                 let mut items = list(&global.client()?, Kind::Certificate).await?;
                 items.sort_by_key(|item| item.spec["leaf"]["not_after_s"].as_u64());
@@ -38,6 +62,37 @@ impl Command {
             }
         }
     }
+}
+
+/// Requests an order, and waits up to `--timeout` for the new certificate.
+async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(), Failure> {
+    let (client, begun) = (global.client()?, Instant::now());
+    let common = CommonParameters { message, ..CommonParameters::default() };
+    let mut status =
+        client.send(Call::new(&RenewCertificate { name: name.clone() }, &NoBody, &common)).await?;
+    let old = status.fingerprint.clone();
+    let newest =
+        CommonParameters { consistency: Some(Consistency::Linearizable), ..CommonParameters::default() };
+    while status.fingerprint == old {
+        let reason =
+            status.error.as_deref().map(|error| format!(": {}", sanitize(error))).unwrap_or_default();
+        let left = global.timeout.saturating_sub(begun.elapsed());
+        if status.wait_s > left.as_secs() {
+            return Err(Failure::unknown(format!(
+                "certificate {name} is not renewed yet{reason}. The authority has asked for a wait, so the \
+                 cluster orders it in {}",
+                format_span(status.wait_s)
+            )));
+        }
+        if left.is_zero() {
+            return Err(Failure::unknown(format!(
+                "certificate {name} is not renewed yet{reason}. The cluster keeps trying: see `gwctl doctor`"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        status = client.send(Call::new(&GetRenewal { name: name.clone() }, &NoBody, &newest)).await?;
+    }
+    output::print(global.output, &status, |_| format!("Certificate {name} was renewed, with a new key.\n"))
 }
 
 /// Formats the date (UTC) of a time in seconds since the Unix epoch, for example `2026-11-28`.

@@ -63,6 +63,7 @@ pub(crate) enum Command {
         id: u64,
     },
     /// Refuse changes to the configuration until `unfreeze`, except changes that revoke access.
+    /// ACME certificates are still renewed.
     Freeze {
         /// Reason that is shown to users whose changes are refused.
         reason: String,

@@ -63,6 +63,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         endpoints,
         audit::endpoints,
         backup::endpoints,
+        certificates::endpoints,
         cluster::endpoints,
         console::endpoints,
         files::endpoints,

@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 
-use model::api::{RotateSecrets, RotateSecretsResult};
+use model::{
+    api::{RotateSecrets, RotateSecretsResult},
+    secrets::CERTIFICATES,
+};
 
 use crate::{
     client::{
@@ -71,6 +74,11 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String]) -> String {
     }
     for secrets in &rotated.remaining {
         let _ = writeln!(text, "  {}", sanitize(&secrets.to_string()));
+    }
+    if rotated.remaining.iter().any(|secrets| secrets.kind == CERTIFICATES) {
+        text.push_str(
+            "A certificate from an ACME authority gets a new key with: gwctl certificate renew NAME\n",
+        );
     }
     text.push_str(
         "\nOther users of gwctl, and Prometheus, need the new CA certificate. Save it as ca.pem and run there:\n  \

@@ -1,10 +1,67 @@
-//! Certificates in the admin API: shown without their private keys, and accepted in the same form.
+//! Certificates in the admin API: shown without their private keys, accepted in the same form, and
+//! renewed on request.
 
+use std::sync::Arc;
+
+use base::clock;
 use gateway::CertificateInfo;
-use model::{Kind, config::StoredObject};
+use model::{
+    Config, Kind, Name,
+    api::{GetRenewal, RenewCertificate, RenewalStatus},
+    cluster::ClusterChange,
+    config::StoredObject,
+    orders::OrderChange,
+};
 use serde_json::Value;
 
-use crate::tasks::acme;
+use super::{cluster, objects};
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::member::Member,
+    node::Node,
+    tasks::acme::{self, Target},
+};
+
+endpoints!(renew, renewal);
+
+async fn renew(node: Arc<Node>, call: Call<RenewCertificate>) -> Answer<RenewalStatus> {
+    let Call { context: call, parameters: RenewCertificate { name }, .. } = call;
+    let config = objects::newest(&node, &call).await?;
+    let target = find_target(&config, &name)?;
+    let member = &*node.member().await?;
+    let change = OrderChange::Request { name, leaf: target.leaf.clone() };
+    cluster::propose(member, &call, ClusterChange::Order { change }).await?;
+    reply::json(&RenewalStatus { pending: true, ..describe(member, &target) })
+}
+
+async fn renewal(node: Arc<Node>, call: Call<GetRenewal>) -> Answer<RenewalStatus> {
+    let Call { context: call, parameters: GetRenewal { name }, .. } = call;
+    let config = objects::config(&node, &call).await?;
+    let target = find_target(&config, &name)?;
+    let member = &*node.member().await?;
+    reply::json(&describe(member, &target))
+}
+
+fn find_target(config: &Config, name: &Name) -> Result<Target, Refusal> {
+    Target::find(config, name).ok_or_else(|| match config.certificates.contains_key(name) {
+        true => Refusal::invalid(format!(
+            "no ACME authority renews certificate {name}. To replace it: gwctl certificate set {name} --chain \
+             FILE --key FILE"
+        )),
+        false => Refusal::not_found(format!("there is no certificate {name}")),
+    })
+}
+
+fn describe(member: &Member, target: &Target) -> RenewalStatus {
+    let cluster = member.consensus.cluster().borrow().clone();
+    let order = target.order(&cluster.orders);
+    RenewalStatus {
+        fingerprint: target.leaf.clone(),
+        pending: order.is_some(),
+        error: order.and_then(|order| order.error),
+        wait_s: target.wait_s(&cluster.orders, clock::unix_s()),
+    }
+}
 
 /// Adds fields parsed from the certificate, such as its host names and validity period.
 pub(super) fn add_facts(spec: &mut Value) {
