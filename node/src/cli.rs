@@ -9,6 +9,8 @@ mod terminal;
 
 use std::{io::IsTerminal, path::PathBuf, process::ExitCode};
 
+use anyhow::Context;
+use base::stderr::{self, Stderr};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use gateway::Catalog;
 use model::api::{CheckReadiness, CommonParameters, NoBody};
@@ -106,8 +108,12 @@ pub fn main(catalog: Catalog) -> ExitCode {
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match arguments.command {
         Command::Run { config, given } => with_settings(given, config, |settings| {
-            start_log(&settings);
-            finish(run::run(settings, catalog, gateway::Registry::new()))
+            let code = finish(async move {
+                start_log(&settings).context("start the thread that writes the log")?;
+                Box::pin(run::run(settings, catalog, gateway::Registry::new())).await
+            });
+            stderr::flush();
+            code
         }),
         Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None)),
         Command::Restore { source, key, config, given, .. } => {
@@ -181,7 +187,8 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     ExitCode::from(EXIT_STORAGE)
 }
 
-fn start_log(settings: &Settings) {
+fn start_log(settings: &Settings) -> std::io::Result<()> {
+    stderr::start()?;
     // h2 logs a warning for each unexpected frame, so any client could fill the log. The setting
     // `log` can override this.
     let filter = tracing_subscriber::EnvFilter::try_new(format!("h2=off,{}", settings.log))
@@ -189,12 +196,13 @@ fn start_log(settings: &Settings) {
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())
-        // Otherwise the subscriber panics if the log can't be written.
+        // Otherwise the subscriber prints its own errors directly, which can block or panic.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr);
+        .with_writer(|| Stderr);
     if settings.log_json {
         log.json().init();
     } else {
         log.init();
     }
+    Ok(())
 }

@@ -58,9 +58,12 @@ pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry
     let (runner, collector) =
         start::start(settings, catalog, registry, descriptors, storage, identity).await?;
     runner.spawn_until_stop(hangup::follow(runner.node.clone(), hangups));
-    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::warn!(%error, "can't notify systemd that the node has started");
-    }
+    // Sending blocks while systemd does not read its socket.
+    tokio::task::spawn_blocking(|| {
+        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+            tracing::warn!(%error, "can't notify systemd that the node has started");
+        }
+    });
 
     let result = runner.serve().await;
 

@@ -138,9 +138,10 @@ impl Node {
         self.data.with_extension("log")
     }
 
-    /// Returns the log of the node.
+    /// Returns the log of the node. It is empty if a test has replaced the file with a pipe.
     pub fn log_text(&self) -> String {
-        std::fs::read_to_string(self.log()).unwrap_or_default()
+        let file = Some(self.log()).filter(|log| log.is_file());
+        file.and_then(|log| std::fs::read_to_string(log).ok()).unwrap_or_default()
     }
 
     /// Runs `gwnode restore` with a backup, or with the data directory of a member. The node must

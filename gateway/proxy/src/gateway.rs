@@ -7,10 +7,10 @@ mod watching;
 use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use base::clock;
+use base::{clock, log_writer::LogWriter};
 use gateway_core::{
     message::error::Error,
-    observe::metrics::{Exported, Metrics, Registry, gauge},
+    observe::metrics::{Exported, Registry, counter, gauge},
     support::memory::Memory,
     tls::tickets::Tickets,
 };
@@ -89,7 +89,6 @@ impl Gateway {
     ) -> Result<Self, Error> {
         let mut counts: Vec<WorkerCounts> =
             (0..settings.worker_count()).map(|_| Default::default()).collect();
-        let others = Arc::<Metrics>::default();
         let (names, unresolved) = Names::new();
         let changes = names.changes();
         let context = CompileContext::new(names.clone(), settings.options.zone.clone());
@@ -112,9 +111,9 @@ impl Gateway {
         let settings = Arc::new(settings);
         let sink_counts = WorkerCounts::default();
         let all_counts = (&counts[..], sink_counts.clone());
-        let server = Server::start(settings.clone(), plan.clone(), all_counts, others.clone())?;
+        let server = Server::start(settings.clone(), plan.clone(), all_counts)?;
         counts.push(sink_counts);
-        register_counts(registry, &counts, others)?;
+        register_counts(registry, &counts, server.access_log.clone())?;
         metrics::register(registry, &plan)?;
         register_body_memory(registry, server.memories.clone())?;
         installer.spawn(config, changes, ended)?;
@@ -241,13 +240,15 @@ fn start_policy_types(
     Ok(())
 }
 
-/// Exports the counts of the workers. `others` belong to other threads.
+/// Exports the counts of the workers and of the access log.
 fn register_counts(
     registry: &Registry,
     counts: &[WorkerCounts],
-    others: Arc<Metrics>,
+    access_log: LogWriter,
 ) -> Result<(), prometheus::Error> {
-    let exchanges = counts.iter().map(|counts| counts.exchanges.clone()).chain([others]).collect();
+    const DROPPED: (&str, &str) = ("phalanx_access_log_dropped_total", "Access log lines that were dropped.");
+    registry.add(MetricType::COUNTER, DROPPED, &[], move || vec![counter(&[], access_log.dropped())])?;
+    let exchanges = counts.iter().map(|counts| counts.exchanges.clone()).collect();
     registry.register(Box::new(Exported::new(exchanges)?))?;
     let client = counts.iter().map(|counts| counts.client.clone()).collect();
     registry.register(Box::new(Exported::new(client)?))

@@ -9,9 +9,10 @@ pub(crate) mod worker;
 
 use std::{net::SocketAddr, sync::Arc, thread::JoinHandle, time::Duration};
 
+use base::log_writer::LogWriter;
 use gateway_core::{
     message::error::Error,
-    observe::{access, metrics::Metrics, tap::Taps},
+    observe::{access, tap::Taps},
     support::{
         addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory,
         socket::KEEPALIVE,
@@ -35,6 +36,8 @@ use crate::{
 const BACKLOG: i32 = 4096;
 /// How long a stopped worker may take to end.
 const STOP_WAIT: Duration = Duration::from_secs(2);
+/// How long a server that ends waits for its access log, which may be blocked.
+const FLUSH_WAIT: Duration = Duration::from_secs(2);
 
 /// The workers' threads.
 #[derive(Debug)]
@@ -46,21 +49,20 @@ pub(crate) struct Server {
     /// The budgets for request bodies and for response bodies.
     pub(crate) memories: [Arc<Memory>; 2],
     pub(crate) taps: Arc<Taps>,
+    pub(crate) access_log: LogWriter,
     pub(crate) log_file: Option<Arc<access::LogFile>>,
     phase: watch::Sender<Phase>,
-    /// Closed after all workers have exited and their last data has reached the access log and
-    /// sinks.
+    /// Closed after all workers have exited and their last data has reached the sinks.
     ended: watch::Receiver<()>,
 }
 
 impl Server {
     /// Binds all listeners, then starts the workers. Each worker and the sink thread has its own
-    /// counters. `others` are the counters of the remaining threads.
+    /// counters.
     pub(crate) fn start(
         settings: Arc<Settings>,
         plan: Arc<arc_swap::ArcSwap<crate::plan::Plan>>,
         (counts, sink_counts): (&[WorkerCounts], WorkerCounts),
-        others: Arc<Metrics>,
     ) -> Result<Self, Error> {
         let (address, plain) = bind_listeners(settings.listen, counts.len())?;
         let tls = settings.listen_tls.map(|address| bind_listeners(address, counts.len()));
@@ -78,7 +80,7 @@ impl Server {
         let (running, ended) = watch::channel(());
         let running = Arc::new(running);
         let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
-        let (access, log_file) = access::start(log, others, running.clone())?;
+        let (access_log, log_file) = access::start(log)?;
         let taps =
             Arc::new(Taps::new(settings.access_log.is_some(), plan.load().catalog.log_fields().to_vec()));
         let by_address_max = settings.limits.connections_by_address_max;
@@ -87,7 +89,7 @@ impl Server {
             services: services::Shared {
                 plan,
                 cancellations: Arc::new(CancellationsByAddress::new(settings.limits.http2.resets_max.into())),
-                access,
+                access: access_log.clone(),
                 taps: taps.clone(),
                 client: Default::default(),
                 body_memory: Memory::new(settings.limits.body_memory),
@@ -112,7 +114,18 @@ impl Server {
             });
             threads.push(thread.map_err(Error::Worker)?);
         }
-        Ok(Self { address, address_tls, addresses_tcp, threads, memories, taps, log_file, phase, ended })
+        Ok(Self {
+            address,
+            address_tls,
+            addresses_tcp,
+            threads,
+            memories,
+            taps,
+            access_log,
+            log_file,
+            phase,
+            ended,
+        })
     }
 
     /// Announces to clients that their connections will close soon. Requests are served as before.
@@ -130,6 +143,8 @@ impl Server {
             let _ =
                 tokio::time::timeout(STOP_WAIT, async { while self.ended.changed().await.is_ok() {} }).await;
         }
+        let access_log = self.access_log.clone();
+        let _ = tokio::task::spawn_blocking(move || access_log.flush(FLUSH_WAIT)).await;
         for thread in self.threads.drain(..).filter(JoinHandle::is_finished) {
             if thread.join().is_err() {
                 tracing::error!("a worker of the data plane has panicked");

@@ -9,8 +9,9 @@ mod task;
 mod thread;
 
 use std::{
+    backtrace::{Backtrace, BacktraceStatus},
     cell::Cell,
-    panic::{self, AssertUnwindSafe},
+    panic::{self, AssertUnwindSafe, PanicHookInfo},
 };
 
 pub use report::{Operation, Panic};
@@ -25,8 +26,7 @@ thread_local! {
 /// Makes every panic outside of [`catch`] abort the process, after the usual message. A panic
 /// inside prints nothing, because [`Panic::report`] logs it.
 pub fn install_hook() {
-    let print = panic::take_hook();
-    panic::set_hook(Box::new(move |info| {
+    panic::set_hook(Box::new(|info| {
         if !IS_CATCHING.get() {
             if let Some(resumed) = info.payload().downcast_ref::<Panic>() {
                 resumed.log();
@@ -40,6 +40,17 @@ pub fn install_hook() {
             print(info);
         }
     }));
+}
+
+/// Prints a panic like the default hook, which would wait forever for a blocked standard error.
+fn print(info: &PanicHookInfo<'_>) {
+    let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+    let name = thread.name().unwrap_or("<unnamed>");
+    let backtrace = match backtrace.status() {
+        BacktraceStatus::Captured => format!("\nstack backtrace:\n{backtrace}"),
+        _ => String::new(),
+    };
+    base::stderr::write_last_words(format_args!("thread '{name}' {info}{backtrace}"));
 }
 
 /// Runs `work`, and returns its panic as an error.

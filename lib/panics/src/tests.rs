@@ -44,6 +44,16 @@ async fn run_case(case: &str) {
             drop(catch(bug));
             bug();
         }
+        "blocked log" => {
+            base::stderr::start().unwrap();
+            // Holding the lock blocks the writer as a full pipe does.
+            let _lock = std::io::stderr().lock();
+            bug();
+        }
+        "queued log" => {
+            base::stderr::start().unwrap();
+            bug();
+        }
         "vital part" => drop(catch_future(abort_on_panic(Box::pin(async { bug() }))).await),
         other => unreachable!("{other}"),
     }
@@ -66,8 +76,15 @@ async fn only_a_panic_that_nothing_catches_aborts_the_process() {
         let (status, printed) = run(case);
         assert!(status.success() && printed.is_empty(), "{case}: {status}: {printed}");
     }
-    for case in ["plain task", "plain thread", "helper of a plain task", "after a caught panic", "vital part"]
-    {
+    assert_eq!(run("blocked log").0.signal(), Some(SIGABRT));
+    for case in [
+        "plain task",
+        "plain thread",
+        "helper of a plain task",
+        "after a caught panic",
+        "vital part",
+        "queued log",
+    ] {
         let (status, printed) = run(case);
         assert!(
             status.signal() == Some(SIGABRT) && printed.contains("panicked"),

@@ -50,9 +50,9 @@ pub(crate) fn print(line: impl Display) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-/// Writes a line to the standard error.
+/// Writes the reason for an exit to the standard error.
 pub(crate) fn print_error(line: impl Display) {
-    let _ = writeln!(io::stderr(), "gwnode: {line}");
+    base::stderr::write_last_words(format_args!("gwnode: {line}"));
 }
 
 #[cfg(test)]

@@ -160,7 +160,7 @@ fn a_node_removed_while_it_was_off_reports_that() {
         (ready.status == 503 && text.contains("was removed from its cluster")).then_some(())
     });
     assert_eq!(cluster.admin(2).status()["removed"], true);
-    assert!(cluster.nodes[2].log_text().contains("empty its data directory"));
+    until("the log says what to do", || cluster.nodes[2].log_text().find("empty its data directory"));
 
     // Joining with the old data directory fails at once, with the right advice.
     let request = json!({"address": cluster.nodes[0].peer.to_string(), "token": cluster.token()});

@@ -29,6 +29,7 @@ mod isolation;
 mod layers;
 mod limits;
 mod logins;
+mod logs;
 mod monitoring;
 mod names;
 mod objects;

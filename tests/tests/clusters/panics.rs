@@ -46,7 +46,7 @@ fn panics_of_requests_cost_no_other_request_and_no_election() {
     load.stop_without_failure();
     assert_eq!(cluster.term(), term);
     assert_eq!(panic_count(&cluster, leader, "request"), PANICS);
-    let log = node.log_text();
+    let log = until("a panic is logged", || Some(node.log_text()).filter(|log| log.contains("panicked")));
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("panicked")).collect();
     assert!(lines.len() < PANICS / 2, "{log}");
     for part in ["route=buggy", "policy=drill", "request_id=", "fault/panic.rs"] {
@@ -69,7 +69,8 @@ fn a_panic_in_a_check_refuses_the_change_and_one_in_an_installation_keeps_the_co
     let document = json!({"version": 1, "policies": {"panic-in-install": fault()}}).to_string();
     let request = json!({"method": "GET", "url": "http://a/", "document": document});
     assert_internal(&admin.ask("POST", "/v1/explain", &request).unwrap());
-    assert!(cluster.nodes[0].log_text().contains("policy=panic-in-install method=POST path=/v1/explain"));
+    let labels = "policy=panic-in-install method=POST path=/v1/explain";
+    until("the panic is logged", || cluster.nodes[0].log_text().find(labels));
 
     let reported = |cluster: &Cluster| {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);

@@ -232,9 +232,13 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
     let program = cluster.nodes[0].program.with_file_name("gwctl");
     let ran = Command::new(program).args(&viewer).arg("export").output().unwrap();
     assert_eq!(ran.status.code(), Some(7), "{}", String::from_utf8_lossy(&ran.stderr));
-    let log = cluster.nodes[0].log_text();
-    let line =
-        log.lines().find(|line| line.contains("a login was refused")).expect("the log has the failed login");
+    let line = until("the log has the failed login", || {
+        cluster.nodes[0]
+            .log_text()
+            .lines()
+            .find(|line| line.contains("a login was refused"))
+            .map(str::to_owned)
+    });
     assert!(line.contains("127.0.0.1") && !line.contains(token), "{line}");
 
     // The same applies to a deleted join token.

@@ -17,12 +17,10 @@ mod writer;
 use std::{
     cell::{Cell, RefCell},
     path::PathBuf,
-    sync::{Arc, mpsc::SyncSender},
 };
 
-use base::clock;
+use base::{clock, log_writer::LogWriter};
 
-use crate::observe::metrics::Metrics;
 pub use entry::{Entry, ExchangeRecord};
 pub use line::{Field, Fields, Line};
 pub use policy_fields::{LogField, PolicyFields};
@@ -56,27 +54,19 @@ pub enum Destination {
     File(PathBuf),
 }
 
-/// Complete lines on their way to the writer.
-#[derive(Debug)]
-pub struct Lines {
-    bytes: Vec<u8>,
-    count: u64,
-}
-
 /// One worker's buffer for the access log.
 #[derive(Debug)]
 pub struct Log {
     json: bool,
     buffer: RefCell<Vec<u8>>,
     count: Cell<u64>,
-    writer: SyncSender<Lines>,
-    metrics: Arc<Metrics>,
+    writer: LogWriter,
 }
 
 impl Log {
-    /// Creates an empty buffer for `writer`. Dropped lines are counted in `metrics`.
-    pub fn new(json: bool, writer: SyncSender<Lines>, metrics: Arc<Metrics>) -> Self {
-        Self { json, buffer: RefCell::default(), count: Cell::new(0), writer, metrics }
+    /// Creates an empty buffer for `writer`.
+    pub fn new(json: bool, writer: LogWriter) -> Self {
+        Self { json, buffer: RefCell::default(), count: Cell::new(0), writer }
     }
 
     /// Writes the line of a finished request, unless it belongs only to sinks and taps.
@@ -114,8 +104,8 @@ impl Log {
     /// Sends the buffer to the writer, or drops it if the writer is too far behind.
     pub fn flush(&self) {
         let count = self.count.take();
-        if count > 0 && self.writer.try_send(Lines { bytes: self.buffer.take(), count }).is_err() {
-            self.metrics.access_log_dropped.add(count);
+        if count > 0 {
+            self.writer.send(self.buffer.take(), count);
         }
     }
 }

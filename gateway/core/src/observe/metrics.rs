@@ -80,7 +80,6 @@ pub struct Metrics {
     pub connections_refused: Count,
     /// Upgraded connections.
     pub tunnels: Count,
-    pub(crate) access_log_dropped: Count,
     /// Connections closed because of a missing or invalid PROXY header.
     pub proxy_header_failures: Count,
     /// Successful TLS handshakes.
@@ -133,7 +132,7 @@ pub(crate) fn class(status: http::StatusCode) -> usize {
 
 type Read = fn(&Metrics) -> &Count;
 
-const COUNTERS: [(&str, &str, Read); 12] = [
+const COUNTERS: [(&str, &str, Read); 11] = [
     (
         "phalanx_framing_refusals_total",
         "Client connections closed because a message had invalid framing.",
@@ -146,7 +145,6 @@ const COUNTERS: [(&str, &str, Read); 12] = [
         |m| &m.connections_refused,
     ),
     ("phalanx_tunnels_total", "Upgraded client connections, such as WebSockets.", |m| &m.tunnels),
-    ("phalanx_access_log_dropped_total", "Access log lines that were dropped.", |m| &m.access_log_dropped),
     (
         "phalanx_proxy_header_failures_total",
         "Connections of trusted proxies closed because of a missing or invalid PROXY header.",

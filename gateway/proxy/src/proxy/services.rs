@@ -5,11 +5,11 @@ use std::{
     net::IpAddr,
     pin::pin,
     rc::{Rc, Weak},
-    sync::{Arc, mpsc::SyncSender},
+    sync::Arc,
 };
 
 use arc_swap::{ArcSwap, Cache};
-use base::clock;
+use base::{clock, log_writer::LogWriter};
 use gateway_core::{
     client::connection::Connection,
     message::{body::ResponseBody, error::ErrorResponse, forwarded::RequestIds},
@@ -76,7 +76,7 @@ pub(crate) struct Shared {
     /// The number of cancelled HTTP/2 requests per client address.
     pub(crate) cancellations: Arc<CancellationsByAddress>,
     /// Writes the access log.
-    pub(crate) access: SyncSender<access::Lines>,
+    pub(crate) access: LogWriter,
     pub(crate) taps: Arc<Taps>,
     pub(crate) client: upstream::client::SharedState,
     pub(crate) body_memory: Arc<Memory>,
@@ -133,7 +133,7 @@ impl Services {
             client: Rc::new(client),
             ids: RequestIds::default(),
             sampler: Sampler::new(settings.samples.clone()),
-            access: access::Log::new(is_json, access, metrics.clone()),
+            access: access::Log::new(is_json, access),
             sinks: SinkBuffers::default(),
             taps,
             metrics,

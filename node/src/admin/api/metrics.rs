@@ -109,9 +109,16 @@ impl State {
     }
 }
 
+/// Returns the metrics that don't depend on the cluster.
+fn local_metrics() -> impl Iterator<Item = Computed> {
+    let help = "Lines of the node's own log that were dropped, because the standard error was blocked.";
+    let dropped = ("phalanx_log_dropped_total", help, Some(base::stderr::dropped() as f64));
+    process::metrics().into_iter().chain([dropped])
+}
+
 /// Returns the names and help texts of the metrics that are not in the registry.
 pub(crate) fn computed_metrics() -> impl Iterator<Item = (&'static str, &'static str)> {
-    State::default().metrics().into_iter().chain(process::metrics()).map(|(name, help, _)| (name, help))
+    State::default().metrics().into_iter().chain(local_metrics()).map(|(name, help, _)| (name, help))
 }
 
 /// Registers the metric with the version of this build.
@@ -129,7 +136,7 @@ async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
     let mut text =
         prometheus::TextEncoder::new().encode_to_string(&node.registry.gather()).unwrap_or_default();
     let state = State::read(&node).await;
-    for (name, help, value) in state.metrics().into_iter().chain(process::metrics()) {
+    for (name, help, value) in state.metrics().into_iter().chain(local_metrics()) {
         let Some(value) = value else { continue };
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         text.push_str(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n"));

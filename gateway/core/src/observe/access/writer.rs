@@ -1,134 +1,76 @@
-//! The thread that writes the access log.
+//! The destination of the access log.
 
 use std::{
     fs::{File, OpenOptions},
     io::{self, Write},
-    path::{Path, PathBuf},
-    sync::{
-        Arc,
-        mpsc::{Receiver, SyncSender, sync_channel},
-    },
+    path::PathBuf,
+    sync::{Arc, mpsc},
+    time::Duration,
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
+use base::log_writer::LogWriter;
 
-use super::{AccessLog, Destination, Lines};
-use crate::{message::error::Error, observe::metrics::Metrics};
+use super::{AccessLog, Destination};
+use crate::message::error::Error;
 
-/// The maximum number of buffers that wait for the writer, of all workers together: about 4 MiB.
-const WAITING_MAX: usize = 64;
+/// The memory for buffers that wait for the writer, of all workers together.
+const WAITING_BYTES_MAX: usize = 4 << 20;
+/// How long the start of a gateway waits for the file. Opening blocks on a disk that hangs, and on a
+/// named pipe without a reader.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file of the access log.
 #[derive(Debug)]
 pub struct LogFile {
     path: PathBuf,
-    file: ArcSwap<File>,
+    /// `None` until the file is open.
+    file: ArcSwapOption<File>,
 }
 
 impl LogFile {
+    /// Opens the file. If that takes too long, it continues in the background.
+    fn open(path: PathBuf) -> Result<Arc<Self>, Error> {
+        let file = Arc::new(Self { path, file: ArcSwapOption::empty() });
+        let (opening, (done, result)) = (file.clone(), mpsc::channel());
+        let thread = std::thread::Builder::new().name("access-log-open".into());
+        thread.spawn(move || drop(done.send(opening.reopen()))).map_err(Error::Worker)?;
+        match result.recv_timeout(OPEN_TIMEOUT) {
+            Ok(opened) => opened?,
+            Err(_) => {
+                let path = file.path.display();
+                tracing::warn!(%path, "opening the access log blocks; lines are dropped until it is open");
+            }
+        }
+        Ok(file)
+    }
+
     /// Opens the file at the same path again. Later lines go there, and no line is split or lost.
     pub fn reopen(&self) -> Result<(), Error> {
-        self.file.store(open(&self.path)?);
+        let file = OpenOptions::new().create(true).append(true).open(&self.path);
+        let file = file.map_err(|error| Error::AccessLog { path: self.path.clone(), error })?;
+        self.file.store(Some(Arc::new(file)));
         Ok(())
+    }
+
+    fn write(&self, bytes: &[u8]) -> io::Result<()> {
+        let file = self.file.load_full().ok_or_else(|| io::Error::other("the file is not open"))?;
+        (&*file).write_all(bytes)
     }
 }
 
-fn open(path: &Path) -> Result<Arc<File>, Error> {
-    let file = OpenOptions::new().create(true).append(true).open(path);
-    file.map(Arc::new).map_err(|error| Error::AccessLog { path: path.to_owned(), error })
-}
-
-/// Starts the writer thread. It exits and drops `alive` after all workers have ended and all lines
-/// are written. Also returns the log file, if the destination is a file.
-pub fn start<A: Send + 'static>(
-    log: &AccessLog,
-    metrics: Arc<Metrics>,
-    alive: A,
-) -> Result<(SyncSender<Lines>, Option<Arc<LogFile>>), Error> {
+/// Starts the writer thread. Also returns the log file, if the destination is a file.
+pub fn start(log: &AccessLog) -> Result<(LogWriter, Option<Arc<LogFile>>), Error> {
     let file = match &log.to {
-        Destination::File(path) => {
-            Some(Arc::new(LogFile { path: path.clone(), file: ArcSwap::new(open(path)?) }))
-        }
+        Destination::File(path) => Some(LogFile::open(path.clone())?),
         Destination::Stdout | Destination::Stderr => None,
     };
     let (written, is_stdout) = (file.clone(), log.to == Destination::Stdout);
-    let to = move |bytes: &[u8]| match &written {
-        Some(written) => (&*written.file.load_full()).write_all(bytes),
+    let write = move |bytes: &[u8]| match &written {
+        Some(file) => file.write(bytes),
         None if is_stdout => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
         None => io::stderr().write_all(bytes),
     };
-    let (sender, lines) = sync_channel(WAITING_MAX);
-    let thread = std::thread::Builder::new().name("gateway-access".into()).spawn(move || {
-        let _alive = alive;
-        write(to, &lines, &metrics);
-    });
-    thread.map_err(Error::Worker)?;
-    Ok((sender, file))
-}
-
-fn write(mut to: impl FnMut(&[u8]) -> io::Result<()>, lines: &Receiver<Lines>, metrics: &Metrics) {
-    let mut failing = false;
-    for mut lines in lines {
-        if failing {
-            // The failed write may have left half a line.
-            lines.bytes.insert(0, b'\n');
-        }
-        let written = to(&lines.bytes);
-        match &written {
-            Ok(()) if failing => tracing::info!("the access log can be written again"),
-            Err(error) if !failing => {
-                tracing::warn!(%error, "can't write the access log; lines are dropped")
-            }
-            _ => {}
-        }
-        failing = written.is_err();
-        if failing {
-            metrics.access_log_dropped.add(lines.count);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lines_that_can_not_be_written_are_counted() {
-        let (sender, lines) = sync_channel(3);
-        for count in [1, 10, 100] {
-            sender.send(Lines { bytes: b"x\n".to_vec(), count }).unwrap();
-        }
-        drop(sender);
-        let metrics = Metrics::default();
-        let (mut results, mut file) = ([false, true, false].into_iter(), Vec::new());
-        let flaky = |bytes: &[u8]| -> io::Result<()> {
-            let has_room = results.next().unwrap();
-            file.extend_from_slice(if has_room { bytes } else { &bytes[..1] });
-            if has_room { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
-        };
-        write(flaky, &lines, &metrics);
-        assert_eq!(file, b"x\nx\nx");
-        assert_eq!(metrics.access_log_dropped.get(), 101);
-    }
-
-    #[test]
-    fn workers_do_not_wait_for_a_slow_writer() {
-        let (sender, lines) = sync_channel(1);
-        let metrics = Arc::new(Metrics::default());
-        let log = super::super::Log::new(true, sender, metrics.clone());
-        let entry = super::super::Entry::example();
-        let outcome = crate::observe::Outcome {
-            status: http::StatusCode::OK,
-            reason: None,
-            bytes_in: 0,
-            bytes_out: 0,
-            duration: std::time::Duration::ZERO,
-        };
-        for _ in 0..3 {
-            log.write(&super::super::Line::new(&entry, &outcome));
-            log.flush();
-        }
-        assert_eq!(metrics.access_log_dropped.get(), 2);
-        assert_eq!(lines.recv().unwrap().count, 1);
-    }
+    let writer = LogWriter::start("access-log", WAITING_BYTES_MAX, write).map_err(Error::Worker)?;
+    Ok((writer, file))
 }
