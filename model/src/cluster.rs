@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Code, NodeId, Purge, Revision,
+    Code, Name, NodeId, Purge, Revision,
     feature::FeatureLevel,
     orders::{OrderChange, Orders},
 };
@@ -286,6 +286,11 @@ pub enum ClusterChange {
     },
     /// Only an entry in the audit log, for an action that changes nothing, such as a backup.
     Record,
+    /// Save how far sinks have got in the audit log. This is not itself recorded there.
+    AuditDelivered {
+        /// The number of the last delivered record, by sink.
+        sinks: BTreeMap<Name, u64>,
+    },
     /// Purge cached responses. The purges are stored outside the [`Cluster`], since there are many.
     Purge {
         /// The purges.
@@ -296,7 +301,7 @@ pub enum ClusterChange {
 impl ClusterChange {
     /// True if the change is idempotent, so that its outcome need not be stored.
     pub fn is_repeatable(&self) -> bool {
-        matches!(self, Self::Purge { .. } | Self::Order { .. })
+        matches!(self, Self::Purge { .. } | Self::Order { .. } | Self::AuditDelivered { .. })
     }
 }
 
@@ -423,9 +428,10 @@ impl Cluster {
                 ClusterOutcome::Done
             }
             // These changes are applied outside `Cluster`.
-            ClusterChange::Purge { .. } | ClusterChange::Confirm { .. } | ClusterChange::Record => {
-                ClusterOutcome::Done
-            }
+            ClusterChange::Purge { .. }
+            | ClusterChange::Confirm { .. }
+            | ClusterChange::Record
+            | ClusterChange::AuditDelivered { .. } => ClusterOutcome::Done,
         }
     }
 

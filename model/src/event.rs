@@ -107,6 +107,7 @@ impl ClusterChange {
             | Self::Unfreeze
             | Self::Confirm { .. }
             | Self::Record
+            | Self::AuditDelivered { .. }
             | Self::Purge { .. } => Vec::new(),
         }
     }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::Context;
-use gateway::{Catalog, Gateway, Registry};
+use gateway::{AuditPositions, Catalog, Gateway, Registry};
 use model::api::NewCluster;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -30,7 +30,7 @@ use crate::{
     node::{Node, Phase},
     os::{data_dir, descriptors::Descriptors, disk, shutdown_signal},
     settings::Settings,
-    tasks::quotas,
+    tasks::{audit_log, quotas},
     traffic,
 };
 
@@ -44,6 +44,8 @@ struct Runner {
     tasks: Mutex<JoinSet<()>>,
     /// The reason, once a part has failed permanently.
     failed: watch::Sender<Option<String>>,
+    /// How far the data plane has sent the audit log.
+    audit_delivered: watch::Sender<AuditPositions>,
 }
 
 /// Runs a node until it receives a signal to stop. Its parts add their metrics to `registry`.
@@ -115,6 +117,10 @@ impl Runner {
         node.stop.cancel();
         if let Some(member) = node.member.write().await.take() {
             quotas::report_last(&member.consensus, &member.limits).await;
+            let delivered = self.audit_delivered.borrow().clone();
+            if let Err(error) = audit_log::commit(&member.consensus, delivered).await {
+                tracing::debug!(%error, "the next leader repeats the last audit records");
+            }
             member.stop().await;
         }
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));

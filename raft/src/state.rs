@@ -181,6 +181,10 @@ impl State {
                 }
                 Response::Cluster(ClusterOutcome::Purged(self.purges.newest()))
             }
+            Command::Cluster(ClusterChange::AuditDelivered { sinks }) => {
+                self.history.set_delivered(sinks, &mut touched);
+                Response::Cluster(ClusterOutcome::Done)
+            }
             Command::Cluster(change) => {
                 let keys = self.config.keys.clone();
                 let outcome = self.change_cluster(steps, |cluster| {

@@ -47,4 +47,4 @@ pub use upstream::{
 
 pub use gateway::{Gateway, Installed, trial};
 pub use plan::{Plan, check::check};
-pub use settings::{AuditLog, Options, Settings};
+pub use settings::{AuditLog, AuditPositions, Options, Settings};

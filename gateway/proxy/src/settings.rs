@@ -4,6 +4,7 @@
 mod options;
 
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     path::PathBuf,
     sync::{Arc, mpsc::SyncSender},
@@ -23,8 +24,17 @@ use upstream::health::checks::Checks;
 
 pub use self::options::Options;
 
-/// Records of the audit log, the oldest first.
-pub type AuditLog = Arc<[Arc<Event>]>;
+/// For each sink, the number of the last audit record that needs no more sending.
+pub type AuditPositions = BTreeMap<Name, u64>;
+
+/// The part of the audit log that sinks still need.
+#[derive(Debug, Clone, Default)]
+pub struct AuditLog {
+    /// The records, the oldest first. Missing numbers are lost.
+    pub records: Arc<[Arc<Event>]>,
+    /// The sinks that get the audit log, and where they continue.
+    pub delivered: AuditPositions,
+}
 
 /// The settings of the data plane.
 #[derive(Debug, Clone)]
@@ -45,6 +55,8 @@ pub struct Settings {
     pub route_log: AccessLog,
     /// The audit log for sinks. It must be empty on all nodes except the one that sends it.
     pub audit_log: watch::Receiver<AuditLog>,
+    /// How far this gateway has sent the audit log.
+    pub audit_delivered: watch::Sender<AuditPositions>,
     /// When the config was last confirmed to be the latest. Set by the owner of the gateway.
     pub lease: Arc<Lease>,
     /// The counters of rate limits. By default they are not shared with other nodes.
@@ -81,6 +93,7 @@ impl Settings {
             access_log: None,
             route_log: AccessLog { to: Destination::Stderr, json: false },
             audit_log: watch::channel(AuditLog::default()).1,
+            audit_delivered: watch::Sender::new(AuditPositions::new()),
             lease: Arc::default(),
             rate_limits: RateLimits::standalone(),
             checks: Arc::default(),

@@ -19,7 +19,7 @@ use crate::{
     },
     identity::{NodeIdentity, renew},
     node::Node,
-    tasks::{acme, clocks, expiry, lease, listing::Listing, quotas, rotation},
+    tasks::{acme, audit_log, clocks, expiry, lease, listing::Listing, quotas, rotation},
 };
 
 /// The parts that a [`Member`] takes over when the node is in a cluster.
@@ -59,6 +59,8 @@ impl Runner {
         self.spawn_until_stop(async move {
             failed.send_replace(Some(failure.await));
         });
+        let delivered = self.audit_delivered.subscribe();
+        self.spawn_until_stop(audit_log::commit_progress(member.consensus.clone(), delivered));
         if let Some(secret) = settings.join_secret.clone() {
             self.spawn_until_stop(join::keep_invitation(member.consensus.clone(), secret));
         }

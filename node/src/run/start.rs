@@ -92,6 +92,7 @@ pub(super) async fn start(
     let challenges = proxy.challenges.clone();
     let audit_log = watch::Sender::new(gateway::AuditLog::default());
     proxy.audit_log = audit_log.subscribe();
+    let audit_delivered = proxy.audit_delivered.clone();
     let traffic = Traffic::open(&settings.data.join("traffic"), settings.traffic_disk, &registry)
         .context("metrics of the traffic")?;
     let (sender, from_workers) = std::sync::mpsc::sync_channel(traffic::WAITING_MAX);
@@ -145,6 +146,7 @@ pub(super) async fn start(
             formed: tokio::sync::Mutex::default(),
             tasks: Mutex::default(),
             failed: watch::Sender::new(None),
+            audit_delivered,
         }
     });
     let node = &runner.node;
@@ -164,7 +166,11 @@ pub(super) async fn start(
     runner.spawn_until_stop(announce(node.clone()));
     runner.spawn_restarted(|node| certificates::watch(node.member.clone()));
     runner.spawn_restarted(move |node| doctor::watch(doctor.clone(), node.clone()));
-    runner.spawn_until_stop(audit_log::publish(node.member.clone(), audit_log));
+    runner.spawn_until_stop(audit_log::publish(
+        node.member.clone(),
+        audit_log,
+        runner.audit_delivered.clone(),
+    ));
     runner.spawn_restarted(|node| traffic::keep_copies(node.traffic.clone(), node.member.clone()));
     runner.spawn_until_stop(purges::follow(purge_listeners, known_purges, purge));
     policy_tasks.into_iter().for_each(|task| runner.spawn_until_stop(task));

@@ -1,31 +1,77 @@
-//! On the leader, passes the audit log to the data plane, which exports it to sinks.
+//! On the leader, passes the audit log to the data plane, which exports it to sinks, and replicates
+//! how far each sink has got (ADR 0099).
 
 use std::time::Duration;
 
-use gateway::AuditLog;
+use gateway::{AuditLog, AuditPositions};
+use model::cluster::ClusterChange;
+use raft::{Consensus, History, Role};
 use tokio::sync::watch;
 
 use crate::cluster::member::Membership;
 
 /// How often the node looks for new records.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The minimum time between two log entries with positions. After a crash, the next leader repeats
+/// the records of this time.
+const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
+/// Time limit for committing the positions. A node that stops waits this long.
+const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps `to` up to date.
-pub(crate) async fn publish(membership: Membership, to: watch::Sender<AuditLog>) {
+/// Keeps `to` up to date. `delivered` has the positions of the data plane.
+pub(crate) async fn publish(
+    membership: Membership,
+    to: watch::Sender<AuditLog>,
+    delivered: watch::Sender<AuditPositions>,
+) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let member = membership.read().await;
-        let leader = member
-            .as_ref()
-            .filter(|member| member.consensus.status().leader == Some(member.identity.node_id));
-        let past = leader.map(|leader| leader.consensus.past());
-        let past = past.filter(|past| past.config.sinks.values().any(|sink| sink.spec.audit));
-        let events = || past.iter().flat_map(|past| past.history.events());
-        let known = to.borrow().last().map(|event| event.number);
-        if events().next().map(|event| event.number) != known {
-            let mut all: Vec<_> = events().cloned().collect();
-            all.reverse();
-            to.send_replace(all.into());
+        let history =
+            membership.read().await.as_ref().and_then(|member| history_if_leader(&member.consensus));
+        let history = history.unwrap_or_default();
+        let positions = history.delivered();
+        delivered.send_if_modified(|own| {
+            own.retain(|name, _| positions.contains_key(name));
+            false
+        });
+        let oldest = positions.values().min().copied().unwrap_or(u64::MAX);
+        let waiting = || history.events().take_while(move |event| event.number > oldest);
+        let is_current = {
+            let known = to.borrow();
+            known.delivered == *positions && known.records.last() == waiting().next()
+        };
+        if !is_current {
+            let mut records: Vec<_> = waiting().cloned().collect();
+            records.reverse();
+            to.send_replace(AuditLog { records: records.into(), delivered: positions.clone() });
         }
     }
+}
+
+/// Commits the positions whenever the data plane has delivered records.
+pub(crate) async fn commit_progress(consensus: Consensus, mut delivered: watch::Receiver<AuditPositions>) {
+    while delivered.changed().await.is_ok() {
+        let positions = delivered.borrow_and_update().clone();
+        if let Err(error) = commit(&consensus, positions).await {
+            tracing::debug!(%error, "the positions of sinks in the audit log are saved later");
+            delivered.mark_changed();
+        }
+        tokio::time::sleep(COMMIT_INTERVAL).await;
+    }
+}
+
+/// Commits these positions if this node is the leader, and if one of them is new.
+///
+/// # Errors
+/// Fails if no majority answers in time.
+pub(crate) async fn commit(consensus: &Consensus, sinks: AuditPositions) -> Result<(), raft::Error> {
+    let Some(history) = history_if_leader(consensus) else { return Ok(()) };
+    if history.delivered().iter().any(|(name, known)| sinks.get(name).is_some_and(|own| own > known)) {
+        consensus.cluster_change(ClusterChange::AuditDelivered { sinks }, "sinks", None, TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+fn history_if_leader(consensus: &Consensus) -> Option<History> {
+    (consensus.status().role == Role::Leader).then(|| consensus.past().history)
 }

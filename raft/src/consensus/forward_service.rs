@@ -60,6 +60,10 @@ impl Forward for Service {
         if matches!(change, ClusterChange::Release { .. }) {
             return Err(Status::permission_denied("only the leader may complete a removal"));
         }
+        // Otherwise a compromised follower could keep audit records from their sinks.
+        if matches!(change, ClusterChange::AuditDelivered { .. }) {
+            return Err(Status::permission_denied("only the leader sends the audit log"));
+        }
         let request = crate::state::types::Request {
             idempotency_key: Some(message.idempotency_key).filter(|key| !key.is_empty()),
             action: convert::action(&message.action).map_err(convert_error)?,

@@ -6,6 +6,7 @@
 
 mod past;
 mod records;
+mod sinks;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -68,6 +69,9 @@ struct Head {
     since: Revision,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unconfirmed: Option<Unconfirmed>,
+    /// The number of the last delivered event, by sink.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    delivered: BTreeMap<Name, u64>,
 }
 
 /// Returns the size that an old version counts towards the limit.
@@ -156,6 +160,7 @@ impl History {
             self.insert_old(revision, kind, name.clone(), old);
         }
         self.add_event(applied, (objects, objects_total), Some(revision), touched);
+        self.follow_sinks(after, touched);
     }
 
     /// Adds an event, and drops old records. An event without a revision changes no object of the
@@ -167,7 +172,7 @@ impl History {
         revision: Option<Revision>,
         touched: &mut Vec<HistoryKey>,
     ) {
-        let number = self.events.get_max().map_or(0, |(newest, _)| *newest) + 1;
+        let number = self.newest_number() + 1;
         let action = applied.action.cloned();
         let event = Event {
             number,

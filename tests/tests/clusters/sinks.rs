@@ -4,10 +4,11 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::{BufRead, BufReader, Write},
-    net::{SocketAddr, TcpStream},
+    io::{self, BufRead, BufReader, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
     path::Path,
     process::{Child, Command, Stdio},
+    sync::mpsc,
 };
 
 use phalanx_tests::{Cluster, Origin, gwnode, http, node::free_port, until};
@@ -67,6 +68,62 @@ fn until_line(file: &Path, pointer: &str, value: impl Into<Value>) -> Value {
 
 fn apply(cluster: &Cluster, index: usize, document: &Value) {
     cluster.admin(index).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+}
+
+/// Starts a receiver of syslog that returns the numbers of the audit records.
+fn audit_receiver(address: SocketAddr) -> mpsc::Receiver<u64> {
+    let (listener, (numbers, received)) = (TcpListener::bind(address).unwrap(), mpsc::channel());
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let stream = stream.unwrap();
+            let text = io::read_to_string(&stream).unwrap_or_default();
+            for rest in text.split("\"number\":").skip(1) {
+                let _ = numbers.send(rest.split(',').next().unwrap().parse().unwrap());
+            }
+        }
+    });
+    received
+}
+
+#[test]
+fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
+    let (mut cluster, address) = (Cluster::form(3), free_port());
+    let document = json!({
+        "version": 1,
+        "upstreams": {"siem": {"targets": [{"address": address.to_string()}]}},
+        "sinks": {"siem": {"type": "syslog", "upstream": "siem", "audit": true, "spool": "8MiB"}},
+    });
+    apply(&cluster, 0, &document);
+    let newest = |cluster: &Cluster, index| {
+        cluster.admin(index).must("GET", "/v1/audit?limit=1", &Value::Null)["items"][0]["number"]
+            .as_u64()
+            .unwrap()
+    };
+    let change = |cluster: &Cluster, index, name: &str| {
+        until("a change is made", || {
+            (cluster.admin(index).put_route(name, "10s").status < 300).then_some(())
+        });
+    };
+    let first = cluster.leader();
+    (0..120).for_each(|number| change(&cluster, first, &format!("r{number}")));
+    cluster.nodes[first].kill();
+    let second = cluster.leader_among(&cluster.others(first));
+    let (received, mut numbers) = (audit_receiver(address), BTreeSet::new());
+    change(&cluster, second, "second");
+    let last = newest(&cluster, second);
+    until("the receiver has all records", || {
+        numbers.extend(received.try_iter());
+        numbers.iter().copied().eq(1..=last).then_some(())
+    });
+
+    // A leader that stops saves its position, which is no record itself.
+    cluster.nodes[first].start();
+    until("the first leader has caught up", || cluster.admin(first).has_route("second").then_some(()));
+    assert!(cluster.nodes[second].stop().success());
+    let third = cluster.leader_among(&cluster.others(second));
+    change(&cluster, third, "third");
+    assert_eq!(until("the receiver has the next record", || received.try_recv().ok()), last + 1);
+    assert_eq!(newest(&cluster, third), last + 1);
 }
 
 #[test]

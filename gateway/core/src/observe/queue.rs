@@ -66,6 +66,11 @@ impl Chunk {
         })
     }
 
+    /// Creates a chunk that no budget limits. Its data is from `at_ms`, in milliseconds since 1970.
+    pub fn without_budget(content: Content, count: u64, at_ms: u64, bytes: Vec<u8>) -> Self {
+        Self { content, count, at_ms, bytes: bytes.into(), _memory: None }
+    }
+
     /// Returns the record for a spool.
     pub fn to_record(&self) -> Vec<u8> {
         [&[self.content as u8][..], &self.count.to_le_bytes(), &self.at_ms.to_le_bytes(), &self.bytes]
@@ -80,7 +85,7 @@ impl Chunk {
         let (count, rest) = rest.split_first_chunk::<8>()?;
         let (at_ms, bytes) = rest.split_first_chunk::<8>()?;
         let (count, at_ms) = (u64::from_le_bytes(*count), u64::from_le_bytes(*at_ms));
-        Some(Self { content, count, at_ms, bytes: bytes.into(), _memory: None })
+        Some(Self::without_budget(content, count, at_ms, bytes.to_vec()))
     }
 }
 
@@ -96,6 +101,8 @@ pub struct Queue {
     spool_bytes: AtomicU64,
     /// The time of the oldest data that is being sent, in milliseconds since 1970. 0 if nothing waits.
     oldest_ms: AtomicU64,
+    /// The same for audit records.
+    oldest_audit_ms: AtomicU64,
     /// When data was last dropped, in milliseconds since 1970, or 0.
     dropped_at_ms: AtomicU64,
     failure: Mutex<Option<String>>,
@@ -147,6 +154,12 @@ impl Queue {
         self.oldest_ms.store(chunks.iter().map(|chunk| chunk.at_ms).min().unwrap_or(0), Relaxed);
     }
 
+    /// Records the time of the oldest audit record that could not be delivered, in milliseconds since
+    /// 1970. 0 if there is none.
+    pub fn set_oldest_audit_record(&self, at_ms: u64) {
+        self.oldest_audit_ms.store(at_ms, Relaxed);
+    }
+
     /// Records the current size of the spool.
     pub fn set_spool_bytes(&self, bytes: u64) {
         self.spool_bytes.store(bytes, Relaxed);
@@ -166,7 +179,7 @@ impl Queue {
             dropped_ago: age(&self.dropped_at_ms),
             failures: self.failures.load(Relaxed),
             failure: self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone(),
-            delay: age(&self.oldest_ms).unwrap_or_default(),
+            delay: age(&self.oldest_ms).max(age(&self.oldest_audit_ms)).unwrap_or_default(),
             spool_bytes: self.spool_bytes.load(Relaxed),
         }
     }

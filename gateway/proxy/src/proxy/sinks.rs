@@ -5,6 +5,7 @@
 //! thread has a task for each sink, which stores and sends the data. So neither requests nor other
 //! sinks ever wait for a sink.
 
+mod audit;
 mod disk;
 mod sender;
 pub(crate) mod thread;

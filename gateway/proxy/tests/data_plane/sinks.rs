@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
+    sync::watch,
 };
 
 use crate::support::{
@@ -269,26 +270,52 @@ async fn a_spool_keeps_data_until_a_repaired_sink_has_it_and_is_deleted_with_the
     wait_until(|| !spool.exists()).await;
 }
 
+/// Returns an audit log with these records, of which the sink `s` has got `delivered`.
+fn audit_log(numbers: impl Iterator<Item = u64>, delivered: u64) -> AuditLog {
+    let event = |number| json!({"number": number, "at_ms": 1, "author": "ana", "request": "", "tool": "api"});
+    let records =
+        numbers.map(|number: u64| Arc::new(serde_json::from_value::<Event>(event(number)).unwrap()));
+    AuditLog { records: records.collect(), delivered: [("s".parse().unwrap(), delivered)].into() }
+}
+
+fn audit_numbers(server: &Syslog) -> Vec<u64> {
+    server.messages().iter().map(|record| record["number"].as_u64().unwrap()).collect()
+}
+
 #[tokio::test]
-async fn a_new_leader_sends_the_last_100_records_of_the_audit_log_and_all_later_ones() {
-    let log = |last: u64| -> AuditLog {
-        let event =
-            |number| json!({"number": number, "at_ms": 1, "author": "ana", "request": "", "tool": "api"});
-        (1..=last)
-            .map(|number: u64| Arc::new(serde_json::from_value::<Event>(event(number)).unwrap()))
-            .collect()
-    };
+async fn the_audit_log_continues_after_the_last_delivered_record_and_gaps_are_counted() {
     let (server, mut settings) = (Syslog::start().await, settings());
-    let leader = tokio::sync::watch::Sender::new(log(130));
+    let (leader, delivered) =
+        (watch::Sender::new(audit_log(1..=330, 30)), settings.audit_delivered.subscribe());
     settings.audit_log = leader.subscribe();
     let sink = json!({"type": "syslog", "upstream": "up", "audit": true});
     let gateway = start(settings, &[(Kind::Upstream, "up", target(server.address)), (Kind::Sink, "s", sink)]);
     get(&gateway, "/not-logged").await;
-    wait_until(|| state(&gateway).sent == 100).await;
-    leader.send_replace(log(400));
-    wait_until(|| state(&gateway).sent == 370).await;
-    let numbers: Vec<Value> = server.messages().iter().map(|record| record["number"].clone()).collect();
-    assert_eq!(numbers, (31..=400).collect::<Vec<u64>>());
+    wait_until(|| state(&gateway).sent == 300).await;
+    // The history keeps old records longer if their changes can be undone.
+    let kept = || [335].into_iter().chain(341..=400);
+    leader.send_replace(audit_log(kept(), 30));
+    wait_until(|| delivered.borrow().values().eq([&400])).await;
+    assert_eq!(audit_numbers(&server), (31..=330).chain(kept()).collect::<Vec<u64>>());
+    assert_eq!(state(&gateway).dropped, 9);
+}
+
+#[tokio::test]
+async fn only_audit_records_that_the_history_may_soon_drop_move_to_the_spool() {
+    let (server, mut settings, dir) = (Syslog::start().await, settings(), tempfile::tempdir().unwrap());
+    let (leader, delivered) =
+        (watch::Sender::new(audit_log(1..=5_010, 0)), settings.audit_delivered.subscribe());
+    (settings.audit_log, settings.data) = (leader.subscribe(), Some(dir.path().to_owned()));
+    let sink = json!({"type": "syslog", "upstream": "up", "audit": true, "spool": "8MiB"});
+    let gateway =
+        start(settings, &[(Kind::Upstream, "up", target(unused_address())), (Kind::Sink, "s", sink)]);
+    wait_until(|| delivered.borrow().values().eq([&10])).await;
+    assert!(state(&gateway).delay > Duration::from_secs(3_600), "records are as old as their events");
+    gateway.put(&[(Kind::Upstream, "up", target(server.address))]).await;
+    wait_until(|| state(&gateway).sent == 5_010).await;
+    let mut numbers = audit_numbers(&server);
+    numbers.sort_unstable();
+    assert!(numbers.into_iter().eq(1..=5_010));
 }
 
 #[tokio::test]

@@ -14,7 +14,8 @@ use crate::{
 /// The key of a record of the history, after its first byte.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HistoryKey {
-    /// The record with the beginning of the history and the unconfirmed change.
+    /// The record with the beginning of the history, the unconfirmed change and the positions of
+    /// sinks.
     Head,
     /// The event with this number.
     Event(u64),

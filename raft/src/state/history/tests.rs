@@ -242,3 +242,28 @@ fn changes_by_the_cluster_itself_are_recorded_only_if_they_can_be_undone() {
     }
     assert_eq!(history.events().next().unwrap().action.tool, Tool::Cluster);
 }
+
+#[test]
+fn a_sink_has_a_position_in_the_audit_log_that_only_advances() {
+    let mut log = Log::default();
+    let sink = |audit: bool| {
+        let doc = document::canonical(&json!({"type": "syslog", "upstream": "u", "audit": audit}));
+        vec![Op::Put { kind: Kind::Sink, name: name("siem"), doc }]
+    };
+    for port in 1..=120 {
+        log.change(vec![put(Kind::Upstream, "u", port)]);
+    }
+    log.change(sink(true));
+    log.change(vec![put(Kind::Upstream, "u", 1)]);
+    for (reported, expected) in [(0, 21), (50, 50), (40, 50), (u64::MAX, 122)] {
+        log.history.set_delivered(&[(name("siem"), reported), (name("other"), 7)].into(), &mut log.touched);
+        assert_eq!(*log.history.delivered(), BTreeMap::from([(name("siem"), expected)]));
+    }
+    let mut loaded = History::default();
+    for (key, payload) in records(&log.history) {
+        loaded.load(&key, &payload).unwrap();
+    }
+    assert_eq!(loaded.delivered(), log.history.delivered());
+    log.change(sink(false));
+    assert!(log.history.delivered().is_empty());
+}

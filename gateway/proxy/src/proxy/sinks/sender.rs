@@ -12,15 +12,12 @@ use std::{
 
 use base::{backoff::Backoff, random};
 use futures::future::join_all;
-use gateway_core::{
-    observe::queue::{Chunk, Content},
-    support::{memory::Memory, timer},
-};
+use gateway_core::{observe::queue::Chunk, support::timer};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    CHUNK_BYTES, QUIET_TICK,
+    CHUNK_BYTES, QUIET_TICK, audit,
     disk::Disk,
     transport::{self, Answer},
 };
@@ -29,37 +26,29 @@ use crate::{plan::sinks::CompiledSink, proxy::services::Services};
 /// How long data is buffered to form a batch.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A batch is closed when it reaches this size. Many receivers accept at most 1 MiB.
-const BATCH_BYTES: usize = 512 << 10;
+pub(super) const BATCH_BYTES: usize = 512 << 10;
 /// The maximum number of concurrent requests to a sink.
 const PARALLEL_MAX: usize = 4;
 /// The backoff after a failure.
 const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// The maximum backoff that a receiver can request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
-/// How many recent audit records a new leader resends, in case the previous leader did not send
-/// them.
-const AUDIT_RESEND_COUNT: u64 = 100;
-/// A separate memory budget for audit records, so that log lines can't crowd them out.
-const AUDIT_BYTES: usize = 1 << 20;
 
 /// Sends the data for one sink.
 pub(super) struct Sender {
-    services: Rc<Services>,
+    pub(super) services: Rc<Services>,
     sink: RefCell<Arc<CompiledSink>>,
     /// `None` if the gateway has no data directory.
-    disk: Option<Disk>,
+    pub(super) disk: Option<Disk>,
     /// The chunks to send from memory, the oldest first.
     waiting: RefCell<VecDeque<Chunk>>,
-    audit_memory: Arc<Memory>,
-    /// The number of the last collected audit record, while this node is the leader.
-    audit_number: Cell<Option<u64>>,
     /// The number of failed attempts since the last success.
     failures: Cell<u32>,
     collected: Notify,
     /// True once the workers have ended and all their data was collected.
     is_complete: Cell<bool>,
     changed: Notify,
-    ending: CancellationToken,
+    pub(super) ending: CancellationToken,
 }
 
 impl Sender {
@@ -74,8 +63,6 @@ impl Sender {
             sink: RefCell::new(sink),
             disk: spool_folder.map(Disk::new),
             waiting: RefCell::default(),
-            audit_memory: Memory::new(AUDIT_BYTES),
-            audit_number: Cell::new(None),
             failures: Cell::default(),
             collected: Notify::new(),
             is_complete: Cell::new(false),
@@ -93,13 +80,13 @@ impl Sender {
         }
     }
 
-    fn sink(&self) -> Arc<CompiledSink> {
+    pub(super) fn sink(&self) -> Arc<CompiledSink> {
         self.sink.borrow().clone()
     }
 
     /// Runs until shutdown, and then until everything is sent or a request fails.
     pub(super) async fn run(self: Rc<Self>) {
-        tokio::join!(self.keep_collecting(), self.keep_sending());
+        tokio::join!(self.keep_collecting(), self.keep_sending(), Box::pin(audit::keep_sending(&self)));
     }
 
     async fn keep_collecting(&self) {
@@ -125,33 +112,11 @@ impl Sender {
     /// Moves new chunks to the spool, or else to the in-memory queue.
     async fn collect(&self, sink: &CompiledSink) {
         let mut chunks = self.waiting.take();
-        self.collect_audit_log(sink, &mut chunks);
         chunks.extend(std::iter::from_fn(|| sink.queue.chunks.pop()));
         if let Some(disk) = self.disk.as_ref().filter(|_| sink.spool_bytes > 0 && !chunks.is_empty()) {
             chunks = disk.store(sink, chunks).await;
         }
         self.waiting.replace(chunks);
-    }
-
-    /// Adds new audit records. Records that don't fit are added later.
-    fn collect_audit_log(&self, sink: &CompiledSink, chunks: &mut VecDeque<Chunk>) {
-        let events = self.services.settings.audit_log.borrow().clone();
-        let Some(newest) = events.last().filter(|_| sink.has_audit) else {
-            self.audit_number.set(None);
-            return;
-        };
-        let mut number = self.audit_number.get().unwrap_or(newest.number.saturating_sub(AUDIT_RESEND_COUNT));
-        for event in &events[events.partition_point(|event| event.number <= number)..] {
-            let mut bytes = Vec::new();
-            sink.rules.write_event(&self.services.settings.name, event, &mut bytes);
-            let Some(chunk) = Chunk::new(Content::for_lines(sink.rules.kind), 1, &bytes, &self.audit_memory)
-            else {
-                break;
-            };
-            chunks.push_back(chunk);
-            number = event.number;
-        }
-        self.audit_number.set(Some(number));
     }
 
     async fn keep_sending(&self) {
@@ -208,15 +173,18 @@ impl Sender {
             match retry_after {
                 None => self.failures.set(0),
                 Some(_) if self.ending.is_cancelled() => return false,
-                Some(after) => self.wait(after).await,
+                Some(after) => {
+                    self.wait(self.failures.replace(self.failures.get().saturating_add(1)), after).await
+                }
             }
         }
         true
     }
 
-    /// Backs off after a failure, at least as long as the receiver has requested.
-    async fn wait(&self, retry_after: Duration) {
-        let delay = BACKOFF.delay(self.failures.replace(self.failures.get().saturating_add(1)));
+    /// Backs off after a failure, at least as long as the receiver has requested. `failures` counts the
+    /// failures before this one.
+    pub(super) async fn wait(&self, failures: u32, retry_after: Duration) {
+        let delay = BACKOFF.delay(failures);
         // Jitter keeps all nodes from retrying at the same moment.
         let delay = delay - random::duration_below(delay / 2);
         tokio::select! {
@@ -248,7 +216,7 @@ fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
 
 /// Counts and logs the outcome of a batch. If it must be retried, returns the backoff that the
 /// receiver requested.
-fn record(sink: &CompiledSink, batch: &[Chunk], answer: Answer) -> Option<Duration> {
+pub(super) fn record(sink: &CompiledSink, batch: &[Chunk], answer: Answer) -> Option<Duration> {
     let (queue, name) = (&sink.queue, &sink.name);
     let count: u64 = batch.iter().map(|chunk| chunk.count).sum();
     match answer {

@@ -1,0 +1,43 @@
+//! How far each sink has got in the audit log, so that a new leader continues there (ADR 0099).
+
+use std::collections::BTreeMap;
+
+use model::{Config, Name};
+
+use super::{History, HistoryKey};
+
+/// A new sink begins with this many of the latest events.
+const FIRST_EVENTS: u64 = 100;
+
+impl History {
+    /// The number of the last delivered event, for each sink that gets the audit log.
+    pub fn delivered(&self) -> &BTreeMap<Name, u64> {
+        &self.head.delivered
+    }
+
+    /// Adds and removes positions, so that exactly the sinks with `audit` have one.
+    pub(super) fn follow_sinks(&mut self, config: &Config, touched: &mut Vec<HistoryKey>) {
+        let start = self.newest_number().saturating_sub(FIRST_EVENTS);
+        let sinks = config.sinks.iter().filter(|(_, sink)| sink.spec.audit);
+        let positions =
+            sinks.map(|(name, _)| (name.clone(), *self.head.delivered.get(name).unwrap_or(&start)));
+        let positions: BTreeMap<Name, u64> = positions.collect();
+        if positions != self.head.delivered {
+            self.head.delivered = positions;
+            touched.push(HistoryKey::Head);
+        }
+    }
+
+    /// Advances the positions of these sinks. A position never goes back or beyond the newest event.
+    pub(crate) fn set_delivered(&mut self, reported: &BTreeMap<Name, u64>, touched: &mut Vec<HistoryKey>) {
+        let newest = self.newest_number();
+        for (name, position) in &mut self.head.delivered {
+            *position = reported.get(name).map_or(0, |number| newest.min(*number)).max(*position);
+        }
+        touched.push(HistoryKey::Head);
+    }
+
+    pub(super) fn newest_number(&self) -> u64 {
+        self.events.get_max().map_or(0, |(newest, _)| *newest)
+    }
+}
