@@ -10,6 +10,7 @@ pub(crate) mod members;
 
 use std::{fmt::Display, path::PathBuf, sync::Arc, time::Duration};
 
+use base::secret::Form;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
@@ -23,7 +24,7 @@ use tokio_rustls::TlsConnector;
 
 pub(crate) use self::call::{Call, RawCall};
 use self::{addresses::Addresses, context::Context};
-use crate::failure::Failure;
+use crate::{failure::Failure, input::clean_secret};
 
 /// The connect timeout for one node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -109,7 +110,7 @@ impl Client {
             .with_root_certificates(roots)
             .with_no_client_auth();
         let transport = Transport::Network {
-            token: context.token.clone(),
+            token: clean_secret("the token of the context", &context.token, Form::Token)?,
             ca: context.ca.clone(),
             tls: TlsConnector::from(Arc::new(config)),
         };

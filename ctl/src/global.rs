@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use base::secret::Form;
 use clap::Args;
 
 use crate::{
@@ -11,7 +12,7 @@ use crate::{
         local,
     },
     failure::Failure,
-    input::{read, secret},
+    input::{clean_secret, read, secret},
     output::Format,
 };
 
@@ -131,9 +132,9 @@ impl Global {
         // The token file can only be given on the command line, so it has priority over an
         // environment variable.
         if let Some(file) = &self.token_file {
-            context.token = secret(file)?;
+            context.token = secret(file, Form::Token)?;
         } else if let Some(token) = &self.token {
-            context.token.clone_from(token);
+            context.token = clean_secret("--token or PHALANX_TOKEN", token, Form::Token)?;
         }
         if let Some(ca) = &self.ca {
             context.ca = if ca.trim_start().starts_with("-----BEGIN") { ca.clone() } else { read(ca)? };

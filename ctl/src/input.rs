@@ -4,10 +4,12 @@ pub(crate) mod field;
 mod folder;
 
 use std::{
-    io::{self, ErrorKind},
+    io::{self, BufRead, ErrorKind, Read},
+    path::Path,
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use base::secret::{BYTES_MAX, Form, clean, read_file};
 use serde_json::Value;
 
 pub(crate) use self::folder::document;
@@ -54,19 +56,23 @@ pub(crate) fn parse_text(origin: &str, text: &str) -> Result<Value, Failure> {
         .map_err(|violation| Failure::refused(format!("{origin}: {}", violation.message)))
 }
 
-/// Reads a secret from a file, or from the next line of standard input for `-`. Unlike command line
-/// options, other users cannot see it in the process list.
-pub(crate) fn secret(file: &str) -> Result<String, Failure> {
-    let text = if file == "-" {
-        let mut line = String::new();
-        io::stdin().read_line(&mut line).map_err(|error| unreadable("standard input", &error))?;
-        line
-    } else {
-        read(file)?
-    };
-    match text.trim() {
-        "" if file == "-" => Err(Failure::usage("the next line of standard input is empty")),
-        "" => Err(Failure::usage(format!("{file}: the file is empty"))),
-        secret => Ok(secret.to_owned()),
+/// Reads a secret from a file, or from standard input for `-`: all of it for [`Form::Text`], and
+/// otherwise its next line. Unlike command line options, other users cannot see it in the process
+/// list.
+pub(crate) fn secret(file: &str, form: Form) -> Result<String, Failure> {
+    if file != "-" {
+        return read_file(Path::new(file), form).map_err(|error| Failure::usage(format!("{file}: {error}")));
     }
+    if form == Form::Text {
+        return clean_secret("standard input", read(file)?, form);
+    }
+    let mut line = Vec::new();
+    let read = io::stdin().lock().take(BYTES_MAX + 1).read_until(b'\n', &mut line);
+    read.map_err(|error| unreadable("standard input", &error))?;
+    clean_secret("the next line of standard input", line, form)
+}
+
+/// Cleans and checks a secret. `source` says where it comes from, for the error message.
+pub(crate) fn clean_secret(source: &str, input: impl AsRef<[u8]>, form: Form) -> Result<String, Failure> {
+    clean(input.as_ref(), form).map_err(|error| Failure::usage(format!("{source}: {error}")))
 }

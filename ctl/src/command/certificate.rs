@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use base::secret::Form;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use model::{
@@ -14,7 +15,7 @@ use crate::{
     client::Call,
     command::{
         object::{Spec, Verbs, list, table},
-        read,
+        read, secret,
         token::format_span,
     },
     failure::Failure,
@@ -171,7 +172,11 @@ Examples:
         let begins_acme = self.acme && spec["acme"].is_null();
         let pem = |file: &Option<String>| file.as_deref().map(read).transpose();
         field::put_option(spec, &["chain"], pem(&self.chain)?);
-        field::put_option(spec, &["key"], pem(&self.key)?);
+        field::put_option(
+            spec,
+            &["key"],
+            self.key.as_deref().map(|file| secret(file, Form::Text)).transpose()?,
+        );
         field::put_option(spec, &["hosts"], &self.host);
         field::put_option(spec, &["default"], self.default);
         field::put_option(spec, &["min_version"], &self.min_version);

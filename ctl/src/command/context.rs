@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal;
 
+use base::secret::Form;
 use clap::Subcommand;
 use serde_json::json;
 
@@ -61,7 +62,7 @@ fn read_pasted_line() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
         output::note("Paste the line that `gwctl token create` printed (gwc1.…):");
     }
-    secret("-")
+    secret("-", Form::Token)
 }
 
 impl Command {

@@ -1,6 +1,6 @@
 //! `gwctl key`: creates, imports, rotates, deletes and lists API keys of consumers.
 
-use base::clock;
+use base::{clock, secret::Form};
 use clap::{Args, Subcommand};
 use model::{
     Kind, Name,
@@ -19,6 +19,7 @@ use crate::{
     },
     failure::Failure,
     global::Global,
+    input::clean_secret,
     output::{
         self,
         table::{Columns, optional},
@@ -118,10 +119,13 @@ impl Command {
             }
             Self::Import { file, owner, wait } => {
                 let text = read(&file)?;
-                let keys: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+                let lines = (1_usize..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
+                let keys = lines
+                    .map(|(number, line)| clean_secret(&format!("{file}, line {number}"), line, Form::Token));
+                let keys = keys.collect::<Result<Vec<String>, Failure>>()?;
                 let mut last = None;
                 for (index, key) in keys.iter().enumerate() {
-                    let imported = owner.put(global, &client, &wait, Some((*key).to_owned())).await;
+                    let imported = owner.put(global, &client, &wait, Some(key.clone())).await;
                     last = Some(imported.map_err(|failure| Failure {
                         text: format!(
                             "key {} of {}: {}; {index} keys were imported",

@@ -1,5 +1,6 @@
 //! `gwctl secret`: stores secrets, and lists their names.
 
+use base::secret::Form;
 use clap::Subcommand;
 use model::{
     Kind,
@@ -13,7 +14,7 @@ use crate::{
         Wait,
         changes::report,
         object::{delete, list, parse_name},
-        read,
+        secret,
     },
     failure::Failure,
     global::Global,
@@ -31,7 +32,7 @@ Examples:
     Set {
         /// Name of the secret.
         name: String,
-        /// File with the secret, or `-` for standard input. A line break at the end is removed.
+        /// File with the secret, or `-` for standard input. Line breaks at the end are removed.
         #[arg(default_value = "-")]
         file: String,
         #[command(flatten)]
@@ -55,12 +56,7 @@ impl Command {
         match self {
             Self::Set { name, file, wait } => {
                 let put = PutObject { kind: Kind::Secret, name: parse_name(&name)? };
-                let text = read(&file)?;
-                let value =
-                    text.strip_suffix('\n').map_or(&*text, |line| line.strip_suffix('\r').unwrap_or(line));
-                if value.is_empty() {
-                    return Err(Failure::usage("the secret is empty"));
-                }
+                let value = secret(&file, Form::Text)?;
                 let spec = ObjectSpec(json!({"value": value}));
                 let applied = client.send(Call::new(&put, &spec, &wait.parameters(global))).await?;
                 report(global, &applied)

@@ -16,5 +16,6 @@ pub mod log_writer;
 pub mod media_type;
 pub mod percent;
 pub mod random;
+pub mod secret;
 pub mod stderr;
 pub mod weight;

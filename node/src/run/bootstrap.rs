@@ -1,8 +1,11 @@
 //! Cluster startup: a member resumes, and a new node follows the `bootstrap` setting.
 
-use std::{sync::Arc, time::Duration};
+use std::{io::ErrorKind, sync::Arc, time::Duration};
 
-use base::backoff::Backoff;
+use base::{
+    backoff::Backoff,
+    secret::{Form, read_file},
+};
 use model::Code;
 
 use super::{
@@ -101,11 +104,15 @@ impl Runner {
         let Some(address) = settings.join.first() else { return };
         let backoff = Backoff { base: Duration::from_millis(200), max: Duration::from_secs(5) };
         for retry in 0.. {
-            let token = settings.join_token_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
+            let token = settings.join_token_file.as_ref().map(|file| read_file(file, Form::Token));
             let joined = match (&settings.join_secret, &token) {
                 (Some(secret), _) => self.accept(address, &Invitation::Secret(secret), None).await.map(drop),
-                (None, Some(token)) => self.join(address, token.trim(), None).await.map(drop),
-                (None, None) => {
+                (None, Some(Ok(token))) => self.join(address, token, None).await.map(drop),
+                (None, Some(Err(error))) if error.kind() != ErrorKind::NotFound => {
+                    let reason = format!("can't use the file with the join token: {error}");
+                    Err(identity::Error::refused(Code::Invalid, reason))
+                }
+                (None, _) => {
                     let reason = "the file with the join token does not exist yet".to_owned();
                     Err(identity::Error::refused(Code::NotFound, reason))
                 }

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use base::secret::{self, Form};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use gateway::Destination;
 use http::{HeaderValue, Uri};
@@ -159,7 +160,8 @@ pub(super) fn log_destination() -> Parser<Option<Destination>> {
 /// Reads the secret from a file.
 pub(super) fn join_secret() -> Parser<JoinSecret> {
     path("FILE").and_then(|file| {
-        let text = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+        let text =
+            secret::read_file(&file, Form::Text).map_err(|error| format!("{}: {error}", file.display()))?;
         JoinSecret::new(&text)
             .ok_or_else(|| format!("{}: has less than {} characters", file.display(), JoinSecret::BYTES_MIN))
     })

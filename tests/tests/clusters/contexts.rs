@@ -138,3 +138,26 @@ fn the_printed_join_command_works_as_printed() {
     let again = gwctl.feed(&join.replace(&old, &data), token);
     assert!(again.code == 0 && again.out.contains("was already a member"), "{}{}", again.out, again.err);
 }
+
+#[test]
+fn a_token_is_cleaned_and_checked_wherever_it_comes_from() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, gwctl) = formed(dir.path());
+    let token = cluster.formed["admin_token"].as_str().unwrap();
+    let with_variable =
+        |value: String| gwctl.command("cluster status").env("PHALANX_TOKEN", value).output().unwrap();
+    assert!(with_variable(format!("{token}\n")).status.success());
+    let refused = with_variable(format!("Bearer {token}"));
+    let error = String::from_utf8(refused.stderr).unwrap();
+    assert_eq!(refused.status.code(), Some(2), "{error}");
+    assert!(error.contains("PHALANX_TOKEN: character 7 is a space") && !error.contains(token), "{error}");
+
+    let (file, from_windows) = (dir.path().join("token"), format!("\u{feff}{token}\r\n"));
+    std::fs::write(&file, &from_windows).unwrap();
+    gwctl.must(&format!("cluster status --token-file {}", file.display()));
+    assert_eq!(gwctl.feed("cluster status --token-file -", &from_windows).code, 0);
+
+    let contexts = std::fs::read_to_string(&gwctl.contexts).unwrap();
+    std::fs::write(&gwctl.contexts, contexts.replace(token, &format!("{token}\\n"))).unwrap();
+    gwctl.must("cluster status");
+}

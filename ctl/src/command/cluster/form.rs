@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::secret::Form;
 use clap::Args;
 use model::api::{GetCluster, InitCluster, InitRequest, JoinCluster, JoinRequest};
 
@@ -11,9 +12,9 @@ use crate::{
         context::{Context, Contexts, path},
         members,
     },
-    command::secret,
     failure::Failure,
     global::Global,
+    input::{clean_secret, secret},
     output,
     text::sanitize,
 };
@@ -112,8 +113,10 @@ impl Join {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = self.local.client(global);
         let token = match &self.token_file {
-            Some(file) => secret(file)?,
-            None => self.token.unwrap_or_default(),
+            Some(file) => secret(file, Form::Token)?,
+            None => {
+                clean_secret("--token or PHALANX_JOIN_TOKEN", self.token.unwrap_or_default(), Form::Token)?
+            }
         };
         let request = JoinRequest { address: self.address, token, advertise: self.advertise };
         let joined = client.call_with(&JoinCluster {}, &request).await?;

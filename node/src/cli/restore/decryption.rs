@@ -10,13 +10,12 @@ use std::{
 
 use age::{DecryptError, Decryptor, Identity, IdentityFile, secrecy::SecretString};
 use anyhow::{Context, bail};
+use base::secret::{self, Form};
 
 /// The first bytes of every file in the age format.
 const MAGIC: &[u8] = b"age-encryption.org/";
 /// The size limit for the header of an encrypted file, which age keeps in memory.
 const HEADER_BYTES_MAX: u64 = 64 << 10;
-/// The longest passphrase, in bytes.
-const PASSPHRASE_BYTES_MAX: u64 = 1_024;
 /// The maximum scrypt work factor. The file chooses the factor, and 2^20 takes 1 GiB of memory.
 /// `gwctl` and the `age` tool use 2^18.
 const WORK_FACTOR_MAX: u8 = 20;
@@ -94,13 +93,16 @@ impl Key {
     ) -> anyhow::Result<Vec<Box<dyn Identity + Send + Sync>>> {
         match (&self.passphrase_file, &self.identity, by_passphrase) {
             (Some(from), _, true) => {
-                let mut identity = age::scrypt::Identity::new(read_passphrase(from)?);
+                let what = || format!("can't read the passphrase in {}", from.display());
+                let passphrase = secret::read_file(from, Form::Passphrase).with_context(what)?;
+                let mut identity = age::scrypt::Identity::new(SecretString::from(passphrase));
                 identity.set_max_work_factor(WORK_FACTOR_MAX);
                 Ok(vec![Box::new(identity)])
             }
             (_, Some(from), false) => {
                 let what = || format!("can't read the private key in {}", from.display());
-                let keys = IdentityFile::from_buffer(BufReader::new(File::open(from).with_context(what)?));
+                let text = secret::read_file(from, Form::Text).with_context(what)?;
+                let keys = IdentityFile::from_buffer(text.as_bytes());
                 let keys = keys.with_context(what)?.into_identities();
                 keys.map_err(|error| anyhow::anyhow!("{}: {error}", what()))
             }
@@ -118,15 +120,6 @@ impl Key {
             }
         }
     }
-}
-
-/// Reads the first line, as `gwctl cluster backup` does.
-fn read_passphrase(from: &Path) -> anyhow::Result<SecretString> {
-    let what = || format!("can't read the passphrase in {}", from.display());
-    let mut text = String::new();
-    let file = File::open(from).with_context(what)?;
-    file.take(PASSPHRASE_BYTES_MAX).read_to_string(&mut text).with_context(what)?;
-    Ok(SecretString::from(text.lines().next().unwrap_or_default().to_owned()))
 }
 
 /// A reader that fails after `left` bytes, so that a malicious header can't fill the memory.

@@ -1,20 +1,14 @@
 //! Encrypts backups in the age format (<https://age-encryption.org/v1>).
 
-use std::{
-    fs::File,
-    io::{self, Read},
-};
-
 use age::{Encryptor, Recipient, secrecy::SecretString};
+use base::secret::Form;
 use clap::Args;
 
-use crate::failure::Failure;
+use crate::{failure::Failure, input::secret};
 
 /// The maximum number of public keys. `gwnode restore` accepts headers of up to 64 KiB, and each
 /// key needs up to 1.6 KiB.
 const KEYS_MAX: usize = 32;
-/// The maximum length of a passphrase in bytes.
-const PASSPHRASE_BYTES_MAX: u64 = 1_024;
 /// The scrypt work factor, the same as in the `age` tool: N = 2^18 takes 1 s and 256 MiB.
 const WORK_FACTOR: u8 = 18;
 
@@ -35,7 +29,8 @@ impl Encryption {
     /// Returns the encryptor for the backup, or `None` if no option is given.
     pub(super) fn encryptor(&self) -> Result<Option<Encryptor>, Failure> {
         if let Some(file) = &self.passphrase_file {
-            let mut recipient = age::scrypt::Recipient::new(read_passphrase(file)?);
+            let mut recipient =
+                age::scrypt::Recipient::new(SecretString::from(secret(file, Form::Passphrase)?));
             recipient.set_work_factor(WORK_FACTOR);
             return encryptor(&[Box::new(recipient)]).map(Some);
         }
@@ -88,23 +83,4 @@ fn read_public_key(text: &str) -> Result<Box<dyn Recipient>, Failure> {
         )
     })?;
     Ok(Box::new(key))
-}
-
-/// Reads the first line of a file or of standard input (`-`). The line break is stripped, so the
-/// same passphrase also works at the prompt of the `age` tool.
-fn read_passphrase(file: &str) -> Result<SecretString, Failure> {
-    let bad = |reason: String| Failure::usage(format!("the passphrase file {file}: {reason}"));
-    let from: Box<dyn Read> = match file {
-        "-" => Box::new(io::stdin()),
-        _ => Box::new(File::open(file).map_err(|error| bad(error.to_string()))?),
-    };
-    let mut text = String::new();
-    from.take(PASSPHRASE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| bad(error.to_string()))?;
-    if text.len() as u64 > PASSPHRASE_BYTES_MAX {
-        return Err(bad(format!("it has more than {PASSPHRASE_BYTES_MAX} bytes")));
-    }
-    match text.lines().next() {
-        Some(line) if !line.is_empty() => Ok(SecretString::from(line.to_owned())),
-        _ => Err(bad("its first line is empty".to_owned())),
-    }
 }

@@ -1,0 +1,107 @@
+//! Cleans and checks secrets from outside: from flags, variables, files and the standard input.
+//! Editors, shells and secret stores add line ends and byte order marks, which nobody sees.
+
+use std::{
+    fs::File,
+    io::{self, ErrorKind, Read},
+    path::Path,
+};
+
+/// The maximum size of the input, in bytes.
+pub const BYTES_MAX: u64 = 1 << 20;
+
+/// The part of the input that is the secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// A token or an API key: visible ASCII characters. White space around them is removed.
+    Token,
+    /// The first line, with all its spaces, as at the prompt of the `age` tool.
+    Passphrase,
+    /// Any text, such as a password or a key in PEM format. Line ends after it are removed.
+    Text,
+}
+
+/// Returns the secret in `input`, without a byte order mark.
+///
+/// # Errors
+/// [`ErrorKind::InvalidData`] if the secret is empty, too long, not UTF-8, or not of this form. The
+/// message is meant to follow the name of the source, and never contains a part of the secret.
+pub fn clean(input: &[u8], form: Form) -> io::Result<String> {
+    let invalid = |reason: &str| io::Error::new(ErrorKind::InvalidData, reason);
+    if input.len() as u64 > BYTES_MAX {
+        return Err(invalid("it is larger than 1 MiB"));
+    }
+    let text = str::from_utf8(input).ok().filter(|text| !text.contains('\0'));
+    let text =
+        text.ok_or_else(|| invalid("it is not text in UTF-8; some programs on Windows write UTF-16"))?;
+    let text = text.trim_start_matches('\u{feff}');
+    let secret = match form {
+        Form::Token => text.trim(),
+        Form::Passphrase => text.lines().next().unwrap_or_default().trim_end_matches('\r'),
+        Form::Text => text.trim_end_matches(['\r', '\n']),
+    };
+    if secret.trim().is_empty() {
+        return Err(invalid(if form == Form::Passphrase {
+            "its first line is empty"
+        } else {
+            "it is empty"
+        }));
+    }
+    if form == Form::Token
+        && let Some((position, wrong)) =
+            (1_usize..).zip(secret.chars()).find(|(_, one)| !one.is_ascii_graphic())
+    {
+        let what = match wrong {
+            '\r' | '\n' => "a line end",
+            ' ' | '\t' => "a space",
+            _ => "not visible ASCII",
+        };
+        return Err(invalid(&format!(
+            "character {position} is {what}; give only the token or key, in one piece"
+        )));
+    }
+    Ok(secret.to_owned())
+}
+
+/// Reads the secret in a file.
+///
+/// # Errors
+/// The error of the operating system, or as for [`clean`].
+pub fn read_file(path: &Path, form: Form) -> io::Result<String> {
+    let mut input = Vec::new();
+    File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut input)?;
+    clean(&input, form)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_can_not_belong_to_a_secret_is_removed() {
+        for (input, form, secret) in [
+            ("\u{feff} gwa1.a\u{a0}\r\n\n", Form::Token, "gwa1.a"),
+            ("\u{feff} zwei Wörter \r\ncomment\n", Form::Passphrase, " zwei Wörter "),
+            ("\u{feff} one\ntwo \r\n\n", Form::Text, " one\ntwo "),
+        ] {
+            assert_eq!(clean(input.as_bytes(), form).unwrap(), secret);
+        }
+    }
+
+    #[test]
+    fn an_error_says_what_is_wrong_without_the_secret() {
+        for (input, form, reason) in [
+            (&b" \r\n"[..], Form::Text, "it is empty"),
+            (b"\nxyz", Form::Passphrase, "its first line is empty"),
+            (b"xyz\nxyz", Form::Token, "character 4 is a line end"),
+            (b"Bearer xyz", Form::Token, "character 7 is a space"),
+            ("xyz\u{200b}".as_bytes(), Form::Token, "character 4 is not visible ASCII"),
+            (b"\xff\xfex\0", Form::Token, "UTF-16"),
+            (b"x\0y\0z\0", Form::Passphrase, "UTF-16"),
+        ] {
+            let error = clean(input, form).unwrap_err().to_string();
+            assert!(error.contains(reason) && !error.contains("xyz"), "{error}");
+        }
+        assert!(read_file(Path::new("/dev/zero"), Form::Text).unwrap_err().to_string().contains("1 MiB"));
+    }
+}
