@@ -23,7 +23,10 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use model::credential::hide_in_urls;
 use policy::{Error, Registry, StartContext};
 use prometheus::{IntCounterVec, IntGaugeVec, Opts};
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::{
+    sync::{Notify, Semaphore, oneshot},
+    task::JoinHandle,
+};
 use upstream::names::resolver::Resolver;
 
 use self::{
@@ -42,6 +45,8 @@ const INTERVAL: Duration = Duration::from_secs(600);
 const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(60) };
 /// The maximum number of concurrent fetches.
 const FETCHES_MAX: usize = 16;
+/// How long requests that need new keys wait for the disk.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The metrics of identity providers.
 #[derive(Clone)]
@@ -183,6 +188,8 @@ async fn answer(
 struct LastFetch {
     documents: Documents,
     failures: u32,
+    /// The last write to the disk.
+    saving: Option<JoinHandle<()>>,
 }
 
 /// Fetches the keys of a provider regularly, until no policy uses it.
@@ -242,6 +249,9 @@ impl Fetcher {
             Err(_) => return BACKOFF.max,
         };
         let read = outcome.and_then(|documents| self.accept(provider, documents, known));
+        if read.is_ok() {
+            self.save(provider, known).await;
+        }
         self.metrics.count(issuer, read.is_ok());
         provider.end_fetch(read.is_ok().then(clock::unix_s));
         match read {
@@ -264,7 +274,7 @@ impl Fetcher {
         }
     }
 
-    /// Installs and persists fetched documents. Cached tokens stay valid if the keys are unchanged.
+    /// Installs fetched documents. Cached tokens stay valid if the keys are unchanged.
     fn accept(
         &self,
         provider: &Provider,
@@ -282,9 +292,20 @@ impl Fetcher {
             provider.store(keys);
         }
         known.documents = documents;
-        let now_s = clock::unix_s();
-        self.metrics.set_fetched(issuer, now_s);
-        self.store.save(&provider.source, &known.documents, now_s);
+        self.metrics.set_fetched(issuer, clock::unix_s());
         Ok(())
+    }
+
+    /// Stores fetched documents on another thread, because logins wait for this one. Does nothing
+    /// while the previous write hangs.
+    async fn save(&self, provider: &Provider, known: &mut LastFetch) {
+        if known.saving.as_ref().is_some_and(|saving| !saving.is_finished()) {
+            return;
+        }
+        let (store, source, documents) =
+            (self.store.clone(), provider.source.clone(), known.documents.clone());
+        let save = move || store.save(&source, &documents, clock::unix_s());
+        let saving = tokio::task::spawn_blocking(move || drop(panics::catch(save)));
+        let _ = tokio::time::timeout(SAVE_TIMEOUT, known.saving.insert(saving)).await;
     }
 }

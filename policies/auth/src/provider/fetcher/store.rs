@@ -19,6 +19,7 @@ use crate::provider::{Endpoints, KeySource};
 const AGE_MAX_S: u64 = 24 * 60 * 60;
 
 /// A directory with key sets, or `None` if they are not stored.
+#[derive(Clone)]
 pub(super) struct Store(Option<PathBuf>);
 
 /// The stored documents of a provider.
