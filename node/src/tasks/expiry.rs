@@ -12,6 +12,8 @@ use raft::{Consensus, Edit};
 
 /// How often the leader looks for such keys and tokens.
 const INTERVAL: Duration = Duration::from_secs(3_600);
+/// How soon a new leader looks. Otherwise leaders that change within [`INTERVAL`] might never do so.
+const FIRST_DELAY: Duration = Duration::from_secs(60);
 /// How long expired keys and tokens are retained, in seconds: 30 days. Until then, `gwctl key list`
 /// shows why a client is refused.
 const RETENTION_S: u64 = 30 * 86_400;
@@ -27,13 +29,14 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Removes old keys and tokens at intervals, if this node is the leader.
 pub(crate) async fn remove_periodically(consensus: Consensus, me: NodeId) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(FIRST_DELAY).await;
         if consensus.status().leader != Some(me) || !is_clock_confirmed(&consensus) {
             continue;
         }
         let now_s = clock::unix_s();
         remove_keys(&consensus, now_s).await;
         remove_tokens(&consensus, now_s).await;
+        tokio::time::sleep(INTERVAL - FIRST_DELAY).await;
     }
 }
 
