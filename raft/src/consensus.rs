@@ -7,6 +7,7 @@ mod failover;
 mod followers;
 pub(crate) mod forward;
 mod forward_service;
+mod health;
 mod incoming;
 mod leader;
 mod levels;
@@ -37,6 +38,7 @@ pub use self::{
     compaction::DiskUsage,
     edit::{Admission, Edit, Expect},
     followers::Followers,
+    health::{Fault, Outdated},
     member_probe::ClockOffsets,
     settings::Settings,
     status::{Role, Status},
@@ -82,6 +84,7 @@ struct Inner {
     directory: Directory,
     addresses: Addresses,
     levels: Levels,
+    health: health::Health,
     clock_offsets: watch::Sender<ClockOffsets>,
 }
 
@@ -156,6 +159,7 @@ impl Consensus {
             directory,
             addresses,
             levels,
+            health: health::Health::new(storage.disk, storage.syncer),
             clock_offsets: watch::Sender::default(),
         };
         let consensus = Self { inner: Arc::new(inner) };
@@ -163,6 +167,7 @@ impl Consensus {
         tasks.spawn(member_probe::repeat(consensus.clone(), stop.clone()));
         tasks.spawn(failover::watch_leader(consensus.clone(), stop.clone()));
         tasks.spawn(compaction::run(consensus.clone(), stop.clone()));
+        tasks.spawn(health::run(consensus.clone(), stop.clone()));
         tasks.spawn(report::log_changes(consensus.clone(), stop.clone()));
         tasks.spawn(unconfirmed::revert_expired(consensus.clone(), stop.clone()));
         tasks.spawn(membership::reconcile(consensus.clone(), stop));

@@ -3,6 +3,7 @@
 
 pub(crate) mod backup;
 mod boot;
+pub(crate) mod disk_watch;
 pub(crate) mod high_water;
 pub(crate) mod journal;
 pub(crate) mod log;
@@ -20,6 +21,7 @@ use tokio::sync::watch;
 
 use self::{
     boot::Boot,
+    disk_watch::{DiskWatch, WatchedFiles},
     high_water::{HighWater, Mark},
     journal::{Journal, Record, SEGMENT_BYTES},
     log::Log,
@@ -49,6 +51,8 @@ pub struct Storage {
     pub(crate) log: Log,
     pub(crate) state_machine: StateMachine,
     pub(crate) snapshots: Snapshots,
+    pub(crate) syncer: Syncer,
+    pub(crate) disk: DiskWatch,
 }
 
 /// The files and stores on which a storage is opened. Simulations replace them.
@@ -87,8 +91,9 @@ impl Storage {
                 dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             SystemFiles.sync_folder(parent).map_err(|error| Error::io(parent, &error))?;
         }
+        let disk = DiskWatch::default();
         let backend = Backend {
-            files: Arc::new(SystemFiles),
+            files: Arc::new(WatchedFiles { files: SystemFiles, watch: disk.clone() }),
             stores: Arc::new(SledStores(dir.join("store"))),
             boot: boot::current(),
             segment_bytes: SEGMENT_BYTES,
@@ -96,7 +101,7 @@ impl Storage {
         };
         let (storage, worker) = Self::open_over(backend, dir)?;
         worker.start()?;
-        Ok(storage)
+        Ok(Self { disk, ..storage })
     }
 
     /// Reads the state that results from the snapshot and the whole log in `dir`, committed or not.
@@ -163,8 +168,8 @@ impl Storage {
         let (syncer, worker) = Syncer::new(journal.clone(), high_water);
         let log = Log::new(journal.clone(), syncer.clone());
         cover_purged_entries(&journal, &state, &snapshots)?;
-        let state_machine = StateMachine::new(store, syncer, snapshots.clone(), state);
-        Ok((Self { log, state_machine, snapshots }, worker))
+        let state_machine = StateMachine::new(store, syncer.clone(), snapshots.clone(), state);
+        Ok((Self { log, state_machine, snapshots, syncer, disk: DiskWatch::default() }, worker))
     }
 
     /// The applied config, from the moment of opening on.

@@ -228,8 +228,9 @@ pub(crate) async fn transfer(
         }
         None => {
             let others = voters.iter().filter(|id| **id != me.0 && stays(id));
+            let rank = |id: u64| (consensus.fault(NodeId(id)).is_none(), matched_index(&metrics, id));
             let none = || refused(Code::Conflict, "no other node has a vote, so none can become the leader");
-            NodeId(*others.max_by_key(|id| matched_index(&metrics, **id)).ok_or_else(none)?)
+            NodeId(*others.max_by_key(|id| rank(**id)).ok_or_else(none)?)
         }
     };
     let until = Instant::now() + timeout;

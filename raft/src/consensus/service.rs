@@ -103,6 +103,7 @@ impl Service {
         let vote = self.read_vote(message.vote, from)?;
         let last_log_id = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last_log_id.as_ref(), &vote)?;
+        self.consensus.check_candidate(last_log_id)?;
         let leadership_transfer_from = message.transfer_from.map(wire::read_vote);
         Ok(VoteRequest { vote, last_log_id, leadership_transfer_from })
     }
@@ -232,6 +233,11 @@ impl RaftService for Service {
             now_ms: now_ms(),
             feature_level: self.consensus.inner.levels.own(),
         }))
+    }
+
+    async fn health(&self, request: Request<proto::HealthRequest>) -> Reply<proto::HealthReport> {
+        let (caller, message) = self.open(request, |message| message.header.take())?;
+        self.consensus.answer_health(caller, message).map(Response::new)
     }
 
     async fn followers(&self, request: Request<proto::FollowersRequest>) -> Reply<proto::FollowersReply> {

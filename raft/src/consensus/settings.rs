@@ -72,6 +72,8 @@ impl Settings {
             // it lost the entry in a crash and remained leader in the same term, it could write a
             // different entry with the same log id (docs/adr/0009).
             enable_leader_restore: Some(false),
+            // A member whose disk was rolled back gets its entries again (docs/adr/0094).
+            allow_log_reversion: Some(true),
             ..openraft::Config::default()
         }
         .validate()

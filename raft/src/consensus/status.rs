@@ -79,9 +79,13 @@ impl Consensus {
         voters.sort_unstable();
         voters.dedup();
         let set = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
-        let leads = metrics.current_leader == Some(me.0);
         let heard = self.leader_silent_for();
         let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
+        let is_recent = |ago: Duration| ago <= self.inner.settings.election_max;
+        // A leader whose disk hangs can't record its successor.
+        let is_deposed = || voters != [me] && !acked.is_some_and(is_recent) && self.inner.health.is_stalled();
+        let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader != me || !is_deposed());
+        let leads = leader == Some(me);
         let (leader_contact, contact) = if leads { (Some(Duration::ZERO), acked) } else { (heard, heard) };
         Status {
             role: match (leads, voters.contains(&me)) {
@@ -89,13 +93,12 @@ impl Consensus {
                 (false, true) => Role::Voter,
                 (false, false) => Role::Learner,
             },
-            leader: metrics.current_leader.map(NodeId),
+            leader,
             term: metrics.current_term,
             last_log_index: metrics.last_log_index,
             applied_index: metrics.last_applied.as_ref().map(|id| id.index),
             learners: membership.non_write_voter_ids().map(NodeId).collect(),
-            quorum: metrics.current_leader.is_some()
-                && (voters == [me] || contact.is_some_and(|ago| ago <= self.inner.settings.election_max)),
+            quorum: leader.is_some() && (voters == [me] || contact.is_some_and(is_recent)),
             voters,
             voter_sets: membership.get_joint_config().iter().map(set).collect(),
             leader_contact,

@@ -104,6 +104,13 @@ impl HighWater {
         Ok(())
     }
 
+    /// Writes the newest mark again, to test the disk. A failure loses nothing, because the durable
+    /// slot is not touched.
+    pub(crate) fn probe(&self) -> Result<(), Error> {
+        let written = self.file.write_at(&slot(&self.mark), ((1 - self.durable) * SLOT_BYTES) as u64);
+        written.and_then(|()| self.file.sync()).map_err(|error| Error::io(&self.path, &error))
+    }
+
     fn write_both(&mut self, slot: &[u8]) -> io::Result<()> {
         let other = 1 - self.durable;
         self.file.write_at(slot, (other * SLOT_BYTES) as u64)?;

@@ -27,6 +27,7 @@ pub(crate) use self::record::Record;
 pub(crate) use self::record::kind_name;
 use crate::{
     Error,
+    runtime::blocking,
     state::record::{EntryV1, LogIdRecord, VoteRecord},
 };
 
@@ -64,7 +65,11 @@ impl Journal {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        if let Ok(inner) = self.inner.try_lock() {
+            return inner;
+        }
+        // The holder of the lock may hang on the disk.
+        blocking::in_place(|| self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// True if nothing was ever written.

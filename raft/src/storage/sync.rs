@@ -43,6 +43,8 @@ pub(crate) enum MarkUpdate {
     Lower(Option<LogIdRecord>),
     /// Nothing: the job only waits for the sync.
     Nothing,
+    /// Nothing, but the job tests the disk even if there is nothing to sync.
+    Probe,
 }
 
 type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
@@ -143,16 +145,16 @@ impl Worker {
     }
 
     /// Runs the worker as a task of a simulated process, until that process is no longer `alive`.
-    /// Each sync takes as long as `delay` returns.
+    /// Each sync takes as long as `delay`.
     #[cfg(test)]
-    pub(crate) async fn simulate(
+    pub(crate) async fn simulate<F: Future<Output = ()>>(
         mut self,
         alive: Arc<std::sync::atomic::AtomicBool>,
-        delay: impl Fn() -> std::time::Duration,
+        delay: impl Fn() -> F,
     ) {
         while let Some(first) = self.queue.recv().await {
             let started = Instant::now();
-            tokio::time::sleep(delay()).await;
+            delay().await;
             if !alive.load(std::sync::atomic::Ordering::SeqCst) {
                 return;
             }
@@ -162,6 +164,11 @@ impl Worker {
 
     /// Runs one sync for this job and all queued jobs. The sync began at `started`.
     fn sync(&mut self, first: (MarkUpdate, Done), started: Instant) {
+        if matches!(first.0, MarkUpdate::Probe) && self.failed.is_none() {
+            let result = self.high_water.probe();
+            self.count(started);
+            return (first.1)(result);
+        }
         let mut mark = self.high_water.mark().clone();
         let mut done = Vec::new();
         let mut next = Some(first);
@@ -180,6 +187,14 @@ impl Worker {
         }
     }
 
+    /// Counts a sync that began at `started`, and returns true if it was slow.
+    fn count(&self, started: Instant) -> bool {
+        let is_slow = started.elapsed() > SLOW_SYNC;
+        self.shared.syncs.fetch_add(1, Ordering::Relaxed);
+        self.shared.slow_syncs.fetch_add(u64::from(is_slow), Ordering::Relaxed);
+        is_slow
+    }
+
     fn make_durable(&mut self, mut mark: Mark, started: Instant) -> Result<(), Error> {
         if !self.is_slow {
             // End the reservation before the sync, so that the sync covers every vote in a reserved
@@ -188,9 +203,7 @@ impl Worker {
             mark.vote_reserved_to = 0;
         }
         self.journal.barrier()?;
-        self.is_slow = started.elapsed() > SLOW_SYNC;
-        self.shared.syncs.fetch_add(1, Ordering::Relaxed);
-        self.shared.slow_syncs.fetch_add(u64::from(self.is_slow), Ordering::Relaxed);
+        self.is_slow = self.count(started);
         let term = mark.vote.as_ref().map_or(0, |vote| vote.term);
         if self.is_slow && mark.vote_reserved_to < term.saturating_add(RESERVED_TERMS / 2) {
             mark.vote_reserved_to = term.saturating_add(RESERVED_TERMS);
@@ -208,7 +221,7 @@ fn raise_mark(mark: &mut Mark, raise: MarkUpdate) {
         MarkUpdate::Last(last) => mark.last = Some(last),
         MarkUpdate::Lower(last) => mark.last = last,
         MarkUpdate::Applied(applied) => mark.applied = applied,
-        MarkUpdate::Nothing => {}
+        MarkUpdate::Nothing | MarkUpdate::Probe => {}
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::{
     io,
+    path::Path,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
@@ -16,6 +17,7 @@ use super::{
     records::Records,
     runtime::{below, ms, percent},
 };
+use crate::storage::disk_watch::{Access, DiskWatch};
 
 /// A fault of the disk that the checks must find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +60,8 @@ pub(super) struct Contents {
     full: bool,
     /// The longest time that a sync takes, in milliseconds. 0 for a fast disk.
     sync_ms: u64,
+    /// True while no sync ends.
+    hangs: bool,
     /// How often the machine was restarted.
     boots: u64,
     pub(super) liar: Option<Liar>,
@@ -106,11 +110,18 @@ impl Disk {
         self.lock().sync_ms = sync_ms;
     }
 
-    /// How long the next sync takes.
-    pub(crate) fn sync_time(&self) -> Duration {
-        match self.lock().sync_ms {
-            0 => ms(0, 8),
-            longest => ms(longest / 2, longest),
+    /// Makes all syncs hang, or lets them continue.
+    pub(crate) fn set_hanging(&self, hangs: bool) {
+        self.lock().hangs = hangs;
+    }
+
+    /// Takes as long as one sync.
+    pub(crate) async fn wait_for_sync(self: Arc<Self>, watch: DiskWatch) {
+        let _pending = watch.begin(Access::Sync, Path::new("simulated").into(), 0);
+        let longest = self.lock().sync_ms;
+        tokio::time::sleep(if longest == 0 { ms(0, 8) } else { ms(longest / 2, longest) }).await;
+        while self.lock().hangs {
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 

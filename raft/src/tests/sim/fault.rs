@@ -37,7 +37,7 @@ impl Simulation {
     async fn fault(&self) {
         let ids = self.group.ids();
         let one = ids[usize::try_from(below(ids.len() as u64)).unwrap_or_default()];
-        match below(18) {
+        match below(19) {
             0 => self.group.end(one, self.group.random_end()),
             1..=4 => {
                 let fuse = random_fuse();
@@ -75,6 +75,10 @@ impl Simulation {
                 self.group.log("all disks are fast");
                 self.set_sync_ms(0);
             }
+            18 => {
+                self.group.log(format!("the disk of node {one} hangs"));
+                self.group.members.borrow()[&one].disk.set_hanging(true);
+            }
             14 if ids.len() < 5 => {
                 if let Some(through) = self.random_node() {
                     self.group.join(&through).await;
@@ -90,7 +94,10 @@ impl Simulation {
     }
 
     fn set_sync_ms(&self, sync_ms: u64) {
-        self.group.members.borrow().values().for_each(|member| member.disk.set_sync_ms(sync_ms));
+        for member in self.group.members.borrow().values() {
+            member.disk.set_sync_ms(sync_ms);
+            member.disk.set_hanging(false);
+        }
     }
 
     /// Fills the disk of a node, or frees its space if it is full.
@@ -141,8 +148,8 @@ impl Simulation {
         for member in self.group.members.borrow().values() {
             member.disk.stop_failures();
             member.disk.set_full(false);
-            member.disk.set_sync_ms(0);
         }
+        self.set_sync_ms(0);
     }
 }
 

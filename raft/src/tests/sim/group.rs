@@ -180,7 +180,8 @@ impl Group {
             store_limits: StoreLimits { batch_steps: 4 << below(4), slack_bytes: below(4_096) },
         };
         let (storage, worker) = Storage::open_over(backend, Path::new("simulated"))?;
-        tokio::spawn(worker.simulate(alive.clone(), move || disk.sync_time()));
+        let watch = storage.disk.clone();
+        tokio::spawn(worker.simulate(alive.clone(), move || disk.clone().wait_for_sync(watch.clone())));
         let identity = {
             let address = self.members.borrow()[&id].address.clone();
             Identity { node_id: id, cluster_id: CLUSTER.into(), epoch: 1, address }

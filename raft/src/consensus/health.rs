@@ -1,0 +1,267 @@
+//! Whether members can store changes, and whether this node's config is old (docs/adr/0094).
+//!
+//! Each member judges itself. Members exchange their reports only while one of them has a fault or
+//! may be behind. Raft's own task takes no part in this, because it may hang on the disk.
+
+mod backlog;
+mod monitor;
+mod report;
+mod rollback;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use cluster_proto::raft::{HealthReport, HealthRequest};
+use model::{NodeId, Revision};
+use openraft::async_runtime::WatchReceiver;
+use tokio::{sync::watch, time::Instant};
+use tonic::Status;
+
+pub(super) use self::monitor::run;
+pub use self::report::Fault;
+use self::{
+    backlog::{Backlog, Position, Start},
+    report::{Report, STALLED_AFTER},
+};
+use super::{Consensus, Followers, Role, message_validation};
+use crate::{
+    state::{types::LogId, wire},
+    storage::{
+        disk_watch::DiskWatch,
+        sync::{MarkUpdate, Syncer},
+    },
+};
+
+/// How long a report is valid. A member with a fault sends one every second.
+const REPORT_LIFETIME: Duration = Duration::from_secs(10);
+/// From this delay of its disk on, a leader compares the disk with those of the other voters.
+const SLOW_AFTER: Duration = Duration::from_secs(1);
+
+/// The reason why this node knows that it does not serve the cluster's config.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Outdated {
+    /// The node has not applied the log up to its own admission.
+    #[error("the node has joined a cluster, and has not received its config yet")]
+    New,
+    /// The node hears a leader, and lacks changes from before the start of this process.
+    #[error("the node has just started, and catches up with the changes that it has missed")]
+    CatchingUp,
+    /// Other members serve a newer revision.
+    #[error("the node lacks revision {0} of the config, which other members use")]
+    Behind(Revision),
+    /// Other members serve a newer revision, and this node can't store it.
+    #[error("the node lacks revision {0} of the config, and {1}")]
+    Faulty(Revision, Fault),
+}
+
+/// The health of this node and the reports of the others.
+pub(super) struct Health {
+    disk: DiskWatch,
+    syncer: Syncer,
+    installed: OnceLock<watch::Receiver<Revision>>,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    reports: BTreeMap<NodeId, Report>,
+    backlog: Backlog,
+    start: Start,
+    /// The last entry that this node had acknowledged before its disk was rolled back.
+    lost: Option<LogId>,
+}
+
+/// This node's judgement of itself.
+struct Assessment {
+    position: Position,
+    fault: Option<Fault>,
+    /// True if other members serve a newer revision, even if only since a moment.
+    lags: bool,
+    outdated: Option<Outdated>,
+}
+
+impl Health {
+    pub(super) fn new(disk: DiskWatch, syncer: Syncer) -> Self {
+        Self { disk, syncer, installed: OnceLock::new(), known: Mutex::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.reports.retain(|_, report| report.at.elapsed() < REPORT_LIFETIME);
+        known
+    }
+
+    /// True if the disk hangs. Raft's task may then hang too, and its metrics may be old.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.disk.state().delay >= STALLED_AFTER
+    }
+
+    /// Writes to the disk if it has been idle for this long, or if the last probe has failed.
+    fn probe_if_idle(&self, idle_for: Duration) {
+        let state = self.disk.state();
+        if state.idle_for >= idle_for || state.failure.is_some() && !state.idle_for.is_zero() {
+            let disk = self.disk.clone();
+            self.syncer.submit(MarkUpdate::Probe, move |result| {
+                disk.set_failure(result.err().map(|error| error.to_string()));
+            });
+        }
+    }
+}
+
+impl Consensus {
+    /// Sets the source of the revision with which this node serves clients. Without it, the applied
+    /// revision counts.
+    pub fn follow_installed(&self, installed: watch::Receiver<Revision>) {
+        self.inner.health.installed.get_or_init(|| installed);
+    }
+
+    /// Returns why a member, which may be this node, can't store changes although it runs. Returns
+    /// `None` for a member that is healthy, and for one that is down.
+    pub fn fault(&self, node: NodeId) -> Option<Fault> {
+        if node == self.identity().node_id {
+            return self.assess().fault;
+        }
+        self.inner.health.lock().reports.get(&node)?.fault.clone()
+    }
+
+    /// Returns why load balancers should prefer other nodes, or `None` if this node knows of no
+    /// newer config. Except for a new node, this needs a member that answers and is further ahead.
+    /// So a node without contact is not outdated, and all nodes never are.
+    pub fn outdated(&self) -> Option<Outdated> {
+        self.assess().outdated
+    }
+
+    /// True if changes are impossible because voters have faults, although a majority may answer.
+    /// Voters that are silent according to `followers` can't make up for them.
+    pub fn is_blocked_by_faults(&self, followers: Option<&Followers>) -> bool {
+        let status = self.status();
+        let is_faulty = |node: NodeId| self.fault(node).is_some_and(|fault| fault != Fault::Behind);
+        let is_silent = |node: NodeId| {
+            let silence = followers.and_then(|followers| followers.get(&node));
+            silence.is_some_and(|silence| silence.is_none_or(|silence| silence >= STALLED_AFTER))
+        };
+        status.voters.iter().any(|voter| is_faulty(*voter))
+            && !status.has_majority(|voter| !is_faulty(voter) && !is_silent(voter))
+    }
+
+    /// The recent delay of this node's disk, including operations that have not ended.
+    pub fn disk_delay(&self) -> Duration {
+        self.inner.health.disk.state().delay
+    }
+
+    fn assess(&self) -> Assessment {
+        let (health, me, status) = (&self.inner.health, self.identity().node_id, self.status());
+        let (committed, last_applied) = {
+            let metrics = self.inner.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let is_informed = metrics.last_leader_contact.is_some() || status.role == Role::Leader;
+            (metrics.cluster_committed.filter(|_| is_informed).map(|id| id.index), metrics.last_applied)
+        };
+        // The index is published last, so the config is at least as new.
+        let applied = *self.inner.state_machine.applied().borrow();
+        let revision = self.config().borrow().revision;
+        let installed = health.installed.get().map_or(revision, |installed| *installed.borrow());
+        let position = Position { committed, applied, revision, installed };
+        let is_admitted = self.cluster().borrow().nodes.contains_key(&me);
+        let (disk, fatal) = (health.disk.state(), self.inner.fatal.borrow().clone());
+
+        let mut known = health.lock();
+        let newest = newest_served(&known.reports, &status);
+        known.backlog.update(installed, newest);
+        known.start = known.start.advance(position);
+        let (missing, overdue) = (known.backlog.missing(), known.backlog.overdue());
+        let fault = match fatal.or(disk.failure) {
+            Some(error) => Some(Fault::Failed(error)),
+            None if disk.delay >= STALLED_AFTER => Some(Fault::Stalled(disk.operation)),
+            None if known.lost > last_applied => Some(Fault::RolledBack),
+            None => (overdue > Some(revision)).then_some(Fault::Behind),
+        };
+        let follows = status.quorum && status.role != Role::Leader;
+        let outdated = match (missing, &fault) {
+            _ if !is_admitted => Some(Outdated::New),
+            (Some(_), Some(fault)) if *fault != Fault::Behind => {
+                Some(Outdated::Faulty(newest, fault.clone()))
+            }
+            _ if known.start != Start::CaughtUp && (follows || missing.is_some()) => {
+                Some(Outdated::CatchingUp)
+            }
+            _ => overdue.map(|_| Outdated::Behind(newest)),
+        };
+        Assessment { position, fault, lags: missing.is_some(), outdated }
+    }
+
+    fn own_report(&self) -> HealthReport {
+        let Assessment { position, fault, .. } = self.assess();
+        let disk_delay = self.inner.health.disk.state().worst_delay;
+        Report { fault, disk_delay, installed: position.installed, at: Instant::now() }.into()
+    }
+
+    /// Records the report of another member, and returns this node's.
+    pub(super) fn answer_health(&self, from: NodeId, request: HealthRequest) -> Result<HealthReport, Status> {
+        let health = &self.inner.health;
+        let report = Report::from(request.report.unwrap_or_default());
+        let vote = self.inner.raft.metrics().borrow_watched().vote;
+        let is_leader = vote.committed && vote.leader_id.voted_for == from.0;
+        // The leader compares its disk with this one. An old measurement could hide that all disks
+        // have become slow.
+        if is_leader && report.disk_delay >= SLOW_AFTER && health.disk.state().worst_delay < SLOW_AFTER {
+            health.probe_if_idle(SLOW_AFTER);
+        }
+        health.lock().reports.insert(from, report);
+        if let Some(lost) = request.lost.map(wire::read_log_id) {
+            if !is_leader {
+                return Err(Status::failed_precondition("only this node's leader may report lost entries"));
+            }
+            message_validation::check_log_id(Some(&lost), &vote)?;
+            self.abstain_until(lost);
+        }
+        Ok(self.own_report())
+    }
+
+    /// Keeps this node from standing for election until it has the `lost` entry again.
+    fn abstain_until(&self, lost: LogId) {
+        let mut known = self.inner.health.lock();
+        if known.lost < Some(lost) {
+            known.lost = Some(lost);
+            self.inner.raft.runtime_config().elect(false);
+            tracing::error!(
+                index = lost.index,
+                "this node has lost log entries that it had acknowledged: its data directory was rolled back. \
+                 The leader sends them again. Never start a node from an old copy or snapshot of its disk, \
+                 because the cluster can lose changes that way"
+            );
+        }
+    }
+
+    /// Lets this node stand for election again, if it has its lost entries again.
+    fn end_abstention(&self) {
+        let applied = self.inner.raft.metrics().borrow_watched().last_applied;
+        let mut known = self.inner.health.lock();
+        if known.lost.take_if(|lost| Some(*lost) <= applied).is_some() {
+            self.inner.raft.runtime_config().elect(true);
+        }
+    }
+
+    /// Refuses a candidate whose log ends with `last`, if this node would have refused it before
+    /// its disk was rolled back.
+    pub(super) fn check_candidate(&self, last: Option<LogId>) -> Result<(), Status> {
+        if last < self.inner.health.lock().lost {
+            return Err(Status::failed_precondition("the candidate lacks entries that this node once had"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the newest revision that the leader or a majority of the voters serves. Other members
+/// don't count, because one of them could take all nodes out of the load balancer.
+fn newest_served(reports: &BTreeMap<NodeId, Report>, status: &super::Status) -> Revision {
+    let serves = |node, revision| reports.get(&node).is_some_and(|report| report.installed >= revision);
+    let is_trusted = |(node, report): &(&NodeId, &Report)| {
+        status.leader == Some(**node)
+            || !status.voters.is_empty() && status.has_majority(|voter| serves(voter, report.installed))
+    };
+    reports.iter().filter(is_trusted).map(|(_, report)| report.installed).max().unwrap_or_default()
+}

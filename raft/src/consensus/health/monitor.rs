@@ -1,0 +1,191 @@
+//! The task that probes the disk, exchanges reports, and gives up the leadership of a node whose
+//! disk holds up the cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::{Discriminant, discriminant},
+    time::Duration,
+};
+
+use cluster_proto::raft::{HealthRequest, raft_client::RaftClient};
+use futures::{StreamExt, stream::FuturesUnordered};
+use model::NodeId;
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{Instant, MissedTickBehavior, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Assessment, Fault, REPORT_LIFETIME, SLOW_AFTER, backlog::Position, report::Report, rollback::Rollbacks,
+};
+use crate::{
+    consensus::{Consensus, Role},
+    state::{types::LogId, wire},
+};
+
+/// The time between two checks.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// An idle disk is probed this often, so that a fault shows before the next change needs the disk.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// A leader steps down if its disk is this many times slower than those of a majority.
+const SLOWER_FACTOR: u32 = 4;
+/// Maximum size of a reply, in bytes.
+const REPLY_BYTES_MAX: usize = 64 << 10;
+
+struct Monitor<'a> {
+    consensus: &'a Consensus,
+    /// The position at the last check.
+    position: Position,
+    /// The kind of the fault at the last check.
+    fault: Option<Discriminant<Fault>>,
+    /// Since when this node has been a leader with a slow or failed disk.
+    slow_since: Option<Instant>,
+    /// The last term in which this node has stepped down.
+    stepped_down: Option<u64>,
+    rollbacks: Rollbacks,
+}
+
+/// Runs until `stop` is cancelled.
+pub(crate) async fn run(consensus: Consensus, stop: CancellationToken) {
+    let monitor = Monitor {
+        consensus: &consensus,
+        position: Position::default(),
+        fault: None,
+        slow_since: None,
+        stepped_down: None,
+        rollbacks: Rollbacks::default(),
+    };
+    stop.run_until_cancelled(Box::pin(monitor.run())).await;
+}
+
+impl Monitor<'_> {
+    async fn run(mut self) {
+        let mut ticks = tokio::time::interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut metrics = self.consensus.inner.raft.metrics();
+        // One call to each member at a time. A silent member does not delay the others.
+        let (mut calls, mut called) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut nodes: Vec<NodeId> = Vec::new();
+        loop {
+            for node in nodes {
+                if called.insert(node) {
+                    calls.push(exchange(self.consensus, node, self.rollbacks.lost.get(&node).copied()));
+                }
+            }
+            nodes = tokio::select! {
+                biased;
+                _ = ticks.tick() => self.check(),
+                Some((node, recovered)) = calls.next() => {
+                    called.remove(&node);
+                    if self.rollbacks.lost.get(&node).copied() == recovered {
+                        self.rollbacks.lost.remove(&node);
+                    }
+                    self.step_down_if_slowest().await;
+                    Vec::new()
+                }
+                Ok(()) = WatchReceiver::changed(&mut metrics) => self.find_rollbacks(),
+            };
+        }
+    }
+
+    /// Checks this node. Returns the members with which it must exchange reports.
+    fn check(&mut self) -> Vec<NodeId> {
+        let consensus = self.consensus;
+        consensus.inner.health.probe_if_idle(PROBE_INTERVAL);
+        consensus.end_abstention();
+        let (status, Assessment { position, fault, lags, .. }) = (consensus.status(), consensus.assess());
+        let kind = fault.as_ref().map(discriminant);
+        let has_changed = std::mem::replace(&mut self.fault, kind) != kind;
+        match &fault {
+            Some(fault) if has_changed => tracing::error!(%fault, "this node can't store changes"),
+            None if has_changed => tracing::info!("this node can store changes again"),
+            _ => {}
+        }
+        let is_slow =
+            status.role == Role::Leader && (fault.is_some() || consensus.disk_delay() >= SLOW_AFTER);
+        self.slow_since = is_slow.then(|| self.slow_since.unwrap_or_else(Instant::now));
+        let before = std::mem::replace(&mut self.position, position);
+        let may_lag = lags
+            || !status.quorum
+            || position.applied < before.committed
+            || position.installed < before.revision;
+        if (fault.is_some() || has_changed || is_slow || may_lag) && !consensus.was_removed_itself() {
+            let members = status.voters.into_iter().chain(status.learners);
+            return members.filter(|node| *node != consensus.identity().node_id).collect();
+        }
+        self.rollbacks.lost.keys().copied().collect()
+    }
+
+    /// On the leader: returns the members that have just turned out to be rolled back.
+    fn find_rollbacks(&mut self) -> Vec<NodeId> {
+        let found = {
+            let metrics = self.consensus.inner.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let none = BTreeMap::new();
+            self.rollbacks.observe(metrics.current_term, metrics.replication.as_ref().unwrap_or(&none))
+        };
+        for node in &found {
+            tracing::warn!(
+                %node,
+                "a member has lost log entries that it had acknowledged: its data directory was rolled back. It \
+                 receives them again"
+            );
+        }
+        found
+    }
+
+    /// Transfers the leadership if a majority without this node has much faster disks. If all disks
+    /// are slow, another leader would not help.
+    async fn step_down_if_slowest(&mut self) {
+        let Some(since) = self.slow_since else { return };
+        let consensus = self.consensus;
+        let (status, disk) = (consensus.status(), consensus.inner.health.disk.state());
+        let delay = if disk.failure.is_some() { Duration::MAX } else { disk.delay };
+        if status.role != Role::Leader || delay < SLOW_AFTER || self.stepped_down == Some(status.term) {
+            return;
+        }
+        // The first report makes a member probe its disk. Only later ones show the result.
+        let is_fast = |report: &Report| {
+            report.at >= since + INTERVAL
+                && report.fault.is_none()
+                && report.disk_delay < delay / SLOWER_FACTOR
+        };
+        let reports = consensus.inner.health.lock().reports.clone();
+        let is_fast = |node: NodeId| reports.get(&node).is_some_and(is_fast);
+        if !status.has_majority(is_fast) {
+            return;
+        }
+        let matched = consensus.inner.raft.metrics().borrow_watched().replication.clone().unwrap_or_default();
+        let candidates = status.voters.iter().copied().filter(|voter| is_fast(*voter));
+        let Some(to) = candidates.max_by_key(|voter| matched.get(&voter.0).copied()) else { return };
+        self.stepped_down = Some(status.term);
+        tracing::warn!(
+            %to,
+            operation = %disk.operation,
+            delay = ?disk.delay,
+            "the disk of this node is much slower than those of the other voters: it gives up the leadership"
+        );
+        // This also ends the heartbeats, so an election follows even if the transfer fails. If
+        // Raft's task hangs, it sends no heartbeats anyway.
+        let _ = timeout(INTERVAL, consensus.inner.raft.trigger().transfer_leader(to.0)).await;
+    }
+}
+
+/// Exchanges reports with a member, and tells it of the entry that it has `lost`. Returns the
+/// member, and that entry if the member has it again.
+async fn exchange(consensus: &Consensus, node: NodeId, lost: Option<LogId>) -> (NodeId, Option<LogId>) {
+    let calling = async {
+        let channel = consensus.channel(node).ok()?;
+        let request = HealthRequest {
+            header: Some(consensus.header(node)),
+            report: Some(consensus.own_report()),
+            lost: lost.as_ref().map(wire::log_id_message),
+        };
+        let mut client = RaftClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
+        client.health(request).await.ok()
+    };
+    let Ok(Some(reply)) = timeout(REPORT_LIFETIME, calling).await else { return (node, None) };
+    let report = Report::from(reply.into_inner());
+    let recovered = lost.filter(|_| report.fault.is_none());
+    consensus.inner.health.lock().reports.insert(node, report);
+    (node, recovered)
+}

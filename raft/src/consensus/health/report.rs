@@ -1,0 +1,82 @@
+//! The reports that members exchange about their own health.
+
+use std::time::Duration;
+
+use base::clock::millis;
+use cluster_proto::raft::{HealthReport, health_report};
+use model::Revision;
+use tokio::time::Instant;
+
+/// A disk is stalled if an operation is this late.
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(5);
+/// The maximum length of the text in a report, in characters.
+const TEXT_CHARS_MAX: usize = 400;
+
+/// The reason why a running member can't store changes.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Fault {
+    /// This disk operation hangs, or is extremely slow.
+    #[error("its disk is stalled: {0} takes more than 5 s")]
+    Stalled(String),
+    /// The storage has failed with this error.
+    #[error("it can't write to its disk: {0}")]
+    Failed(String),
+    /// The member has lost entries that it had acknowledged, and does not have them again yet.
+    #[error("its disk was rolled back: it has lost changes that it had stored, and receives them again")]
+    RolledBack,
+    /// The member has lacked a change for 10 s, while other members use it.
+    #[error("it has not applied a change that other members have used for more than 10 s")]
+    Behind,
+}
+
+/// The health of a member, according to that member.
+#[derive(Debug, Clone)]
+pub(super) struct Report {
+    pub(super) fault: Option<Fault>,
+    /// The worst recent delay of its disk.
+    pub(super) disk_delay: Duration,
+    /// The revision with which it serves clients.
+    pub(super) installed: Revision,
+    /// When this node received or made the report.
+    pub(super) at: Instant,
+}
+
+impl From<Report> for HealthReport {
+    fn from(report: Report) -> Self {
+        let fault = report.fault.map(|fault| match fault {
+            Fault::Stalled(operation) => health_report::Fault::Stalled(operation),
+            Fault::Failed(error) => health_report::Fault::Failed(error),
+            Fault::RolledBack => health_report::Fault::RolledBack(true),
+            Fault::Behind => health_report::Fault::Behind(true),
+        });
+        Self { fault, disk_delay_ms: millis(report.disk_delay), installed: report.installed.0 }
+    }
+}
+
+impl From<HealthReport> for Report {
+    fn from(report: HealthReport) -> Self {
+        let clean = |text: String| -> String {
+            text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect()
+        };
+        let fault = report.fault.map(|fault| match fault {
+            health_report::Fault::Stalled(operation) => Fault::Stalled(clean(operation)),
+            health_report::Fault::Failed(error) => Fault::Failed(clean(error)),
+            health_report::Fault::RolledBack(_) => Fault::RolledBack,
+            health_report::Fault::Behind(_) => Fault::Behind,
+        });
+        let disk_delay = Duration::from_millis(report.disk_delay_ms);
+        Self { fault, disk_delay, installed: Revision(report.installed), at: Instant::now() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_of_a_peer_is_bounded_and_has_no_control_characters() {
+        let fault = Some(health_report::Fault::Failed("a\u{1b}\n".repeat(1_000)));
+        let report = Report::from(HealthReport { fault, ..HealthReport::default() });
+        assert_eq!(report.fault, Some(Fault::Failed("a".repeat(TEXT_CHARS_MAX))));
+    }
+}
