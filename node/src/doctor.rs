@@ -27,7 +27,7 @@ use model::{
     api::{FoundProblem, ProblemKind},
 };
 use prometheus::{IntGaugeVec, Opts};
-use raft::Followers;
+use raft::{Fault, Followers};
 use serde::{Deserialize, Serialize};
 use traffic::Trace;
 
@@ -47,6 +47,8 @@ const TICK: Duration = Duration::from_secs(5);
 const TICKS: u32 = 12;
 /// Time limit for fetching the follower status from the leader.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time limit for reading from the disk.
+const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Everything that the checks read.
 struct CheckContext<'a> {
@@ -57,6 +59,8 @@ struct CheckContext<'a> {
     followers: Option<Followers>,
     /// The routes whose error rate or latency has risen on this node.
     worse: Vec<Trace>,
+    /// The free and the total bytes of the disk. `None` if they are not known.
+    space: Option<(u64, u64)>,
     now_ms: u64,
 }
 
@@ -150,10 +154,13 @@ impl Doctor {
 
     /// Runs all checks.
     async fn examine(&self, node: &Node, member: &Member) -> CheckReport {
-        let looking = node.traffic.run_blocking(|traffic| traffic.worse_routes());
-        let (followers, worse) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), looking);
-        let (worse, now_ms) = (worse.unwrap_or_default(), clock::unix_ms());
-        let visit = CheckContext { doctor: self, node, member, followers, worse, now_ms };
+        let looking = read_disk(member, node.traffic.run_blocking(|traffic| traffic.worse_routes()));
+        let measuring = read_disk(member, disk::measure_space(node.settings.data.clone()));
+        let (followers, worse, space) =
+            tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), looking, measuring);
+        let worse = worse.and_then(Result::ok).unwrap_or_default();
+        let (space, now_ms) = (space.flatten(), clock::unix_ms());
+        let visit = CheckContext { doctor: self, node, member, followers, worse, space, now_ms };
         let found = CHECKS.iter().flat_map(|check| check(&visit)).collect();
         let problems = self.remember(found, member.identity.node_id, visit.now_ms);
         CheckReport { problems, settings: settings::shared(&node.settings) }
@@ -177,6 +184,15 @@ impl Doctor {
         });
         problems.collect()
     }
+}
+
+/// Awaits a read, unless the disk hangs. The report is needed most then, and each read would hold
+/// one more thread.
+async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Option<T> {
+    if matches!(member.consensus.fault(member.identity.node_id), Some(Fault::Stalled(_))) {
+        return None;
+    }
+    tokio::time::timeout(DISK_TIMEOUT, reading).await.ok()
 }
 
 /// Examines the node at intervals.

@@ -201,7 +201,7 @@ impl Node {
             {
                 Err("the node has just started, and checks whether its config is the newest".to_owned())
             }
-            Some(_) => Ok(()),
+            Some(member) => member.consensus.outdated().map_or(Ok(()), |why| Err(why.to_string())),
         }
     }
 

@@ -89,7 +89,7 @@ TargetsOut: 1 of 3 targets of upstream orders is unavailable
   Found: 5m ago by all nodes
   Clients: not affected
   Next: gwctl targets --upstream orders
-1 problem, 12 checks passed on 2 of 2 nodes
+1 problem, 13 checks passed on 2 of 2 nodes
 ";
         assert_eq!(describe(&report, 300_000), want);
         report.problems.clear();

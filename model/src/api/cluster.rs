@@ -257,7 +257,7 @@ pub struct ClusterStatus {
     /// state before the removal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
-    /// True if a majority of the voters is reachable, so that changes are possible.
+    /// True if a majority of the voters is reachable and can store changes.
     pub quorum: bool,
     /// True if there is no quorum because the members are electing a leader. This takes a few
     /// seconds.
@@ -313,8 +313,9 @@ pub struct MemberStatus {
     pub admin: String,
     /// The role in the Raft group: `leader`, `voter` or `learner`.
     pub role: String,
-    /// `healthy`, `unreachable` (reachable either only by Raft over TCP or only by gossip over UDP)
-    /// or `down`.
+    /// `healthy`, `faulty` (its disk hangs, fails or was rolled back), `behind` (it has lacked a
+    /// change for 10 s), `unreachable` (reachable either only by Raft over TCP or only by gossip
+    /// over UDP) or `down`.
     pub health: String,
     /// The problem of an unhealthy member in one sentence. Empty if the member is healthy.
     #[serde(default, skip_serializing_if = "String::is_empty")]

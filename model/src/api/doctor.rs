@@ -31,8 +31,9 @@ macro_rules! problems {
 }
 
 problems! {
-    NoQuorum "No majority of the nodes answers.";
+    NoQuorum "No majority of the nodes answers and can store changes.";
     NodeDown "A member has not been heard for a minute.";
+    DiskFault "The disk of a member hangs, fails, or was rolled back.";
     ConfigStuck "A node does not use the newest config.";
     TargetsOut "Targets of an upstream are ejected or unhealthy.";
     ErrorsUp "The errors or times of a route have risen.";

@@ -108,6 +108,7 @@ impl Member {
         let members = (*identity.members).clone();
         let checks = Arc::new(Checks(context.catalog));
         let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
+        consensus.follow_installed(context.installed.clone());
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         let boot = gossip::record_start(&context.settings.data)?;
         let joining = (context.auth_failures.clone(), context.settings.join_secret.clone());

@@ -54,7 +54,10 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
         ),
         (None, Some(newest)) => (
             format!("the node serves clients with revision {installed}, and the newest is {newest}"),
-            format!("the log of the node has the reason. gwctl diff {installed} shows what it lacks"),
+            format!(
+                "gwctl cluster status or the log of the node has the reason. gwctl diff {installed} shows what \
+                 it lacks"
+            ),
         ),
         (None, None) => return Vec::new(),
     };

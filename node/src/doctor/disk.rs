@@ -1,17 +1,20 @@
-//! Checks whether the disk has space, and writes fast enough.
+//! Checks whether the disk has space and writes fast enough, and whether any member's disk has a
+//! fault.
 
-use std::sync::PoisonError;
+use std::{path::PathBuf, sync::PoisonError, time::Duration};
 
 use model::api::ProblemKind;
-use raft::SyncCounts;
+use raft::{Fault, SyncCounts};
 
 use super::{CheckContext, Doctor, Finding};
 use crate::cluster::member::Member;
 
 /// A problem is reported below this many free bytes.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-/// The minimum number of syncs per minute for judging the share of slow syncs.
-const SYNCS_MIN: u64 = 100;
+/// Fewer slow syncs than this are no problem, whatever their share.
+const SLOW_SYNCS_MIN: u64 = 3;
+/// A disk with this delay is slow, even before a sync has ended.
+const DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The disk sync counters at the last two full checks.
 #[derive(Debug, Default)]
@@ -24,7 +27,7 @@ impl SyncWindow {
     /// True if at least 1 % of the recent syncs took over 100 ms.
     fn is_slow(&self, now: SyncCounts) -> bool {
         let (all, slow) = (now.all - self.before.all, now.slow - self.before.slow);
-        all >= SYNCS_MIN && slow * 100 >= all
+        slow >= SLOW_SYNCS_MIN && slow * 100 >= all
     }
 }
 
@@ -39,28 +42,55 @@ fn is_full(free_bytes: u64, total_bytes: u64) -> bool {
     free_bytes < FREE_BYTES_MIN || free_bytes < total_bytes / 10
 }
 
+/// Returns the free and the total bytes of the disk with this directory.
+pub(super) async fn measure_space(data: PathBuf) -> Option<(u64, u64)> {
+    let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&data)).await.ok()?.ok()?;
+    Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
+}
+
+/// Finds the faults of all members, because a node whose disk hangs may not answer.
+fn find_faults(member: &Member) -> Vec<Finding> {
+    let cluster = member.consensus.cluster().borrow().clone();
+    let found = cluster.nodes.iter().filter_map(|(id, node)| {
+        let fault = member.consensus.fault(*id)?;
+        let next = match fault {
+            Fault::Stalled(_) | Fault::Failed(_) => {
+                format!("repair the disk of the node, or replace the node: gwctl cluster remove {id}")
+            }
+            Fault::RolledBack => {
+                "wait until the node has caught up, and stop no other node before".to_owned()
+            }
+            // The member reports this itself, as `ConfigStuck`.
+            Fault::Behind => return None,
+        };
+        let what = format!("node {id} ({}) can't store changes, because {fault}", node.name);
+        let clients =
+            "not affected if the load balancer checks /readyz, which fails once the node lacks a change";
+        Some(Finding::new(ProblemKind::DiskFault, id, what, clients, next))
+    });
+    found.collect()
+}
+
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     let data = &visit.node.settings.data;
-    let mut found = Vec::new();
-    if let Ok(disk) = rustix::fs::statvfs(data) {
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        let (free, total) = (bytes(disk.f_bavail), bytes(disk.f_blocks));
-        if is_full(free, total) {
-            found.push(Finding::new(
-                ProblemKind::DiskFull,
-                "",
-                format!("only {} MiB of {} MiB are free at {}", free >> 20, total >> 20, data.display()),
-                "not affected; the node leaves the cluster when the disk is full, and serves its last config",
-                "free some space, or move the data directory to a larger disk",
-            ));
-        }
+    let mut found = find_faults(visit.member);
+    if let Some((free, total)) = visit.space
+        && is_full(free, total)
+    {
+        found.push(Finding::new(
+            ProblemKind::DiskFull,
+            "",
+            format!("only {} MiB of {} MiB are free at {}", free >> 20, total >> 20, data.display()),
+            "not affected; the node leaves the cluster when the disk is full, and serves its last config",
+            "free some space, or move the data directory to a larger disk",
+        ));
     }
     let window = visit.doctor.syncs.lock().unwrap_or_else(PoisonError::into_inner);
-    if window.is_slow(visit.member.consensus.syncs()) {
+    if window.is_slow(visit.member.consensus.syncs()) || visit.member.consensus.disk_delay() >= DELAY_MAX {
         found.push(Finding::new(
             ProblemKind::DiskSlow,
             "",
-            "1 % of the writes to the disk take over 100 ms",
+            "at least 1 % of the writes to the disk take over 100 ms",
             "not affected; changes of the config take longer",
             "use a faster disk for the data directory, or one that other programs don't use",
         ));
@@ -81,8 +111,9 @@ mod tests {
     #[test]
     fn a_disk_is_slow_if_one_percent_of_the_syncs_are() {
         let window = SyncWindow { before: SyncCounts { all: 1_000, slow: 50 }, last: SyncCounts::default() };
-        assert!(window.is_slow(SyncCounts { all: 1_200, slow: 52 }));
-        assert!(!window.is_slow(SyncCounts { all: 1_200, slow: 51 }));
-        assert!(!window.is_slow(SyncCounts { all: 1_050, slow: 60 }), "too few to tell");
+        assert!(window.is_slow(SyncCounts { all: 1_400, slow: 54 }));
+        assert!(!window.is_slow(SyncCounts { all: 1_400, slow: 53 }));
+        assert!(window.is_slow(SyncCounts { all: 1_003, slow: 53 }), "a slow disk finishes few syncs");
+        assert!(!window.is_slow(SyncCounts { all: 1_050, slow: 52 }), "too few to tell");
     }
 }

@@ -18,7 +18,17 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     // An election takes a few seconds.
     let without_quorum = status.quorum_contact.unwrap_or_else(|| member.since.elapsed());
     let mut found = Vec::new();
-    if !status.quorum && without_quorum > Duration::from_secs(15) {
+    // A node with a fault may not notice the leader of the others.
+    let has_fault = member.consensus.fault(member.identity.node_id).is_some();
+    if member.consensus.is_blocked_by_faults(visit.followers.as_ref()) {
+        found.push(Finding::new(
+            ProblemKind::NoQuorum,
+            "",
+            "no majority of the nodes can store changes, so the config can't be changed",
+            "not affected; each node serves its last config",
+            "gwctl cluster status shows which disks are faulty",
+        ));
+    } else if !status.quorum && !has_fault && without_quorum > Duration::from_secs(15) {
         found.push(Finding::new(
             ProblemKind::NoQuorum,
             "",

@@ -89,6 +89,11 @@ fn is_complete(status: &ClusterStatus, revision: Revision) -> bool {
     status.quorum && !status.removed && status.members.iter().all(is_ready)
 }
 
+/// Returns the responding node if its disk has a fault. Its view of the cluster may then be old.
+fn faulty_responder(status: &ClusterStatus) -> Option<&MemberStatus> {
+    status.members.iter().find(|member| Some(member.id) == status.node_id && member.health == "faulty")
+}
+
 /// Returns the reason why the cluster refuses changes, or `None` if it accepts them.
 fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
     if status.quorum && !status.removed {
@@ -99,6 +104,12 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
     Some(if status.removed {
         Failure::unavailable("the responding node was removed from the cluster")
             .hint("use another node: --address HOST:PORT")
+    } else if let Some(MemberStatus { problem, .. }) = faulty_responder(status) {
+        Failure::unavailable(format!("the responding node refuses changes, because {}", sanitize(problem)))
+            .hint("repair its disk. The other nodes may still accept changes: --address HOST:PORT")
+    } else if status.members.iter().any(|member| member.health == "faulty") && !status.is_electing {
+        Failure::unavailable("the cluster refuses changes: too few of its members can store them")
+            .hint(format!("repair disks or start members until {majority} of {voters} voters are healthy"))
     } else if status.is_electing {
         Failure::unavailable("the cluster refuses changes while it elects a leader")
             .hint("this takes some seconds; `gwctl cluster wait` waits for it")
@@ -156,7 +167,8 @@ fn format_problems(status: &ClusterStatus) -> String {
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
-/// Fetches the status from a member. A removed node is skipped, unless there is no other address.
+/// Fetches the status from a member. A removed or faulty node is skipped, unless there is no other
+/// address.
 pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
     let ask = || client.call(&GetCluster {});
     let mut status = ask().await?;
@@ -165,6 +177,9 @@ pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
             failure.lines.push("a node has responded, but it was removed from the cluster".to_owned());
             failure
         })?;
+    }
+    if faulty_responder(&status).is_some() && client.addresses.skip_current() {
+        return Ok(ask().await.ok().filter(|other| !other.removed).unwrap_or(status));
     }
     Ok(status)
 }
@@ -249,6 +264,22 @@ mod tests {
             "The config is frozen by ann: a migration\n\
              New features wait until these are upgraded and running: node 2, node 3\n"
         );
+    }
+
+    #[test]
+    fn a_refusal_names_faulty_disks() {
+        let refusal = |node_id: u64| {
+            let status = serde_json::json!({
+                "node_id": node_id, "quorum": false, "tolerates": 0, "revision": 7,
+                "members": [{
+                    "id": 1, "name": "n", "address": "a:1", "admin": "a:2", "role": "voter", "health": "faulty",
+                    "problem": "its disk is stalled",
+                }],
+            });
+            change_refusal(&serde_json::from_value(status).unwrap()).unwrap().text
+        };
+        assert!(refusal(1).contains("because its disk is stalled"), "{}", refusal(1));
+        assert!(refusal(2).contains("too few of its members can store them"), "{}", refusal(2));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use model::{
     api::{ClusterStatus, GetCluster, MemberStatus},
     feature::supported_level,
 };
-use raft::{Followers, Status};
+use raft::{Fault, Followers, Status};
 
 use crate::{
     admin::server::{Answer, Call, reply},
@@ -52,11 +52,17 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             None => peer.and_then(|peer| peer.last_contact).map(|at| at.elapsed()),
         };
         let reach = Reachability::new(*id, silence, &status, followers);
+        // The last report of a member outlives its process by some seconds.
+        let fault = member.consensus.fault(*id).filter(|_| reach.gossips || reach.replicates == Some(true));
         // If the leader did not answer, fall back to gossip for reachability.
-        if reach.replicates.unwrap_or(reach.gossips) {
+        if fault.is_none() && reach.replicates.unwrap_or(reach.gossips) {
             reached.insert(*id);
         }
-        let (health, problem) = reach.verdict(&listed.address);
+        let (health, problem) = match fault {
+            Some(fault @ Fault::Behind) => ("behind", fault.to_string()),
+            Some(fault) => ("faulty", fault.to_string()),
+            None => reach.verdict(&listed.address),
+        };
         MemberStatus {
             id: *id,
             name: listed.name.clone(),
@@ -87,8 +93,11 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         node_id: Some(me),
         leader: status.leader,
         term: status.term,
-        quorum: status.quorum,
-        is_electing: !status.quorum && status.leader != Some(me) && since_leader < ELECTION_MAX,
+        quorum: status.quorum && !member.consensus.is_blocked_by_faults(followers),
+        is_electing: !status.quorum
+            && status.leader != Some(me)
+            && since_leader < ELECTION_MAX
+            && member.consensus.fault(me).is_none(),
         removed: member.consensus.was_removed_itself(),
         tolerates: if status.quorum { status.tolerates(|id| reached.contains(&id)) } else { 0 },
         revision,

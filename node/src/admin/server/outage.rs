@@ -31,7 +31,8 @@ impl Api for Outage {
     async fn answer(&self, request: Request<Incoming>, _origin: &Origin) -> Response<Body> {
         let status = match request.uri().path() {
             "/healthz" => "ok",
-            "/readyz" => "ready",
+            // A new node has no config that it could serve.
+            "/readyz" if self.revision > Revision::default() => "ready",
             _ => {
                 let detail = format!(
                     "the disk of this node accepts no writes. Until it has space again, the node only serves clients, \
