@@ -26,7 +26,8 @@ mod storage;
 mod tests;
 
 pub use consensus::{
-    Admission, ClockOffsets, Consensus, DiskUsage, Edit, Expect, Fault, Followers, Outdated, Role, Settings, Status,
+    Admission, ClockOffsets, Consensus, DiskUsage, Edit, Expect, Fault, Followers, Outdated, Role, Settings,
+    Status,
 };
 pub use error::Error;
 pub use peer::{

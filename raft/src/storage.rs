@@ -30,6 +30,7 @@ use self::{
     store::{
         Stores,
         sled::SledStores,
+        watched::WatchedStores,
         writer::{StoreLimits, StoreWriter},
     },
     sync::{Syncer, Worker},
@@ -94,7 +95,7 @@ impl Storage {
         let disk = DiskWatch::default();
         let backend = Backend {
             files: Arc::new(WatchedFiles { files: SystemFiles, watch: disk.clone() }),
-            stores: Arc::new(SledStores(dir.join("store"))),
+            stores: Arc::new(WatchedStores { stores: SledStores(dir.join("store")), watch: disk.clone() }),
             boot: boot::current(),
             segment_bytes: SEGMENT_BYTES,
             store_limits: StoreLimits::default(),
