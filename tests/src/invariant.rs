@@ -40,6 +40,8 @@ pub enum Impairment {
     Isolated,
     /// The disk of the node is full. It serves clients.
     DiskFull,
+    /// The disk of the node hangs. It serves clients, from an old config.
+    DiskHangs,
 }
 
 /// A period in which a node is impaired. Times are in microseconds since the beginning.

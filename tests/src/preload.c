@@ -45,15 +45,22 @@ ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t at) {
   return is_full(file) ? -1 : real(file, bytes, count, at);
 }
 
-static void wait_for_disk(void) {
+static long sync_ms(void) {
   const char *path = getenv("PHALANX_TEST_SYNC_FILE");
   FILE *file = path ? fopen(path, "r") : NULL;
   long ms = 0;
-  if (!file) return;
+  if (!file) return 0;
   if (fscanf(file, "%ld", &ms) != 1) ms = 0;
   fclose(file);
-  struct timespec wait = {ms / 1000, ms % 1000 * 1000000};
-  nanosleep(&wait, NULL);
+  return ms;
+}
+
+// Waits in steps, so that a shorter time also ends the syncs that are running.
+static void wait_for_disk(void) {
+  for (long waited = 0, left; (left = sync_ms() - waited) > 0; waited += 100) {
+    struct timespec wait = {0, (left < 100 ? left : 100) * 1000000};
+    nanosleep(&wait, NULL);
+  }
 }
 
 int fsync(int file) {

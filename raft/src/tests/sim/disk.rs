@@ -110,6 +110,17 @@ impl Disk {
         self.lock().sync_ms = sync_ms;
     }
 
+    /// Returns a copy of all files.
+    pub(super) fn copy(&self) -> Folder {
+        self.lock().folder.clone()
+    }
+
+    /// Replaces all files by a copy, and restarts the machine.
+    pub(super) fn roll_back(&self, copy: Folder) {
+        self.lock().folder = copy;
+        self.lose(End::Power);
+    }
+
     /// Makes all syncs hang, or lets them continue.
     pub(crate) fn set_hanging(&self, hangs: bool) {
         self.lock().hangs = hangs;

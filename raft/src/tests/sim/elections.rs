@@ -15,7 +15,7 @@ use crate::{Role, Settings};
 
 /// Runs a scenario on a new group of `voters` for each of ten seeds, and returns the highest
 /// result. The scenario gets the group, its leader and its followers.
-fn worst<T: Ord>(voters: usize, scenario: impl AsyncFn(&Group, NodeId, &[NodeId]) -> T) -> T {
+pub(super) fn worst<T: Ord>(voters: usize, scenario: impl AsyncFn(&Group, NodeId, &[NodeId]) -> T) -> T {
     let run = async || {
         let group = Group::new(Settings { promote_after: Duration::from_secs(1), ..Settings::default() });
         let leader = form(&group, voters).await;
@@ -58,24 +58,24 @@ async fn form(group: &Group, voters: usize) -> NodeId {
     }
 }
 
-fn leader_among(group: &Group, nodes: &[NodeId]) -> Option<NodeId> {
+pub(super) fn leader_among(group: &Group, nodes: &[NodeId]) -> Option<NodeId> {
     group.running().into_iter().find_map(|(id, process)| {
         let status = process.consensus.status();
         (nodes.contains(&id) && status.role == Role::Leader && status.quorum).then_some(id)
     })
 }
 
-fn term(group: &Group) -> u64 {
+pub(super) fn term(group: &Group) -> u64 {
     group.running().iter().map(|(_, process)| process.consensus.status().term).max().unwrap()
 }
 
-fn separate(group: &Group, some: &[NodeId], others: &[NodeId]) {
+pub(super) fn separate(group: &Group, some: &[NodeId], others: &[NodeId]) {
     group.net.cut(some, others);
     group.net.cut(others, some);
 }
 
 /// Returns the time until one of these nodes leads.
-async fn time_to_leader(group: &Group, nodes: &[NodeId]) -> Duration {
+pub(super) async fn time_to_leader(group: &Group, nodes: &[NodeId]) -> Duration {
     let began = Instant::now();
     while leader_among(group, nodes).is_none() {
         sleep(Duration::from_millis(5)).await;

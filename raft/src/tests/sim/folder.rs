@@ -9,12 +9,13 @@ use std::{
 use super::runtime::{below, percent};
 
 /// A change to the contents of a file.
+#[derive(Clone)]
 enum Edit {
     Empty,
     Write(usize, Vec<u8>),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct File {
     durable: Vec<u8>,
     current: Vec<u8>,
@@ -33,7 +34,7 @@ enum Naming {
 type Names = BTreeMap<PathBuf, u64>;
 
 /// All files by number, numbered in the order of their creation, and their names.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Folder {
     files: BTreeMap<u64, File>,
     made: u64,

@@ -1,4 +1,4 @@
-//! Full and slow disks.
+//! Disks that are full or slow, or hang.
 
 use std::time::{Duration, Instant};
 
@@ -42,6 +42,29 @@ pub(super) const FAULTS: &[Fault] = &[
         },
     },
     Fault {
+        name: "syncs hang, on a follower",
+        requires: &[Requirement::Disks],
+        limits: &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (Elections, 0.0)],
+        inject: |experiment| {
+            let follower = experiment.nodes.follower();
+            hang(experiment, follower);
+            release(experiment, follower);
+        },
+    },
+    Fault {
+        name: "syncs hang, on the leader",
+        requires: &[Requirement::Disks],
+        limits: &[(Failed, 0.0), (Lost, 0.0), (CaughtUp, 5.0), (NewLeader, 5.0)],
+        inject: |experiment| {
+            let leader = experiment.nodes.leader();
+            let (others, hung) = (experiment.nodes.others(leader), Instant::now());
+            experiment.expect_elections(1);
+            hang(experiment, leader);
+            experiment.measure_election(&others, hung);
+            release(experiment, leader);
+        },
+    },
+    Fault {
         name: "syncs take 100 ms",
         requires: &[Requirement::Disks],
         limits: SLOW,
@@ -76,6 +99,27 @@ fn free(experiment: &mut Experiment, index: usize) {
     let exit_code = experiment.nodes.wait_for_exit(index);
     assert_ne!(exit_code, 0, "a node whose disk was full exits with an error");
     experiment.restart_node(index);
+}
+
+fn hang(experiment: &mut Experiment, index: usize) {
+    experiment.begin_impairment(index, Impairment::DiskHangs);
+    experiment.disks().get(index).set_fsync_delay(Duration::from_secs(3_600));
+}
+
+/// Waits until the others have gone on and the node is known to be faulty. Then ends the hang.
+fn release(experiment: &mut Experiment, index: usize) {
+    experiment.wait_for_writes();
+    let (id, other) = (experiment.nodes.admin(index).id(), experiment.nodes.others(index)[0]);
+    until("the node is faulty and not ready", || {
+        let status = experiment.nodes.admin(other).status();
+        let member = status["members"].as_array()?.iter().find(|member| member["id"] == id)?;
+        (member["health"] == "faulty" && !experiment.nodes.admin(index).is_ready()).then_some(())
+    });
+    let released = Instant::now();
+    experiment.disks().get(index).set_fsync_delay(Duration::ZERO);
+    experiment.measure_catch_up(index, released);
+    until("the node is ready", || experiment.nodes.admin(index).is_ready().then_some(()));
+    experiment.end_impairments(index);
 }
 
 fn slow(experiment: &mut Experiment, ms: u64) {

@@ -125,7 +125,9 @@ pub(super) fn join(experiment: &mut Experiment, index: usize, via: usize) -> u64
     let body = join_request(experiment, via);
     let id = request_twice(experiment, index, "POST", "/v1/cluster/join", &body).expect("an id");
     until("the new node serves clients", || {
+        let was_ready = experiment.nodes.admin(index).is_ready();
         let answer = phalanx_tests::http::get(experiment.nodes.member(index).proxy, "/load", &[]).ok()?;
+        assert!(!was_ready || answer.status != 404, "the new node is ready before it has the config");
         (answer.status == 200).then_some(())
     });
     experiment.add_member(index);

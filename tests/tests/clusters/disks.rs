@@ -1,0 +1,82 @@
+//! A disk that hangs or is rolled back is named, and its node does not pass for healthy.
+
+use std::{process::Command, time::Duration};
+
+use phalanx_tests::{Cluster, Preload, member, until};
+use serde_json::Value;
+
+fn wait_until_whole(cluster: &Cluster, route: &str) {
+    until("all nodes are healthy and ready, and have the route", || {
+        let is_well = |index: usize| {
+            let admin = cluster.admin(index);
+            member::is_whole(&admin.status(), 3) && admin.is_ready() && admin.has_route(route)
+        };
+        (0..3).all(is_well).then_some(())
+    });
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let preload = Preload::build(dir.path());
+    let mut cluster = Cluster::form(3);
+    cluster.nodes[1].kill();
+    preload.load(&mut cluster.nodes[1], 0);
+    cluster.nodes[1].start();
+    let (hung, other) = (cluster.admin(1), cluster.admin(0).within(Duration::from_secs(60)));
+    let id = until("the node is a member again", || hung.status()["node_id"].as_u64());
+    until("the node leads", || {
+        drop(other.ask("POST", "/v1/cluster/transfer", &serde_json::json!({"to": id})));
+        (other.status()["leader"] == id).then_some(())
+    });
+
+    preload.set_sync_time(Duration::from_secs(3_600));
+    until("a change is accepted", || (other.put_route("new", "10s").status == 200).then_some(()));
+    let refusal = until("the node is not ready", || {
+        hung.ask("GET", "/readyz", &Value::Null).ok().filter(|answer| answer.status == 503)
+    });
+    assert!(refusal.json().to_string().contains("its disk is stalled"), "{}", refusal.json());
+    until("the status names the disk", || {
+        let status = other.status();
+        let member = status["members"].as_array()?.iter().find(|member| member["id"] == id)?;
+        let is_named = member["health"] == "faulty" && member["problem"].as_str()?.contains("a sync of");
+        (is_named && status["quorum"] == true && status["tolerates"] == 0).then_some(())
+    });
+    until("the doctor names the disk", || {
+        let report = other.must("GET", "/v1/problems", &Value::Null);
+        report["problems"].as_array()?.iter().find(|found| found["problem"] == "DiskFault").map(drop)
+    });
+    assert!(other.is_ready());
+
+    preload.set_sync_time(Duration::ZERO);
+    wait_until_whole(&cluster, "new");
+}
+
+#[test]
+fn a_node_whose_data_directory_is_rolled_back_says_so_and_catches_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::form(3);
+    let leader = cluster.leader();
+    let follower = cluster.others(leader)[0];
+    let (data, copy) = (cluster.nodes[follower].data.clone(), dir.path().join("copy"));
+    let copy_tree = |from: &std::path::Path, to: &std::path::Path| {
+        assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    };
+    cluster.nodes[follower].kill();
+    copy_tree(&data, &copy);
+    cluster.nodes[follower].start();
+    assert_eq!(cluster.admin(leader).put_route("lost", "10s").status, 200);
+    wait_until_whole(&cluster, "lost");
+    // Once the follower has this change, the leader has its acknowledgement of the one before.
+    assert_eq!(cluster.admin(leader).put_route("last", "10s").status, 200);
+    wait_until_whole(&cluster, "last");
+
+    cluster.nodes[follower].kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    copy_tree(&copy, &data);
+    cluster.nodes[follower].start();
+    wait_until_whole(&cluster, "last");
+    until("the node logs the cause", || {
+        cluster.nodes[follower].log_text().contains("was rolled back").then_some(())
+    });
+}
