@@ -12,6 +12,7 @@ pub mod lease;
 pub mod limits;
 pub mod memory;
 pub mod packed;
+pub mod race;
 pub mod rate_limits;
 pub mod socket;
 pub mod stripes;

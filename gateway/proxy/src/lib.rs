@@ -35,6 +35,7 @@ pub use gateway_core::{
         lease::{Lease, Moment},
         limits::{Http2Limits, Limits},
         packed::{pack, unpack},
+        race::first_success,
         rate_limits::{KeyName, Pushers, QuotaPeriod, RateLimits},
     },
     tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate},

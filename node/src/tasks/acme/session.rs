@@ -8,7 +8,7 @@ use std::{
 
 use base::{clock, hex};
 use bytes::Bytes;
-use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures::future::BoxFuture;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use instant_acme::{Account, AccountBuilder, BodyWrapper, BytesResponse, Error, HttpClient, Problem};
@@ -144,7 +144,9 @@ impl Session {
                 response => Ok((node, response)),
             }
         };
-        let (node, response) = first_success(nodes, send).await?;
+        let attempts: Vec<_> = nodes.into_iter().map(send).collect();
+        let found = gateway::first_success(attempts, HEAD_START).await;
+        let (node, response) = found.map_err(|errors| errors.join("; "))?;
         self.node.get_or_init(|| node);
         Ok(response)
     }
@@ -153,29 +155,6 @@ impl Session {
         let asked = self.handles.cluster.ask(node, request, relay::REQUEST_TIMEOUT + RELAY_MARGIN).await;
         asked.map_err(|error| format!("node {node}: {error}"))
     }
-}
-
-/// Tries the nodes in order, and returns the first success. The next node starts after a failure,
-/// or after [`HEAD_START`].
-async fn first_success<T, F>(nodes: Vec<NodeId>, send: impl Fn(NodeId) -> F) -> Result<T, String>
-where
-    F: Future<Output = Result<T, String>>,
-{
-    let (count, mut nodes) = (nodes.len(), nodes.into_iter());
-    let (mut running, mut first_error) = (FuturesUnordered::new(), None::<String>);
-    loop {
-        if let Some(node) = nodes.next() {
-            running.push(send(node));
-        }
-        match tokio::time::timeout(HEAD_START, running.next()).await {
-            Ok(Some(Ok(response))) => return Ok(response),
-            Ok(Some(Err(error))) => first_error = first_error.or(Some(error)),
-            Ok(None) => break,
-            Err(_) => {}
-        }
-    }
-    let error = first_error.unwrap_or_default();
-    Err(if count > 1 { format!("all {count} nodes have failed; {error}") } else { error })
 }
 
 #[derive(Clone)]
@@ -247,32 +226,5 @@ impl ScopedClient {
             Some(detail) => format!("the authority answers {status}: {detail}"),
             None => format!("the authority answers {status}"),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Node 1 hangs, node 2 fails, node 3 is slow, and the others answer at once.
-    async fn send(node: NodeId) -> Result<u64, String> {
-        match node.0 {
-            1 => std::future::pending().await,
-            2 => Err("refused".to_owned()),
-            3 => {
-                tokio::time::sleep(10 * HEAD_START).await;
-                Ok(3)
-            }
-            other => Ok(other),
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_next_node_tries_while_one_hangs_and_a_slow_one_still_counts() {
-        let first = |nodes: &[u64]| first_success(nodes.iter().copied().map(NodeId).collect(), send);
-        assert_eq!(first(&[4, 5]).await, Ok(4));
-        assert_eq!(first(&[1, 2, 4]).await, Ok(4));
-        assert_eq!(first(&[3, 2, 1]).await, Ok(3));
-        assert_eq!(first(&[2, 2]).await, Err("all 2 nodes have failed; refused".to_owned()));
     }
 }

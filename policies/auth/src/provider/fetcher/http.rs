@@ -10,9 +10,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
 use gateway_core::{
     message::oauth::{is_loopback, parse_url},
+    support::race::first_success,
     tls::{roots, verify::ServerVerifier},
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
@@ -215,26 +215,11 @@ async fn connect(uri: &Uri, resolver: &RefCell<Resolver>) -> Result<TcpStream, F
     let host = uri.host().unwrap_or_default();
     let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
     let addresses = addresses(host, resolver).await?.into_iter().take(ADDRESSES_MAX);
-    let connected = first_success(addresses.map(|address| TcpStream::connect((address, port)))).await;
-    connected.map_err(|error| FetchError::Connect(format!("{host}:{port}"), error))
-}
-
-/// Returns the result of the first attempt that succeeds, or the last error. The next attempt begins
-/// when an attempt fails or is slow, since an address may never answer (RFC 8305, section 5).
-async fn first_success<T>(
-    attempts: impl Iterator<Item = impl Future<Output = io::Result<T>>>,
-) -> io::Result<T> {
-    let (mut attempts, mut running) = (attempts.fuse(), FuturesUnordered::new());
-    let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
-    loop {
-        running.extend(attempts.next());
-        match tokio::time::timeout(ATTEMPT_DELAY, running.next()).await {
-            Ok(Some(Ok(connected))) => return Ok(connected),
-            Ok(Some(Err(error))) => failure = error,
-            Ok(None) => return Err(failure),
-            Err(_) => {}
-        }
-    }
+    let attempts: Vec<_> = addresses.map(|address| TcpStream::connect((address, port))).collect();
+    first_success(attempts, ATTEMPT_DELAY).await.map_err(|mut errors| {
+        let error = errors.pop().unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into());
+        FetchError::Connect(format!("{host}:{port}"), error)
+    })
 }
 
 async fn addresses(host: &str, resolver: &RefCell<Resolver>) -> Result<Vec<IpAddr>, FetchError> {
@@ -268,18 +253,6 @@ fn tls(ca: Option<&str>) -> io::Result<Arc<ClientConfig>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn an_address_that_never_answers_does_not_hide_the_others() {
-        let attempt = async |number: u8| match number {
-            0 => std::future::pending().await,
-            1 => Err(io::Error::from(io::ErrorKind::ConnectionRefused)),
-            _ => Ok(number),
-        };
-        assert_eq!(first_success([attempt(0), attempt(1), attempt(2)].into_iter()).await.unwrap(), 2);
-        let failure = first_success([attempt(1)].into_iter()).await.unwrap_err();
-        assert_eq!(failure.kind(), io::ErrorKind::ConnectionRefused);
-    }
 
     #[test]
     fn a_document_has_a_limit_of_values() {

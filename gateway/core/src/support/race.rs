@@ -1,0 +1,49 @@
+//! Tries several ways to the same goal, of which some may never answer (RFC 8305, section 5).
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream::FuturesUnordered};
+
+/// Returns the result of the first attempt that succeeds. The next attempt begins when an attempt
+/// fails, or after `head_start`. Slow attempts continue.
+///
+/// # Errors
+/// The errors of all attempts, the earliest first.
+pub async fn first_success<T, E, F>(attempts: Vec<F>, head_start: Duration) -> Result<T, Vec<E>>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let (mut attempts, mut errors) = (attempts.into_iter(), Vec::new());
+    let mut running = FuturesUnordered::<F>::new();
+    loop {
+        running.extend(attempts.next());
+        match tokio::time::timeout(head_start, running.next()).await {
+            Ok(Some(Ok(value))) => return Ok(value),
+            Ok(Some(Err(error))) => errors.push(error),
+            Ok(None) => return Err(errors),
+            Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn attempt(number: u8) -> Result<u8, u8> {
+        match number {
+            0 => std::future::pending().await,
+            1 | 2 => Err(number),
+            _ => Ok(number),
+        }
+    }
+
+    #[tokio::test]
+    async fn an_attempt_that_never_ends_does_not_hide_the_others() {
+        let first = |numbers: [u8; 3]| {
+            first_success(numbers.into_iter().map(attempt).collect(), Duration::from_millis(1))
+        };
+        assert_eq!(first([0, 1, 3]).await, Ok(3));
+        assert_eq!(first([2, 1, 1]).await, Err(vec![2, 1, 1]));
+    }
+}
