@@ -6,7 +6,7 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant, SystemTime},
 };
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use tokio_rustls::TlsConnector;
 use upstream::{
     connection::transport::server_name,
     names::{DnsQuery, Resolution, resolver::Resolver},
+    retry::retry_after,
 };
 
 use crate::{
@@ -45,6 +46,8 @@ const ADDRESSES_MAX: usize = 4;
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The maximum number of idle connections to one provider.
 const IDLE_MAX: usize = 8;
+/// The longest wait that a provider can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
 /// Why a request to a provider has failed.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +62,8 @@ pub(super) enum FetchError {
     Http(String, hyper::Error),
     #[error("{0} answers with the status {1}")]
     Status(String, StatusCode),
+    #[error("{0} has asked for a wait (Retry-After)")]
+    Wait(String),
     #[error("the document {0} is incomplete, or larger than 1 MiB: {1}")]
     Body(String, Box<dyn std::error::Error + Send + Sync>),
     #[error("the document {0} has more than {VALUES_MAX} values")]
@@ -88,16 +93,30 @@ type Sender = http1::SendRequest<Full<Bytes>>;
 pub(super) struct Client {
     resolver: RefCell<Resolver>,
     idle: RefCell<HashMap<Destination, Vec<Sender>>>,
+    /// The ends of the waits that providers have asked for, by the URL of a document.
+    waits: RefCell<HashMap<String, Instant>>,
+}
+
+/// Returns the end of the wait that an overloaded provider asks for (RFC 9110, section 10.2.3).
+pub(super) fn wait_end(response: &Response<Bytes>) -> Option<Instant> {
+    let is_overloaded = matches!(response.status().as_u16(), 429 | 503);
+    let wait = retry_after(response.headers(), SystemTime::now()).filter(|_| is_overloaded)?;
+    Some(Instant::now() + wait.min(RETRY_AFTER_MAX))
 }
 
 impl Client {
     pub(super) fn new(resolver: Resolver) -> Self {
-        Self { resolver: RefCell::new(resolver), idle: RefCell::default() }
+        Self { resolver: RefCell::new(resolver), idle: RefCell::default(), waits: RefCell::default() }
     }
 
-    /// Fetches a document. Redirects are not followed.
+    /// Fetches a document. Redirects are not followed. Fails at once during a wait.
     pub(super) async fn get(&self, url: &str, ca: Option<&str>) -> Result<Bytes, FetchError> {
+        self.waits.borrow_mut().retain(|_, end| *end > Instant::now());
+        if self.waits.borrow().contains_key(url) {
+            return Err(FetchError::Wait(url.to_owned()));
+        }
         let response = self.send(url, ca, Request::new(Full::default()), false, WAIT_MAX).await?;
+        self.waits.borrow_mut().extend(wait_end(&response).map(|end| (url.to_owned(), end)));
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
             status => Err(FetchError::Status(url.to_owned(), status)),
@@ -252,7 +271,28 @@ fn tls(ca: Option<&str>) -> io::Result<Arc<ClientConfig>> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::TcpListener,
+    };
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_document_is_not_fetched_during_a_wait() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+            while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+            let response = b"HTTP/1.1 429 X\r\nRetry-After: 600\r\nContent-Length: 0\r\n\r\n";
+            lines.get_mut().write_all(response).await.unwrap();
+        });
+        let (client, url) =
+            (Client::new(Resolver::new(vec![address]).unwrap()), format!("http://{address}/keys"));
+        assert!(matches!(client.get(&url, None).await, Err(FetchError::Status(..))));
+        assert!(matches!(client.get(&url, None).await, Err(FetchError::Wait(_))));
+    }
 
     #[test]
     fn a_document_has_a_limit_of_values() {

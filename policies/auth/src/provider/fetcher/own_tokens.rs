@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response};
 use serde::Deserialize;
 
-use super::Fetcher;
+use super::{Fetcher, http::wait_end};
 use crate::provider::own_token::OwnToken;
 
 /// The backoff after a failure.
@@ -34,8 +34,9 @@ pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken
     let mut failures: u32 = 0;
     let mut last_error = String::new();
     let mut expires = Instant::now();
+    let mut not_before = None;
     while !token.header.is_closed() {
-        let wait = match fetch(&fetcher, &token).await {
+        let wait = match fetch(&fetcher, &token, &mut not_before).await {
             Ok((value, lifetime)) => {
                 token.header.send_replace(Some(value));
                 expires = Instant::now() + lifetime;
@@ -62,10 +63,19 @@ pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken
     }
 }
 
-/// Returns a new token as an `Authorization` header, and its lifetime.
-async fn fetch(fetcher: &Fetcher, token: &OwnToken) -> Result<(HeaderValue, Duration), String> {
+/// Returns a new token as an `Authorization` header, and its lifetime. `not_before` is the end of
+/// the wait that the provider has asked for.
+async fn fetch(
+    fetcher: &Fetcher,
+    token: &OwnToken,
+    not_before: &mut Option<Instant>,
+) -> Result<(HeaderValue, Duration), String> {
+    if not_before.is_some_and(|end| Instant::now() < end) {
+        return Err("the provider has asked for a wait (Retry-After)".to_owned());
+    }
     let request = token.request().ok_or("the provider's discovery document is not known")?;
     let response = fetcher.post(request).await.map_err(|error| error.to_string())?;
+    *not_before = wait_end(&response);
     read(&response)
 }
 
