@@ -40,7 +40,7 @@ pub(crate) enum Command {
     #[command(before_help = "\
 Examples:
   gwctl certificate renew shop
-  gwctl certificate renew shop --message 'the key was stolen' --timeout 5m")]
+  gwctl certificate renew shop --message \"the key was stolen\" --timeout 5m")]
     Renew {
         /// Name of the certificate.
         name: Name,

@@ -1,5 +1,8 @@
 //! Certificates from an authority that speaks ACME: Pebble, the test server of Let's Encrypt.
 
+mod front;
+mod renewals;
+
 use std::{
     net::SocketAddr,
     path::Path,
@@ -18,6 +21,7 @@ use tempfile::TempDir;
 /// An authority that knows the host `a.example`. Ends with the test.
 struct Authority {
     child: Child,
+    address: SocketAddr,
     directory: String,
     ca: String,
     dir: TempDir,
@@ -56,7 +60,7 @@ impl Authority {
             .spawn()
             .expect("pebble is in PATH");
         until("the authority listens", || std::net::TcpStream::connect(address).ok());
-        Self { child, directory: format!("https://{address}/dir"), ca, dir, _dns: dns }
+        Self { child, address, directory: format!("https://{address}/dir"), ca, dir, _dns: dns }
     }
 
     /// Lets the cluster order the certificate `shop` from this authority.

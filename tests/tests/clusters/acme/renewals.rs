@@ -1,0 +1,107 @@
+//! Nothing unrelated holds up an order, and orders follow the wishes of the authority.
+
+use std::net::SocketAddr;
+
+use phalanx_tests::{Cluster, node::free_port, until};
+use serde_json::{Value, json};
+
+use super::{
+    Authority,
+    front::{Front, start_proxy},
+    next_certificate, stored,
+};
+
+fn start_authority(cluster: &Cluster) -> Authority {
+    Authority::start(cluster.proxies(&[0])[0].port(), free_port().port(), 86_400)
+}
+
+/// Adds a certificate whose authority is at `address`.
+fn add(cluster: &Cluster, authority: &Authority, address: SocketAddr, name: &str, host: &str) {
+    let acme = json!({"directory": format!("https://{address}/dir"), "ca": authority.ca});
+    let spec = json!({"hosts": [host], "acme": acme});
+    cluster.admin(0).must("PUT", &format!("/v1/certificates/{name}?wait=all"), &spec);
+}
+
+/// Runs `gwctl certificate renew`, and returns its exit code and its errors.
+fn renew(cluster: &Cluster, name: &str) -> (Option<i32>, String) {
+    let mut command = cluster.gwctl_command();
+    command.arg("--socket").arg(cluster.admin(0).socket());
+    let output = command.args(["certificate", "renew", name, "--timeout", "1m"]).output().unwrap();
+    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[test]
+#[ignore = "needs Pebble: run `cargo xtask test`"]
+fn a_renewal_passes_a_freeze_and_a_pending_confirmation() {
+    let cluster = Cluster::form(1);
+    let (admin, authority) = (cluster.admin(0), start_authority(&cluster));
+    authority.order(&cluster, &["a.example"]);
+    let first = next_certificate(&cluster, 0, &Value::Null);
+    admin.must("PUT", "/v1/consumers/c?confirm_within=1h", &json!({}));
+    admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "upgrade"}));
+    assert_eq!(renew(&cluster, "shop"), (Some(0), String::new()));
+    let mut renewed = stored(&cluster, 0);
+    assert_ne!(renewed["chain"], first["chain"]);
+
+    let own = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
+    (renewed["chain"], renewed["key"]) = (own.cert.pem().into(), own.signing_key.serialize_pem().into());
+    assert_eq!(admin.ask("PUT", "/v1/certificates/shop", &renewed).unwrap().status, 503);
+    assert!(renew(&cluster, "other").1.contains("there is no certificate other"));
+}
+
+#[test]
+#[ignore = "needs Pebble: run `cargo xtask test`"]
+fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() {
+    let mut cluster = Cluster::form(3);
+    let authority = start_authority(&cluster);
+    let front = Front::start(&authority, false);
+    // Nothing listens at this address. Only the proxy of one follower leads to the authority.
+    let (address, follower) = (free_port(), cluster.others(cluster.leader())[0]);
+    let proxy = format!("http://ann:hush@{}", start_proxy(front.address));
+    cluster.nodes[follower].environment.insert("PHALANX_ACME_PROXY".to_owned(), proxy);
+    cluster.nodes[follower].stop();
+    cluster.nodes[follower].start();
+    until("all nodes are ready", || (0..3).all(|index| cluster.admin(index).is_ready()).then_some(()));
+
+    add(&cluster, &authority, address, "hangs", "hangs.example");
+    until("the first order hangs", || front.orders("hangs.example").pop());
+    add(&cluster, &authority, address, "limited", "limited.example");
+    add(&cluster, &authority, address, "shop", "a.example");
+    next_certificate(&cluster, 0, &Value::Null);
+    until("the doctor names the wait", || {
+        let problems = cluster.admin(0).must("GET", "/v1/problems", &Value::Null).to_string();
+        (problems.contains("too many certificates") && problems.contains("asked for a wait")).then_some(())
+    });
+    let log = std::fs::read_to_string(authority.dir.path().join("log")).unwrap();
+    assert!(!log.contains("now 2 accounts"), "{log}");
+
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    let other = cluster.others(cluster.leader())[0];
+    until("another node leads", || {
+        let request = json!({"to": cluster.admin(other).id()});
+        (cluster.admin(0).ask("POST", "/v1/cluster/transfer", &request).ok()?.status == 200).then_some(())
+    });
+    let (code, errors) = renew(&cluster, "limited");
+    assert!(code == Some(6) && errors.contains("asked for a wait"), "{errors}");
+    // Without the wait, the leader would begin with the earlier request.
+    assert_eq!(renew(&cluster, "shop"), (Some(0), String::new()));
+    assert_eq!(front.orders("limited.example").len(), 1);
+}
+
+#[test]
+#[ignore = "needs Pebble: run `cargo xtask test`"]
+fn a_certificate_is_replaced_when_its_renewal_information_says_so() {
+    let cluster = Cluster::form(1);
+    let authority = start_authority(&cluster);
+    let front = Front::start(&authority, true);
+    add(&cluster, &authority, front.address, "shop", "a.example");
+    until("an order names the certificate that it replaces", || {
+        front.orders("a.example").into_iter().find(|order| order["replaces"].is_string())
+    });
+    // Pebble does not confirm the field, so the order is repeated without it.
+    until("two certificates are stored", || {
+        let log = cluster.nodes[0].log_text();
+        (log.matches("the authority has issued a certificate").count() == 2).then_some(())
+    });
+}
