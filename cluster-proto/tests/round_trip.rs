@@ -42,7 +42,7 @@ fn change() -> impl Strategy<Value = Change> {
 fn node() -> impl Strategy<Value = Node> {
     (any::<[String; 5]>(), any::<u64>()).prop_map(|(text, joined_at_ms)| {
         let [name, address, admin, public_key, version] = text;
-        Node { name, address, admin, public_key, version, joined_at_ms }
+        Node { name, address, admin, public_key, version, joined_at_ms, ..Node::default() }
     })
 }
 

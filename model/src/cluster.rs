@@ -1,6 +1,8 @@
 //! The replicated state of a cluster besides the configuration: identity, members, tokens and
 //! secrets.
 
+mod voting;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -9,6 +11,7 @@ use std::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::voting::{Presence, Voting};
 use crate::{
     Code, Name, NodeId, Purge, Revision,
     feature::FeatureLevel,
@@ -38,7 +41,7 @@ impl<T> fmt::Debug for Secret<T> {
 pub struct Cluster {
     /// The identity and long-lived secrets of the cluster.
     pub founding: Option<Founding>,
-    /// The members by id, including learners.
+    /// The members by id, with a vote or without.
     pub nodes: BTreeMap<NodeId, Node>,
     /// Tokens that let nodes join, by id.
     pub join_tokens: BTreeMap<String, JoinToken>,
@@ -94,7 +97,7 @@ pub struct Founding {
 }
 
 /// A member of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// The human-readable name of the node.
     pub name: String,
@@ -108,6 +111,12 @@ pub struct Node {
     pub version: String,
     /// When the node joined, in milliseconds since the Unix epoch.
     pub joined_at_ms: u64,
+    /// The settings that decide whether the node votes.
+    #[serde(default)]
+    pub voting: Voting,
+    /// Whether the node runs or has shut down gracefully.
+    #[serde(default)]
+    pub presence: Presence,
 }
 
 /// A token that lets nodes join the cluster.
@@ -208,7 +217,7 @@ pub enum ClusterChange {
         #[serde(default)]
         feature_level: u32,
     },
-    /// Update the name, addresses and version of a member.
+    /// Update the entry of a member, such as its addresses or its presence.
     Update {
         /// The id of the member.
         node_id: NodeId,

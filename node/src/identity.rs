@@ -17,7 +17,7 @@ use arc_swap::ArcSwap;
 use base::{clock, hex};
 use model::{
     Code, NodeId,
-    cluster::{Cluster, ClusterChange, Founding, Node, Role, Secret},
+    cluster::{Cluster, ClusterChange, Founding, Node, Presence, Role, Secret, Voting},
 };
 use raft::PublicKeys;
 
@@ -105,7 +105,7 @@ pub(crate) struct NodeIdentity {
     file: Arc<PathBuf>,
 }
 
-/// The name and addresses of a node.
+/// The data that a node contributes to its entry in the list of members.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeInfo {
     pub(crate) name: String,
@@ -113,13 +113,15 @@ pub(crate) struct NodeInfo {
     pub(crate) advertise: String,
     /// `host:port` of its admin API.
     pub(crate) admin: String,
+    pub(crate) voting: Voting,
 }
 
 impl NodeInfo {
     /// Returns the entry of this node for the list of members.
     pub(crate) fn entry(&self, public_key: String, joined_at_ms: u64) -> Node {
-        let Self { name, advertise: address, admin } = self.clone();
-        Node { name, address, admin, public_key, version: env!("CARGO_PKG_VERSION").to_owned(), joined_at_ms }
+        let Self { name, advertise: address, admin, voting } = self.clone();
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        Node { name, address, admin, public_key, version, joined_at_ms, voting, presence: Presence::Running }
     }
 }
 

@@ -163,7 +163,12 @@ impl Node {
 
     /// Describes this node for the list of members, with `advertise` as its peer address.
     pub(crate) fn info(&self, advertise: String) -> NodeInfo {
-        NodeInfo { name: self.settings.name.clone(), advertise, admin: self.settings.admin_advertise.clone() }
+        NodeInfo {
+            name: self.settings.name.clone(),
+            advertise,
+            admin: self.settings.admin_advertise.clone(),
+            voting: self.settings.voting(),
+        }
     }
 
     /// The path of the node's local socket.
@@ -200,6 +205,13 @@ impl Node {
                 if self.lease.age().is_none() && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
             {
                 Err("the node has just started, and checks whether its config is the newest".to_owned())
+            }
+            // Until then, changes that wait for all nodes don't wait for this one.
+            Some(member)
+                if member.consensus.cluster().borrow().is_stopped(member.identity.node_id)
+                    && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
+            {
+                Err("the node has just started, and the cluster still lists it as stopped".to_owned())
             }
             Some(member) => member.consensus.outdated().map_or(Ok(()), |why| Err(why.to_string())),
         }

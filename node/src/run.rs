@@ -106,11 +106,20 @@ impl Runner {
     async fn stop(&self, collector: JoinHandle<()>) {
         let node = &self.node;
         let _ = node.with_gateway(Gateway::announce_end);
-        tokio::time::sleep(node.settings.shutdown_delay).await;
-        let gateway = node.gateway.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(gateway) = gateway {
-            gateway.drain(node.settings.grace).await;
-        }
+        let announcing = async {
+            if let Some(member) = &*node.member.read().await {
+                member.announce_drain().await;
+            }
+        };
+        let draining = async {
+            tokio::time::sleep(node.settings.shutdown_delay).await;
+            let gateway = node.gateway.lock().unwrap_or_else(PoisonError::into_inner).take();
+            if let Some(gateway) = gateway {
+                gateway.drain(node.settings.grace).await;
+            }
+        };
+        // Boxed, because the future is large.
+        tokio::join!(Box::pin(announcing), draining);
         // The last minute is stored once all workers have ended.
         let _ = tokio::task::spawn_blocking(move || collector.join()).await;
         traffic::hand_over_before_stop(&node.traffic, &node.member).await;
@@ -121,7 +130,7 @@ impl Runner {
             if let Err(error) = audit_log::commit(&member.consensus, delivered).await {
                 tracing::debug!(%error, "the next leader repeats the last audit records");
             }
-            member.stop().await;
+            Box::pin(member.stop()).await;
         }
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         while tasks.join_next().await.is_some() {}

@@ -16,6 +16,7 @@ use std::{
 use gateway::{AccessLog, Destination};
 use model::{
     Name,
+    cluster::Voting,
     settings::{
         Heading::{Forming, Logs, Memory, Node, Proxies, Traffic},
         Reader, group, list, optional,
@@ -113,9 +114,15 @@ model::declare_settings! {
         pub(crate) join_token_file: Option<PathBuf> = optional(Forming, values::token_file()),
         /// File into which `init` writes the first admin token
         pub(crate) admin_token_file: Option<PathBuf> = optional(Forming, values::token_file()),
-        /// How long a new node must be up to date before it votes. The leader's value counts
+        /// The maximum number of [voters](#voters): `3`, `5` or `7`. The highest value that a member
+        /// sets counts [default: 3 if `cluster_size` is below 5, and else 5]
+        pub(crate) voters_max: Option<u32> = optional(Forming, one_of("3|5|7", &[("3", 3_u32), ("5", 5), ("7", 7)])),
+        /// With `off`, the node serves clients, but never votes or leads
+        pub(crate) may_vote: bool = setting(Forming, switch(), "on"),
+        /// How long a node must be up to date before it votes, unless it replaces a lost voter. The
+        /// leader's value counts
         pub(crate) promote_after: Duration = setting(Forming, duration(), "10s"),
-        /// How many members the cluster should have. While it has more, the leader
+        /// How many members the cluster should have at least. While it has more, the leader
         /// [removes silent ones](#nodes-that-are-replaced). The leader's value counts
         pub(crate) cluster_size: Option<usize> = optional(Forming, values::cluster_size()),
         /// How long a member above `cluster_size` may be silent, at least 5s
@@ -139,6 +146,15 @@ impl Settings {
         proxy.limits.connections_max = descriptors.clamp_connections_max(self.limits.connections_max);
         proxy.limits.descriptors_end = descriptors.proxy_end;
         proxy
+    }
+
+    /// Returns the settings that decide who votes, for this node's entry in the list of members.
+    pub(crate) fn voting(&self) -> Voting {
+        Voting {
+            zone: self.options.zone.clone().unwrap_or_default(),
+            never_votes: !self.may_vote,
+            voters_max: self.voters_max.or(self.cluster_size.filter(|size| *size < 5).map(|_| 3)),
+        }
     }
 
     /// Checks the constraints that involve several settings.

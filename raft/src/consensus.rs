@@ -20,10 +20,12 @@ mod removal;
 mod report;
 pub(crate) mod service;
 mod settings;
+mod shutdown;
 mod status;
 mod unconfirmed;
+mod voters;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use model::{
     Config, NodeId, Usage,
@@ -86,6 +88,8 @@ struct Inner {
     levels: Levels,
     health: health::Health,
     clock_offsets: watch::Sender<ClockOffsets>,
+    /// On the leader: the stopped members that may exit, because no change of the voters is due.
+    dismissed: watch::Sender<BTreeSet<NodeId>>,
 }
 
 /// This node's membership in the Raft group. Cheap to clone.
@@ -161,6 +165,7 @@ impl Consensus {
             levels,
             health: health::Health::new(storage.disk, storage.syncer),
             clock_offsets: watch::Sender::default(),
+            dismissed: watch::Sender::default(),
         };
         let consensus = Self { inner: Arc::new(inner) };
         let mut tasks = consensus.inner.tasks.lock().await;

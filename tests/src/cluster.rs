@@ -105,7 +105,7 @@ impl Cluster {
         self.nodes.iter().enumerate().map(member).collect()
     }
 
-    /// Forms a cluster with `count` nodes, and waits until all of them are voters.
+    /// Forms a cluster with `count` nodes, and waits until all of them have their roles.
     pub fn form(count: usize) -> Self {
         Self::form_by(count, None, Vec::new())
     }
@@ -218,20 +218,21 @@ impl Cluster {
         made["token"].as_str().expect("a token").to_owned()
     }
 
-    /// Adds a node to the cluster, waits until it is a voter, and returns its id.
+    /// Adds a node to the cluster, waits until it has its role, and returns its id.
     pub fn join(&mut self) -> u64 {
         let (token, address) = (self.token(), self.nodes[0].peer.to_string());
         let joined =
             self.add().admin.must("POST", "/v1/cluster/join", &json!({"address": address, "token": token}));
         let id = joined["node_id"].as_u64().expect("an id");
-        until("all nodes see the new node as a healthy voter", || {
+        until("all nodes see the new node as a healthy voter or non-voter", || {
             let seen = |node: &Node| {
                 let status = node.admin.status();
                 let members = status["members"].as_array()?;
                 let added = members.iter().find(|member| member["id"] == id)?;
-                let is_voter = added["role"] == "voter" && added["health"] == "healthy";
+                let count = |role: &str| members.iter().filter(|member| member["role"] == role).count();
+                let is_settled = added["health"] == "healthy" && count("learner") == 0;
                 // The cluster tolerates fewer failures while its voters change.
-                (is_voter && status["tolerates"] == (members.len() - 1) / 2).then_some(())
+                (is_settled && status["tolerates"] == count("voter") / 2).then_some(())
             };
             self.nodes.iter().map(seen).collect::<Option<Vec<()>>>()
         });

@@ -17,14 +17,13 @@ pub struct Member {
     pub proxy: SocketAddr,
 }
 
-/// Returns true if this status reports `voters` voters, all healthy, and a quorum.
-pub fn is_whole(status: &Value, voters: usize) -> bool {
-    let healthy = |member: &Value| {
-        (member["role"] == "leader" || member["role"] == "voter") && member["health"] == "healthy"
-    };
+/// Returns true if this status reports a quorum and `count` members, all healthy and in their final
+/// roles.
+pub fn is_whole(status: &Value, count: usize) -> bool {
+    let healthy = |member: &Value| member["role"] != "learner" && member["health"] == "healthy";
     let members = status["members"].as_array();
     status["quorum"] == true
-        && members.is_some_and(|members| members.len() == voters && members.iter().all(healthy))
+        && members.is_some_and(|members| members.len() == count && members.iter().all(healthy))
 }
 
 /// Returns the config revision that the node with this status has installed, or `None` if it is not

@@ -22,7 +22,7 @@ pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: b
     let kind = object.and_then(|(plural, _)| Kind::ALL.into_iter().find(|kind| kind.plural() == plural));
     match (&*failure.code, kind) {
         ("no_quorum", _) => {
-            failure.hint("a majority of the nodes must be running: `gwctl cluster status` shows the others")
+            failure.hint("a majority of the voters must be running: `gwctl cluster status` shows the others")
         }
         // Requests over the local socket need no admin token, so the refused token is a join token.
         ("unauthenticated", _) if !is_local => failure.hint(

@@ -311,16 +311,20 @@ pub struct MemberStatus {
     pub address: String,
     /// `host:port` of its admin API.
     pub admin: String,
-    /// The role in the Raft group: `leader`, `voter` or `learner`.
+    /// The zone of the member. Empty if it has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub zone: String,
+    /// The role in the Raft group: `leader`, `voter`, `non-voter`, or `learner` (about to get a
+    /// vote).
     pub role: String,
     /// `healthy`, `faulty` (its disk hangs, fails or was rolled back), `behind` (it has lacked a
     /// change for 10 s), `unreachable` (reachable either only by Raft over TCP or only by gossip
-    /// over UDP) or `down`.
+    /// over UDP), `down`, or `stopped` (shut down gracefully, and not needed for `cluster_size`).
     pub health: String,
     /// The problem of an unhealthy member in one sentence. Empty if the member is healthy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub problem: String,
-    /// `starting`, `ready` or `draining`. Empty if unknown.
+    /// `starting`, `ready`, `draining` or `stopped`. Empty if unknown.
     #[serde(default)]
     pub phase: String,
     /// Milliseconds since the responding node last heard from the member. 0 for the responding node
@@ -339,4 +343,11 @@ pub struct MemberStatus {
     pub feature_level: Option<u32>,
     /// When the node's certificate expires, in milliseconds since the Unix epoch.
     pub certificate_expires_at_ms: Option<u64>,
+}
+
+impl ClusterStatus {
+    /// The members that should be running: all but the `stopped` ones.
+    pub fn expected_members(&self) -> impl Iterator<Item = &MemberStatus> {
+        self.members.iter().filter(|member| member.health != "stopped")
+    }
 }

@@ -21,7 +21,7 @@ fn node(number: u8, address: u8) -> Node {
         admin: String::new(),
         public_key: number.to_string(),
         version: "1".into(),
-        joined_at_ms: 0,
+        ..Default::default()
     }
 }
 

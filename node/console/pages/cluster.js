@@ -15,9 +15,9 @@ export const command = () => "gwctl cluster status";
 
 /** @param {Api.ClusterStatus | undefined} cluster */
 function describe(cluster) {
-  if (!cluster?.quorum) return "No majority of the nodes is reachable.";
-  if (cluster.tolerates === 0) return "If one more node fails, the config can no longer be changed.";
-  return `The config can still be changed if ${plural(cluster.tolerates, "node fails", "nodes fail")}.`;
+  if (!cluster?.quorum) return "No majority of the voters is reachable.";
+  if (cluster.tolerates === 0) return "If one more voter fails, the config can no longer be changed.";
+  return `The config can still be changed if ${plural(cluster.tolerates, "voter fails", "voters fail")}.`;
 }
 
 export async function load() {
@@ -49,11 +49,12 @@ export async function load() {
             cell: (
               { health, problem },
             ) => [
-              badge(health === "healthy" ? "good" : "bad", health),
+              badge(health === "healthy" ? "good" : health === "stopped" ? "plain" : "bad", health),
               problem && h("div", { class: "quiet" }, problem),
             ],
           },
           { name: "Role", field: "role", style: "short", value: (member) => member.role },
+          { name: "Zone", field: "zone", style: "short", value: (member) => member.zone },
           { name: "Address", field: "address", style: "code", value: (member) => member.address },
           {
             name: "Version",

@@ -133,7 +133,7 @@ function problems({ problems }, { worse = [] }) {
     problem !== "ErrorsUp" || !worse.some(({ route }) => route === subject);
   // The nodes wait for a minute before they call a member down.
   const isReported = problems.some(({ problem }) => problem === "NodeDown");
-  const away = known.cluster?.members.filter((member) => member.health !== "healthy" && !isReported) ?? [];
+  const away = known.cluster?.members.filter((member) => member.problem && !isReported) ?? [];
   return [
     ...problems.filter(isNew).map(problem),
     ...away.map(({ name, health, problem }) =>

@@ -248,8 +248,9 @@ async function follow(dialog, { revision, warnings = [], key }) {
   for (let pause = POLL_MIN; dialog.element.open; pause = Math.min(pause * 1.3, POLL_MAX)) {
     // If this fails, the lines stay as they are until the next attempt.
     const cluster = document.hidden ? undefined : await api.cluster().catch(() => undefined);
-    if (cluster) update(list, h("ul", { class: "nodes", "aria-live": "polite" }, cluster.members.map(line)));
-    if (cluster?.members.every(hasIt)) return reload();
+    const members = cluster?.members.filter((member) => member.health !== "stopped");
+    if (members) update(list, h("ul", { class: "nodes", "aria-live": "polite" }, members.map(line)));
+    if (members?.every(hasIt)) return reload();
     await new Promise((done) => setTimeout(done, pause));
   }
 }

@@ -88,7 +88,8 @@ function clusterState(isUncertain) {
   const { cluster, session } = known;
   if (!cluster) return h("div", { class: "state" });
   const healthy = cluster.members.filter((member) => member.health === "healthy").length;
-  const tone = !cluster.quorum ? "bad" : healthy < cluster.members.length ? "warn" : "good";
+  const expected = cluster.members.filter((member) => member.health !== "stopped").length;
+  const tone = !cluster.quorum ? "bad" : healthy < expected ? "warn" : "good";
   return h(
     "div",
     { class: "state" },
@@ -96,7 +97,7 @@ function clusterState(isUncertain) {
     h(
       "a",
       { href: link({ page: "cluster" }) },
-      badge(isUncertain ? "plain" : tone, `${healthy} of ${cluster.members.length} nodes`),
+      badge(isUncertain ? "plain" : tone, `${healthy} of ${expected} nodes`),
     ),
     h("span", { class: "quiet" }, `revision ${cluster.revision}`),
   );

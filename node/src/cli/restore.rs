@@ -56,14 +56,14 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
         let _ = writeln!(io::stdout(), "  {secrets}");
     }
     let Some(settings) = settings else { return Ok(()) };
-    let data = settings.data.clone();
+    let (data, voting) = (settings.data.clone(), settings.voting());
     let (_lock, _) = (lock(&data)?, must_be_empty(&data)?);
     let advertise = settings
         .advertise
         .context("the address at which other nodes reach this one is missing: --advertise HOST:PORT")?;
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
-    let info = NodeInfo { name: settings.name, advertise, admin: settings.admin_advertise };
+    let info = NodeInfo { name: settings.name, advertise, admin: settings.admin_advertise, voting };
     let (identity, node) = identity::found_restored(&data, &info, cluster, remains.node_id())?;
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);

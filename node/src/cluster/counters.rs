@@ -2,11 +2,12 @@
 //!
 //! The crate `limits` does the arithmetic. This module puts its records into datagrams for all
 //! other members and limits how many bytes per second it sends. A member that sent nothing within
-//! its timeout is unreachable. If most members are unreachable, this node may be the isolated
+//! its timeout is unreachable. If most voters are unreachable, this node may be the isolated
 //! one. It then admits only its share of each limit.
 
 mod metrics;
 mod numbers;
+mod share;
 mod view;
 
 use std::{
@@ -29,6 +30,7 @@ use tokio::sync::watch;
 use self::{metrics::Metrics, numbers::ProcessNumbers};
 pub(crate) use self::{
     numbers::NUMBERS_MAX,
+    share::Roles,
     view::{NamedKeyUsage, View},
 };
 
@@ -63,6 +65,7 @@ pub(crate) struct Counters {
     /// Until then, all members count as reachable, because their datagrams may not be readable yet.
     early_until: Instant,
     members: BTreeSet<NodeId>,
+    roles: Box<dyn Fn() -> Roles + Send + Sync>,
     /// When the pushers must be polled next.
     poll_at: Option<Instant>,
     /// The pushers are not polled before this time, to stay below [`BYTES_PER_S_MAX`].
@@ -110,6 +113,7 @@ impl Counters {
             began_at: now,
             early_until: now + PEER_TIMEOUT,
             members: BTreeSet::new(),
+            roles: Box::new(Roles::default),
             poll_at: None,
             not_before: now,
             update_at: now,
@@ -135,6 +139,11 @@ impl Counters {
         self.early_until = self.began_at + PEER_TIMEOUT;
         self.rates.limiter().set_nodes(u32::try_from(nodes).unwrap_or(u32::MAX), 1.0);
         self.seed();
+    }
+
+    /// Sets the source of the members' roles, on which the share of the limits depends.
+    pub(crate) fn follow_roles(&mut self, roles: impl Fn() -> Roles + Send + Sync + 'static) {
+        self.roles = Box::new(roles);
     }
 
     /// Makes the next [`Self::send_due`] poll the pushers, because a worker has something urgent to
@@ -287,10 +296,9 @@ impl Counters {
         self.peers.retain(|node, _| members.contains_key(node));
         self.members = members.keys().copied().collect();
         let is_heard = |peer: &Peer| now.saturating_duration_since(peer.heard_at) < peer.timeout;
-        let reached = self.peers.values().filter(|peer| is_heard(peer)).count() + 1;
-        let others = members.keys().filter(|node| **node != self.view.me()).count();
         let is_early = now < self.early_until;
-        let (nodes, part) = share_of_limits(if is_early { others + 1 } else { reached }, others + 1);
+        let is_reached = |node| is_early || self.peers.get(&node).is_some_and(is_heard);
+        let (nodes, part) = (self.roles)().share(self.view.me(), &self.members, is_reached);
         self.rates.limiter().set_nodes(nodes, part);
         self.pushers.in_flight.set_nodes(self.view.me().0, nodes, part);
         self.metrics.set_reachable(nodes, part);
@@ -337,19 +345,6 @@ impl Counters {
         }
         self.seeded = usage;
     }
-}
-
-/// Returns how many nodes share the limits, and the fraction of the limits that they may admit
-/// together. `reached` counts the reachable members including this node, `all` counts all members.
-///
-/// A majority may admit the full limits. A minority gets a share in proportion to its size. So if
-/// the cluster splits in two, both sides together exceed a limit by at most the share of the
-/// smaller side. Whether Raft has a leader does not matter here: gossip and Raft use separate
-/// connections, and one can fail without the other.
-fn share_of_limits(reached: usize, all: usize) -> (u32, f32) {
-    let (reached, all) = (reached.min(all), all.max(1));
-    let part = if 2 * reached > all { 1.0 } else { reached as f32 / all as f32 };
-    (u32::try_from(reached).unwrap_or(u32::MAX), part)
 }
 
 #[cfg(test)]

@@ -107,6 +107,9 @@ pub(crate) async fn join(
         protocol_min: cluster_proto::PROTOCOL_MIN,
         protocol_max: cluster_proto::PROTOCOL,
         feature_level: model::feature::supported_level(),
+        zone: info.voting.zone.clone(),
+        never_votes: info.voting.never_votes,
+        voters_max: info.voting.voters_max,
         ..JoinRequest::default()
     };
     let answering = answer(listener, &key)?;

@@ -9,7 +9,7 @@ use anyhow::Context;
 use futures::{FutureExt, future::join_all};
 use model::{
     NodeId, Revision,
-    cluster::{Cluster, ClusterChange},
+    cluster::{Cluster, ClusterChange, Presence},
 };
 use policy::cluster::ANSWER_TIMEOUT;
 use raft::{Consensus, OnRefusal, Storage};
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     admission::Checks,
-    counters::{Counters, View},
+    counters::{Counters, Roles, View},
     gossip::{self, Ask, Facts, Gossip, LocalBoot, RemovedSenderLog},
     health_gossip::HealthGossip,
     peer_service,
@@ -69,6 +69,8 @@ pub(crate) struct Member {
     /// The reason, once a task of the member has failed permanently.
     pub(crate) failed: watch::Sender<Option<String>>,
     pub(crate) responders: Responders,
+    /// Cancelled when the node begins to shut down.
+    pub(crate) draining: CancellationToken,
     stop: CancellationToken,
     tasks: JoinSet<()>,
 }
@@ -127,6 +129,8 @@ impl Member {
         let limits = context.counters.view();
         let mut counters = context.counters;
         counters.follow(consensus.usage(), cluster.borrow().nodes.len());
+        let group = consensus.clone();
+        counters.follow_roles(move || Roles::read(&group));
         let asking = ask(&consensus, &identity, &boot);
         let members = consensus.clone();
         let starting = Gossip::start(
@@ -153,6 +157,7 @@ impl Member {
             boot,
             failed: watch::Sender::new(None),
             responders: context.responders,
+            draining: CancellationToken::new(),
             stop,
             tasks,
         })
@@ -184,7 +189,7 @@ impl Member {
     }
 
     /// Like [`Self::ask_within`], but skips the members in `silent`, which have just timed out.
-    /// They are reported as silent again.
+    /// They are reported as silent, like the members that have stopped.
     pub(crate) async fn ask_except<Q: Question>(
         &self,
         question: &Q,
@@ -192,8 +197,10 @@ impl Member {
         silent: &[NodeId],
     ) -> Answers<Q::Answer> {
         let me = self.identity.node_id;
-        let mut asked = others(&self.consensus.cluster().borrow(), me);
-        let silent: Vec<NodeId> = asked.extract_if(.., |id| silent.contains(id)).collect();
+        let cluster = self.consensus.cluster().borrow().clone();
+        let members = cluster.nodes.keys().copied().filter(|id| *id != me);
+        let (silent, asked): (Vec<NodeId>, Vec<NodeId>) =
+            members.partition(|id| silent.contains(id) || cluster.is_stopped(*id));
         let asking = asked.into_iter().map(|id| async move {
             let answer = peer_service::ask(&self.consensus, &self.identity, id, question, limit).await;
             (id, answer.map_err(Into::into))
@@ -220,9 +227,31 @@ impl Member {
         }
     }
 
-    /// Transfers the leadership, leaves gossip, and stops. Acknowledged writes are already on the
-    /// disk.
+    /// Returns the members that nobody should miss: they have shut down gracefully, have no vote,
+    /// and the cluster has `cluster_size` members without them. The leader removes them soon.
+    pub(crate) fn scaled_in(&self, cluster_size: Option<usize>) -> Vec<NodeId> {
+        let (cluster, voters) = (self.consensus.cluster().borrow().clone(), self.consensus.status().voters);
+        let has_enough = cluster_size.is_some_and(|size| cluster.serving().count() >= size);
+        let members = cluster.nodes.keys().copied();
+        members.filter(|id| has_enough && cluster.is_stopped(*id) && !voters.contains(id)).collect()
+    }
+
+    /// Announces the shutdown, so that the leader gives this node's vote to another member while
+    /// the node drains.
+    pub(crate) async fn announce_drain(&self) {
+        self.draining.cancel();
+        if let Err(error) = self.consensus.announce(Presence::Draining).await {
+            tracing::debug!(%error, "the cluster does not know that this node drains");
+        }
+    }
+
+    /// Hands over the vote and the leadership, leaves gossip, and stops. Acknowledged writes are
+    /// already on the disk.
     pub(crate) async fn stop(mut self) {
+        self.draining.cancel();
+        if let Err(error) = self.consensus.announce(Presence::Stopped).await {
+            tracing::warn!(%error, "the cluster has not confirmed the shutdown, and may treat it like a crash");
+        }
         if let Err(error) = self.consensus.shutdown().await {
             tracing::warn!(%error, "consensus did not stop cleanly");
         }
@@ -251,7 +280,7 @@ pub(crate) async fn first_reason(why: &mut watch::Receiver<Option<String>>) -> S
     }
 }
 
-/// The members besides this node.
+/// The members besides this node, without those that have shut down gracefully.
 pub(crate) fn others(cluster: &Cluster, me: NodeId) -> Vec<NodeId> {
-    cluster.nodes.keys().copied().filter(|id| *id != me).collect()
+    cluster.serving().filter(|id| *id != me).collect()
 }

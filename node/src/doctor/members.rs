@@ -32,14 +32,15 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
         found.push(Finding::new(
             ProblemKind::NoQuorum,
             "",
-            "no majority of the nodes answers, so the config can't be changed",
+            "no majority of the voters answers, so the config can't be changed",
             "not affected; each node serves its last config",
             "gwctl cluster status shows which nodes are missing",
         ));
     }
     let (me, cluster) = (member.identity.node_id, member.consensus.cluster().borrow().clone());
     let peers = member.gossip.peers();
-    for (id, node) in cluster.nodes.iter().filter(|(id, _)| **id != me) {
+    let scaled_in = member.scaled_in(visit.node.settings.cluster_size);
+    for (id, node) in cluster.nodes.iter().filter(|(id, _)| **id != me && !scaled_in.contains(*id)) {
         let heard = peers.iter().find(|peer| peer.node_id == *id).and_then(|peer| peer.last_contact);
         // If the member was never heard from, count from the start of this process.
         let gossip = heard.map_or_else(|| member.since.elapsed(), |at| at.elapsed());
@@ -88,7 +89,7 @@ mod tests {
             admin: String::new(),
             public_key: String::new(),
             version: String::new(),
-            joined_at_ms: 0,
+            ..Default::default()
         };
         let problem = |silence_s, answers| {
             diagnose(NodeId(2), &node, Duration::from_secs(silence_s), answers).map(|found| found.problem)

@@ -16,6 +16,7 @@ fn node_info() -> NodeInfo {
         name: "one".to_owned(),
         advertise: "gateway-1.example:7080".to_owned(),
         admin: "[2001:db8::1]:9080".to_owned(),
+        voting: Voting::default(),
     }
 }
 

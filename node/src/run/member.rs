@@ -116,8 +116,11 @@ async fn start_member(
     let (cluster, failed) = (consensus.cluster(), member.failed.clone());
     let listing =
         Listing { consensus, identity, boot: member.boot.clone(), info: node.info(node.advertised()) };
+    let updating = member.draining.clone().run_until_cancelled_owned(listing.keep_updated(cluster));
     member.spawn(async move {
-        failed.send_replace(Some(listing.keep_updated(cluster).await.to_string()));
+        if let Some(duplicate) = updating.await {
+            failed.send_replace(Some(duplicate.to_string()));
+        }
     });
     Ok(member)
 }

@@ -41,11 +41,14 @@ pub(crate) async fn remove_periodically(consensus: Consensus, me: NodeId) {
 }
 
 /// True if the clock of this node agrees with the clocks of most members, and with at least one.
+/// Silent members count against it only if they vote.
 pub(crate) fn is_clock_confirmed(consensus: &Consensus) -> bool {
     let clocks = consensus.clock_offsets().borrow().clone();
     let is_right = |ahead_ms: &&i64| ahead_ms.unsigned_abs() <= CLOCK_OFFSET_MAX_MS;
     let agreeing = 1 + clocks.values().filter(is_right).count();
-    agreeing >= 2 && 2 * agreeing > consensus.cluster().borrow().nodes.len()
+    let status = consensus.status();
+    let is_silent = |id: &&NodeId| Some(**id) != status.leader && !clocks.contains_key(*id);
+    agreeing >= 2 && 2 * agreeing > 1 + clocks.len() + status.voters.iter().filter(is_silent).count()
 }
 
 async fn remove_keys(consensus: &Consensus, now_s: u64) {

@@ -1,5 +1,5 @@
 //! Keeps this node's entry in the cluster's list of members up to date. A node may restart with
-//! another address, name, admin address or version.
+//! other settings or another version, and is listed as stopped after a graceful shutdown.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,6 +20,8 @@ use crate::{
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The backoff after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The backoff after an attempt that has found no leader.
+const NO_QUORUM_BACKOFF: Duration = Duration::from_millis(200);
 /// How long to wait for another process with this node's identity.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -48,7 +50,7 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// Updates the entry whenever it differs from the node's present name, addresses and version.
+    /// Updates the entry whenever it differs from the running node's settings and version.
     /// Returns only if another process runs with this node's identity.
     pub(crate) async fn keep_updated(self, mut cluster: watch::Receiver<Arc<Cluster>>) -> Duplicate {
         let mut is_first = true;
@@ -71,6 +73,12 @@ impl Listing {
             {
                 match self.update_or_release_address(entry, &listed.address).await {
                     Ok(()) => tracing::info!("updated this node's entry in the list of members"),
+                    // The attempt has already waited for a leader, and the lease reports the cause.
+                    Err(error)
+                        if matches!(error.downcast_ref::<raft::Error>(), Some(raft::Error::NoQuorum)) =>
+                    {
+                        wait = NO_QUORUM_BACKOFF;
+                    }
                     Err(error) => {
                         let error = format!("{error:#}");
                         tracing::warn!(%error, "could not update this node's entry in the list of members yet");

@@ -53,7 +53,7 @@ pub(crate) async fn rotate_periodically(consensus: Consensus, catalog: Catalog, 
 async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config) {
     let now_s = clock::unix_s();
     let mut due = rotation::due(config, now_s, catalog);
-    let is_alone = consensus.cluster().borrow().nodes.len() == 1;
+    let is_alone = consensus.cluster().borrow().serving().count() == 1;
     if !is_alone && !expiry::is_clock_confirmed(consensus) {
         // Defer rotation while the clock is unconfirmed, but always give a policy its first key.
         let has_key = |policy: &Name| config.rotating_keys.values().any(|key| key.spec.policy == *policy);

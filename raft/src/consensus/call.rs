@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use model::{
     NodeId, Outcome,
-    cluster::{ClusterChange, ClusterOutcome},
+    cluster::{ClusterChange, ClusterOutcome, Presence},
     event::Action,
     usage::QuotaUsage,
 };
@@ -104,10 +104,20 @@ impl Consensus {
             Command::Cluster(ClusterChange::Admit { feature_level, .. }) => Some(*feature_level),
             _ => None,
         };
+        let stopped = match &request.command {
+            Command::Cluster(ClusterChange::Update { node_id, node }) => {
+                (node.presence == Presence::Stopped).then_some(*node_id)
+            }
+            _ => None,
+        };
+        let started = Instant::now();
         let response =
             self.proposer().request(request, Conditions { caller, attendance: None }, timeout).await?;
         if let (Some(level), Response::Cluster(ClusterOutcome::Admitted(node))) = (joining, &response) {
             self.inner.levels.set(*node, level);
+        }
+        if let (Some(node), Response::Cluster(ClusterOutcome::Done)) = (stopped, &response) {
+            self.wait_for_handover(node, timeout.saturating_sub(started.elapsed())).await?;
         }
         Ok(response)
     }

@@ -104,7 +104,7 @@ mod tests {
             admin: String::new(),
             public_key: id.to_string(),
             version: String::new(),
-            joined_at_ms: 0,
+            ..Default::default()
         };
         let nodes = nodes.iter().map(|id| (NodeId(*id), node(id))).collect();
         Cluster { nodes, feature_level: FeatureLevel::first_release(), ..Cluster::default() }

@@ -29,7 +29,7 @@ pub struct Settings {
     pub log_kept_entries: u64,
     /// The maximum total size of these entries.
     pub log_kept_bytes: u64,
-    /// How long a learner must be up to date before it gets a vote.
+    /// How long a member must be up to date before it gets a vote, unless it replaces a lost voter.
     pub promote_after: Duration,
     /// From this file descriptor number on, the peer port evicts unauthenticated connections to
     /// accept new ones.

@@ -7,7 +7,11 @@ use model::NodeId;
 use openraft::{Instant as _, async_runtime::WatchReceiver};
 use tokio::time::Instant;
 
-use super::{Consensus, failover::Contact};
+use super::{
+    Consensus,
+    failover::Contact,
+    voters::{self, Fitness},
+};
 use crate::state::types::Vote;
 
 /// The role of this node in the Raft group.
@@ -110,6 +114,14 @@ impl Consensus {
     pub(crate) fn record_leader_contact(&self, vote: Vote) {
         let (now, settings) = (Instant::now(), &self.inner.settings);
         self.inner.contact.send_modify(|last| *last = Some(Contact::after(*last, vote, now, settings)));
+    }
+
+    /// Returns the members that the leader will choose as voters, if those for which `is_healthy`
+    /// is true stay healthy.
+    pub fn planned_voters(&self, is_healthy: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+        let (cluster, mut status) = (self.cluster().borrow().clone(), self.status());
+        let fitness = |id| if is_healthy(id) { Fitness::Stable } else { Fitness::Lost };
+        voters::choose(&cluster, &status.voter_sets.pop().unwrap_or_default(), status.leader, fitness)
     }
 
     /// How long ago this node last heard from a leader; `None` if it never did.

@@ -12,7 +12,10 @@ use std::{
 };
 
 use aws_lc_rs::digest;
-use model::{NodeId, cluster::Cluster};
+use model::{
+    NodeId,
+    cluster::{Cluster, NODES_MAX},
+};
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::CertificateDer;
 use tokio::{sync::watch, time::Instant};
@@ -26,11 +29,6 @@ use crate::{
 /// How long the applied state counts as current after a quorum has confirmed it. Members request a
 /// confirmation every second.
 const CONFIRMATION_TTL: Duration = Duration::from_secs(15);
-/// Maximum number of new members that the applied state does not contain yet. Nodes join one after
-/// the other, so there are few.
-const ANNOUNCED_MAX: usize = 8;
-/// Maximum number of members that a node learns from others before it has any state.
-const INITIAL_MEMBERS_MAX: usize = 1_000;
 
 /// Public keys of nodes: the SHA-256 digest of each SubjectPublicKeyInfo (DER), 64 hexadecimal
 /// digits.
@@ -294,8 +292,8 @@ impl Directory {
         let new: BTreeMap<_, _> = unknown
             .filter_map(|(node, key)| Some((*node, announced_by_most(&trusted, *node, key)?)))
             .collect();
-        let new_max = if cluster.founding.is_some() { ANNOUNCED_MAX } else { INITIAL_MEMBERS_MAX };
-        let new = new.into_iter().take(new_max).collect();
+        // In a cluster that scales, all members may be new to a node that was down.
+        let new = new.into_iter().take(NODES_MAX).collect();
         let mut reports = self.reports();
         (reports.removed, reports.gone) = (removed, gone);
         // Without an answer, nothing new is known.
@@ -361,7 +359,7 @@ mod tests {
             admin: String::new(),
             public_key: key.into(),
             version: String::new(),
-            joined_at_ms: 0,
+            ..Default::default()
         }
     }
 
@@ -479,7 +477,7 @@ mod tests {
         directory.update(&[liar.clone(), honest], 0);
         assert_eq!(directory.status(&certificate(1 << 40, "invented")), PeerStatus::Unknown);
         directory.update(&[liar], 0);
-        assert_eq!(directory.reports().new.len(), ANNOUNCED_MAX);
+        assert_eq!(directory.reports().new.len(), NODES_MAX);
     }
 
     #[test]

@@ -57,7 +57,7 @@ fn form(index: u64) -> Entry {
         admin: String::new(),
         public_key: "k".into(),
         version: "0".into(),
-        joined_at_ms: 0,
+        ..Default::default()
     };
     let founding = Founding {
         cluster_id: "c".into(),

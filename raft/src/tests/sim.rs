@@ -23,6 +23,7 @@ mod net;
 mod records;
 mod replay;
 mod run;
+mod scaling;
 mod seeds;
 
 use crate::runtime::simulated as runtime;

@@ -218,7 +218,7 @@ fn node(address: SocketAddr, key: &KeyPair) -> Node {
         admin: String::new(),
         public_key: public_key(key),
         version: "0".into(),
-        joined_at_ms: 0,
+        ..Default::default()
     }
 }
 
@@ -263,7 +263,8 @@ async fn admit(through: &Running, address: SocketAddr, key: &KeyPair) -> NodeId 
     id
 }
 
-/// Admits a node, starts it with its new id, and waits until it has a vote.
+/// Admits a node, starts it with its new id, and waits until it has caught up and the voters are
+/// final.
 async fn join(ca: &Ca, through: &Running, dir: &Path) -> Running {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -272,10 +273,15 @@ async fn join(ca: &Ca, through: &Running, dir: &Path) -> Running {
     let members = through.consensus.known_members().into_iter();
     let members = members.map(|member| (NodeId(member.node_id), member.public_key)).collect();
     let running = Running::start_new(ca, id.0, dir, Some(address), members, settings()).await;
-    let has_vote = |status: &raft::Status| matches!(&status.voter_sets[..], [voters] if voters.contains(&id));
     // Each node updates its status by itself, so the leader's status can be the older one.
     for node in [&running, through] {
-        node.until("the new node has a vote", has_vote).await;
+        let is_settled = |status: &raft::Status| {
+            let planned = node.consensus.planned_voters(|_| true);
+            node.consensus.cluster().borrow().nodes.contains_key(&id)
+                && status.voter_sets.len() == 1
+                && planned.contains(&id) == status.voters.contains(&id)
+        };
+        node.until("the new node has its role", is_settled).await;
     }
     running
 }

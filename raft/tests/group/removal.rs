@@ -98,19 +98,28 @@ async fn a_leader_may_stop_as_soon_as_it_has_removed_itself() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_removals_keep_the_quorum() {
-    let (ca, dirs) = (Ca::new(), [(); 4].map(|()| tempfile::tempdir().unwrap()));
+    let (ca, dirs) = (Ca::new(), [(); 5].map(|()| tempfile::tempdir().unwrap()));
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
-    let second = join(&ca, &first, dirs[1].path()).await;
-    let third = join(&ca, &first, dirs[2].path()).await;
-    join(&ca, &first, dirs[3].path()).await.stop().await;
-    let remove = |id| first.consensus.remove(NodeId(id), "test", None, None, LONG);
-    let outcomes = <[_; 2]>::from(tokio::join!(remove(second.id), remove(third.id)));
-    let is_refused =
-        |outcome: &&Result<_, _>| matches!(outcome, Err(Error::Refused { code: Code::Conflict, .. }));
-    assert_eq!(outcomes.iter().filter(is_refused).count(), 1, "{outcomes:?}");
+    let mut others = Vec::new();
+    for dir in &dirs[1..] {
+        others.push(join(&ca, &first, dir.path()).await);
+    }
+    others.pop().unwrap().stop().await;
+    // The last removal is refused, unless the silent node has lost its vote by then.
+    let remove = |node: &Running| first.consensus.remove(NodeId(node.id), "test", None, None, LONG);
+    let outcomes = futures::future::join_all(others.iter().map(remove)).await;
+    let mut staying = Vec::new();
+    for (node, outcome) in others.into_iter().zip(outcomes) {
+        match outcome {
+            Ok(_) => node.stop().await,
+            Err(Error::Refused { code: Code::Conflict, .. }) => staying.push(node),
+            Err(error) => panic!("{error}"),
+        }
+    }
+    assert!(staying.len() <= 1);
     applied(first.consensus.change(edit("after"), LONG).await);
-    for node in [first, second, third] {
+    for node in staying.into_iter().chain([first]) {
         node.stop().await;
     }
 }
@@ -127,6 +136,7 @@ async fn two_nodes_that_return_together_accept_a_leader_that_they_do_not_know() 
     let mut absent = Vec::new();
     for (node, dir) in old.drain(..2).zip(&dirs[1..]) {
         absent.push((node.id, dir.path(), node.address));
+        node.consensus.announce(model::cluster::Presence::Stopped).await.unwrap();
         node.stop().await;
     }
     // Of the members that the absent nodes know, only the first one stays.
@@ -135,6 +145,7 @@ async fn two_nodes_that_return_together_accept_a_leader_that_they_do_not_know() 
         first.consensus.remove(NodeId(node.id), "test", None, None, LONG).await.unwrap();
         node.stop().await;
     }
+    first.until("the new node has a vote", |status| status.voters.contains(&NodeId(new[0].id))).await;
     first.consensus.transfer(Some(NodeId(new[0].id)), LONG).await.unwrap();
     let revision = applied(first.consensus.change(edit("missed"), LONG).await);
 

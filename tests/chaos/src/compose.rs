@@ -95,7 +95,7 @@ pub struct Compose {
 }
 
 impl Compose {
-    /// Starts a cluster with at least three nodes, and waits until all of them are voters.
+    /// Starts a cluster with at least three nodes, and waits until all of them have their roles.
     pub fn up(nodes: usize, mut options: Options) -> Self {
         assert!(nodes >= 3, "the compose file has three nodes");
         Self::sweep();
@@ -176,10 +176,10 @@ impl Compose {
         leaders.max().map(|(_, index)| index)
     }
 
-    /// Waits until each node sees that all nodes are healthy voters.
+    /// Waits until each node sees that all nodes are healthy.
     pub fn wait_until_whole(&self) {
         let indexes = self.indexes();
-        until("each node sees that all nodes are healthy voters", || {
+        until("each node sees that all nodes are healthy", || {
             let whole = |index: &usize| is_whole(&self.member(*index).admin.status(), indexes.len());
             indexes.iter().all(whole).then_some(())
         });

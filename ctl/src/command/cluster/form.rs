@@ -45,7 +45,7 @@ pub(crate) struct Join {
     /// `host:port` at which other nodes can reach this node. Overrides the node's setting.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// How long to wait until the node is a voter.
+    /// How long to wait until the node is a voter or non-voter.
     #[arg(long, default_value = "2m", value_name = "DURATION", value_parser = model::duration::parse)]
     within: Duration,
 }
@@ -109,7 +109,7 @@ impl Init {
 }
 
 impl Join {
-    /// Joins the cluster and waits until the node is a voter.
+    /// Joins the cluster and waits until the node is a voter or non-voter.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = self.local.client(global);
         let token = match &self.token_file {
@@ -129,15 +129,16 @@ impl Join {
                 let Ok(status) = client.call(&GetCluster {}).await else {
                     continue;
                 };
-                let votes = |role: &str| role == "voter" || role == "leader";
-                if status.quorum && status.members.iter().any(|m| m.id == joined.node_id && votes(&m.role)) {
+                if status.quorum
+                    && status.members.iter().any(|m| m.id == joined.node_id && m.role != "learner")
+                {
                     return status;
                 }
             }
         };
         let status = tokio::time::timeout(self.within, wait).await.map_err(|_| {
-            Failure::unknown(format!("node {} has joined, but is not a voter yet", joined.node_id)).hint(
-                "this continues in the background: `gwctl cluster status` shows when the node is a voter",
+            Failure::unknown(format!("node {} has joined, but has not caught up yet", joined.node_id)).hint(
+                "this continues in the background: `gwctl cluster status` shows the node as a learner until then",
             )
         })?;
         members::update_contexts(&client, &status).await;

@@ -78,7 +78,8 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
     }
 }
 
-/// Returns true if every member is healthy, is a voter, and has installed this revision.
+/// Returns true if every member that should run is healthy, has its final role, and has installed
+/// this revision.
 fn is_complete(status: &ClusterStatus, revision: Revision) -> bool {
     let is_ready = |member: &MemberStatus| {
         member.health == "healthy"
@@ -86,7 +87,7 @@ fn is_complete(status: &ClusterStatus, revision: Revision) -> bool {
             && member.phase == "ready"
             && member.installed >= Some(revision)
     };
-    status.quorum && !status.removed && status.members.iter().all(is_ready)
+    status.quorum && !status.removed && status.expected_members().all(is_ready)
 }
 
 /// Returns the responding node if its disk has a fault. Its view of the cluster may then be old.
@@ -99,7 +100,7 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
     if status.quorum && !status.removed {
         return None;
     }
-    let voters = status.members.iter().filter(|member| member.role != "learner").count();
+    let voters = status.members.iter().filter(|member| matches!(&*member.role, "leader" | "voter")).count();
     let majority = voters / 2 + 1;
     Some(if status.removed {
         Failure::unavailable("the responding node was removed from the cluster")
@@ -114,7 +115,7 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
         Failure::unavailable("the cluster refuses changes while it elects a leader")
             .hint("this takes some seconds; `gwctl cluster wait` waits for it")
     } else {
-        Failure::unavailable("the cluster refuses changes: too few of its members reach each other")
+        Failure::unavailable("the cluster refuses changes: too few of its voters reach each other")
             .hint(format!("start or reconnect members until {majority} of {voters} voters are healthy"))
     })
 }
@@ -193,14 +194,18 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
         );
     }
     let healthy = status.members.iter().filter(|member| member.health == "healthy").count();
-    let all = status.members.len();
+    let all = status.expected_members().count();
+    let stopped = match status.members.len() - all {
+        0 => String::new(),
+        count => format!(", {count} stopped"),
+    };
     let failures = if status.tolerates == 1 { "failure" } else { "failures" };
     let quorum = match (status.quorum, status.is_electing) {
         (true, _) => "",
         (false, true) => ", electing a leader",
         (false, false) => ", NO QUORUM",
     };
-    format!("Cluster {healthy}/{all} healthy, tolerates {} {failures}{quorum}", status.tolerates)
+    format!("Cluster {healthy}/{all} healthy{stopped}, tolerates {} {failures}{quorum}", status.tolerates)
 }
 
 fn table(status: &ClusterStatus) -> String {
@@ -218,6 +223,7 @@ fn table(status: &ClusterStatus) -> String {
         .column("CERTIFICATE", |member| optional(member.certificate_expires_at_ms.map(format_expiry)))
         .column("PEER", |member| &member.address)
         .column("ADMIN", |member| &member.admin)
+        .column("ZONE", |member| &member.zone)
         .text()
 }
 
@@ -250,6 +256,22 @@ mod tests {
         assert_eq!(table(&status).lines().count(), 4);
         assert!(change_refusal(&status).is_none());
         assert!(!is_complete(&status, status.revision));
+    }
+
+    #[test]
+    fn non_voters_and_members_that_were_scaled_in_are_no_problem() {
+        let member = |role: &str, health: &str| {
+            serde_json::json!({
+                "id": 1, "name": "n", "address": "a:1", "admin": "a:2", "role": role, "health": health,
+                "phase": "ready", "installed": 7,
+            })
+        };
+        let members =
+            [member("leader", "healthy"), member("non-voter", "healthy"), member("non-voter", "stopped")];
+        let status = serde_json::json!({"node_id": 1, "quorum": true, "tolerates": 0, "revision": 7, "members": members});
+        let status: ClusterStatus = serde_json::from_value(status).unwrap();
+        assert_eq!(summary(&status), "Cluster 2/2 healthy, 1 stopped, tolerates 0 failures");
+        assert!(is_complete(&status, status.revision));
     }
 
     #[test]

@@ -217,7 +217,7 @@ pub(super) fn combine(
         }
     };
     Snapshot {
-        nodes: status.members.len(),
+        nodes: status.expected_members().count(),
         healthy_nodes: status.members.iter().filter(|member| member.health == "healthy").count(),
         quorum: status.quorum,
         revision: status.revision,

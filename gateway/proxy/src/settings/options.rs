@@ -17,7 +17,8 @@ model::declare_settings! {
     /// How the data plane treats clients, proxies and targets.
     pub struct Options {
         /// Where the node is. It prefers
-        /// [targets in the same zone](load-balancing.md#priorities-and-zones)
+        /// [targets in the same zone](load-balancing.md#priorities-and-zones), and
+        /// [voters](#voters) are spread over the zones
         pub zone: Option<String> = optional(Node, text("ZONE")),
         /// Name servers for the [names of targets](load-balancing.md#targets-from-the-dns):
         /// `10.0.0.2` or `10.0.0.2:5353`. A list: repeat the flag, or use commas [default: from

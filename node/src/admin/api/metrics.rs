@@ -46,7 +46,7 @@ impl State {
         state
     }
 
-    fn metrics(&self) -> [Computed; 12] {
+    fn metrics(&self) -> [Computed; 13] {
         let raft = |read: fn(&raft::Status) -> u64| self.raft.as_ref().map(|status| read(status) as f64);
         [
             ("phalanx_raft_term", "The current term of Raft.", raft(|status| status.term)),
@@ -66,8 +66,13 @@ impl State {
                 raft(|status| u64::from(status.role == raft::Role::Leader)),
             ),
             (
+                "phalanx_raft_voter",
+                "1 if this node votes. A node without a vote is healthy too.",
+                raft(|status| u64::from(status.role != raft::Role::Learner)),
+            ),
+            (
                 "phalanx_raft_quorum",
-                "1 if this node is in contact with a majority.",
+                "1 if this node is in contact with a majority of the voters.",
                 raft(|status| u64::from(status.quorum)),
             ),
             (

@@ -24,7 +24,9 @@ const PROBLEMS_MAX: usize = 500;
 
 async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
     let member = &*node.member().await?;
-    let Answers { answers, silent } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
+    let Answers { answers, mut silent } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
+    let scaled_in = member.scaled_in(node.settings.cluster_size);
+    silent.retain(|id| !scaled_in.contains(id));
     let mut problems = merge(&answers);
     problems.extend(doctor::compare(&answers, clock::unix_ms()));
     problems.sort_by(|a, b| (a.problem, &a.subject).cmp(&(b.problem, &b.subject)));

@@ -68,7 +68,8 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             name: listed.name.clone(),
             address: listed.address.clone(),
             admin: listed.admin.clone(),
-            role: role(*id, &status).to_owned(),
+            zone: listed.voting.zone.clone(),
+            role: String::new(),
             health: health.to_owned(),
             problem,
             phase: facts.map(|facts| facts.phase.clone()).unwrap_or_default(),
@@ -81,7 +82,19 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),
         }
     });
-    let members: Vec<MemberStatus> = members.collect();
+    let mut members: Vec<MemberStatus> = members.collect();
+    let planned = member.consensus.planned_voters(|id| id == me || reached.contains(&id));
+    let scaled_in = member.scaled_in(node.settings.cluster_size);
+    for one in &mut members {
+        one.role = role(one.id, &status, &planned).to_owned();
+        // Without a quorum, a member can't announce that it has started again.
+        let has_started = one.id == me || (one.phase == "starting" && one.health != "down");
+        if cluster.is_stopped(one.id) && !has_started {
+            reached.remove(&one.id);
+            let is_scaled_in = scaled_in.contains(&one.id);
+            describe_stopped(one, is_scaled_in);
+        }
+    }
     // A feature level can only be in use if every member supports it.
     let uses_all = cluster.feature_level.level >= supported_level();
     let holds_back = |member: &&MemberStatus| !uses_all && member.feature_level < Some(supported_level());
@@ -145,14 +158,23 @@ impl Reachability {
     }
 }
 
-fn role(id: NodeId, status: &Status) -> &'static str {
+/// Describes a member that has shut down gracefully. That is a problem unless the cluster has
+/// scaled in.
+fn describe_stopped(member: &mut MemberStatus, is_scaled_in: bool) {
+    let (health, problem) = if is_scaled_in { ("stopped", "") } else { ("down", "it was shut down") };
+    (member.health, member.problem) = (health.to_owned(), problem.to_owned());
+    member.phase = "stopped".to_owned();
+}
+
+fn role(id: NodeId, status: &Status, planned: &BTreeSet<NodeId>) -> &'static str {
     // During joint consensus, a node is only shown as a voter once it is in both voter sets: users
     // may stop another node as soon as they see the new voter.
     let votes = status.voter_sets.iter().all(|voters| voters.contains(&id));
     match (status.leader == Some(id), votes) {
         (true, _) => "leader",
         (false, true) => "voter",
-        (false, false) => "learner",
+        (false, false) if planned.contains(&id) || status.voters.contains(&id) => "learner",
+        (false, false) => "non-voter",
     }
 }
 

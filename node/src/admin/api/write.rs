@@ -310,7 +310,10 @@ pub(crate) async fn wait_for(
         WaitFor::Nobody => return Vec::new(),
         WaitFor::Node(id) => (1, vec![id]),
         WaitFor::All => (usize::MAX, all),
-        WaitFor::Quorum => (all.len() / 2 + 1, all),
+        WaitFor::Quorum => {
+            let voters = member.consensus.status().voters;
+            (voters.len() / 2 + 1, voters)
+        }
     };
     let wait = |id: NodeId| async move {
         match id == me {

@@ -49,7 +49,7 @@ impl Metrics {
             )?,
             part: Gauge::new(
                 "phalanx_rate_limit_part",
-                "Fraction of the limits that the reachable nodes may admit: below 1 if they are a minority.",
+                "Fraction of the limits that the reachable nodes may admit: below 1 if most voters are unreachable.",
             )?,
         };
         registry.register(Box::new(metrics.nodes.clone()))?;

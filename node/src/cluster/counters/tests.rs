@@ -32,17 +32,6 @@ fn admitted(counters: &Counters, times: u32) -> u32 {
 }
 
 #[test]
-fn a_majority_admits_full_limits_and_a_minority_its_share() {
-    assert_eq!(share_of_limits(1, 1), (1, 1.0));
-    assert_eq!(share_of_limits(3, 3), (3, 1.0));
-    assert_eq!(share_of_limits(2, 3), (2, 1.0));
-    assert_eq!(share_of_limits(1, 3), (1, 1.0 / 3.0));
-    assert_eq!(share_of_limits(2, 4), (2, 0.5));
-    // A member was removed, but still counts as reachable.
-    assert_eq!(share_of_limits(3, 2), (2, 1.0));
-}
-
-#[test]
 fn an_idle_node_sends_nothing_and_is_isolated_when_the_timeouts_have_passed() {
     let mut counters = counters();
     counters.view().set_start(NodeProcess { node: NodeId(1), at_ms: 1 });

@@ -22,7 +22,7 @@ fn node(address: SocketAddr) -> Node {
         admin: String::new(),
         public_key: String::new(),
         version: String::new(),
-        joined_at_ms: 0,
+        ..Default::default()
     }
 }
 

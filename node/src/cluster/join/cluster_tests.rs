@@ -47,7 +47,12 @@ async fn port() -> (TcpListener, UdpSocket, NodeInfo) {
             return (
                 listener,
                 socket,
-                NodeInfo { name: String::new(), advertise: address.to_string(), admin },
+                NodeInfo {
+                    name: String::new(),
+                    advertise: address.to_string(),
+                    admin,
+                    voting: Default::default(),
+                },
             );
         }
     }

@@ -17,7 +17,7 @@ use cluster_proto::{
 };
 use model::{
     Code, NodeId,
-    cluster::{Cluster, ClusterChange, ClusterOutcome, JoinToken, Node},
+    cluster::{Cluster, ClusterChange, ClusterOutcome, JoinToken, Node, Presence, Voting},
 };
 use rustls::CertificateError;
 use tokio::{
@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// The maximum size of a request, in bytes. With all fields at their limits, a request has less
-/// than 3 KiB.
+/// than 3.5 KiB.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 /// The longest name, address or version, in bytes.
 const TEXT_BYTES_MAX: usize = 300;
@@ -166,6 +166,12 @@ impl<G: Group> JoinService<G> {
             public_key,
             version: request.version,
             joined_at_ms: 0, // set when the entry is applied
+            voting: Voting {
+                zone: request.zone,
+                never_votes: request.never_votes,
+                voters_max: request.voters_max,
+            },
+            presence: Presence::Running,
         };
         // Signs a test certificate first. If no certificate can contain the node's name, this must
         // fail before the node is admitted.
@@ -278,12 +284,12 @@ fn validate_request(request: &JoinRequest) -> Result<(), Status> {
     if request.csr_der.len() > identity::CSR_BYTES_MAX {
         return Err(status(Code::Invalid, "the signing request is larger than 1 KiB"));
     }
-    let JoinRequest { name, advertise, admin, version, token_id, token_secret, .. } = request;
-    let texts = [name, advertise, admin, version, token_id, token_secret];
+    let JoinRequest { name, advertise, admin, version, token_id, token_secret, zone, .. } = request;
+    let texts = [name, advertise, admin, version, token_id, token_secret, zone];
     if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control)) {
         return Err(status(
             Code::Invalid,
-            "a name, address, version or token is longer than 300 bytes or contains control characters",
+            "a name, address, zone, version or token is longer than 300 bytes or contains control characters",
         ));
     }
     Ok(())

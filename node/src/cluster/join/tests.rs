@@ -84,7 +84,12 @@ impl Group for Shared {
 
 fn node_info(name: &str, listener: &TcpListener) -> NodeInfo {
     let address = listener.local_addr().unwrap().to_string();
-    NodeInfo { name: name.to_owned(), advertise: address, admin: "127.0.0.1:9080".to_owned() }
+    NodeInfo {
+        name: name.to_owned(),
+        advertise: address,
+        admin: "127.0.0.1:9080".to_owned(),
+        voting: Default::default(),
+    }
 }
 
 async fn listen() -> TcpListener {

@@ -180,6 +180,12 @@ impl ProjectedState<'_> {
                     let reason = "this is the last node of the cluster: stop it instead".to_owned();
                     return Err(Error::Refused { code: Code::Conflict, reason });
                 }
+                let may_vote =
+                    |id: &NodeId| self.cluster.nodes.get(id).is_some_and(|node| !node.voting.never_votes);
+                if !self.members().iter().any(|id| id != node_id && may_vote(id)) {
+                    let reason = "no other member may vote: first restart one with may_vote = on".to_owned();
+                    return Err(Error::Refused { code: Code::Conflict, reason });
+                }
                 self.removed.push(*node_id);
             }
             Command::Cluster(ClusterChange::DeleteAdminToken { id }) => self.deleted_tokens.push(id.clone()),

@@ -37,6 +37,11 @@ impl Simulation {
     async fn fault(&self) {
         let ids = self.group.ids();
         let one = ids[usize::try_from(below(ids.len() as u64)).unwrap_or_default()];
+        self.group.announce_starts().await;
+        if percent(8) {
+            let stopping: Vec<NodeId> = ids.iter().copied().filter(|_| percent(40)).collect();
+            return self.group.shut_down(&stopping).await;
+        }
         match below(19) {
             0 => self.group.end(one, self.group.random_end()),
             1..=4 => {
@@ -79,7 +84,7 @@ impl Simulation {
                 self.group.log(format!("the disk of node {one} hangs"));
                 self.group.members.borrow()[&one].disk.set_hanging(true);
             }
-            14 if ids.len() < 5 => {
+            14 if ids.len() < 7 => {
                 if let Some(through) = self.random_node() {
                     self.group.join(&through).await;
                 }

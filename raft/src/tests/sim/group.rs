@@ -58,6 +58,10 @@ pub(crate) struct Member {
 pub(crate) struct Group {
     pub(crate) net: Arc<Net>,
     pub(crate) members: RefCell<BTreeMap<NodeId, Member>>,
+    /// The setting `voters_max` of new nodes.
+    pub(super) voters_max: Cell<Option<u32>>,
+    /// The number of zones in which new nodes are placed at random.
+    pub(super) zones: Cell<u64>,
     settings: Settings,
     addresses: Cell<u64>,
     began: Instant,
@@ -71,6 +75,8 @@ impl Group {
         Self {
             net: Arc::default(),
             members: RefCell::default(),
+            voters_max: Cell::new(None),
+            zones: Cell::new(1),
             settings,
             addresses: Cell::new(0),
             began: Instant::now(),

@@ -106,19 +106,13 @@ impl Simulation {
     }
 
     fn agree(&self) -> bool {
-        let (ids, running) = (self.group.ids(), self.group.running());
-        let led = running.iter().all(|(_, process)| {
-            let status = process.consensus.status();
-            status.leader.is_some() && status.voters == ids && status.learners.is_empty()
-        });
+        let running = self.group.running();
         let revisions = running.iter().map(|(_, process)| process.consensus.config().borrow().revision);
         let mut revisions: Vec<Revision> = revisions.collect();
         revisions.dedup();
         let is_confirmed =
             running.iter().all(|(_, process)| process.consensus.past().history.unconfirmed().is_none());
-        led && is_confirmed
-            && ids.iter().all(|id| running.iter().any(|(running, _)| running == id))
-            && revisions.len() == 1
+        self.group.has_final_voters() && is_confirmed && revisions.len() == 1
     }
 
     pub(super) async fn settle(&self) {
@@ -127,6 +121,7 @@ impl Simulation {
             self.group.update_members().await;
             self.group.remove_lost().await;
             self.group.end_removed();
+            self.group.announce_starts().await;
             if self.group.now() > until {
                 let states = self.group.running();
                 let states = states.iter().map(|(id, process)| (id.0, process.consensus.status()));

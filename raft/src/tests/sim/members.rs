@@ -1,19 +1,23 @@
-//! Changes to the membership of the simulated cluster: forming it, joins and removals.
+//! Changes to the membership of the simulated cluster: forming it, joins, removals and graceful
+//! shutdowns.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
+use futures::future::join_all;
 use model::{
     NodeId,
     cluster::{
-        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, Node, Role, Secret,
+        AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, Node, Presence, Role,
+        Secret, Voting,
     },
     feature::FEATURE_LEVEL,
 };
 
 use super::{
+    disk::End,
     fuse::Fuse,
     group::{CLUSTER, Group},
-    runtime::{below, percent},
+    runtime::{below, ms, percent},
 };
 use crate::{Consensus, Error};
 
@@ -23,18 +27,19 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_STEPS: [&str; 5] =
     ["new mark create", "new mark write", "new mark sync", "new mark rename", "folder sync"];
 
-fn node(address: &str) -> Node {
-    Node {
-        name: address.to_owned(),
-        address: address.to_owned(),
-        admin: String::new(),
-        public_key: address.to_owned(),
-        version: "0".into(),
-        joined_at_ms: 0,
-    }
-}
-
 impl Group {
+    fn new_entry(&self, address: &str) -> Node {
+        let zone = below(self.zones.get()).to_string();
+        Node {
+            name: address.to_owned(),
+            address: address.to_owned(),
+            public_key: address.to_owned(),
+            version: "0".into(),
+            voting: Voting { zone, never_votes: false, voters_max: self.voters_max.get() },
+            ..Node::default()
+        }
+    }
+
     /// Forms a cluster with one node.
     pub(crate) async fn form(&self) {
         let (id, address) = (NodeId(1), self.next_address());
@@ -49,7 +54,7 @@ impl Group {
                 pepper_number: 0,
             },
             node_id: id,
-            node: node(&address),
+            node: self.new_entry(&address),
             admin_token_id: "a".into(),
             admin_token: AdminToken {
                 digest: String::new(),
@@ -95,7 +100,7 @@ impl Group {
         let admit = ClusterChange::Admit {
             token_id: "j".into(),
             token_digest: "d".into(),
-            node: node(&address),
+            node: self.new_entry(&address),
             feature_level: FEATURE_LEVEL,
         };
         match through.cluster_change(admit, "sim", None, CHANGE_TIMEOUT).await {
@@ -167,6 +172,49 @@ impl Group {
         for (id, _) in lost {
             self.remove(&through.consensus, *id).await;
         }
+    }
+
+    /// Shuts these nodes down gracefully at about the same time, as `node/src/run.rs` does.
+    pub(super) async fn shut_down(&self, ids: &[NodeId]) {
+        let running = self.running().into_iter().filter(|(id, _)| ids.contains(id));
+        join_all(running.map(|(id, process)| async move {
+            let _ = process.consensus.announce(Presence::Draining).await;
+            tokio::time::sleep(ms(1, 300)).await;
+            let announced = process.consensus.announce(Presence::Stopped).await;
+            self.log(format!("node {id} shuts down: {announced:?}"));
+            // A process that has crashed meanwhile may already have a successor.
+            if process.alive.load(Ordering::SeqCst) {
+                self.end(id, End::Kill);
+            }
+        }))
+        .await;
+    }
+
+    /// Lets restarted nodes announce that they run, as `node/src/tasks/listing.rs` does.
+    pub(super) async fn announce_starts(&self) {
+        for (node_id, process) in self.running() {
+            let listed = process.consensus.cluster().borrow().nodes.get(&node_id).cloned();
+            let Some(listed) = listed.filter(|node| node.presence != Presence::Running) else { continue };
+            let change =
+                ClusterChange::Update { node_id, node: Node { presence: Presence::Running, ..listed } };
+            let _ = process.consensus.cluster_change(change, "sim", None, Duration::from_secs(1)).await;
+        }
+    }
+
+    /// True if all members run, know each other and a leader, and expect no change of the voters.
+    pub(super) fn has_final_voters(&self) -> bool {
+        let (ids, running) = (self.ids(), self.running());
+        let is_running = |id: &NodeId| running.iter().any(|(running, _)| running == id);
+        ids.iter().all(is_running)
+            && running.iter().all(|(_, process)| {
+                let (status, cluster) =
+                    (process.consensus.status(), process.consensus.cluster().borrow().clone());
+                status.leader.is_some()
+                    && cluster.nodes.keys().eq(&ids)
+                    && cluster.nodes.values().all(|node| node.presence == Presence::Running)
+                    && status.voters.len() + status.learners.len() == ids.len()
+                    && status.voter_sets == [process.consensus.planned_voters(|_| true)]
+            })
     }
 
     /// Removes a node from the cluster.

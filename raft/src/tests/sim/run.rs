@@ -98,6 +98,8 @@ impl Simulation {
     }
 
     async fn run(&self, nodes: u64) {
+        self.group.voters_max.set(Some(if below(3) == 0 { 5 } else { 3 }));
+        self.group.zones.set(1 + below(3));
         self.group.form().await;
         while (self.group.ids().len() as u64) < nodes {
             let founder = self.group.running()[0].1.consensus.clone();
@@ -138,7 +140,7 @@ pub(super) fn simulate(number: u64, plant: Plant) -> RunResult {
     let runtime = runtime.build().expect("a runtime");
     runtime.block_on(async {
         let simulation = Simulation::new(plant);
-        let nodes = [1, 3, 3, 3, 5][usize::try_from(below(5)).unwrap_or_default()];
+        let nodes = [1, 3, 3, 5, 6][usize::try_from(below(5)).unwrap_or_default()];
         Box::pin(simulation.run(nodes)).await;
         let group = &simulation.group;
         group.net.close();

@@ -1,0 +1,113 @@
+//! The leader's view of which members can take part in a quorum.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use model::NodeId;
+use openraft::{Instant as _, async_runtime::WatchReceiver};
+use tokio::time::{Instant, timeout};
+
+use super::Metrics;
+use crate::consensus::{Consensus, voters::Fitness};
+
+/// The time without a response after which the leader does not count on a member.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
+/// The time without a response after which a voter is replaced.
+const LOST_AFTER: Duration = Duration::from_secs(5);
+/// A member that is at most this many entries behind counts as up to date.
+const LAG_MAX: u64 = 100;
+
+/// Follows the members during one term of this leader.
+pub(super) struct Tracker {
+    promote_after: Duration,
+    term: u64,
+    members: BTreeMap<u64, Tracked>,
+}
+
+struct Tracked {
+    /// When this leader first saw the member. One that has never answered is silent since then.
+    since: Instant,
+    /// Since when the member has been up to date without interruption.
+    current_since: Option<Instant>,
+}
+
+impl Tracker {
+    pub(super) fn new(promote_after: Duration) -> Self {
+        Self { promote_after, term: 0, members: BTreeMap::new() }
+    }
+
+    /// Notes which members are up to date now.
+    pub(super) fn update(&mut self, metrics: &Metrics) {
+        let membership = metrics.membership_config.membership();
+        let is_same_term = std::mem::replace(&mut self.term, metrics.current_term) == metrics.current_term;
+        self.members.retain(|id, _| is_same_term && membership.get_node(id).is_some());
+        let (now, last) = (Instant::now(), metrics.last_log_index.unwrap_or_default());
+        for (id, _) in membership.nodes() {
+            let has_log =
+                *id == metrics.id || matched_index(metrics, *id).is_some_and(|at| at + LAG_MAX >= last);
+            let is_current = has_log && is_answering(metrics, *id);
+            let member = self.members.entry(*id).or_insert(Tracked { since: now, current_since: None });
+            member.current_since = is_current.then_some(member.current_since.unwrap_or(now));
+        }
+    }
+
+    pub(super) fn fitness(&self, metrics: &Metrics, id: u64) -> Fitness {
+        let Some(member) = self.members.get(&id) else { return Fitness::Late };
+        match member.current_since {
+            Some(since) if since.elapsed() >= self.promote_after => Fitness::Stable,
+            Some(_) => Fitness::Current,
+            None if silence(metrics, id).unwrap_or_else(|| member.since.elapsed()) < LOST_AFTER => {
+                Fitness::Late
+            }
+            None => Fitness::Lost,
+        }
+    }
+
+    /// False while a member that is new to this leader has had no time to show its fitness.
+    pub(super) fn is_known(&self, metrics: &Metrics, id: u64) -> bool {
+        self.fitness(metrics, id) != Fitness::Late
+            || self.members.get(&id).is_some_and(|member| member.since.elapsed() >= SILENT_AFTER)
+    }
+}
+
+/// How long ago a member last answered this leader. `None` if it never did.
+fn silence(metrics: &Metrics, id: u64) -> Option<Duration> {
+    if id == metrics.id {
+        return Some(Duration::ZERO);
+    }
+    Some(metrics.heartbeat.as_ref()?.get(&id)?.as_ref()?.elapsed())
+}
+
+/// True for the leader itself, and for members that have answered it lately.
+pub(super) fn is_answering(metrics: &Metrics, id: u64) -> bool {
+    silence(metrics, id).is_some_and(|silence| silence < SILENT_AFTER)
+}
+
+/// The index of the last entry that a member is known to have.
+pub(super) fn matched_index(metrics: &Metrics, id: u64) -> Option<u64> {
+    Some(metrics.replication.as_ref()?.get(&id)?.as_ref()?.index)
+}
+
+/// Returns true once a majority of `voters`, and all of them that have no vote yet, have answered a
+/// new heartbeat.
+pub(super) async fn confirm(consensus: &Consensus, voters: &BTreeSet<NodeId>) -> bool {
+    let (start, mut watched) = (Instant::now(), consensus.inner.raft.metrics());
+    let is_confirmed = |metrics: &Metrics| {
+        let has_answered = |id: u64| silence(metrics, id).is_some_and(|silence| silence <= start.elapsed());
+        let mut learners = metrics.membership_config.membership().learner_ids();
+        2 * voters.iter().filter(|id| has_answered(id.0)).count() > voters.len()
+            && learners.all(|id| !voters.contains(&NodeId(id)) || has_answered(id))
+    };
+    let waiting = async {
+        consensus.inner.raft.trigger().heartbeat().await.ok()?;
+        loop {
+            if is_confirmed(&watched.borrow_watched()) {
+                return Some(());
+            }
+            WatchReceiver::changed(&mut watched).await.ok()?;
+        }
+    };
+    timeout(SILENT_AFTER, waiting).await.ok().flatten().is_some()
+}

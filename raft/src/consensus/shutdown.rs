@@ -1,0 +1,78 @@
+//! A member announces its graceful shutdown, and waits until the quorum no longer needs it
+//! (docs/adr/0095).
+
+use std::time::Duration;
+
+use model::{
+    NodeId,
+    cluster::{ClusterChange, Node, Presence},
+};
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Consensus, forward::ForwardError};
+use crate::Error;
+
+/// The time limit for an announcement, including the handover of the vote.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A node that has had no contact with a majority for this long stops without an announcement.
+const WITHOUT_QUORUM_MAX: Duration = Duration::from_secs(3);
+/// How often a node checks whether an announcement is still of use.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Consensus {
+    /// Announces that this node is draining or has stopped serving clients. The leader then gives
+    /// its vote to another member, if one can take it. With [`Presence::Stopped`], this returns
+    /// after that handover. Does nothing if no other member is running.
+    ///
+    /// # Errors
+    /// Fails after 3 s without a quorum, and after 10 s otherwise.
+    pub async fn announce(&self, presence: Presence) -> Result<(), Error> {
+        let node_id = self.identity().node_id;
+        let Some(listed) = self.cluster().borrow().nodes.get(&node_id).cloned() else { return Ok(()) };
+        let change = ClusterChange::Update { node_id, node: Node { presence, ..listed } };
+        tokio::select! {
+            biased;
+            ended = self.until_announcing_is_useless() => ended,
+            outcome = self.cluster_change(change, "node", None, TIMEOUT) => outcome.map(drop),
+        }
+    }
+
+    async fn until_announcing_is_useless(&self) -> Result<(), Error> {
+        let (me, began) = (self.identity().node_id, Instant::now());
+        loop {
+            let cluster = self.cluster().borrow().clone();
+            if !cluster.nodes.iter().any(|(id, node)| *id != me && node.presence == Presence::Running) {
+                return Ok(());
+            }
+            let status = self.status();
+            let silence = status.quorum_contact.unwrap_or_else(|| began.elapsed());
+            if !status.quorum && silence > WITHOUT_QUORUM_MAX {
+                return Err(Error::NoQuorum);
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// On the leader: waits until the voters are final, after `node` has announced that it has
+    /// stopped.
+    pub(super) async fn wait_for_handover(&self, node: NodeId, limit: Duration) -> Result<(), ForwardError> {
+        let (mut dismissed, mut metrics) = (self.inner.dismissed.subscribe(), self.inner.raft.metrics());
+        let me = self.identity().node_id.0;
+        let waiting = async {
+            while !dismissed.borrow_and_update().contains(&node) {
+                if metrics.borrow_watched().current_leader != Some(me) {
+                    return None;
+                }
+                tokio::select! {
+                    biased;
+                    changed = dismissed.changed() => changed.ok()?,
+                    changed = WatchReceiver::changed(&mut metrics) => changed.ok()?,
+                }
+            }
+            Some(())
+        };
+        // The caller asks again, and the next leader continues the handover.
+        timeout(limit, waiting).await.ok().flatten().ok_or(ForwardError::Lost)
+    }
+}

@@ -1,0 +1,108 @@
+//! A cluster with few voters loses many nodes at once.
+
+use std::time::Duration;
+
+use model::{NodeId, cluster::ClusterChange};
+use tokio::time::{sleep, timeout};
+
+use super::{disk::End, group::Group, runtime::seed};
+use crate::Settings;
+
+/// The simulated time in which a cluster must reach an expected state.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+fn simulate(number: u64, test: impl Future<Output = ()>) {
+    seed(number);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(Box::pin(test));
+}
+
+/// Forms a cluster in one zone, and waits until its voters are final.
+async fn form(nodes: usize, voters_max: u32) -> Group {
+    let group = Group::new(Settings { promote_after: Duration::from_secs(1), ..Settings::default() });
+    group.voters_max.set(Some(voters_max));
+    group.form().await;
+    while group.ids().len() < nodes {
+        let founder = group.running()[0].1.consensus.clone();
+        group.join(&founder).await;
+        settle(&group).await;
+    }
+    group.members.borrow().values().for_each(|member| member.disk.stop_failures());
+    group
+}
+
+/// Starts all nodes, and waits until they agree on the voters.
+async fn settle(group: &Group) {
+    let settling = async {
+        while !group.has_final_voters() {
+            for id in group.ids() {
+                group.restart(id, true).await;
+            }
+            group.announce_starts().await;
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    assert!(timeout(PATIENCE, settling).await.is_ok(), "{:#?}", group.trace());
+}
+
+fn voters(group: &Group) -> Vec<NodeId> {
+    group.running()[0].1.consensus.status().voters
+}
+
+async fn assert_changes_work(group: &Group) {
+    for (id, process) in group.running() {
+        let changed = process.consensus.cluster_change(ClusterChange::Record, "sim", None, PATIENCE).await;
+        assert!(changed.is_ok(), "node {id}: {changed:?}\n{:#?}", group.trace());
+    }
+}
+
+#[test]
+fn any_three_of_six_nodes_can_shut_down_at_once() {
+    for mask in (0..64_u64).filter(|mask| mask.count_ones() == 3) {
+        simulate(mask, async {
+            let group = form(6, if mask % 3 == 0 { 5 } else { 3 }).await;
+            let ids = group.ids();
+            let stopping: Vec<NodeId> =
+                (0..6_usize).filter(|at| (mask >> *at) & 1 == 1).map(|at| ids[at]).collect();
+            group.shut_down(&stopping).await;
+            assert_changes_work(&group).await;
+            assert!(voters(&group).iter().all(|id| !stopping.contains(id)), "{:#?}", group.trace());
+            group.net.close();
+        });
+    }
+}
+
+#[test]
+fn voters_that_crash_one_after_another_are_replaced() {
+    simulate(1, async {
+        let group = form(6, 3).await;
+        for _ in 0..3 {
+            let lost = voters(&group)[0];
+            group.end(lost, End::Power);
+            sleep(Duration::from_secs(15)).await;
+            assert!(!voters(&group).contains(&lost), "{:#?}", group.trace());
+            assert_changes_work(&group).await;
+        }
+        group.net.close();
+    });
+}
+
+#[test]
+fn a_rolling_restart_moves_only_the_vote_of_the_node_that_stops() {
+    for (nodes, voters_max) in [(3, 3), (5, 3), (5, 5)] {
+        simulate(2, async {
+            let group = form(nodes, voters_max).await;
+            for id in group.ids() {
+                let before = voters(&group);
+                group.shut_down(&[id]).await;
+                assert_changes_work(&group).await;
+                let during = voters(&group);
+                assert_eq!(during.len(), before.len());
+                assert!(before.iter().all(|voter| *voter == id || during.contains(voter)));
+                settle(&group).await;
+                assert_eq!(voters(&group), during);
+            }
+            group.net.close();
+        });
+    }
+}
