@@ -12,6 +12,7 @@ mod partition;
 mod pause;
 mod power;
 mod restart;
+mod scaling;
 mod snapshot;
 mod upstream;
 
@@ -95,6 +96,7 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
         power::FAULTS,
         restart::FAULTS,
         membership::FAULTS,
+        scaling::FAULTS,
         gossip::FAULTS,
         upstream::FAULTS,
         snapshot::FAULTS,

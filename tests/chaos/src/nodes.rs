@@ -110,6 +110,11 @@ pub trait Nodes {
     /// Requests a graceful shutdown with SIGTERM, waits for it, and returns the exit code.
     fn stop(&mut self, index: usize) -> i32;
 
+    /// Like [`Nodes::stop`] for several nodes, at the same time if the platform can.
+    fn stop_all(&mut self, indexes: &[usize]) -> Vec<i32> {
+        indexes.iter().map(|index| self.stop(*index)).collect()
+    }
+
     /// Waits until a node exits by itself, and returns the exit code.
     fn wait_for_exit(&mut self, index: usize) -> i32;
 

@@ -42,6 +42,7 @@ mod rate_limits;
 mod resilience;
 mod restore;
 mod roles;
+mod scaling;
 mod scenarios;
 mod secrets;
 mod security;

@@ -155,7 +155,7 @@ fn request_twice(
 /// Waits until these nodes no longer see the member with this id as a learner, and measures the
 /// time since `since`.
 pub(super) fn wait_until_settled(experiment: &mut Experiment, indexes: &[usize], id: u64, since: Instant) {
-    until("the new member is a voter", || {
+    until("the new member has its role", || {
         let settled = |index: &usize| {
             let status = experiment.nodes.admin(*index).status();
             let member = status["members"].as_array()?.iter().find(|member| member["id"] == id).cloned();

@@ -75,6 +75,11 @@ impl Nodes for Cluster {
         exit_code(self.nodes[index].stop())
     }
 
+    fn stop_all(&mut self, indexes: &[usize]) -> Vec<i32> {
+        indexes.iter().for_each(|index| self.nodes[*index].terminate());
+        indexes.iter().map(|index| exit_code(self.nodes[*index].wait_for_exit())).collect()
+    }
+
     fn wait_for_exit(&mut self, index: usize) -> i32 {
         exit_code(self.nodes[index].wait_for_exit())
     }
