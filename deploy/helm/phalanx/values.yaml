@@ -5,7 +5,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# An odd number: three nodes tolerate the failure of one, five of two.
+# Three nodes tolerate the failure of one, five of two. At most five vote (settings.voters_max).
 replicas: 3
 
 # How clients reach the gateway.

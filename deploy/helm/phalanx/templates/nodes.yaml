@@ -2,8 +2,8 @@
 {{- $domain := printf "%s-nodes.%s.svc" $name .Release.Namespace }}
 {{- $replicas := int .Values.replicas }}
 {{- $before := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) | int }}
-{{- if le (mul $replicas 2) $before }}
-{{- fail (printf "%d of the %d members are no majority. Reduce replicas in steps: first to %d" $replicas $before (add (div $before 2) 1)) }}
+{{- if and (eq $replicas 1) (gt $before 1) }}
+{{- fail "One pod is no majority of the voters. First run `gwctl cluster leave` in the other pods, and `kubectl scale --replicas=1`" }}
 {{- end }}
 {{- $first := list }}
 {{- range until (min $replicas 3 | int) }}
