@@ -84,6 +84,9 @@ pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
 /// Returns the step that is due. If there is none, dismisses the members that have stopped.
 fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
     let cluster = consensus.cluster().borrow().clone();
+    // Read before the metrics are borrowed, because this borrows them too.
+    let faulty: Vec<NodeId> =
+        cluster.nodes.keys().copied().filter(|id| consensus.fault(*id).is_some()).collect();
     let metrics = consensus.inner.raft.metrics();
     let metrics = metrics.borrow_watched();
     let leads = metrics.current_leader == Some(metrics.id) && cluster.founding.is_some();
@@ -93,7 +96,8 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
     }
     // Raft allows one membership change at a time, so the last one must be committed first.
     if leads && metrics.membership_config == metrics.committed_membership_config {
-        let fitness = |id: NodeId| tracker.fitness(&metrics, id.0);
+        let fitness =
+            |id: NodeId| if faulty.contains(&id) { Fitness::Lost } else { tracker.fitness(&metrics, id.0) };
         let membership = metrics.membership_config.membership();
         step = decide(NodeId(metrics.id), &cluster, membership, fitness, |id| is_answering(&metrics, id.0));
         if step.is_none() && cluster.serving().all(|id| tracker.is_known(&metrics, id.0)) {

@@ -17,8 +17,8 @@ pub(super) enum Fitness {
     Current,
     /// It lags, or has missed some heartbeats. It keeps a vote, but gets none.
     Late,
-    /// It is shutting down, or has been silent for long. It keeps a vote only if no other member
-    /// can take it.
+    /// It is shutting down, can't store changes, or has been silent for long. It keeps a vote only
+    /// if no other member can take it.
     Lost,
 }
 

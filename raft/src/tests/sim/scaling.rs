@@ -88,6 +88,20 @@ fn voters_that_crash_one_after_another_are_replaced() {
 }
 
 #[test]
+fn a_voter_whose_disk_hangs_is_replaced() {
+    simulate(3, async {
+        let group = form(4, 3).await;
+        let faulty = voters(&group)[2];
+        group.members.borrow()[&faulty].disk.set_hanging(true);
+        let founder = group.running()[0].1.consensus.clone();
+        founder.cluster_change(ClusterChange::Record, "sim", None, PATIENCE).await.unwrap();
+        sleep(Duration::from_secs(30)).await;
+        assert!(!voters(&group).contains(&faulty), "{:#?}", group.trace());
+        group.net.close();
+    });
+}
+
+#[test]
 fn a_rolling_restart_moves_only_the_vote_of_the_node_that_stops() {
     for (nodes, voters_max) in [(3, 3), (5, 3), (5, 5)] {
         simulate(2, async {
