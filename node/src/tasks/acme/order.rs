@@ -144,8 +144,9 @@ async fn answer_challenges(handles: &Handles, order: &mut Order, kind: Challenge
             ChallengeType::TlsAlpn01 => tls_answer(host, proof.digest().as_ref())?,
             _ => ChallengeAnswer::Http { token: challenge.token.clone(), content: proof.as_str().to_owned() },
         };
-        // A silent node would otherwise cost a timeout for each of up to 100 hosts.
-        nodes = distribute(handles, nodes, &AddChallenge(answer)).await;
+        let stored = distribute(handles, nodes.clone(), &AddChallenge(answer)).await;
+        // A dead node would otherwise cost a timeout for each of up to 100 hosts.
+        nodes.retain(|node| stored.contains(node) || members.reachable.contains(node) || *node == members.me);
         challenge.set_ready().await.context("start a check")?;
     }
     Ok(())

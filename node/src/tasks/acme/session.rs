@@ -137,6 +137,8 @@ impl Session {
         nodes.extend(members.others.iter().filter(|node| members.reachable.contains(node)));
         let first = self.attempts % nodes.len();
         nodes.rotate_left(first);
+        // Gossip may be blocked while TCP works.
+        nodes.extend(members.others.iter().filter(|node| !members.reachable.contains(node)));
         let send = |node: NodeId| async move {
             match self.send_through(node, request).await? {
                 // A firewall or the authority blocks the address of this node.
