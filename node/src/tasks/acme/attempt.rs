@@ -40,7 +40,7 @@ pub(super) async fn run(
     let (name, session) = (&target.name, Session::new(handles, &target.acme, order.attempts));
     // The attempt counts before it begins, so that leaders that crash don't flood the authority.
     order.attempts = order.attempts.saturating_add(1);
-    let backoff_s = backoff_s(order.attempts);
+    let backoff_s = backoff_s(order.attempts, target.lifetime_s);
     order.retry_at_s = clock::unix_s() + backoff_s;
     handles.record(OrderChange::Put { name: name.clone(), order: order.clone() }).await?;
 

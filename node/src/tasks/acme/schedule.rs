@@ -16,9 +16,10 @@ const BACKOFF_S: [u64; 4] = [5, 60, 600, 3_600];
 /// The maximum number of running jobs of one kind at one authority.
 const JOBS_MAX: usize = 32;
 
-/// Returns the backoff after this number of attempts, in seconds.
-pub(super) fn backoff_s(attempts: usize) -> u64 {
-    BACKOFF_S[attempts.clamp(1, BACKOFF_S.len()) - 1]
+/// Returns the backoff after this number of attempts, in seconds. A short-lived certificate gets
+/// several attempts in the last third of its lifetime.
+pub(super) fn backoff_s(attempts: usize, lifetime_s: u64) -> u64 {
+    BACKOFF_S[attempts.clamp(1, BACKOFF_S.len()) - 1].min((lifetime_s / 24).max(BACKOFF_S[1]))
 }
 
 /// A piece of work for one certificate.
@@ -144,7 +145,7 @@ impl Schedule {
             let order = target.order(orders).or_else(|| is_due.then(|| target.new_order()))?;
             // A backoff that ends much too late was recorded under a wrong clock.
             let left_s = order.retry_at_s.saturating_sub(now_s);
-            let is_backing_off = (1..=2 * backoff_s(usize::MAX)).contains(&left_s);
+            let is_backing_off = (1..=2 * backoff_s(usize::MAX, u64::MAX)).contains(&left_s);
             (!is_backing_off && target.wait_s(orders, now_s) == 0).then_some((target, order))
         });
         // Orders that keep failing must not take the slots of the others.

@@ -155,3 +155,11 @@ fn new_hosts_cancel_the_running_order_and_finished_orders_are_deleted() {
     world.schedule.finish(&job.id(), None);
     assert_eq!(world.start(JobKind::Delete, NOW_S), ["a"]);
 }
+
+#[test]
+fn the_backoff_fits_the_lifetime_of_the_certificate() {
+    let backoffs = |lifetime_s: u64| [1, 2, 3, 9].map(|attempts| backoff_s(attempts, lifetime_s));
+    assert_eq!(backoffs(90 * 86_400), [5, 60, 600, 3_600]);
+    assert_eq!(backoffs(3_600), [5, 60, 150, 150]);
+    assert_eq!(backoffs(30), [5, 60, 60, 60]);
+}
