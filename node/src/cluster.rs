@@ -3,6 +3,7 @@
 
 pub(crate) mod address;
 pub(crate) mod admission;
+pub(crate) mod clocks;
 pub(crate) mod counters;
 pub(crate) mod gossip;
 pub(crate) mod health_gossip;

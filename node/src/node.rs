@@ -25,6 +25,7 @@ use self::refusals::Refusals;
 use crate::{
     auth_failures::AuthFailures,
     cluster::{
+        clocks::Clocks,
         gossip::Facts,
         member::{Member, Membership},
     },
@@ -99,6 +100,8 @@ pub(crate) struct Node {
     /// When a majority last confirmed that the served config is the newest.
     pub(crate) lease: Arc<Lease>,
     pub(crate) member: Membership,
+    /// How far the time of this process can be trusted.
+    pub(crate) clocks: watch::Sender<Clocks>,
     /// The address at which other members reach this node, once it is in a cluster.
     pub(crate) advertised: OnceLock<String>,
     /// A [`Phase`].

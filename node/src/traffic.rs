@@ -31,7 +31,7 @@ use self::{
     steps::RecentSteps,
     store::{DAY_S, Store},
 };
-use crate::cluster::{member::Membership, questions::Responders};
+use crate::cluster::{clocks::Clocks, member::Membership, questions::Responders};
 
 pub(crate) use report::{Received, Span, Steps, TrafficQuestion, ask, installed_at};
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
@@ -66,6 +66,7 @@ pub(crate) struct Traffic {
     bytes_max: u64,
     disk_bytes: IntGauge,
     readers: Arc<Semaphore>,
+    clocks: watch::Receiver<Clocks>,
 }
 
 struct CurrentStep {
@@ -82,6 +83,7 @@ impl Traffic {
     pub(crate) fn open(
         folder: &Path,
         bytes_max: u64,
+        clocks: watch::Receiver<Clocks>,
         registry: &gateway::Registry,
     ) -> Result<Arc<Self>, prometheus::Error> {
         let disk_bytes =
@@ -92,10 +94,11 @@ impl Traffic {
             current: Mutex::new(CurrentStep { from_s: clock::unix_s(), counts: Counts::default() }),
             steps: RwLock::default(),
             store: Store::open(folder, bytes_max),
-            copies: Copies::open(folder.join("copies"), bytes_max / 2, clock::unix_s()),
+            copies: Copies::open(folder.join("copies"), bytes_max / 2),
             bytes_max,
             disk_bytes,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
+            clocks,
         };
         traffic.share_disk();
         Ok(Arc::new(traffic))
@@ -133,9 +136,7 @@ impl Traffic {
     fn collect(&self, from_workers: &Receiver<Batch>, mut installed: watch::Receiver<Installed>) {
         // The first revision was installed before this start.
         let mut revision = installed.borrow().revision;
-        // Catch panics, because the values come from clients. A panic loses some counts, and is
-        // reported on drop.
-        drop(panics::catch(|| self.store.close_hours(clock::unix_s())));
+        let mut closed_hour = None;
         loop {
             let received = from_workers.recv_timeout(TICK);
             let has_ended = matches!(received, Err(RecvTimeoutError::Disconnected));
@@ -143,11 +144,32 @@ impl Traffic {
             // Several revisions can be installed within one tick.
             let first =
                 std::mem::replace(&mut revision, newest).0.max(newest.0.saturating_sub(REVISIONS_MAX)) + 1;
+            // Catch panics, because the values come from clients. A panic loses some counts, and is
+            // reported on drop.
             drop(panics::catch(|| self.count(received.ok().as_ref(), first..=newest.0, has_ended)));
+            // All minutes before the current step are stored.
+            let now_s = self.current().from_s;
+            if closed_hour != Some(now_s / HOUR_S) && self.clocks.borrow().is_reliable() {
+                // The step may have begun before the time was corrected.
+                let now_s = now_s.min(clock::unix_s());
+                closed_hour = Some(now_s / HOUR_S);
+                drop(panics::catch(|| self.close_hours(now_s)));
+            }
             if has_ended {
                 return;
             }
         }
+    }
+
+    /// Adds up the hours and days that have ended, and deletes old statistics. A wrong time would
+    /// close an hour too early, and its summary would hide the later minutes.
+    fn close_hours(&self, now_s: u64) {
+        self.store.close_hours(now_s);
+        if self.clocks.borrow().is_settled {
+            self.store.remove_expired(now_s);
+            self.copies.remove_expired(now_s);
+        }
+        self.share_disk();
     }
 
     /// Counts a batch and the revisions that were installed, and ends the step if it is due.
@@ -178,7 +200,7 @@ impl Traffic {
         if (is_last || now_s / MINUTE_S != from_s / MINUTE_S)
             && let Some(minute) = steps.close_minute()
         {
-            self.store.add_minute(&minute, now_s);
+            self.store.add_minute(&minute);
             self.share_disk();
         }
     }
@@ -247,11 +269,33 @@ mod tests {
 
     use super::*;
 
+    impl Traffic {
+        /// The statistics of a node that has not compared its clock.
+        pub(super) fn for_tests(folder: &Path) -> Arc<Self> {
+            let (_, clocks) = watch::channel(Clocks::default());
+            Self::open(folder, 64 << 20, clocks, &gateway::Registry::new()).unwrap()
+        }
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_hides_no_later_minutes() {
+        const FIRST_S: u64 = 20_000 * DAY_S;
+        let folder = tempfile::tempdir().unwrap();
+        let traffic = Traffic::for_tests(folder.path());
+        traffic.current().from_s = FIRST_S;
+        for now_s in [60, 2 * DAY_S, 120, 180, 240] {
+            traffic.current().counts.count(&Record::default());
+            traffic.end_step(FIRST_S + now_s, false);
+        }
+        traffic.close_hours(FIRST_S + DAY_S);
+        assert_eq!(traffic.store.days(), [(20_000, 4)], "only one step has the wrong time");
+    }
+
     #[test]
     fn each_step_counts_once_in_memory_and_on_the_disk() {
         const FIRST_S: u64 = 20_000 * DAY_S;
         let folder = tempfile::tempdir().unwrap();
-        let open = || Traffic::open(folder.path(), 64 << 20, &gateway::Registry::new()).unwrap();
+        let open = || Traffic::for_tests(folder.path());
         let traffic = open();
         traffic.current().from_s = FIRST_S;
         // Ten and a half minutes, with one request in each step.

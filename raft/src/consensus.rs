@@ -41,7 +41,6 @@ pub use self::{
     edit::{Admission, Edit, Expect},
     followers::Followers,
     health::{Fault, Outdated},
-    member_probe::ClockOffsets,
     settings::Settings,
     status::{Role, Status},
 };
@@ -87,7 +86,6 @@ struct Inner {
     addresses: Addresses,
     levels: Levels,
     health: health::Health,
-    clock_offsets: watch::Sender<ClockOffsets>,
     /// On the leader: the stopped members that may exit, because no change of the voters is due.
     dismissed: watch::Sender<BTreeSet<NodeId>>,
 }
@@ -164,7 +162,6 @@ impl Consensus {
             addresses,
             levels,
             health: health::Health::new(storage.disk, storage.syncer),
-            clock_offsets: watch::Sender::default(),
             dismissed: watch::Sender::default(),
         };
         let consensus = Self { inner: Arc::new(inner) };
@@ -374,11 +371,6 @@ impl Consensus {
         }
         self.inner.addresses.suggest(addresses);
         Ok(member_probe::ask(self).await.answered)
-    }
-
-    /// How far the other members' clocks are ahead, measured every 10 s.
-    pub fn clock_offsets(&self) -> watch::Receiver<ClockOffsets> {
-        self.inner.clock_offsets.subscribe()
     }
 
     /// Returns the feature level that a member supports, or `None` if the member has not reported

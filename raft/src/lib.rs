@@ -26,8 +26,7 @@ mod storage;
 mod tests;
 
 pub use consensus::{
-    Admission, ClockOffsets, Consensus, DiskUsage, Edit, Expect, Fault, Followers, Outdated, Role, Settings,
-    Status,
+    Admission, Consensus, DiskUsage, Edit, Expect, Fault, Followers, Outdated, Role, Settings, Status,
 };
 pub use error::Error;
 pub use peer::{

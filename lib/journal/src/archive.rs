@@ -108,14 +108,22 @@ impl Archive {
     pub fn append(&mut self, series: usize, time_s: u64, record: &[u8]) -> Result<(), Error> {
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
         let segment_bytes = segment::bytes_max(self.bytes_max);
-        let Some(shelf) = self.shelves.get_mut(series) else { return Ok(()) };
+        let Some(shelf) = self.shelves.get(series) else { return Ok(()) };
         if bytes > segment_bytes {
             let (file, max) = (shelf.folder.clone(), segment_bytes.saturating_sub(OVERHEAD_BYTES));
             return Err(Error::TooLarge { file, bytes: record.len(), max });
         }
-        shelf.remove_expired(&*self.files, time_s)?;
         while self.bytes() + bytes > self.bytes_max && self.remove_oldest()? {}
         self.shelves[series].append(&*self.files, time_s, record, segment_bytes)
+    }
+
+    /// Deletes the records that are older than [`Series::keep_s`] at this time, as far as they fill
+    /// whole segments.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn remove_expired(&mut self, now_s: u64) -> Result<(), Error> {
+        self.shelves.iter_mut().try_for_each(|shelf| shelf.remove_expired(&*self.files, now_s))
     }
 
     /// Removes the oldest segment of the first series that has several. Returns `false` if there is
@@ -168,12 +176,17 @@ impl SeriesStore {
         Ok(())
     }
 
+    /// Returns the latest time that a record in the segment at this position can have, or `None` if
+    /// that is unknown. A later segment with an earlier time began under a clock that was behind.
+    fn end_s(&self, at: usize) -> Option<u64> {
+        let (segment, later) = self.segments.get(at..)?.split_first()?;
+        let next = later.iter().find(|next| next.first_s >= segment.first_s)?;
+        Some(next.first_s.saturating_add(self.series.late_s))
+    }
+
     /// Removes the segments that contain only records that are too old at this time.
     fn remove_expired(&mut self, files: &dyn Files, now_s: u64) -> Result<(), Error> {
-        let Series { keep_s, late_s, .. } = self.series;
-        while let [_, next, ..] = &self.segments[..]
-            && next.first_s.saturating_add(keep_s).saturating_add(late_s) < now_s
-        {
+        while self.end_s(0).is_some_and(|end_s| end_s.saturating_add(self.series.keep_s) < now_s) {
             self.remove_oldest(files)?;
         }
         Ok(())

@@ -6,7 +6,7 @@ use super::{CheckContext, Finding};
 use crate::tasks::clocks::OFFSET_MAX_MS;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
-    let offsets = visit.member.consensus.clock_offsets().borrow().clone();
+    let offsets = visit.node.clocks.borrow().offsets.clone();
     let differing = offsets.into_iter().filter(|(_, ahead_ms)| ahead_ms.unsigned_abs() > OFFSET_MAX_MS);
     let found = differing.map(|(id, ahead_ms)| {
         let word = if ahead_ms > 0 { "ahead of" } else { "behind" };
@@ -15,7 +15,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
             ProblemKind::ClockOff,
             id,
             format!("the clock of node {id} is {seconds} s {word} the one of this node"),
-            "rate limits let too many requests pass, and keys and tokens expire at the wrong time",
+            "nodes use the time of most clocks; without such a majority, limits and expiry dates are wrong",
             "synchronize the clocks, for example with NTP",
         )
     });

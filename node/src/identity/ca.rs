@@ -1,6 +1,6 @@
 //! The cluster's CA and the nodes' keys: ECDSA over P-256.
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, UNIX_EPOCH};
 
 use model::{
     NodeId,
@@ -109,7 +109,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let now = SystemTime::now();
+        let now = UNIX_EPOCH + base::clock::unix_time();
         params.not_before = (now - BACKDATE).into();
         params.not_after = (now + Duration::from_secs(LIFETIME_S)).into();
         params.serial_number = Some(serial());

@@ -106,13 +106,15 @@ async fn start_member(
     let (consensus, me) = (member.consensus.clone(), identity.node_id);
     member.spawn(renew::keep_renewed(identity.clone(), consensus.cluster()));
     member.spawn(lease::renew_periodically(consensus.clone(), node.installed.clone(), node.lease.clone()));
-    member.spawn(clocks::watch(clock_gauge, consensus.clock_offsets()));
+    member.spawn(clocks::keep_time(consensus.clone(), identity.clone(), node.clocks.clone(), clock_gauge));
     member.spawn(quotas::report_periodically(consensus.clone(), member.limits.clone()));
     // The leader's tasks restart after a panic. Otherwise one config would crash each new leader.
-    let leader = consensus.clone();
-    member.spawn(panics::restart(move || expiry::remove_periodically(leader.clone(), me)));
-    let (leader, catalog) = (consensus.clone(), node.catalog.clone());
-    member.spawn(panics::restart(move || rotation::rotate_periodically(leader.clone(), catalog.clone(), me)));
+    let (leader, time) = (consensus.clone(), node.clocks.subscribe());
+    member.spawn(panics::restart(move || expiry::remove_periodically(leader.clone(), time.clone(), me)));
+    let (leader, catalog, time) = (consensus.clone(), node.catalog.clone(), node.clocks.subscribe());
+    member.spawn(panics::restart(move || {
+        rotation::rotate_periodically(leader.clone(), catalog.clone(), time.clone(), me)
+    }));
     let (cluster, failed) = (consensus.cluster(), member.failed.clone());
     let listing =
         Listing { consensus, identity, boot: member.boot.clone(), info: node.info(node.advertised()) };

@@ -19,6 +19,7 @@ use crate::{
     admin,
     auth_failures::AuthFailures,
     cluster::{
+        clocks::{self, Clocks},
         counters::{self, Counters},
         health_gossip::HealthGossip,
         member::{Membership, PeerPort},
@@ -93,8 +94,10 @@ pub(super) async fn start(
     let audit_log = watch::Sender::new(gateway::AuditLog::default());
     proxy.audit_log = audit_log.subscribe();
     let audit_delivered = proxy.audit_delivered.clone();
-    let traffic = Traffic::open(&settings.data.join("traffic"), settings.traffic_disk, &registry)
-        .context("metrics of the traffic")?;
+    let clocks = watch::Sender::new(Clocks::default());
+    let traffic =
+        Traffic::open(&settings.data.join("traffic"), settings.traffic_disk, clocks.subscribe(), &registry)
+            .context("metrics of the traffic")?;
     let (sender, from_workers) = std::sync::mpsc::sync_channel(traffic::WAITING_MAX);
     proxy.traffic = Some(sender);
     proxy.samples = traffic.samples.clone();
@@ -126,6 +129,7 @@ pub(super) async fn start(
             purged,
             lease,
             member: Membership::default(),
+            clocks,
             advertised: OnceLock::new(),
             phase: AtomicU8::new(Phase::Starting as u8),
             formation: Weak::<Runner>::clone(runner),
@@ -137,6 +141,7 @@ pub(super) async fn start(
         node::questions::add_responders(&mut responders, &node);
         doctor::add_responders(&mut responders, &doctor, &node);
         traffic::add_responders(&mut responders, &node.traffic, &node.member);
+        clocks::add_responders(&mut responders);
         purges::add_responders(&mut responders, &node.purged);
         acme::add_responders(&mut responders, &challenges, node.settings.acme_proxy.clone());
         let parts = MemberParts { storage, port, counters, health, responders };

@@ -1,13 +1,34 @@
-//! Compares the members' clocks. Rate limits, quotas and expiry dates are wrong while they differ.
+//! Compares the members' clocks, and keeps the time of this process with most of them.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
+use base::clock;
+use futures::future::join_all;
 use gateway::Registry;
 use model::NodeId;
+use policy::cluster::ANSWER_TIMEOUT;
 use prometheus::{GaugeVec, Opts};
-use raft::ClockOffsets;
+use raft::Consensus;
 use tokio::sync::watch;
 
+use crate::{
+    cluster::{
+        clocks::{ClockOffsets, Clocks, GetClock, Readings, Source, TOLERANCE_MS, Timekeeper},
+        member::others,
+        peer_service,
+    },
+    identity::NodeIdentity,
+};
+
+/// How often the system clock is checked for a jump.
+const TICK: Duration = Duration::from_millis(500);
+/// The time between two comparisons.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The time between two comparisons while no majority agrees with this node's system clock.
+const INTERVAL_IN_DOUBT: Duration = Duration::from_secs(1);
 /// The tolerated clock skew, in milliseconds. Most rate limit windows are at least a second long.
 pub(crate) const OFFSET_MAX_MS: u64 = 1_000;
 
@@ -18,25 +39,98 @@ pub(crate) const OFFSET_MAX_MS: u64 = 1_000;
 pub(crate) fn register_metric(registry: &Registry) -> Result<GaugeVec, prometheus::Error> {
     let opts = Opts::new(
         "phalanx_clock_offset_seconds",
-        "How far the clock of another member is ahead of this node's. If clocks differ by \
-         more than a second, rate limits let too many requests pass.",
+        "How far the clock of another member is ahead of this node's. A node whose clock \
+         differs from most others by more than 3 s uses their time.",
     );
     let gauge = GaugeVec::new(opts, &["node"])?;
     registry.register(Box::new(gauge.clone()))?;
     Ok(gauge)
 }
 
-/// Reports differences for as long as this node is a member.
-pub(crate) async fn watch(gauge: GaugeVec, mut offsets: watch::Receiver<ClockOffsets>) {
-    let mut reported = BTreeSet::new();
-    while offsets.changed().await.is_ok() {
-        let offsets = offsets.borrow_and_update().clone();
+/// Sets the time of this process and publishes `clocks`, for as long as this node is a member.
+pub(crate) async fn keep_time(
+    consensus: Consensus,
+    identity: NodeIdentity,
+    clocks: watch::Sender<Clocks>,
+    gauge: GaugeVec,
+) {
+    clock::set(clock::system_time());
+    // A node that has just joined learns the other members from the log.
+    let _ = consensus.cluster().wait_for(|cluster| cluster.nodes.contains_key(&identity.node_id)).await;
+    let (mut keeper, mut reported) = (Timekeeper::new(Instant::now()), BTreeSet::new());
+    loop {
+        let readings = read_clocks(&consensus, &identity).await;
+        let (source, compared) = keeper.decide(&readings, Instant::now());
+        // The system clock may have jumped again since it was read, so only move by the reading.
+        let step_ms = match source {
+            Source::System => readings.own_ms,
+            Source::Running(ms) => ms,
+        };
+        step(step_ms);
         gauge.reset();
-        for (node, ahead_ms) in &offsets {
+        for (node, ahead_ms) in &compared.offsets {
             #[expect(clippy::cast_precision_loss, reason = "some microseconds in a century")]
             gauge.with_label_values(&[&node.to_string()]).set(*ahead_ms as f64 / 1000.0);
         }
-        report(&offsets, &mut reported);
+        report(&compared.offsets, &mut reported);
+        let is_sure = source == Source::System && compared.is_confirmed;
+        clocks.send_replace(compared);
+        let interval = if is_sure { INTERVAL } else { INTERVAL_IN_DOUBT };
+        let _ = tokio::time::timeout(interval, wait_for_jump(readings.own_ms.saturating_sub(step_ms))).await;
+    }
+}
+
+async fn read_clocks(consensus: &Consensus, identity: &NodeIdentity) -> Readings {
+    let members = others(&consensus.cluster().borrow(), identity.node_id);
+    let read = |node: NodeId| async move {
+        let asked_ms = clock::unix_ms();
+        let answer = peer_service::ask(consensus, identity, node, &GetClock, ANSWER_TIMEOUT).await.ok()?;
+        let answered_ms = clock::unix_ms();
+        // If this process was paused, the answer is older than the timeout allows.
+        let is_fresh = answered_ms.saturating_sub(asked_ms) <= clock::millis(ANSWER_TIMEOUT);
+        is_fresh.then(|| (node, difference_ms(answer, asked_ms.midpoint(answered_ms))))
+    };
+    let answers = join_all(members.iter().copied().map(read)).await;
+    Readings {
+        own_ms: system_clock_ahead_ms(),
+        others: answers.into_iter().flatten().collect(),
+        is_alone: members.is_empty(),
+    }
+}
+
+fn difference_ms(one_ms: u64, other_ms: u64) -> i64 {
+    i64::try_from(i128::from(one_ms) - i128::from(other_ms)).unwrap_or(i64::MAX)
+}
+
+/// Returns how far the system clock is ahead of the time of this process.
+fn system_clock_ahead_ms() -> i64 {
+    // The thread can be suspended between two readings. The quickest attempt is the most exact.
+    let attempts = [(); 3].map(|()| (clock::unix_time(), clock::system_time(), clock::unix_time()));
+    let quickest = attempts.into_iter().min_by_key(|(before, _, after)| after.saturating_sub(*before));
+    let (before, system, _) = quickest.unwrap_or_default();
+    let ms = i64::try_from(system.abs_diff(before).as_millis()).unwrap_or(i64::MAX);
+    if system > before { ms } else { -ms }
+}
+
+/// Moves the time of this process forward by this many milliseconds.
+fn step(ms: i64) {
+    if ms == 0 {
+        return;
+    }
+    let (now, length) = (clock::unix_time(), Duration::from_millis(ms.unsigned_abs()));
+    clock::set(if ms > 0 { now.saturating_add(length) } else { now.saturating_sub(length) });
+    if ms.unsigned_abs() > TOLERANCE_MS {
+        tracing::warn!(forward_ms = ms, "this node has changed the time that it uses, to follow most clocks");
+    }
+}
+
+/// Returns once the system clock is no longer `ahead_ms` ahead of the time of this process.
+async fn wait_for_jump(ahead_ms: i64) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        if system_clock_ahead_ms().abs_diff(ahead_ms) > OFFSET_MAX_MS {
+            return;
+        }
     }
 }
 
@@ -51,8 +145,8 @@ fn report(offsets: &ClockOffsets, reported: &mut BTreeSet<NodeId>) {
             tracing::warn!(
                 %node,
                 ahead_ms,
-                "the clocks of this node and another member differ: rate limits let too many requests pass, and keys \
-                 and tokens expire at the wrong time. Synchronize the clocks, for example with NTP"
+                "the clocks of this node and another member differ. Nodes use the time of most clocks; without such \
+                 a majority, limits and expiry dates are wrong. Synchronize the clocks, for example with NTP"
             );
         }
     }

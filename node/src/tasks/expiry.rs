@@ -9,6 +9,9 @@ use model::{
     cluster::{Cluster, ClusterChange},
 };
 use raft::{Consensus, Edit};
+use tokio::sync::watch;
+
+use crate::cluster::clocks::Clocks;
 
 /// How often the leader looks for such keys and tokens.
 const INTERVAL: Duration = Duration::from_secs(3_600);
@@ -17,8 +20,6 @@ const FIRST_DELAY: Duration = Duration::from_secs(60);
 /// How long expired keys and tokens are retained, in seconds: 30 days. Until then, `gwctl key list`
 /// shows why a client is refused.
 const RETENTION_S: u64 = 30 * 86_400;
-/// Nothing is removed above this clock skew, because the local clock may be the wrong one.
-const CLOCK_OFFSET_MAX_MS: u64 = 86_400_000;
 /// The maximum number of objects that one change removes.
 const REMOVALS_MAX: usize = 10_000;
 /// The author of the removals in the audit log.
@@ -26,29 +27,19 @@ const AUTHOR: &str = "expiry";
 /// Time limit for committing a change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Removes old keys and tokens at intervals, if this node is the leader.
-pub(crate) async fn remove_periodically(consensus: Consensus, me: NodeId) {
+/// Removes old keys and tokens at intervals, if this node is the leader and other members confirm
+/// its time.
+pub(crate) async fn remove_periodically(consensus: Consensus, clocks: watch::Receiver<Clocks>, me: NodeId) {
     loop {
         tokio::time::sleep(FIRST_DELAY).await;
-        if consensus.status().leader != Some(me) || !is_clock_confirmed(&consensus) {
-            continue;
+        let Clocks { is_confirmed, is_settled, .. } = *clocks.borrow();
+        if consensus.status().leader == Some(me) && is_confirmed && is_settled {
+            let now_s = clock::unix_s();
+            remove_keys(&consensus, now_s).await;
+            remove_tokens(&consensus, now_s).await;
+            tokio::time::sleep(INTERVAL - FIRST_DELAY).await;
         }
-        let now_s = clock::unix_s();
-        remove_keys(&consensus, now_s).await;
-        remove_tokens(&consensus, now_s).await;
-        tokio::time::sleep(INTERVAL - FIRST_DELAY).await;
     }
-}
-
-/// True if the clock of this node agrees with the clocks of most members, and with at least one.
-/// Silent members count against it only if they vote.
-pub(crate) fn is_clock_confirmed(consensus: &Consensus) -> bool {
-    let clocks = consensus.clock_offsets().borrow().clone();
-    let is_right = |ahead_ms: &&i64| ahead_ms.unsigned_abs() <= CLOCK_OFFSET_MAX_MS;
-    let agreeing = 1 + clocks.values().filter(is_right).count();
-    let status = consensus.status();
-    let is_silent = |id: &&NodeId| Some(**id) != status.leader && !clocks.contains_key(*id);
-    agreeing >= 2 && 2 * agreeing > 1 + clocks.len() + status.voters.iter().filter(is_silent).count()
 }
 
 async fn remove_keys(consensus: &Consensus, now_s: u64) {

@@ -18,8 +18,9 @@ use model::{
     rotation::{self, Due},
 };
 use raft::{Consensus, Edit};
+use tokio::sync::watch;
 
-use crate::{tasks::expiry, tokens};
+use crate::{cluster::clocks::Clocks, tokens};
 
 /// How often the leader looks for keys to rotate. It also looks after each policy change.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -29,12 +30,18 @@ const AUTHOR: &str = "rotation";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps the keys current.
-pub(crate) async fn rotate_periodically(consensus: Consensus, catalog: Catalog, me: NodeId) {
+pub(crate) async fn rotate_periodically(
+    consensus: Consensus,
+    catalog: Catalog,
+    clocks: watch::Receiver<Clocks>,
+    me: NodeId,
+) {
     let mut configs = consensus.config();
     loop {
         let config = configs.borrow_and_update().clone();
         if consensus.status().leader == Some(me) {
-            rotate_due(&consensus, &catalog, &config).await;
+            let is_time_confirmed = clocks.borrow().is_confirmed;
+            rotate_due(&consensus, &catalog, &config, is_time_confirmed).await;
         }
         let policies_changed = async {
             let is_changed = configs.wait_for(|now| !now.policies.ptr_eq(&config.policies));
@@ -50,11 +57,11 @@ pub(crate) async fn rotate_periodically(consensus: Consensus, catalog: Catalog, 
     }
 }
 
-async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config) {
+async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config, is_time_confirmed: bool) {
     let now_s = clock::unix_s();
     let mut due = rotation::due(config, now_s, catalog);
     let is_alone = consensus.cluster().borrow().serving().count() == 1;
-    if !is_alone && !expiry::is_clock_confirmed(consensus) {
+    if !is_alone && !is_time_confirmed {
         // Defer rotation while the clock is unconfirmed, but always give a policy its first key.
         let has_key = |policy: &Name| config.rotating_keys.values().any(|key| key.spec.policy == *policy);
         due.create.retain(|(policy, ..)| !has_key(policy));

@@ -73,7 +73,7 @@ impl Index {
 
 impl Copies {
     /// Opens the copies in this folder, which may take `bytes_max` bytes.
-    pub(super) fn open(folder: PathBuf, bytes_max: u64, now_s: u64) -> Self {
+    pub(super) fn open(folder: PathBuf, bytes_max: u64) -> Self {
         let copies = Self { folder, bytes_max, index: Mutex::default() };
         // The folder is missing until the first copy is stored.
         for entry in fs::read_dir(&copies.folder).into_iter().flatten().flatten() {
@@ -84,7 +84,7 @@ impl Copies {
                 _ => drop(fs::remove_file(entry.path())),
             }
         }
-        copies.remove_oldest(now_s);
+        copies.remove_oldest();
         copies
     }
 
@@ -113,7 +113,7 @@ impl Copies {
     }
 
     /// Stores the summary of a day. It is durable when this returns.
-    pub(super) fn store(&self, day: Day, summary: &[u8], now_s: u64) -> io::Result<()> {
+    pub(super) fn store(&self, day: Day, summary: &[u8]) -> io::Result<()> {
         let name = day.file_name();
         let record = journal::seal(name.as_bytes(), summary);
         fs::create_dir_all(&self.folder)?;
@@ -123,7 +123,7 @@ impl Copies {
         file.persist(self.folder.join(name))?;
         fs::File::open(&self.folder)?.sync_all()?;
         self.insert(day, record.len() as u64);
-        self.remove_oldest(now_s);
+        self.remove_oldest();
         Ok(())
     }
 
@@ -139,10 +139,18 @@ impl Copies {
         }
     }
 
-    /// Removes the days that are too old, and then the oldest until the rest fits.
-    fn remove_oldest(&self, now_s: u64) {
+    /// Removes the days that are too old at this time.
+    pub(super) fn remove_expired(&self, now_s: u64) {
         let mut index = self.index();
-        let first_number = (now_s / DAY_S).saturating_sub(DAYS_MAX);
+        index.first_number = index.first_number.max((now_s / DAY_S).saturating_sub(DAYS_MAX));
+        drop(index);
+        self.remove_oldest();
+    }
+
+    /// Removes the days before the first wanted one, and then the oldest until the rest fits.
+    fn remove_oldest(&self) {
+        let mut index = self.index();
+        let first_number = index.first_number;
         let mut bytes = index.bytes();
         while let Some(oldest) = index.files.first_entry()
             && (oldest.key().0 < first_number || bytes > self.bytes_max)
@@ -152,7 +160,6 @@ impl Copies {
             bytes -= file_bytes;
             index.first_number = index.first_number.max(day.number.saturating_add(1));
         }
-        index.first_number = index.first_number.max(first_number);
     }
 
     fn remove_file(&self, day: Day) {
@@ -214,10 +221,10 @@ mod tests {
     #[test]
     fn a_day_is_stored_once_and_a_damaged_copy_is_fetched_again() {
         let folder = tempfile::tempdir().unwrap();
-        let open = || Copies::open(folder.path().to_owned(), 1 << 20, NOW_S);
+        let open = || Copies::open(folder.path().to_owned(), 1 << 20);
         let copies = open();
         for requests in [5, 9, 7, 9] {
-            copies.store(day(0, requests), requests.to_string().as_bytes(), NOW_S).unwrap();
+            copies.store(day(0, requests), requests.to_string().as_bytes()).unwrap();
         }
         fs::write(folder.path().join(".tmp-half-written"), "x").unwrap();
         let copies = open();
@@ -232,19 +239,21 @@ mod tests {
     #[test]
     fn days_that_are_too_old_or_do_not_fit_are_not_fetched_again() {
         let folder = tempfile::tempdir().unwrap();
-        let copies = Copies::open(folder.path().to_owned(), 3_500, NOW_S);
+        let copies = Copies::open(folder.path().to_owned(), 3_500);
+        copies.remove_expired(NOW_S);
         assert!(copies.lacks(day(DAYS_MAX, 1), NOW_S) && !copies.lacks(day(DAYS_MAX + 1, 1), NOW_S));
-        (0..4).for_each(|days_ago| copies.store(day(days_ago, 1), &[0; 1_000], NOW_S).unwrap());
+        (0..4).for_each(|days_ago| copies.store(day(days_ago, 1), &[0; 1_000]).unwrap());
         assert_eq!(copies.days(), [day(2, 1), day(1, 1), day(0, 1)]);
         assert!(!copies.lacks(day(3, 1), NOW_S) && !copies.lacks(day(4, 1), NOW_S));
-        let later = Copies::open(folder.path().to_owned(), 3_500, NOW_S + DAYS_MAX * DAY_S);
+        let later = Copies::open(folder.path().to_owned(), 3_500);
+        later.remove_expired(NOW_S + DAYS_MAX * DAY_S);
         assert_eq!(later.days(), [day(0, 1)]);
     }
 
     #[test]
     fn a_member_cannot_fill_the_disk_with_invented_days_and_nodes() {
         let folder = tempfile::tempdir().unwrap();
-        let copies = Copies::open(folder.path().to_owned(), 1 << 20, NOW_S);
+        let copies = Copies::open(folder.path().to_owned(), 1 << 20);
         let is_wanted = |number| copies.lacks(Day { number, ..day(0, 1) }, NOW_S);
         assert_eq!([TODAY + 1, TODAY + 2, u64::MAX].map(is_wanted), [true, false, false]);
         (0..NODES_MAX as u64).for_each(|id| copies.insert(Day { node: NodeId(id), ..day(0, 1) }, 1));

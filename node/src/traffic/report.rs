@@ -304,16 +304,13 @@ mod tests {
     #[test]
     fn copies_answer_for_whole_days_and_say_if_requests_are_missing() {
         let folder = tempfile::tempdir().unwrap();
-        let traffic = Traffic::open(folder.path(), 64 << 20, &gateway::Registry::new()).unwrap();
+        let traffic = Traffic::for_tests(folder.path());
         let (node, first) = (NodeId(7), clock::unix_s() / DAY_S - 10);
         let mut counts = Counts::default();
         counts.count(&Record::default());
         for number in first..first + 3 {
             let summary = counts.summary(number * DAY_S, (number + 1) * DAY_S, Parts::ALL);
-            traffic
-                .copies
-                .store(Day { number, node, requests: 1 }, &summary.encode(), clock::unix_s())
-                .unwrap();
+            traffic.copies.store(Day { number, node, requests: 1 }, &summary.encode()).unwrap();
         }
         let since = |start_s: u64| Span::new(first * DAY_S + start_s..clock::unix_s(), Parts::ROUTES);
         let answer = |span: Span| {

@@ -89,7 +89,7 @@ impl Traffic {
     fn store_copy(&self, day: Day, encoded: &[u8]) -> io::Result<()> {
         // Recount, because today's summary may have grown since it was listed.
         let requests = Summary::decode(encoded, Parts::ALL).map_err(io::Error::other)?.requests();
-        self.copies.store(Day { requests, ..day }, encoded, clock::unix_s())?;
+        self.copies.store(Day { requests, ..day }, encoded)?;
         self.share_disk();
         Ok(())
     }

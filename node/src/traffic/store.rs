@@ -79,13 +79,17 @@ impl Store {
         self.days.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(read).clone()
     }
 
-    /// Stores the summary of a minute, and the summaries of the hour and the day if they have
-    /// ended.
-    pub(super) fn add_minute(&self, minute: &Summary, now_s: u64) {
+    /// Stores the summary of a minute.
+    pub(super) fn add_minute(&self, minute: &Summary) {
         self.append(MINUTES, minute.from_s, minute);
-        if minute.from_s / HOUR_S != now_s / HOUR_S {
-            self.close_hours(now_s);
+    }
+
+    /// Deletes the summaries that are too old at this time.
+    pub(super) fn remove_expired(&self, now_s: u64) {
+        if let Some(Err(error)) = self.archive().map(|mut archive| archive.remove_expired(now_s)) {
+            tracing::warn!(%error, "can't delete old traffic statistics");
         }
+        *self.days.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     fn append(&self, series: usize, time_s: u64, summary: &Summary) {
@@ -215,7 +219,10 @@ mod tests {
             let route = counts.route_id("orders");
             counts.count(&Record { route, ended_ms: from_s * 1_000, ..Record::default() });
             counts.sampled.addresses.add("10.0.0.7", 1);
-            store.add_minute(&counts.summary(from_s, to_s, Parts::ALL), to_s);
+            store.add_minute(&counts.summary(from_s, to_s, Parts::ALL));
+            if to_s.is_multiple_of(HOUR_S) {
+                store.close_hours(to_s);
+            }
         }
     }
 

@@ -4,7 +4,7 @@
 //! Until it has received the newest log, it trusts the majority of the members that it knows.
 //! Otherwise a removed node could contact it first and act as its leader.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use cluster_proto::{
     common::KnownMember,
@@ -21,7 +21,6 @@ use crate::{
         authorize::is_removal_refusal,
         directory::{MemberReport, PublicKeys},
     },
-    runtime::now_ms,
 };
 
 /// How long to wait for the answer of a member.
@@ -30,9 +29,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two member probes while this node knows no leader.
 const INTERVAL_WITHOUT_LEADER: Duration = Duration::from_secs(1);
-
-/// How far the clocks of other members are ahead of this node's, in milliseconds.
-pub type ClockOffsets = BTreeMap<NodeId, i64>;
 
 fn public_keys(nodes: Vec<KnownMember>) -> PublicKeys {
     nodes.into_iter().map(|node| (NodeId(node.node_id), node.public_key)).collect()
@@ -89,23 +85,15 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
                 address: me.address.clone(),
                 feature_level: consensus.inner.levels.own(),
             };
-            Some(async move {
-                let asked_ms = now_ms();
-                let reply = timeout(ANSWER_TIMEOUT, client.members(request)).await.ok();
-                (id, reply, asked_ms.midpoint(now_ms()))
-            })
+            Some(async move { (id, timeout(ANSWER_TIMEOUT, client.members(request)).await.ok()) })
         })
         .collect();
     let (mut answers, mut refusals) = (Vec::new(), 0);
-    let mut clocks = ClockOffsets::new();
-    for (from, reply, own_ms) in calls.collect::<Vec<_>>().await {
+    for (from, reply) in calls.collect::<Vec<_>>().await {
         match reply {
             Some(Ok(reply)) => {
-                let MembersReply { members, leaving, applied, may_lag, now_ms, feature_level } =
-                    reply.into_inner();
+                let MembersReply { members, leaving, applied, may_lag, feature_level } = reply.into_inner();
                 consensus.inner.levels.set(from, feature_level);
-                clocks
-                    .insert(from, i64::try_from(i128::from(now_ms) - i128::from(own_ms)).unwrap_or(i64::MAX));
                 // Skip this node's own address, or the duplicate check would find the node itself
                 // there.
                 let is_third = |id: u64| id != from.0 && id != me.node_id.0;
@@ -122,7 +110,6 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
     consensus.inner.addresses.retain(|node| known.contains(&node));
     let is_known = |node| cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
     consensus.inner.levels.retain(is_known);
-    consensus.inner.clock_offsets.send_replace(clocks);
     consensus.inner.directory.update(&answers, refusals);
     ProbeResult { answered: answers.into_iter().map(|answer| answer.from).collect(), refusals }
 }

@@ -16,7 +16,6 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::{
     consensus::{Consensus, incoming::Incoming, message_validation},
     peer::{authorize::PeerId, peers::Identity},
-    runtime::now_ms,
     state::{
         types::{Types, Vote},
         wire,
@@ -230,7 +229,6 @@ impl RaftService for Service {
             leaving: leaving.collect(),
             may_lag: !self.consensus.inner.directory.is_state_current(),
             applied,
-            now_ms: now_ms(),
             feature_level: self.consensus.inner.levels.own(),
         }))
     }

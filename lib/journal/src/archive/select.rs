@@ -32,7 +32,7 @@ impl SeriesStore {
         for (at, segment) in self.segments.iter().enumerate() {
             let next = self.segments.get(at + 1);
             let is_newer = segment.first_s.saturating_sub(late_s) >= times_s.end;
-            let is_older = next.is_some_and(|next| next.first_s.saturating_add(late_s) < times_s.start);
+            let is_older = self.end_s(at).is_some_and(|end_s| end_s < times_s.start);
             if !is_newer && !is_older {
                 let path = segment::path(&self.folder, segment.number);
                 let file = files.open(&path).map_err(|error| Error::io(&path, &error))?;

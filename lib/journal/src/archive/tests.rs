@@ -70,6 +70,15 @@ fn records_are_found_after_a_wrong_clock_was_corrected() {
 }
 
 #[test]
+fn a_clock_that_was_behind_neither_hides_nor_deletes_earlier_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut archive = open(dir.path());
+    [1_000_000, 5, 1_000_001].iter().for_each(|time_s| archive.append(0, *time_s, &record(*time_s)).unwrap());
+    archive.remove_expired(1_000_002).unwrap();
+    assert_eq!(times(&archive, 0, 1_000_000..1_000_002), [1_000_000, 1_000_001]);
+}
+
+#[test]
 fn if_the_archive_is_full_the_oldest_records_of_the_first_series_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let mut archive = open(dir.path());
@@ -99,6 +108,8 @@ fn expired_records_are_deleted() {
     let mut archive = open(dir.path());
     (0..60).for_each(|time_s| archive.append(0, time_s, &record(time_s)).unwrap());
     archive.append(0, 20_000, &record(20_000)).unwrap();
+    assert_eq!(times(&archive, 0, 0..60).len(), 60, "the time of a record may be wrong");
+    archive.remove_expired(20_000).unwrap();
     // The newest segment also has some of the old records.
     assert_eq!(segments(&dir.path().join("minutes")).len(), 1);
     assert!(times(&archive, 0, 0..30_000).contains(&20_000));
