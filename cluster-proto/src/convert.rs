@@ -154,6 +154,7 @@ impl From<&QuotaUsage> for command::QuotaUsage {
             limit_name: used.limit_name.clone(),
             by: used.by.clone(),
             limit: used.limit,
+            resets: used.resets,
             counts: counts.collect(),
         }
     }
@@ -174,6 +175,7 @@ impl From<command::QuotaUsage> for QuotaUsage {
             limit_name: used.limit_name,
             by: used.by,
             limit: used.limit,
+            resets: used.resets,
         }
     }
 }

@@ -111,10 +111,10 @@ fn used() -> impl Strategy<Value = QuotaUsage> {
     let start =
         (any::<u64>(), any::<u64>()).prop_map(|(node, at_ms)| NodeProcess { node: NodeId(node), at_ms });
     let counts = btree_map(start, any::<u64>(), 0..6);
-    (any::<[u64; 3]>(), any::<u32>(), any::<[String; 3]>(), counts).prop_map(
-        |(numbers, period, text, counts)| {
+    (any::<[u64; 3]>(), any::<[u32; 2]>(), any::<[String; 3]>(), counts).prop_map(
+        |(numbers, [period, resets], text, counts)| {
             let ([key, ends_at_s, limit], [policy, limit_name, by]) = (numbers, text);
-            QuotaUsage { key, period, ends_at_s, policy, limit_name, by, limit, counts }
+            QuotaUsage { key, period, ends_at_s, policy, limit_name, by, limit, resets, counts }
         },
     )
 }

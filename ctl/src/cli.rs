@@ -143,7 +143,7 @@ Examples:
     /// WAF rule sets, such as the OWASP Core Rule Set.
     #[command(subcommand)]
     RuleSet(rule_set::Command),
-    /// Show the rate limits that are closest to being reached.
+    /// Show the rate limits that are closest to being reached, or reset them.
     Limits(limits::Limits),
     /// Show the health of upstream targets on a node.
     Targets(targets::Targets),
@@ -155,7 +155,7 @@ Examples:
     Traffic(traffic::Traffic),
     /// Stream completed requests from all nodes.
     Tap(tap::Tap),
-    /// Show how much of each quota is used.
+    /// Show how much of each quota is used, or reset it.
     Usage(usage::Usage),
     /// The cluster and its members.
     #[command(subcommand)]

@@ -21,6 +21,7 @@ pub(crate) mod key;
 pub(crate) mod limits;
 pub(crate) mod object;
 pub(crate) mod policy;
+mod reset;
 pub(crate) mod revocation;
 pub(crate) mod route;
 pub(crate) mod rule_set;

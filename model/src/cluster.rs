@@ -16,6 +16,7 @@ use crate::{
     Code, Name, NodeId, Purge, Revision,
     feature::FeatureLevel,
     orders::{OrderChange, Orders},
+    usage::QuotaUsage,
 };
 
 /// The maximum number of nodes in a cluster.
@@ -305,12 +306,29 @@ pub enum ClusterChange {
         /// The purges.
         purges: Vec<Purge>,
     },
+    /// Set the usage of quotas or rate limits to 0. Usage is stored outside the [`Cluster`].
+    ResetUsage {
+        /// The keys, each with its new number of resets.
+        keys: Vec<QuotaUsage>,
+    },
+    /// Delete the usage of periods that have ended.
+    DeleteUsage {
+        /// The digests of the keys.
+        keys: Vec<u64>,
+    },
 }
 
 impl ClusterChange {
     /// True if the change is idempotent, so that its outcome need not be stored.
     pub fn is_repeatable(&self) -> bool {
-        matches!(self, Self::Purge { .. } | Self::Order { .. } | Self::AuditDelivered { .. })
+        matches!(
+            self,
+            Self::Purge { .. }
+                | Self::Order { .. }
+                | Self::AuditDelivered { .. }
+                | Self::ResetUsage { .. }
+                | Self::DeleteUsage { .. }
+        )
     }
 }
 
@@ -438,6 +456,8 @@ impl Cluster {
             }
             // These changes are applied outside `Cluster`.
             ClusterChange::Purge { .. }
+            | ClusterChange::ResetUsage { .. }
+            | ClusterChange::DeleteUsage { .. }
             | ClusterChange::Confirm { .. }
             | ClusterChange::Record
             | ClusterChange::AuditDelivered { .. } => ClusterOutcome::Done,

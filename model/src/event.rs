@@ -100,7 +100,20 @@ impl ClusterChange {
             Self::Order { change: OrderChange::Request { name, .. } } => {
                 vec![Subject::object(Kind::Certificate, name)]
             }
+            Self::ResetUsage { keys } => {
+                let subjects = keys.iter().map(|used| {
+                    let kind = if used.is_quota() { "quota" } else { "rate_limit" };
+                    // Viewers read the audit log, and must not see addresses or values of headers.
+                    let by = match crate::usage::consumer_in(&used.by) {
+                        Some(consumer) => format!("consumer {consumer}"),
+                        None => format!("{:016x}", used.key),
+                    };
+                    Subject { kind: kind.to_owned(), name: format!("{} ({by})", used.policy) }
+                });
+                subjects.collect()
+            }
             Self::Release { .. }
+            | Self::DeleteUsage { .. }
             | Self::Order { .. }
             | Self::ReplaceSecrets { .. }
             | Self::Freeze { .. }

@@ -1,25 +1,25 @@
-//! The replicated usage of quotas. For each key, it contains one count for each process of each
-//! node.
+//! The replicated usage of quotas. Each period of a quota has its own key, so no clock can replace
+//! the usage of one period with another. A key has one count for each process of each node.
 //!
 //! Counts only grow, and two reports are merged by taking the maximum. So a report may be repeated,
 //! delayed or forwarded by another node (a grow-only counter: Shapiro, Preguiça, Baquero and
 //! Zawirski, "A comprehensive study of convergent and commutative replicated data types", 2011).
+//! A reset raises the number of resets, and reports with a lower number are ignored.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// The maximum number of keys. The usage of further keys is lost if all nodes restart.
+/// The maximum number of keys. The usage of further keys is lost if all nodes restart. Resets may
+/// add as many again.
 pub const KEYS_MAX: usize = 100_000;
-/// The time for which the usage of a completed period is kept, in seconds.
-pub const RETENTION_S: u64 = 7 * 86_400;
+/// The minimum time for which the usage of a completed period is kept, in seconds.
+const RETENTION_S_MIN: u64 = 7 * 86_400;
 /// The unit of period numbers, in seconds: a period is numbered by the hour in which it begins.
 const PERIOD_UNIT_S: u64 = 3_600;
-/// How far in the future a reported period may begin, in seconds.
-const CLOCK_LEAD_S_MAX: u64 = 7_200;
 /// The maximum number of processes of one node that have their own count. The counts of older
 /// processes are added up.
 pub const PROCESSES_MAX: usize = 4;
@@ -36,12 +36,32 @@ pub struct NodeProcess {
     pub at_ms: u64,
 }
 
-/// The usage of one key in one period.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Returns the key under which `counter` is counted in one period. Applied to that key, it returns
+/// `counter` again.
+pub fn period_key(counter: u64, period: u32) -> u64 {
+    counter ^ u64::from(period).wrapping_mul(0x9E37_79B9_7F4A_7C15)
+}
+
+/// Returns the consumer in the description of a key, such as `consumer acme, route orders`. Quoted
+/// values come from clients, and are skipped.
+pub fn consumer_in(by: &str) -> Option<&str> {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let is_separator = |character: char| {
+        is_quoted ^= character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        character == ',' && !is_quoted
+    };
+    by.split(is_separator).find_map(|part| part.trim_start().strip_prefix("consumer "))
+}
+
+/// The usage of one key in one period. For a rate limit that was reset, it has only the name and
+/// the number of resets.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaUsage {
-    /// The digest of the key.
+    /// The digest of the key: see [`period_key`].
     pub key: u64,
-    /// The number of the period: the hour in which it begins, counted from the Unix epoch.
+    /// The number of the period: the hour in which it begins, counted from the Unix epoch. 0 for a
+    /// rate limit.
     pub period: u32,
     /// When the period ends, in seconds since the Unix epoch.
     pub ends_at_s: u64,
@@ -53,7 +73,10 @@ pub struct QuotaUsage {
     pub by: String,
     /// The quota for the period.
     pub limit: u64,
-    /// The number of requests that each process counted.
+    /// How often an admin has reset the key.
+    pub resets: u32,
+    /// The number of requests that each process counted since the last reset. Not in JSON.
+    #[serde(skip)]
     pub counts: BTreeMap<NodeProcess, u64>,
 }
 
@@ -63,13 +86,35 @@ impl QuotaUsage {
         self.counts.values().fold(0, |sum, count| sum.saturating_add(*count))
     }
 
-    /// Merges a report about the same or a later period. Returns true if anything changed.
+    /// False for a rate limit.
+    pub fn is_quota(&self) -> bool {
+        self.period != 0
+    }
+
+    /// Returns the start of the period in seconds since the Unix epoch, rounded down to an hour.
+    pub fn begins_at_s(&self) -> u64 {
+        u64::from(self.period) * PERIOD_UNIT_S
+    }
+
+    /// True if this period ends when `next` begins.
+    pub fn is_followed_by(&self, next: &Self) -> bool {
+        self.ends_at_s / PERIOD_UNIT_S == u64::from(next.period)
+    }
+
+    /// Returns when the usage can be deleted, in seconds since the Unix epoch: after the next
+    /// period, which may be an eighth longer.
+    pub fn expires_at_s(&self) -> u64 {
+        let length_s = if self.is_quota() { self.ends_at_s.saturating_sub(self.begins_at_s()) } else { 0 };
+        self.ends_at_s.saturating_add(length_s.saturating_add(length_s / 8).max(RETENTION_S_MIN))
+    }
+
+    /// Merges a report about the same key. Returns true if anything changed.
     fn merge(&mut self, report: &Self) -> bool {
-        if report.period < self.period {
+        if report.resets < self.resets {
             return false;
         }
         let before = self.clone();
-        if report.period > self.period {
+        if report.resets > self.resets {
             self.counts.clear();
         }
         let counts = std::mem::take(&mut self.counts);
@@ -114,28 +159,13 @@ impl QuotaUsage {
 #[derive(Debug, Clone, Default)]
 pub struct Usage {
     by_key: OrdMap<u64, Arc<QuotaUsage>>,
-    /// The expiry index: the end of each period in seconds since the Unix epoch, and its key.
-    keys_by_expiry: OrdSet<(u64, u64)>,
 }
 
 impl Usage {
-    /// Applies a report that was made at `at_ms` (milliseconds since the Unix epoch). Returns the
-    /// keys whose usage was changed or deleted. The result depends only on the arguments, so that
-    /// all nodes agree.
-    pub fn apply(&mut self, report: &[QuotaUsage], at_ms: u64) -> Vec<u64> {
+    /// Applies a report, and returns the keys whose usage was changed.
+    pub fn apply(&mut self, report: &[QuotaUsage]) -> Vec<u64> {
         let mut changed = Vec::new();
-        while let Some((ends_at_s, key)) = self.keys_by_expiry.get_min().copied()
-            && ends_at_s.saturating_add(RETENTION_S) < at_ms / 1_000
-        {
-            self.remove(key);
-            changed.push(key);
-        }
         for report in report {
-            // The reporting node's clock is ahead. Its report would replace the usage of the
-            // current period.
-            if u64::from(report.period) * PERIOD_UNIT_S > at_ms / 1_000 + CLOCK_LEAD_S_MAX {
-                continue;
-            }
             let text = [&report.policy, &report.limit_name, &report.by];
             if text.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
                 continue;
@@ -143,8 +173,10 @@ impl Usage {
             let known = self.by_key.get(&report.key).map(|used| QuotaUsage::clone(used));
             let mut used = match known {
                 Some(used) => used,
-                None if self.is_full() && !self.delete_completed_period(at_ms, &mut changed) => continue,
-                None => QuotaUsage { counts: BTreeMap::new(), ..report.clone() },
+                None if self.is_full() && (report.resets == 0 || self.by_key.len() >= 2 * KEYS_MAX) => {
+                    continue;
+                }
+                None => QuotaUsage { counts: BTreeMap::new(), resets: 0, ..report.clone() },
             };
             if used.merge(report) {
                 self.insert(used);
@@ -159,27 +191,14 @@ impl Usage {
         self.by_key.len() >= KEYS_MAX
     }
 
-    /// Deletes the usage of one completed period to make room. Returns false if there is none.
-    fn delete_completed_period(&mut self, at_ms: u64, changed: &mut Vec<u64>) -> bool {
-        let first =
-            self.keys_by_expiry.get_min().copied().filter(|(ends_at_s, _)| *ends_at_s < at_ms / 1_000);
-        let Some((_, key)) = first else { return false };
-        self.remove(key);
-        changed.push(key);
-        true
-    }
-
     /// Replaces the usage of a key.
     pub fn insert(&mut self, used: QuotaUsage) {
-        self.remove(used.key);
-        self.keys_by_expiry.insert((used.ends_at_s, used.key));
         self.by_key.insert(used.key, Arc::new(used));
     }
 
-    fn remove(&mut self, key: u64) {
-        if let Some(used) = self.by_key.remove(&key) {
-            self.keys_by_expiry.remove(&(used.ends_at_s, key));
-        }
+    /// Deletes the usage of a key.
+    pub fn remove(&mut self, key: u64) {
+        self.by_key.remove(&key);
     }
 
     /// Returns the usage of a key.
@@ -218,9 +237,6 @@ mod tests {
         NodeProcess { node: NodeId(node), at_ms }
     }
 
-    /// A time at which all periods of these tests have begun, and none has ended.
-    const NOW_MS: u64 = 730 * 3_600_000;
-
     fn used(key: u64, period: u32, counts: &[(u64, u64, u64)]) -> QuotaUsage {
         QuotaUsage {
             key,
@@ -230,62 +246,66 @@ mod tests {
             limit_name: String::new(),
             by: String::new(),
             limit: 10,
+            resets: 0,
             counts: counts.iter().map(|(node, at_ms, count)| (start(*node, *at_ms), *count)).collect(),
         }
     }
 
     #[test]
-    fn counts_only_grow_until_a_new_period_begins() {
+    fn counts_only_grow_until_a_reset() {
         let mut usage = Usage::default();
-        assert_eq!(usage.apply(&[used(1, 24, &[(1, 5, 10), (2, 5, 3)])], NOW_MS), [1]);
-        assert_eq!(usage.apply(&[used(1, 24, &[(1, 5, 8)])], NOW_MS), [] as [u64; 0]);
-        assert_eq!(usage.apply(&[used(1, 24, &[(1, 6, 2), (2, 5, 4)])], NOW_MS), [1]);
+        assert_eq!(usage.apply(&[used(1, 24, &[(1, 5, 10), (2, 5, 3)])]), [1]);
+        assert_eq!(usage.apply(&[used(1, 24, &[(1, 5, 8)])]), [] as [u64; 0]);
+        assert_eq!(usage.apply(&[used(1, 24, &[(1, 6, 2), (2, 5, 4)])]), [1]);
         assert_eq!(usage.get(1).unwrap().total(), 16);
-        usage.apply(&[used(1, 48, &[(2, 5, 1)])], NOW_MS);
-        usage.apply(&[used(1, 24, &[(1, 5, 99)])], NOW_MS);
-        assert_eq!(usage.get(1).unwrap().total(), 1);
+        let reset = QuotaUsage { resets: 1, ..used(1, 24, &[]) };
+        let after = QuotaUsage { resets: 1, ..used(1, 24, &[(2, 5, 1)]) };
+        usage.apply(&[reset.clone(), after, used(1, 24, &[(1, 5, 99)]), reset]);
+        assert_eq!(usage.get(1).unwrap().total(), 1, "late reports and a repeated reset change nothing");
+    }
+
+    #[test]
+    fn a_short_month_is_kept_until_the_next_one_has_ended() {
+        let february = QuotaUsage { ends_at_s: 29 * 86_400, ..used(1, 24, &[]) };
+        let march = used(2, 29 * 24, &[]);
+        assert!(february.is_followed_by(&march) && february.expires_at_s() > march.ends_at_s);
+        assert_eq!(period_key(period_key(7, 24), 24), 7);
+    }
+
+    #[test]
+    fn a_client_cannot_name_a_consumer_in_a_header() {
+        assert_eq!(consumer_in("consumer acme"), Some("acme"));
+        assert_eq!(consumer_in(r#"x-a "b\\", consumer acme, route r"#), Some("acme"));
+        assert_eq!(consumer_in(r#"x-a "b\", consumer acme, c""#), None);
     }
 
     #[test]
     fn the_counts_of_old_processes_are_added_up_once() {
         let mut usage = Usage::default();
         for at_ms in 1..=9 {
-            usage.apply(&[used(1, 24, &[(1, at_ms, 10)])], NOW_MS);
+            usage.apply(&[used(1, 24, &[(1, at_ms, 10)])]);
         }
         let known = usage.get(1).unwrap().clone();
         assert_eq!((known.total(), known.counts.len()), (90, PROCESSES_MAX + 1));
         // A late report about an old process changes nothing, and neither does a repeated report.
-        usage.apply(&[used(1, 24, &[(1, 2, 50)]), QuotaUsage::clone(&known)], NOW_MS);
+        usage.apply(&[used(1, 24, &[(1, 2, 50)]), QuotaUsage::clone(&known)]);
         assert_eq!(usage.get(1).unwrap().total(), 90);
     }
 
     #[test]
-    fn completed_periods_are_deleted_and_the_number_of_keys_is_limited() {
+    fn the_number_of_keys_and_the_length_of_names_are_limited() {
         let mut usage = Usage::default();
-        usage.apply(&[used(1, 24, &[(1, 1, 1)])], NOW_MS);
-        let over_ms = (24 * 3_600 + 31 * 86_400 + RETENTION_S + 1) * 1_000;
-        let before = usage.clone();
-        assert_eq!(usage.apply(&[used(2, 700, &[(1, 1, 1)])], over_ms), [1, 2]);
-        assert_eq!(usage.changed_since(&before), [1, 2]);
-        assert!(usage.get(1).is_none() && usage.is_same(&usage.clone()) && !usage.is_same(&before));
         let many: Vec<QuotaUsage> =
             (10..10 + KEYS_MAX as u64).map(|key| used(key, 700, &[(1, 1, 1)])).collect();
-        usage.apply(&many, over_ms);
-        assert_eq!(usage.iter().count(), KEYS_MAX);
-        assert_eq!(usage.apply(&[used(3, 700, &[(1, 1, 1)])], over_ms), [] as [u64; 0], "there is no room");
-        let all_over_ms = (700 * 3_600 + 31 * 86_400 + 1) * 1_000;
-        assert_eq!(
-            usage.apply(&[used(3, 1_400, &[(1, 1, 1)])], all_over_ms).len(),
-            2,
-            "a completed period makes room"
-        );
-        assert_eq!(
-            usage.apply(&[used(4, 9_000, &[(1, 1, 1)])], all_over_ms),
-            [] as [u64; 0],
-            "the period has not begun"
-        );
-        let long = QuotaUsage { by: "x".repeat(TEXT_BYTES_MAX + 1), ..used(2, 700, &[(1, 1, 9)]) };
-        assert_eq!(usage.apply(&[long], over_ms), [] as [u64; 0]);
+        usage.apply(&many);
+        let before = usage.clone();
+        assert_eq!(usage.apply(&[used(3, 700, &[(1, 1, 1)])]), [] as [u64; 0], "there is no room");
+        assert_eq!(usage.apply(&[QuotaUsage { resets: 1, ..used(3, 700, &[]) }]), [3]);
+        usage.remove(10);
+        assert_eq!(usage.changed_since(&before), [3, 10]);
+        assert!(usage.is_same(&usage.clone()) && !usage.is_same(&before));
+        let long = QuotaUsage { by: "x".repeat(TEXT_BYTES_MAX + 1), ..used(11, 700, &[(1, 1, 9)]) };
+        assert_eq!(usage.apply(&[long]), [] as [u64; 0]);
     }
 
     proptest! {
@@ -294,7 +314,7 @@ mod tests {
             reports in prop::collection::vec((1_u64..3, 1_u32..3, 1_u64..3, 1_u64..4, 0_u64..9), 0..20),
             seed in any::<u64>(),
         ) {
-            let reports: Vec<QuotaUsage> = reports.iter().map(|(key, period, node, at_ms, count)| used(*key, *period, &[(*node, *at_ms, *count)])).collect();
+            let reports: Vec<QuotaUsage> = reports.iter().map(|(key, resets, node, at_ms, count)| QuotaUsage { resets: *resets, ..used(*key, 24, &[(*node, *at_ms, *count)]) }).collect();
             let mut shuffled = reports.clone();
             let mut dice = seed;
             for at in (1..shuffled.len()).rev() {
@@ -302,8 +322,8 @@ mod tests {
                 shuffled.swap(at, usize::try_from((dice >> 33) % (at as u64 + 1)).unwrap());
             }
             let (mut one, mut other) = (Usage::default(), Usage::default());
-            one.apply(&reports, NOW_MS);
-            shuffled.iter().for_each(|report| drop(other.apply(std::slice::from_ref(report), NOW_MS)));
+            one.apply(&reports);
+            shuffled.iter().for_each(|report| drop(other.apply(std::slice::from_ref(report))));
             prop_assert!(one.iter().eq(other.iter()));
         }
     }

@@ -216,6 +216,12 @@ impl Node {
             {
                 Err("the node has just started, and the cluster still lists it as stopped".to_owned())
             }
+            Some(member)
+                if !member.limits.has_caught_up.load(Ordering::Relaxed)
+                    && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
+            {
+                Err("the node has just started, and asks the others for the counts of rate limits".to_owned())
+            }
             Some(member) => member.consensus.outdated().map_or(Ok(()), |why| Err(why.to_string())),
         }
     }

@@ -125,6 +125,8 @@ impl Runner {
         traffic::hand_over_before_stop(&node.traffic, &node.member).await;
         node.stop.cancel();
         if let Some(member) = node.member.write().await.take() {
+            let (view, data) = (member.limits.clone(), node.settings.data.clone());
+            let _ = panics::spawn_blocking(move || view.save_windows(&data)).await;
             quotas::report_last(&member.consensus, &member.limits).await;
             let delivered = self.audit_delivered.borrow().clone();
             if let Err(error) = audit_log::commit(&member.consensus, delivered).await {

@@ -10,3 +10,4 @@ pub(crate) mod listing;
 pub(crate) mod purges;
 pub(crate) mod quotas;
 pub(crate) mod rotation;
+pub(crate) mod windows;

@@ -185,6 +185,19 @@ impl State {
                 self.history.set_delivered(sinks, &mut touched);
                 Response::Cluster(ClusterOutcome::Done)
             }
+            Command::Cluster(ClusterChange::DeleteUsage { keys }) => {
+                for key in keys {
+                    self.usage.remove(*key);
+                    steps.push(self.usage_step(*key));
+                }
+                Response::Cluster(ClusterOutcome::Done)
+            }
+            Command::Usage(report) | Command::Cluster(ClusterChange::ResetUsage { keys: report }) => {
+                for key in self.usage.apply(report) {
+                    steps.push(self.usage_step(key));
+                }
+                Response::Cluster(ClusterOutcome::Done)
+            }
             Command::Cluster(change) => {
                 let keys = self.config.keys.clone();
                 let outcome = self.change_cluster(steps, |cluster| {
@@ -196,12 +209,6 @@ impl State {
                 });
                 self.config.cluster_secrets = secrets(&self.cluster);
                 Response::Cluster(self.confirm(change, outcome, &mut touched))
-            }
-            Command::Usage(report) => {
-                for key in self.usage.apply(report, request.at_ms) {
-                    steps.push(self.usage_step(key));
-                }
-                Response::Cluster(ClusterOutcome::Done)
             }
         };
         if let (Command::Cluster(change), Response::Cluster(outcome)) = (&request.command, &response)

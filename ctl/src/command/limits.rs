@@ -1,13 +1,15 @@
-//! `gwctl limits`: shows the usage of rate limits by client and node.
+//! `gwctl limits`: shows the usage of rate limits by client and node, and resets it.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use model::{
     Name,
-    api::{ConcurrencyReportItem, GetLimits, LimitReport, LimitReportItem, NodeCount},
+    api::{ConcurrencyReportItem, GetLimits, LimitReport, LimitReportItem, NodeCount, ResetLimits},
     duration,
 };
 
 use crate::{
+    client::Call,
+    command::reset,
     failure::Failure,
     global::Global,
     output::{self, table::Columns},
@@ -16,6 +18,7 @@ use crate::{
 
 /// The options of the command.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Limits {
     /// Number of limits to show, sorted by usage.
     #[arg(long, default_value_t = 20, value_name = "NUMBER")]
@@ -23,12 +26,35 @@ pub(crate) struct Limits {
     /// Show only the limits of this policy.
     #[arg(long)]
     policy: Option<Name>,
+    /// Show only the limits of this consumer.
+    #[arg(long, value_name = "NAME")]
+    consumer: Option<Name>,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Set the counts of rate limits with periods of at least 10s to 0 on all nodes.
+    #[command(before_help = "\
+Examples:
+  gwctl limits reset --consumer acme -m "ticket 4711"
+  gwctl limits reset --policy anonymous --by "address 203.0.113.7"")]
+    Reset(reset::Reset),
 }
 
 impl Limits {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let used = global.client()?.call(&GetLimits { limit: Some(self.limit), policy: self.policy }).await?;
+        let (Self { limit, policy, consumer, command }, client) = (self, global.client()?);
+        if let Some(Command::Reset(options)) = command {
+            let (selection, parameters) = options.into_request();
+            return reset::print(
+                global,
+                &client.send(Call::new(&ResetLimits {}, &selection, &parameters)).await?,
+            );
+        }
+        let used = client.call(&GetLimits { limit: Some(limit), policy, consumer }).await?;
         output::print(global.output, &used, format_usage)
     }
 }

@@ -1,13 +1,14 @@
-//! `gwctl usage`: shows the usage of quotas.
+//! `gwctl usage`: shows and resets the usage of quotas.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use model::{
     Name,
-    api::{GetQuotas, QuotaReport, QuotaReportItem},
+    api::{GetQuotas, QuotaReport, QuotaReportItem, ResetQuotas},
 };
 
 use crate::{
-    command::{limits::format_nodes, token::format_expiry},
+    client::Call,
+    command::{limits::format_nodes, reset, token::format_expiry},
     failure::Failure,
     global::Global,
     output::{self, table::Columns},
@@ -15,6 +16,7 @@ use crate::{
 
 /// The options of the command.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Usage {
     /// Number of quotas to show, sorted by usage.
     #[arg(long, default_value_t = 20, value_name = "NUMBER")]
@@ -22,12 +24,36 @@ pub(crate) struct Usage {
     /// Show only the quotas of this policy.
     #[arg(long)]
     policy: Option<Name>,
+    /// Show only the quotas of this consumer.
+    #[arg(long, value_name = "NAME")]
+    consumer: Option<Name>,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Set the usage of quotas in the current period to 0 on all nodes.
+    #[command(before_help = "\
+Examples:
+  gwctl usage reset --consumer acme -m "ticket 4711"
+  gwctl usage reset --policy plan --by "address 203.0.113.7"
+  gwctl usage reset --policy plan --all")]
+    Reset(reset::Reset),
 }
 
 impl Usage {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let used = global.client()?.call(&GetQuotas { limit: Some(self.limit), policy: self.policy }).await?;
+        let (Self { limit, policy, consumer, command }, client) = (self, global.client()?);
+        if let Some(Command::Reset(options)) = command {
+            let (selection, parameters) = options.into_request();
+            return reset::print(
+                global,
+                &client.send(Call::new(&ResetQuotas {}, &selection, &parameters)).await?,
+            );
+        }
+        let used = client.call(&GetQuotas { limit: Some(limit), policy, consumer }).await?;
         output::print(global.output, &used, format_usage)
     }
 }
@@ -38,13 +64,11 @@ fn format_usage(used: &QuotaReport) -> String {
         false => format_expiry(item.ends_at_s.saturating_mul(1_000)),
     };
     let table = Columns::new(&used.items)
-        .column("POLICY", |item| match item.limit.as_str() {
-            "" => item.policy.clone(),
-            limit => format!("{}/{limit}", item.policy),
-        })
+        .column("POLICY", |item| reset::format_policy(&item.policy, &item.limit))
         .column("BY", |item| &item.by)
         .column("USED", |item| item.used)
         .column("OF", |item| item.requests)
+        .column("PREVIOUS", |item| item.previous.unwrap_or_default())
         .column("REPLICATED", |item| item.replicated)
         .column("PERIOD ENDS", period_end)
         .column("BY NODE", |item| format_nodes(&item.nodes));
@@ -69,11 +93,12 @@ mod tests {
             replicated: 60,
             ends_at_s: 1,
             over: true,
+            previous: Some(900),
             nodes: vec![NodeCount { node_id: NodeId(1), admitted: 60 }],
         };
         let text = format_usage(&QuotaReport { keys: 5, items: vec![item] });
         assert!(
-            text.contains("monthly  consumer acme  70    1000  60          ended        1: 60\n"),
+            text.contains("monthly  consumer acme  70    1000  900       60          ended        1: 60\n"),
             "{text}"
         );
         assert!(text.ends_with("1 of 5 keys\n"), "{text}");

@@ -38,7 +38,7 @@ pub use limiter::pusher::{Pusher, ReplicatedUsage, WindowTotals};
 pub use limiter::{Decision, Limiter, Settings};
 pub use record::Record;
 pub use rule::{Rule, Scope};
-pub use usage::{PeerCount, PeriodUsage, Usage};
+pub use usage::{LongWindow, PeerCount, PeriodUsage, Usage};
 
 /// The maximum time for which a node uses the same ceiling for a key, in microseconds.
 pub const EPOCH_MAX_US: u64 = 5_000;

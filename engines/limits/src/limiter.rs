@@ -3,9 +3,10 @@
 pub(crate) mod pusher;
 
 use std::{
+    collections::HashMap,
     num::NonZeroU64,
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{
             AtomicU32,
             Ordering::{AcqRel, Relaxed},
@@ -71,6 +72,9 @@ pub struct Limiter {
     nodes: AtomicU32,
     /// The fraction of each limit that these nodes may use together, as the bits of an `f32`.
     fraction: AtomicU32,
+    /// How often each key was reset, if at all. Requests don't read this. The pusher clears the
+    /// counts of a key before it changes the number.
+    resets: Mutex<HashMap<NonZeroU64, u32>>,
 }
 
 /// The counters of a limiter.
@@ -107,6 +111,7 @@ impl Limiter {
             counters: OnceLock::new(),
             nodes: AtomicU32::new(1),
             fraction: AtomicU32::new(1.0_f32.to_bits()),
+            resets: Mutex::default(),
         });
         let pusher = Pusher::new(limiter.clone());
         (limiter, pusher)
@@ -147,6 +152,15 @@ impl Limiter {
         self.nodes.load(Relaxed)
     }
 
+    /// Returns how often a key was reset, as last passed to [`Pusher::set_resets`].
+    pub fn resets(&self, key: NonZeroU64) -> u32 {
+        self.all_resets().get(&key).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn all_resets(&self) -> MutexGuard<'_, HashMap<NonZeroU64, u32>> {
+        self.resets.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn fraction(&self) -> f64 {
         f32::from_bits(self.fraction.load(Relaxed)).into()
     }
@@ -171,7 +185,7 @@ impl Limiter {
     ///
     /// `key` is a digest of the limited client and the length of the window. It must be the same on
     /// all nodes, and it must be keyed with a secret so that clients cannot choose it. Rules with
-    /// different windows need different keys.
+    /// different windows or periods need different keys.
     ///
     /// Sets `wake_pusher` to true if the [`Pusher`] must be polled now.
     pub fn acquire(
@@ -259,11 +273,6 @@ impl Limiter {
     /// Applies `rule` to the slot, and starts a new epoch if the rule changed or the epoch is over.
     fn refresh_epoch(&self, slot: &Slot, rule: Rule, now_us: u64) {
         let previous_rule = slot.rule();
-        // A request that began before the end of a period counts in the current period.
-        let rule = match (previous_rule, rule.period()) {
-            (Some(previous), Some(period)) if previous.period() > Some(period) => previous,
-            _ => rule,
-        };
         if previous_rule != Some(rule) {
             if rule.period().is_some() && previous_rule.is_none_or(|previous| previous.period().is_none()) {
                 self.counters().add_period();

@@ -2,6 +2,8 @@
 
 use std::num::NonZeroU64;
 
+use crate::Rule;
+
 /// The counters of one node for one key. A later record replaces all earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Record {
@@ -17,4 +19,25 @@ pub struct Record {
     pub admitted_rate: f32,
     /// Requests that the sender receives per second.
     pub request_rate: f32,
+    /// The limit, if it has a long window. With it, a node that gets no requests for the key knows
+    /// how long to keep the counts.
+    pub rule: Option<Rule>,
+    /// How often the key was reset before these requests were counted.
+    pub resets: u32,
+}
+
+impl Record {
+    /// Returns the record of a node that has counted `current` requests, and is idle now.
+    pub fn new(key: NonZeroU64, window: u32, current: u32) -> Self {
+        Self {
+            key,
+            window,
+            current,
+            previous: 0,
+            admitted_rate: 0.0,
+            request_rate: 0.0,
+            rule: None,
+            resets: 0,
+        }
+    }
 }

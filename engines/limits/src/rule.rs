@@ -41,6 +41,9 @@ impl Rule {
     pub const LIMIT_MAX: u32 = 1 << 30;
     /// The maximum window, in milliseconds: one day.
     pub const WINDOW_MS_MAX: u32 = 86_400_000;
+    /// The shortest window whose counts are kept through a restart, in milliseconds. A shorter
+    /// window is over by the time a node is back.
+    pub const LONG_WINDOW_MS_MIN: u32 = 10_000;
     /// The bits that [`Self::pack`] leaves unused in the second word.
     pub(crate) const FREE_BITS: u32 = !((SCOPE_BIT_OF_WINDOW << 1) - 1);
 
@@ -54,8 +57,8 @@ impl Rule {
     /// Creates a limit for one calendar period that all nodes share. Returns `None` if a number is
     /// 0 or too large.
     ///
-    /// Periods do not slide: usage of one period does not count in the next. Later periods must
-    /// have larger numbers.
+    /// Periods do not slide: usage of one period does not count in the next. Each period needs a
+    /// key of its own.
     pub fn for_period(limit: u32, number: u32) -> Option<Self> {
         let fits = (1..=Self::LIMIT_MAX).contains(&limit) && (1..SCOPE_BIT_OF_WINDOW).contains(&number);
         fits.then_some(Self { limit, span: Span::Period(number), scope: Scope::Cluster })
@@ -88,6 +91,11 @@ impl Rule {
             Span::Window(window_ms) => window_ms,
             Span::Period(_) => 0,
         }
+    }
+
+    /// True for a time window of at least [`Self::LONG_WINDOW_MS_MIN`].
+    pub fn has_long_window(self) -> bool {
+        self.window_ms() >= Self::LONG_WINDOW_MS_MIN
     }
 
     /// Returns which nodes share the limit.

@@ -120,18 +120,39 @@ impl Slot {
         });
     }
 
+    /// Raises the count to `admitted` if the slot is in this window. These requests are not pushed
+    /// as new ones.
+    pub(crate) fn raise(&self, window: u32, admitted: u32) {
+        let raised = self.state.fetch_update(AcqRel, Relaxed, |state| {
+            let count = Count::from_state(state);
+            (count.window == window && count.admitted < admitted).then(|| Count { window, admitted }.state())
+        });
+        if raised.is_ok() {
+            self.pushed.store(admitted, Relaxed);
+        }
+    }
+
+    /// Sets all counts to 0, and keeps the window and the rule.
+    pub(crate) fn clear_counts(&self) {
+        self.state.fetch_and(!u64::from(u32::MAX), AcqRel);
+        self.previous.store(0, Relaxed);
+        self.pushed.store(0, Relaxed);
+        self.clear_flag(UNSHARED);
+    }
+
     /// Starts the window of `now_us` if the slot is in an earlier window, and keeps the count of
     /// the previous window. Returns the current window of the slot. It can be later than `now_us`
-    /// if the clock of another thread is ahead. A calendar period is never replaced by an earlier
-    /// period.
+    /// if the clock of another thread is ahead.
     pub(crate) fn advance_window(&self, rule: Rule, now_us: u64) -> u32 {
         let (window, _) = rule.window(now_us);
         let before = self.state.load(Acquire);
         let count = Count::from_state(before);
+        let mut admitted = 0;
         match window.wrapping_sub(count.window).cast_signed() {
             0 => return window,
-            ..0 if rule.period().is_some() => return count.window,
-            -1 => return count.window,
+            -1 if rule.remaining_us(now_us) < CLOCK_LAG_US_MAX => return count.window,
+            // The clock was set back across the start of a window. All requests were in this one.
+            -1 => admitted = count.admitted.saturating_add(self.previous.load(Relaxed)),
             behind @ ..0
                 if u64::from(behind.unsigned_abs()).saturating_mul(rule.window_us()) < CLOCK_LAG_US_MAX =>
             {
@@ -140,11 +161,11 @@ impl Slot {
             // The clock was set back: start again.
             _ => {}
         }
-        let next = Count { window, admitted: 0 }.state();
+        let next = Count { window, admitted }.state();
         if self.state.compare_exchange(before, next, AcqRel, Relaxed).is_ok() {
             // An unused slot has nothing to carry over, but its base may already be set.
             if count.window != 0 {
-                let is_next = window == count.window.wrapping_add(1) && rule.period().is_none();
+                let is_next = window == count.window.wrapping_add(1);
                 self.previous.store(if is_next { count.admitted } else { 0 }, Relaxed);
                 self.pushed.store(0, Relaxed);
                 self.clear_flag(UNSHARED);

@@ -5,7 +5,13 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use crossbeam_queue::ArrayQueue;
 
-use crate::{RATE_TTL_US, record::Record, share, slot::Count, time::Tick};
+use crate::{
+    RATE_TTL_US,
+    record::Record,
+    share,
+    slot::{CLOCK_LAG_US_MAX, Count},
+    time::Tick,
+};
 
 /// Reports that are older than this are treated as this old. Otherwise their 32-bit timestamps
 /// would wrap around.
@@ -200,6 +206,16 @@ impl StoredReport {
         }
     }
 
+    /// Takes over the counts of another report, and clears that one.
+    pub(crate) fn take_from(&self, other: &Self) {
+        if other.received_at.load(Relaxed) != 0 {
+            self.count.fetch_max(other.count.load(Relaxed), Relaxed);
+            self.previous.store(other.previous.load(Relaxed), Relaxed);
+            self.received_at.store(other.received_at.load(Relaxed), Relaxed);
+            other.clear();
+        }
+    }
+
     /// Stores the replicated usage of a calendar period.
     pub(crate) fn store_replicated(&self, period: u32, admitted: u32, now: Tick) {
         let count = Count { window: period, admitted }.state();
@@ -207,8 +223,7 @@ impl StoredReport {
             self.clear();
             self.received_at.store(now.0.max(1), Relaxed);
         }
-        // A later period has the larger number. Within one period, the larger count is the later
-        // one.
+        // The larger count is the later one.
         self.count.fetch_max(count, Relaxed);
         self.replicated.store(admitted, Relaxed);
     }
@@ -220,22 +235,27 @@ impl StoredReport {
     }
 
     /// Stores a record, and returns false if it is older than the current report.
-    pub(crate) fn update(&self, record: &Record, is_period: bool, now: Tick) -> bool {
+    pub(crate) fn update(&self, record: &Record, now: Tick) -> bool {
         let count = Count { window: record.window, admitted: record.current }.state();
         let before = self.count.load(Relaxed);
         let windows_ahead = record.window.wrapping_sub(Count::from_state(before).window).cast_signed();
         let is_first = self.received_at.load(Relaxed) == 0;
+        let is_recent = now.since_us(Tick(self.received_at.load(Relaxed))) < CLOCK_LAG_US_MAX;
         match windows_ahead {
             // Within one window, the larger count is the later one. So delayed and repeated records
             // do no harm.
-            0 if !is_first => self.count.store(before.max(count), Relaxed),
+            0 if !is_first => {
+                self.count.store(before.max(count), Relaxed);
+                self.previous.fetch_max(record.previous, Relaxed);
+            }
             // The record is delayed or repeated.
-            -2..0 if !is_first => return false,
-            ..0 if !is_first && is_period => return false,
+            -2..0 if !is_first && is_recent => return false,
             // The next window has begun, or the peer's clock was changed.
-            _ => self.count.store(count, Relaxed),
+            _ => {
+                self.count.store(count, Relaxed);
+                self.previous.store(record.previous, Relaxed);
+            }
         }
-        self.previous.store(record.previous, Relaxed);
         // Peers may send any bits: treat an invalid rate as 0.
         let valid = |rate: f32| if rate.is_finite() { rate.clamp(0.0, RATE_MAX) } else { 0.0 };
         self.admitted_rate.store(valid(record.admitted_rate).to_bits(), Relaxed);

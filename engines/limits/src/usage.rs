@@ -1,8 +1,8 @@
-//! Reports the usage of each key, for the admin API.
+//! Reports the usage of each key, for the admin API and for nodes that start.
 
 use std::{num::NonZeroU64, sync::atomic::Ordering::Relaxed};
 
-use crate::{Limiter, Rule, time::Tick};
+use crate::{Limiter, Record, Rule, slot::Slot, time::Tick};
 
 /// The usage of a limit with a time window, as far as this node knows.
 #[derive(Debug, Clone, PartialEq)]
@@ -57,6 +57,17 @@ pub struct PeriodUsage {
     pub peers: Vec<PeerCount>,
     /// Requests that were counted by former processes without a peer number.
     pub base: u32,
+    /// How often the key was reset. During a reset, this may still be the earlier number.
+    pub resets: u32,
+}
+
+/// The counts of a key with a long window, as far as this node knows.
+#[derive(Debug, Clone, PartialEq)]
+pub struct LongWindow {
+    /// The counts of this node.
+    pub own: Record,
+    /// The counts of each peer, with its number. `None` if the key is not shared with peers.
+    pub peers: Option<Vec<(usize, Record)>>,
 }
 
 impl PeriodUsage {
@@ -72,6 +83,8 @@ impl Limiter {
     /// but does not block other threads.
     pub fn periods(&self, now_us: u64) -> impl Iterator<Item = PeriodUsage> + '_ {
         let slots = self.counters_if_any().map(|counters| counters.table.slots()).unwrap_or_default();
+        // Read these first, so that counts from before a reset never get the new number.
+        let resets = self.all_resets().clone();
         slots.iter().filter_map(move |slot| {
             let (key, period) = (slot.current_key()?, slot.period()?);
             let count = slot.count();
@@ -87,6 +100,7 @@ impl Limiter {
                 admitted: if count.window == period { count.admitted } else { 0 },
                 peers: peers.filter(|peer| peer.admitted > 0).collect(),
                 base: slot.previous.load(Relaxed),
+                resets: resets.get(&key).copied().unwrap_or_default(),
             })
         })
     }
@@ -98,19 +112,43 @@ impl Limiter {
         slots.iter().filter_map(move |slot| self.usage_of(slot, now_us))
     }
 
-    fn usage_of(&self, slot: &crate::slot::Slot, now_us: u64) -> Option<Usage> {
+    /// Returns the counts of all keys with long windows, in no particular order. Reads the whole
+    /// table, but does not block other threads.
+    pub fn long_windows(&self, now_us: u64) -> impl Iterator<Item = LongWindow> + '_ {
+        let slots = self.counters_if_any().map(|counters| counters.table.slots()).unwrap_or_default();
+        // Read these first, so that counts from before a reset never get the new number.
+        let resets = self.all_resets().clone();
+        slots.iter().filter_map(move |slot| {
+            let (key, rule) = (slot.current_key()?, slot.rule().filter(|rule| rule.has_long_window())?);
+            let (window, _) = rule.window(now_us);
+            let resets = resets.get(&key).copied().unwrap_or_default();
+            let record = |(current, previous): (u32, u32)| Record {
+                previous,
+                rule: Some(rule),
+                resets,
+                ..Record::new(key, window, current)
+            };
+            let blocks = &self.counters_if_any()?.blocks;
+            let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
+            let reports = blocks.numbered_peer_reports(block, window, Tick::at(now_us));
+            #[expect(clippy::cast_possible_truncation, reason = "the counts are u32")]
+            let peers = reports
+                .map(|(number, report)| (number, record((report.current as u32, report.previous as u32))));
+            Some(LongWindow {
+                own: record(own_counts(slot, window)),
+                peers: (block != 0).then(|| peers.collect()),
+            })
+        })
+    }
+
+    fn usage_of(&self, slot: &Slot, now_us: u64) -> Option<Usage> {
         let (key, rule) = (slot.current_key()?, slot.rule()?);
         if rule.period().is_some() {
             return None;
         }
         let blocks = &self.counters_if_any()?.blocks;
         let (window, elapsed) = rule.window(now_us);
-        let (count, before) = (slot.count(), slot.previous.load(Relaxed));
-        let (admitted, previous) = match window.wrapping_sub(count.window) {
-            0 => (count.admitted, before),
-            1 => (0, count.admitted),
-            _ => (0, 0),
-        };
+        let (admitted, previous) = own_counts(slot, window);
         let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
         let reports = blocks.numbered_peer_reports(block, window, Tick::at(now_us));
         let (mut current_total, mut previous_total) = (f64::from(admitted), f64::from(previous));
@@ -126,5 +164,17 @@ impl Limiter {
         let remaining = (f64::from(rule.limit()) - used).max(0.0) as u32;
         let refused = slot.refused.load(Relaxed);
         (used > 0.0 || refused > 0).then_some(Usage { key, rule, admitted, refused, remaining, peers })
+    }
+}
+
+/// Returns the requests that this node admitted in this window and in the previous one.
+fn own_counts(slot: &Slot, window: u32) -> (u32, u32) {
+    let (count, previous) = (slot.count(), slot.previous.load(Relaxed));
+    match window.wrapping_sub(count.window) {
+        0 => (count.admitted, previous),
+        1 => (0, count.admitted),
+        // Another thread has just begun the next window.
+        u32::MAX => (previous, 0),
+        _ => (0, 0),
     }
 }

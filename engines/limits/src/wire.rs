@@ -17,19 +17,29 @@
 //! |---|---|
 //! | 8 | digest of the key, not 0 |
 //! | 4 | requests in flight; the highest bit is set if the node needs more |
+//!
+//! Type 3 contains counters of long windows, or of keys that were reset. Each has the 24 bytes of
+//! type 1, and 12 more:
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 8 | the packed rule, or 0 |
+//! | 4 | number of resets |
 
 use std::num::NonZeroU64;
 
-use crate::{GaugeRecord, Record};
+use crate::{GaugeRecord, Record, Rule};
 
 /// The maximum number of counters in a datagram. With encryption and UDP headers, the datagram fits
 /// into 1,280 bytes, which every IPv6 path delivers without fragmentation (RFC 8200, section 5).
-pub const RECORDS_MAX: usize = 48;
+pub const RECORDS_MAX: usize = 32;
 /// The maximum number of [`GaugeRecord`]s in a datagram.
 pub const GAUGES_MAX: usize = 96;
 const RECORD_TYPE: u8 = 1;
 const GAUGE_TYPE: u8 = 2;
+const FULL_RECORD_TYPE: u8 = 3;
 const RECORD_BYTES: usize = 24;
+const FULL_RECORD_BYTES: usize = 36;
 const GAUGE_BYTES: usize = 12;
 const NEEDS_MORE_BIT: u32 = 1 << 31;
 
@@ -56,20 +66,49 @@ pub enum Malformed {
 /// Encodes counters. Omits records after the first [`RECORDS_MAX`].
 pub fn encode(records: &[Record]) -> Vec<u8> {
     let records = &records[..records.len().min(RECORDS_MAX)];
-    let mut bytes = Vec::with_capacity(1 + records.len() * RECORD_BYTES);
-    bytes.push(RECORD_TYPE);
-    for record in records {
-        bytes.extend(record.key.get().to_be_bytes());
-        for number in [record.window, record.current, record.previous] {
-            bytes.extend(number.to_be_bytes());
-        }
-        for rate in [record.admitted_rate, record.request_rate] {
-            // Round to the nearest number that fits into 16 bits.
-            let bits = rate.to_bits().saturating_add(1 << 15);
-            bytes.extend(&bits.to_be_bytes()[..2]);
-        }
-    }
+    let is_full = records.iter().any(|record| record.rule.is_some() || record.resets > 0);
+    let (kind, length) =
+        if is_full { (FULL_RECORD_TYPE, FULL_RECORD_BYTES) } else { (RECORD_TYPE, RECORD_BYTES) };
+    let mut bytes = Vec::with_capacity(1 + records.len() * length);
+    bytes.push(kind);
+    records.iter().for_each(|record| write_record(record, is_full, &mut bytes));
     bytes
+}
+
+/// Encodes any number of counters as in type 3, without the byte for the type. This is for files
+/// and streams.
+pub fn encode_list(records: impl IntoIterator<Item = Record>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    records.into_iter().for_each(|record| write_record(&record, true, &mut bytes));
+    bytes
+}
+
+/// Decodes the result of [`encode_list`].
+///
+/// # Errors
+/// Returns the reason if any record is malformed.
+pub fn decode_list(bytes: &[u8]) -> Result<Vec<Record>, Malformed> {
+    let (records, left) = bytes.as_chunks::<FULL_RECORD_BYTES>();
+    if !left.is_empty() {
+        return Err(Malformed::Length);
+    }
+    records.iter().map(decode_full_record).collect()
+}
+
+fn write_record(record: &Record, is_full: bool, bytes: &mut Vec<u8>) {
+    bytes.extend(record.key.get().to_be_bytes());
+    for number in [record.window, record.current, record.previous] {
+        bytes.extend(number.to_be_bytes());
+    }
+    for rate in [record.admitted_rate, record.request_rate] {
+        // Round to the nearest number that fits into 16 bits.
+        let bits = rate.to_bits().saturating_add(1 << 15);
+        bytes.extend(&bits.to_be_bytes()[..2]);
+    }
+    if is_full {
+        let [limit, window] = record.rule.map(Rule::pack).unwrap_or_default();
+        bytes.extend([limit, window, record.resets].into_iter().flat_map(u32::to_be_bytes));
+    }
 }
 
 /// Encodes numbers of requests in flight. Omits records after the first [`GAUGES_MAX`].
@@ -100,6 +139,8 @@ pub fn decode(bytes: &[u8]) -> Result<Body, Malformed> {
             }
             records.iter().map(decode_record).collect::<Result<_, _>>().map(Body::Records)
         }
+        FULL_RECORD_TYPE if rest.len() > RECORDS_MAX * FULL_RECORD_BYTES => Err(Malformed::Length),
+        FULL_RECORD_TYPE => decode_list(rest).map(Body::Records),
         GAUGE_TYPE => {
             let (records, left) = rest.as_chunks::<GAUGE_BYTES>();
             if !left.is_empty() || records.len() > GAUGES_MAX {
@@ -130,6 +171,18 @@ fn decode_record(bytes: &[u8; RECORD_BYTES]) -> Result<Record, Malformed> {
         previous: number(8),
         admitted_rate: rate(12),
         request_rate: rate(14),
+        rule: None,
+        resets: 0,
+    })
+}
+
+fn decode_full_record(bytes: &[u8; FULL_RECORD_BYTES]) -> Result<Record, Malformed> {
+    let [counters @ .., l0, l1, l2, l3, w0, w1, w2, w3, r0, r1, r2, r3] = *bytes;
+    let rule = Rule::unpack([[l0, l1, l2, l3], [w0, w1, w2, w3]].map(u32::from_be_bytes));
+    Ok(Record {
+        rule: rule.filter(|rule| rule.has_long_window()),
+        resets: u32::from_be_bytes([r0, r1, r2, r3]),
+        ..decode_record(&counters)?
     })
 }
 
@@ -149,6 +202,8 @@ mod tests {
                 previous,
                 admitted_rate,
                 request_rate,
+                rule: None,
+                resets: 0,
             },
         )
     }
@@ -173,11 +228,21 @@ mod tests {
         #[test]
         fn any_bytes_are_decoded_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..1_300)) {
             match decode(&bytes) {
-                Ok(Body::Records(records)) => prop_assert_eq!(bytes.len(), 1 + records.len() * RECORD_BYTES),
+                Ok(Body::Records(records)) => prop_assert!(encode(&records).len() <= bytes.len()),
                 Ok(Body::Gauges(records)) => prop_assert_eq!(encode_gauges(&records), bytes),
                 Err(_) => {}
             }
         }
+    }
+
+    #[test]
+    fn rules_and_resets_survive_encoding() {
+        let plain = Record::new(NonZeroU64::MIN, 1, 2);
+        let records =
+            vec![plain, Record { rule: Rule::new(100, 60_000), ..plain }, Record { resets: 7, ..plain }];
+        assert_eq!(decode(&encode(&records)), Ok(Body::Records(records.clone())));
+        assert_eq!(decode_list(&encode_list(records.clone())), Ok(records));
+        assert_eq!(decode_list(&[1; FULL_RECORD_BYTES + 1]), Err(Malformed::Length));
     }
 
     #[test]
@@ -189,11 +254,13 @@ mod tests {
             previous: 3,
             admitted_rate: 4.0,
             request_rate: 5.0,
+            rule: None,
+            resets: 0,
         };
         let bytes = encode(&[record]);
         assert_eq!(decode(&bytes), Ok(Body::Records(vec![record])));
         assert_eq!(decode(&[]), Err(Malformed::Kind));
-        assert_eq!(decode(&[3]), Err(Malformed::Kind));
+        assert_eq!(decode(&[4]), Err(Malformed::Kind));
         assert_eq!(decode(&bytes[..24]), Err(Malformed::Length));
         assert_eq!(decode(&[&bytes[..1], &[0; 24]].concat()), Err(Malformed::Key));
         assert_eq!(decode(&[&[1][..], &[7; 49 * 24]].concat()), Err(Malformed::Length));

@@ -44,10 +44,11 @@ pub(super) fn fuzz(data: &[u8]) {
 }
 
 /// Parsing rate limit records must not panic, and writing them again must return the same bytes.
-/// Rates are sent with reduced precision, so only their length is compared.
+/// Rates are sent with reduced precision, and unused fields may be left out, so only the length of
+/// counters is compared.
 fn counters(bytes: &[u8]) {
     match wire::decode(bytes) {
-        Ok(wire::Body::Records(records)) => assert_eq!(wire::encode(&records).len(), bytes.len()),
+        Ok(wire::Body::Records(records)) => assert!(wire::encode(&records).len() <= bytes.len()),
         Ok(wire::Body::Gauges(records)) => assert_eq!(wire::encode_gauges(&records), bytes),
         Err(_) => {}
     }

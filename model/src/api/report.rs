@@ -19,6 +19,8 @@ crate::operations! {
         pub limit: Option<usize>,
         /// Only the keys of this policy.
         pub policy: Option<Name>,
+        /// Only the keys that count the requests of this consumer.
+        pub consumer: Option<Name>,
     }: GET "/v1/limits", Viewer => 200 LimitReport;
 
     /// Show how much of each quota is used, by node.
@@ -28,7 +30,73 @@ crate::operations! {
         pub limit: Option<usize>,
         /// Only the keys of this policy.
         pub policy: Option<Name>,
+        /// Only the keys that count the requests of this consumer.
+        pub consumer: Option<Name>,
     }: GET "/v1/usage", Viewer => 200 QuotaReport;
+
+    /// Reset the usage of quotas in the current period on all nodes.
+    ResetQuotas: POST "/v1/usage/reset", Operator, KeySelection => 200 ResetResult,
+        common = &["timeout", "message"];
+
+    /// Reset rate limits with windows of at least 10 seconds on all nodes.
+    ResetLimits: POST "/v1/limits/reset", Operator, KeySelection => 200 ResetResult,
+        common = &["timeout", "message"];
+}
+
+/// Selects keys of quotas or rate limits. A key must match all fields. A reset needs `consumer`,
+/// `by`, or `all` with `policy`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KeySelection {
+    /// The keys of this policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<Name>,
+    /// The keys that count the requests of this consumer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumer: Option<Name>,
+    /// The keys with exactly this `by` in the report, for example `address 203.0.113.7`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// True to confirm that all keys of `policy` are meant.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all: bool,
+}
+
+impl KeySelection {
+    /// True if the key with this policy and description is selected.
+    pub fn matches(&self, policy: &str, by: &str) -> bool {
+        self.policy.as_ref().is_none_or(|wanted| wanted.as_str() == policy)
+            && self
+                .consumer
+                .as_ref()
+                .is_none_or(|wanted| crate::usage::consumer_in(by) == Some(wanted.as_str()))
+            && self.by.as_ref().is_none_or(|wanted| wanted == by)
+    }
+}
+
+/// The result of a reset.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ResetResult {
+    /// The number of keys that were reset.
+    pub keys: usize,
+    /// The first 20 of these keys.
+    pub items: Vec<ResetKey>,
+    /// The nodes that did not apply the reset in time. They apply it as soon as they can.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lagging: Vec<NodeId>,
+}
+
+/// A key that was reset.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ResetKey {
+    /// The name of the policy.
+    pub policy: String,
+    /// The name of the limit, if the policy has several.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub limit: String,
+    /// The client or group that is counted, for example `consumer acme`.
+    #[serde(default)]
+    pub by: String,
 }
 
 /// The usage of quotas. Each key is shown with the current period, or with its
@@ -66,6 +134,10 @@ pub struct QuotaReportItem {
     /// True if the period has ended and the quota was not used since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub over: bool,
+    /// The number of requests in the period before this one. Missing if there were none, or if the
+    /// cluster no longer knows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<u64>,
     /// The replicated usage by node.
     pub nodes: Vec<NodeCount>,
 }

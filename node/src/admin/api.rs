@@ -25,6 +25,7 @@ mod objects;
 mod policy_types;
 mod problems;
 mod reroutes;
+mod resets;
 mod revocations;
 mod search;
 mod secrets;
@@ -74,6 +75,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         metrics::endpoints,
         objects::endpoints,
         problems::endpoints,
+        resets::endpoints,
         revocations::endpoints,
         secrets::endpoints,
         session::endpoints,

@@ -7,32 +7,32 @@
 
 mod metrics;
 mod numbers;
+mod quotas;
+pub(crate) mod resets;
 mod share;
 mod view;
+pub(crate) mod windows;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    num::NonZeroU64,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use base::clock;
 use gateway::{Pushers, RateLimits};
-use limits::{ReplicatedUsage, wire};
-use model::{
-    NodeId, Usage,
-    usage::{NodeProcess, QuotaUsage},
-};
+use limits::wire;
+use model::{NodeId, Usage, usage::NodeProcess};
 use tokio::sync::watch;
 
 use self::{metrics::Metrics, numbers::ProcessNumbers};
 pub(crate) use self::{
     numbers::NUMBERS_MAX,
     share::Roles,
-    view::{NamedKeyUsage, View},
+    view::{NamedKeyUsage, PERIOD_END_GRACE_S, View},
 };
+use super::questions::Responders;
 
 /// On a good link, a member that sent nothing for this long is isolated or down.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,6 +58,9 @@ pub(crate) struct Counters {
     usage: Option<watch::Receiver<Usage>>,
     /// The part of `usage` that the limiter already has.
     seeded: Usage,
+    /// When the limiter was last seeded, in seconds since the Unix epoch. `None` if it needs all of
+    /// `usage` again.
+    seeded_at_s: Option<u64>,
     /// Peer processes that were assigned a number since the limiter was last seeded from `usage`.
     arrived: Vec<NodeProcess>,
     /// When this node began to listen.
@@ -109,6 +112,7 @@ impl Counters {
             metrics: Metrics::new(registry)?,
             usage: None,
             seeded: Usage::default(),
+            seeded_at_s: None,
             arrived: Vec::new(),
             began_at: now,
             early_until: now + PEER_TIMEOUT,
@@ -206,24 +210,7 @@ impl Counters {
         let known = self.peers.get(&from).filter(|peer| peer.boot_ms == boot_ms);
         let number = match known {
             Some(peer) => peer.number,
-            None => {
-                let members = &self.members;
-                let assigned = self.numbers.assign(from, boot_ms, |node| members.contains(&node), now);
-                if let Some((number, true)) = assigned {
-                    self.pushers.counts.forget(number);
-                    // The limiter has dropped the counts of the number's previous owner. Seed them
-                    // again from the committed usage.
-                    self.seeded = Usage::default();
-                }
-                // From now on, committed usage of this process counts under its number, together
-                // with the counters that it sends.
-                self.arrived.push(NodeProcess { node: from, at_ms: boot_ms });
-                self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));
-                if assigned.is_none() {
-                    tracing::warn!(node = %from, "too many nodes: the rate limit counters of this node are ignored");
-                }
-                assigned.map(|(number, _)| number)
-            }
+            None => self.assign_number(NodeProcess { node: from, at_ms: boot_ms }, now),
         };
         if let Some(number) = number {
             self.numbers.touch(number, now);
@@ -232,6 +219,32 @@ impl Counters {
             self.peers.entry(from).or_insert(Peer { boot_ms, number, heard_at: now, timeout: PEER_TIMEOUT });
         (peer.boot_ms, peer.number, peer.heard_at) = (boot_ms, number, now);
         peer
+    }
+
+    /// Returns the number of a peer process in the limiter, or `None` if all numbers are in use.
+    fn assign_number(&mut self, process: NodeProcess, now: Instant) -> Option<usize> {
+        let (members, former) = (&self.members, self.numbers.latest(process.node));
+        let assigned = self.numbers.assign(process.node, process.at_ms, |node| members.contains(&node), now);
+        let Some((number, is_reused)) = assigned else {
+            tracing::warn!(node = %process.node, "too many nodes: the rate limit counters of this node are ignored");
+            return None;
+        };
+        if is_reused {
+            if former != Some(number) {
+                self.pushers.counts.forget(number);
+            }
+            // The limiter drops the counts of the number's previous owner. Seed them again from the
+            // committed usage.
+            self.seeded_at_s = None;
+        }
+        if let Some(former) = former.filter(|former| is_reused || *former != number) {
+            self.pushers.counts.replace_peer(former, number);
+        }
+        // From now on, committed usage of this process counts under its number, together with the
+        // counters that it sends.
+        self.arrived.push(process);
+        self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));
+        Some(number)
     }
 
     /// Calls `send` with each body that is due and its receivers. Returns when to call this again,
@@ -243,6 +256,7 @@ impl Counters {
         mut send: impl FnMut(&[u8], &[NodeId]),
     ) -> Instant {
         self.seed();
+        self.take_learned(now);
         if now >= self.update_at {
             self.update_at = now + UPDATE_INTERVAL;
             self.update_reachable(members, now);
@@ -308,43 +322,13 @@ impl Counters {
         let deadline = deadlines.filter(|deadline| *deadline > now).min().unwrap_or(now + PEER_TIMEOUT);
         self.wake_at = if has_new_names { now } else { deadline };
     }
+}
 
-    /// Passes changes of the committed quota usage to the limiter.
-    fn seed(&mut self) {
-        let Some(usage) = &self.usage else { return };
-        let usage = usage.borrow().clone();
-        let unseeded = self.pushers.counts.take_keys_to_seed();
-        if usage.is_same(&self.seeded) && unseeded.is_empty() && self.arrived.is_empty() {
-            return;
-        }
-        let mut keys = usage.changed_since(&self.seeded);
-        let arrived = std::mem::take(&mut self.arrived);
-        let has_arrived =
-            |used: &&Arc<QuotaUsage>| arrived.iter().any(|start| used.counts.contains_key(start));
-        if !arrived.is_empty() {
-            keys.extend(usage.iter().filter(has_arrived).map(|used| used.key));
-        }
-        keys.extend(unseeded.iter().map(|key| key.get()));
-        let (me, now_us) = (self.view.start(), clock::unix_us());
-        let present = |used: &&Arc<QuotaUsage>| used.ends_at_s > now_us / 1_000_000;
-        for used in keys.iter().filter_map(|key| usage.get(*key)).filter(present) {
-            let Some(key) = NonZeroU64::new(used.key) else { continue };
-            let settled: Vec<ReplicatedUsage> = used
-                .counts
-                .iter()
-                .filter(|(start, _)| **start != me)
-                .map(|(start, count)| ReplicatedUsage {
-                    peer: self.numbers.find(*start),
-                    used: u32::try_from(*count).unwrap_or(u32::MAX),
-                })
-                .collect();
-            let in_old_total =
-                self.numbers.starts(None).enumerate().filter(|(_, (start, _))| used.is_in_old_total(*start));
-            let forgotten: Vec<usize> = in_old_total.map(|(number, _)| number).collect();
-            self.pushers.counts.seed(key, used.period, &settled, &forgotten, now_us);
-        }
-        self.seeded = usage;
-    }
+/// Adds the responders for the questions about counters.
+pub(crate) fn add_responders(responders: &mut Responders, view: &Arc<View>) {
+    responders.add(view, windows::respond);
+    responders.add(view, resets::find_keys);
+    responders.add(view, resets::await_reset);
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::{
     },
     identity::{NodeIdentity, renew},
     node::Node,
-    tasks::{acme, audit_log, clocks, expiry, lease, listing::Listing, quotas, rotation},
+    tasks::{acme, audit_log, clocks, expiry, lease, listing::Listing, quotas, rotation, windows::CatchUp},
 };
 
 /// The parts that a [`Member`] takes over when the node is in a cluster.
@@ -107,7 +107,19 @@ async fn start_member(
     member.spawn(renew::keep_renewed(identity.clone(), consensus.cluster()));
     member.spawn(lease::renew_periodically(consensus.clone(), node.installed.clone(), node.lease.clone()));
     member.spawn(clocks::keep_time(consensus.clone(), identity.clone(), node.clocks.clone(), clock_gauge));
-    member.spawn(quotas::report_periodically(consensus.clone(), member.limits.clone()));
+    member.spawn(quotas::report_periodically(
+        consensus.clone(),
+        member.limits.clone(),
+        node.clocks.subscribe(),
+    ));
+    member.spawn(quotas::follow(consensus.usage(), member.limits.clone()));
+    let catch_up = CatchUp {
+        consensus: consensus.clone(),
+        identity: identity.clone(),
+        view: member.limits.clone(),
+        data: node.settings.data.clone(),
+    };
+    member.spawn(catch_up.run(node.clocks.subscribe()));
     // The leader's tasks restart after a panic. Otherwise one config would crash each new leader.
     let (leader, time) = (consensus.clone(), node.clocks.subscribe());
     member.spawn(panics::restart(move || expiry::remove_periodically(leader.clone(), time.clone(), me)));

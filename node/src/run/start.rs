@@ -89,7 +89,7 @@ pub(super) async fn start(
 
     let mut proxy = settings.data_plane(&descriptors);
     let lease = proxy.lease.clone();
-    let counters = share_rate_limits(&mut proxy, settings.rate_limit_keys, &storage, &registry)?;
+    let counters = share_rate_limits(&mut proxy, &settings, &storage, &registry)?;
     let challenges = proxy.challenges.clone();
     let audit_log = watch::Sender::new(gateway::AuditLog::default());
     proxy.audit_log = audit_log.subscribe();
@@ -142,6 +142,7 @@ pub(super) async fn start(
         doctor::add_responders(&mut responders, &doctor, &node);
         traffic::add_responders(&mut responders, &node.traffic, &node.member);
         clocks::add_responders(&mut responders);
+        counters::add_responders(&mut responders, &counters.view());
         purges::add_responders(&mut responders, &node.purged);
         acme::add_responders(&mut responders, &challenges, node.settings.acme_proxy.clone());
         let parts = MemberParts { storage, port, counters, health, responders };
@@ -182,13 +183,14 @@ pub(super) async fn start(
     Ok((runner, collector))
 }
 
-/// Gives the data plane rate limits for `keys` keys. Returns the counters that gossip shares.
+/// Gives the data plane its rate limits. Returns the counters that gossip shares.
 fn share_rate_limits(
     proxy: &mut gateway::Settings,
-    keys: usize,
+    settings: &Settings,
     storage: &Storage,
     registry: &Registry,
 ) -> anyhow::Result<Counters> {
+    let keys = settings.rate_limit_keys;
     let (rates, pushers) = gateway::RateLimits::new(limits::Settings {
         keys,
         shared_keys: SHARED_KEYS_MAX.min(keys),
@@ -198,6 +200,7 @@ fn share_rate_limits(
     let mut counters = Counters::new(rates.clone(), pushers, registry).context("metrics of rate limits")?;
     // The usage of quotas is on the disk, so it is known before clients are served.
     counters.follow(storage.usage(), storage.cluster().borrow().nodes.len());
+    counters.restore(&counters::windows::load(&settings.data));
     proxy.rate_limits = rates;
     Ok(counters)
 }

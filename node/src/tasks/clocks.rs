@@ -59,7 +59,8 @@ pub(crate) async fn keep_time(
     let _ = consensus.cluster().wait_for(|cluster| cluster.nodes.contains_key(&identity.node_id)).await;
     let (mut keeper, mut reported) = (Timekeeper::new(Instant::now()), BTreeSet::new());
     loop {
-        let readings = read_clocks(&consensus, &identity).await;
+        let is_first = !clocks.borrow().is_compared;
+        let readings = read_clocks(&consensus, &identity, is_first).await;
         let (source, compared) = keeper.decide(&readings, Instant::now());
         // The system clock may have jumped again since it was read, so only move by the reading.
         let step_ms = match source {
@@ -80,8 +81,13 @@ pub(crate) async fn keep_time(
     }
 }
 
-async fn read_clocks(consensus: &Consensus, identity: &NodeIdentity) -> Readings {
-    let members = others(&consensus.cluster().borrow(), identity.node_id);
+async fn read_clocks(consensus: &Consensus, identity: &NodeIdentity, is_first: bool) -> Readings {
+    let (cluster, me) = (consensus.cluster().borrow().clone(), identity.node_id);
+    // Members that a starting node remembers as stopped may be running again.
+    let members: Vec<NodeId> = match is_first {
+        true => cluster.nodes.keys().copied().filter(|node| *node != me).collect(),
+        false => others(&cluster, me),
+    };
     let read = |node: NodeId| async move {
         let asked_ms = clock::unix_ms();
         let answer = peer_service::ask(consensus, identity, node, &GetClock, ANSWER_TIMEOUT).await.ok()?;

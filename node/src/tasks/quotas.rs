@@ -7,9 +7,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base::clock;
+use model::{Usage, cluster::ClusterChange};
 use raft::Consensus;
+use tokio::sync::watch;
 
-use crate::{cluster::counters::View, tokens};
+use crate::{
+    cluster::{
+        clocks::Clocks,
+        counters::{PERIOD_END_GRACE_S, View},
+    },
+    tokens,
+};
 
 /// The time between two reports.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -22,16 +31,57 @@ const ITEMS_MAX: usize = 1_000;
 /// The maximum number of reports in a row. The remaining keys are reported after the next
 /// [`INTERVAL`].
 const REPORTS_MAX: usize = 10;
+/// The maximum number of keys that one log entry deletes.
+const DELETIONS_MAX: usize = 10_000;
 
-/// Reports at intervals.
-pub(crate) async fn report_periodically(consensus: Consensus, view: Arc<View>) {
+/// Reports at intervals, and deletes the usage of old periods.
+pub(crate) async fn report_periodically(
+    consensus: Consensus,
+    view: Arc<View>,
+    clocks: watch::Receiver<Clocks>,
+) {
     loop {
         tokio::time::sleep(INTERVAL).await;
+        let (clocks, committed) = (clocks.borrow().clone(), consensus.usage().borrow().clone());
         let reporting = async {
-            view.end_periods();
+            if consensus.status().leader == Some(view.me()) {
+                delete(&consensus, deletions(&committed, &clocks, clock::unix_s())).await;
+            }
             report(&consensus, &view).await;
+            if clocks.is_settled {
+                view.end_periods(&committed);
+            }
         };
         panics::contain(panics::Operation::Background, reporting).await;
+    }
+}
+
+/// Passes each change of the committed usage to the limiter at once.
+pub(crate) async fn follow(mut usage: watch::Receiver<Usage>, view: Arc<View>) {
+    while usage.changed().await.is_ok() {
+        view.seed_now();
+    }
+}
+
+/// Returns the keys that have expired. If there is no room for new keys, returns keys of any period
+/// that has ended, those that expire first.
+fn deletions(usage: &Usage, clocks: &Clocks, now_s: u64) -> Vec<u64> {
+    let needs_room = usage.is_full() && clocks.is_reliable();
+    let old = usage.iter().filter(|used| {
+        clocks.is_settled && used.expires_at_s() < now_s
+            || needs_room && used.ends_at_s.saturating_add(PERIOD_END_GRACE_S) < now_s
+    });
+    let mut old: Vec<(u64, u64)> = old.map(|used| (used.expires_at_s(), used.key)).collect();
+    old.sort_unstable();
+    old.into_iter().take(DELETIONS_MAX).map(|(_, key)| key).collect()
+}
+
+async fn delete(consensus: &Consensus, keys: Vec<u64>) {
+    if !keys.is_empty()
+        && let Err(error) =
+            consensus.cluster_change(ClusterChange::DeleteUsage { keys }, "expiry", None, TIMEOUT).await
+    {
+        tracing::debug!(%error, "the usage of old periods is deleted later");
     }
 }
 
@@ -61,5 +111,34 @@ async fn report(consensus: &Consensus, view: &View) {
             tracing::debug!(%error, "quota usage is not saved yet; the node tries again");
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::usage::{KEYS_MAX, QuotaUsage};
+
+    use super::*;
+
+    const DAY_S: u64 = 86_400;
+
+    #[test]
+    fn usage_is_deleted_by_a_settled_time_or_to_make_room() {
+        let of_day = |key: u64, day: u32| QuotaUsage {
+            key,
+            period: day * 24,
+            ends_at_s: u64::from(day + 1) * DAY_S,
+            ..QuotaUsage::default()
+        };
+        let mut usage = Usage::default();
+        [of_day(1, 19), of_day(2, 1), of_day(3, 20)].into_iter().for_each(|used| usage.insert(used));
+        let (unknown, now_s) = (Clocks::default(), 20 * DAY_S + 3_600);
+        let confirmed = Clocks { is_confirmed: true, ..Clocks::default() };
+        let settled = Clocks { is_settled: true, ..Clocks::default() };
+        assert!(deletions(&usage, &confirmed, now_s).is_empty());
+        assert_eq!(deletions(&usage, &settled, now_s), [2]);
+        (4..=KEYS_MAX as u64).for_each(|key| usage.insert(of_day(key, 20)));
+        assert!(deletions(&usage, &unknown, now_s).is_empty());
+        assert_eq!(deletions(&usage, &confirmed, now_s), [2, 1]);
     }
 }

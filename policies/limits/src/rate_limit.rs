@@ -15,7 +15,7 @@ use std::{cell::Cell, num::NonZeroU64, sync::Arc};
 use gateway_core::support::rate_limits::{KeyName, QuotaPeriod};
 use http::HeaderValue;
 use limits::{Decision, Rule};
-use model::{Code, Name};
+use model::{Code, Name, usage::period_key};
 use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage,
     exchange::{Exchange, Verdict},
@@ -41,6 +41,9 @@ use crate::{
 /// name.
 const NAME_INTERVAL: u32 = 64;
 const QUOTA_NAME_INTERVAL: u32 = 16;
+/// In a window of at least this many milliseconds, the first request reports the name, so that an
+/// admin can reset the key.
+const NAMED_WINDOW_MS_MIN: u32 = 3_600_000;
 
 #[derive(Debug)]
 pub(crate) struct RateLimit {
@@ -97,9 +100,13 @@ impl Limit {
             },
             Span::Calendar(calendar) => {
                 let period = calendar.at(now_us);
+                let key = period_key(
+                    partition.key(calendar.kind()).get(),
+                    period.rule.period().unwrap_or_default(),
+                );
                 CurrentLimit {
                     rule: period.rule,
-                    key: partition.key(calendar.kind()),
+                    key: NonZeroU64::new(key).unwrap_or(NonZeroU64::MIN),
                     left_us: period.ends_us.saturating_sub(now_us),
                     ends_at_s: Some(period.ends_us / 1_000_000),
                 }
@@ -202,7 +209,9 @@ impl Policy for RateLimit {
                     limit_header.admitted(limit, remaining, left_us);
                     let one_of =
                         if current.ends_at_s.is_some() { QUOTA_NAME_INTERVAL } else { NAME_INTERVAL };
-                    if current.ends_at_s.is_some() && is_first || is_sampled(one_of) {
+                    let is_lasting =
+                        || current.ends_at_s.is_some() || rule.window_ms() >= NAMED_WINDOW_MS_MIN;
+                    if is_first && is_lasting() || is_sampled(one_of) {
                         self.report_name(limit, &current, exchange);
                     }
                 }

@@ -185,13 +185,10 @@ fn usage(index: u64, key: u64, count: u64) -> Entry {
         limit_name: String::new(),
         by: "consumer acme".into(),
         limit: 100,
+        resets: 0,
         counts: [(NodeProcess { node: NodeId(1), at_ms: 7 }, count)].into(),
     };
-    let mut entry = entry(index, None, Command::Usage(vec![used]));
-    if let EntryPayload::Normal(request) = &mut entry.payload {
-        request.at_ms = 400_100 * 3_600_000;
-    }
-    entry
+    entry(index, None, Command::Usage(vec![used]))
 }
 
 /// A log entry that purges cached responses.

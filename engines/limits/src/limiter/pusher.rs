@@ -1,6 +1,8 @@
 //! Exchanges counters with the other nodes: pushes counters that have changed enough, repeats the
 //! important ones at intervals, and receives the counters of the peers.
 
+mod restarts;
+
 use std::{
     num::NonZeroU64,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -94,12 +96,16 @@ impl Pusher {
 
     /// Stores a record from a peer. [`Self::poll`] must be called afterwards.
     ///
-    /// A peer that restarts has lost its counters. It must get a new number. The old number must be
-    /// released with [`Self::forget`] two windows later.
+    /// A peer that restarts must get a new number: see [`Self::replace_peer`].
     pub fn receive(&mut self, peer: usize, record: &Record, now_us: u64) {
         let limiter = self.limiter.clone();
         let (now, counters) = (Tick::at(now_us), limiter.counters());
-        if !counters.blocks.has_peer(peer) {
+        // A record from a clock that is far off would replace the peer's count of this window.
+        let is_far_off = |rule: Rule| record.window.abs_diff(rule.window(now_us).0) > 1;
+        if !counters.blocks.has_peer(peer)
+            || record.rule.is_some_and(is_far_off)
+            || record.resets != limiter.resets(record.key)
+        {
             return;
         }
         let known = counters.table.find(record.key);
@@ -117,14 +123,15 @@ impl Pusher {
         {
             return;
         }
-        let rule = slot.rule();
-        let is_period = rule.is_some_and(|rule| rule.period().is_some());
         let report = counters.blocks.reports(slot.block.load(Relaxed)).get(peer);
-        if !report.is_some_and(|report| report.update(record, is_period, now)) {
+        if !report.is_some_and(|report| report.update(record, now)) {
             return;
         }
-        let Some(rule) = rule else { return };
-        if now.after_us(Tick(slot.epoch_start.load(Relaxed))).unsigned_abs() < EPOCH_MIN_US {
+        let known_rule = slot.rule();
+        let Some(rule) = known_rule.or(record.rule) else { return };
+        if known_rule.is_none() {
+            slot.set_rule(rule);
+        } else if now.after_us(Tick(slot.epoch_start.load(Relaxed))).unsigned_abs() < EPOCH_MIN_US {
             slot.set_flag(EPOCH_STALE);
             return;
         }
@@ -156,18 +163,12 @@ impl Pusher {
         let counters = limiter.counters();
         let Some(index) = counters.find_or_claim_for_period(key, now) else { return };
         let slot = counters.table.slot(index);
-        match slot.period() {
-            Some(known) if known > period => return,
-            Some(known) if known == period => {}
+        if slot.period().is_none() {
             // The first request will set the actual limit.
-            known => {
-                if known.is_none() {
-                    counters.add_period();
-                }
-                let Some(rule) = Rule::for_period(Rule::LIMIT_MAX, period) else { return };
-                slot.set_rule(rule);
-                slot.advance_window(rule, now_us);
-            }
+            let Some(rule) = Rule::for_period(Rule::LIMIT_MAX, period) else { return };
+            counters.add_period();
+            slot.set_rule(rule);
+            slot.advance_window(rule, now_us);
         }
         let reports = counters.blocks.reports(counters.blocks.owned_by(key.get(), slot.block.load(Relaxed)));
         let mut base = 0_u32;
@@ -338,6 +339,8 @@ impl Pusher {
             previous: if rule.period().is_some() { 0 } else { slot.previous.load(Relaxed) },
             admitted_rate: local.admitted_rate(),
             request_rate: local.request_rate(),
+            rule: rule.has_long_window().then_some(rule),
+            resets: self.limiter.resets(key),
         });
         self.limiter.begin_epoch(slot, rule, now_us);
     }
@@ -409,7 +412,13 @@ impl Pusher {
                     blocks.is_replicated(block, period) || !has_report_within(UNREPLICATED_TTL_US);
                 slot.count().admitted > slot.pushed.load(Relaxed) || !can_drop_reports
             }
-            None => slot.count().admitted.saturating_add(slot.previous.load(Relaxed)) > 0,
+            None => {
+                // A peer that has stopped repeats nothing, but its requests still count.
+                let mut reports = blocks.peer_reports(block, slot.count().window, Tick::at(now_us));
+                slot.count().admitted.saturating_add(slot.previous.load(Relaxed)) > 0
+                    || slot.rule().is_some_and(Rule::has_long_window)
+                        && reports.any(|report| report.current + report.previous > 0.0)
+            }
         };
         !is_in_use
             && self.local(slot).request_rate() == 0.0

@@ -213,7 +213,7 @@ fn window_number(rule: Rule) -> u32 {
 }
 
 fn report(window: u32, current: u32) -> Record {
-    Record { key: KEY, window, current, previous: 0, admitted_rate: 0.0, request_rate: 0.0 }
+    Record::new(KEY, window, current)
 }
 
 /// The number of the current window of one minute at [`NOW_US`].
@@ -373,7 +373,7 @@ proptest! {
         for (key, shift, current, previous, admitted_rate, request_rate, peer) in records {
             now_us += 1_000;
             let (key, window) = (NonZeroU64::new(key).unwrap(), MINUTE.wrapping_add_signed(shift));
-            pusher.receive(peer, &Record { key, window, current, previous, admitted_rate, request_rate }, now_us);
+            pusher.receive(peer, &Record { previous, admitted_rate, request_rate, ..Record::new(key, window, current) }, now_us);
             sum += admitted(&limiter, rule, now_us, 5);
             sent_records(&mut pusher, now_us);
         }

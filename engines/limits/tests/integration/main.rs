@@ -3,3 +3,4 @@
 mod gauges;
 mod limiter;
 mod periods;
+mod restarts;

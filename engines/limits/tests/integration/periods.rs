@@ -24,21 +24,40 @@ fn admitted(limiter: &Limiter, rule: Rule, now_us: u64, times: u32) -> u32 {
 }
 
 fn report(period: u32, current: u32) -> Record {
-    Record { key: KEY, window: period, current, previous: 0, admitted_rate: 0.0, request_rate: 0.0 }
+    Record::new(KEY, period, current)
 }
 
 #[test]
-fn the_next_period_starts_with_the_full_limit() {
+fn a_period_does_not_slide_and_a_higher_limit_continues_with_its_count() {
     let (limiter, _pusher) = limiter();
-    let (first, next) = (rule(10, PERIOD), rule(10, PERIOD + 24));
-    assert_eq!(admitted(&limiter, first, NOW_US, 20), 10);
-    assert_eq!(admitted(&limiter, first, NOW_US + 3_600_000_000, 20), 0);
-    assert_eq!(admitted(&limiter, next, NOW_US + 7_200_000_000, 20), 10);
-    // A thread whose clock is slightly behind does not return to the previous period.
-    assert_eq!(admitted(&limiter, first, NOW_US + 7_199_000_000, 20), 0);
-    assert_eq!(admitted(&limiter, next, NOW_US + 7_201_000_000, 20), 0);
-    // A higher limit continues with the same count.
-    assert_eq!(admitted(&limiter, rule(13, PERIOD + 24), NOW_US + 7_202_000_000, 20), 3);
+    assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US, 20), 10);
+    assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US + 3_600_000_000, 20), 0);
+    assert_eq!(admitted(&limiter, rule(13, PERIOD), NOW_US + 7_200_000_000, 20), 3);
+}
+
+#[test]
+fn a_reset_clears_all_counts_and_late_records_do_not_bring_them_back() {
+    let (limiter, mut pusher) = limiter();
+    pusher.receive(1, &report(PERIOD, 4), NOW_US);
+    pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 3 }], &[], NOW_US);
+    assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US, 20), 3);
+    pusher.set_resets(KEY, 1, NOW_US + 1_000);
+    pusher.receive(1, &report(PERIOD, 5), NOW_US + 2_000);
+    pusher.receive(1, &Record { resets: 1, ..report(PERIOD, 2) }, NOW_US + 3_000);
+    assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US + 10_000, 20), 8);
+    pusher.set_resets(KEY, 1, NOW_US + 11_000);
+    let known = limiter.periods(NOW_US).next().expect("the key is known");
+    assert_eq!((known.total(), known.resets), (10, 1), "the same number clears nothing");
+}
+
+#[test]
+fn a_period_that_was_ended_too_early_gets_its_own_count_back() {
+    let (limiter, mut pusher) = Limiter::new(Settings { keys: 64, shared_keys: 16, peers: 1, seed: 1 });
+    assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US, 6), 6);
+    limiter.end_periods(|_, _| true);
+    pusher.seed(KEY, PERIOD, &[], &[], NOW_US);
+    pusher.restore_period(KEY, 6, NOW_US);
+    assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US, 20), 4);
 }
 
 #[test]
@@ -54,9 +73,8 @@ fn usage_before_a_restart_counts() {
     assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US, 20), 3);
     let known: Vec<_> = limiter.periods(NOW_US).collect();
     assert_eq!((known[0].limit, known[0].admitted, known[0].base, known[0].total()), (Some(10), 3, 7, 10));
-    // The new usage replaces the old one. Usage of an earlier period is ignored.
+    // The new usage replaces the old one.
     pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 5 }], &[], NOW_US);
-    pusher.seed(KEY, PERIOD - 24, &[ReplicatedUsage { peer: None, used: 90 }], &[], NOW_US);
     assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US + 10_000, 20), 2);
 }
 
@@ -85,8 +103,6 @@ fn replicated_usage_and_the_report_of_the_same_peer_count_once() {
         NOW_US,
     );
     assert_eq!(sum(), Some(16));
-    pusher.receive(1, &report(PERIOD - 24, 1_000), NOW_US);
-    assert_eq!(sum(), Some(16), "reports about an earlier period are ignored");
     assert_eq!(admitted(&limiter, rule(20, PERIOD), NOW_US + 20_000, 20), 4);
     // An idle key loses its sync block and must be seeded again.
     for ms in 1..400 {

@@ -90,6 +90,11 @@ impl RateLimits {
         self.due.notified().await;
     }
 
+    /// Makes [`Self::due`] return.
+    pub fn wake(&self) {
+        self.due.notify_one();
+    }
+
     /// Returns the next key name that a worker has queued.
     pub fn next_name(&self) -> Option<KeyName> {
         self.names.pop()

@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use gateway::KeyName;
 use limits::{GaugeUsage, Scope};
-use model::{
-    Name,
-    api::{ConcurrencyReportItem, GetLimits, LimitReport, LimitReportItem, NodeCount},
-};
+use model::api::{ConcurrencyReportItem, GetLimits, KeySelection, LimitReport, LimitReportItem, NodeCount};
 
 use super::content;
 use crate::{
@@ -22,13 +19,15 @@ endpoints!(used);
 pub(super) const TOP: usize = 20;
 
 async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
-    let (top, policy) =
-        (call.parameters.limit.unwrap_or(TOP), call.parameters.policy.as_ref().map(Name::as_str));
+    let GetLimits { limit, policy, consumer } = &call.parameters;
+    let top = limit.unwrap_or(TOP);
+    let selection =
+        KeySelection { policy: policy.clone(), consumer: consumer.clone(), ..KeySelection::default() };
     let view = &node.member().await?.limits;
-    let (used, keys) = view.most_used(top, policy);
+    let (used, keys) = view.most_used(top, &selection);
     let (nodes, cut_off) = view.reached();
     let mut items: Vec<_> = used.into_iter().map(to_limit_item).collect();
-    let in_flight = view.in_flight(top, policy);
+    let in_flight = view.in_flight(top, &selection);
     let mut in_flight: Vec<_> = in_flight.into_iter().map(to_concurrency_item).collect();
     if !call.caller.role.may_see_values() {
         items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));

@@ -1,12 +1,15 @@
 //! Reports the usage of quotas.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use base::clock;
 use model::{
-    NodeId,
-    api::{GetQuotas, NodeCount, QuotaReport, QuotaReportItem},
-    usage::QuotaUsage,
+    NodeId, Usage,
+    api::{GetQuotas, KeySelection, NodeCount, QuotaReport, QuotaReportItem},
+    usage::{QuotaUsage, period_key},
 };
 
 use super::{content, limits};
@@ -18,16 +21,18 @@ use crate::{
 endpoints!(used);
 
 async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
-    let top = call.parameters.limit.unwrap_or(limits::TOP);
+    let GetQuotas { limit, policy, consumer } = &call.parameters;
+    let top = limit.unwrap_or(limits::TOP);
+    let selection =
+        KeySelection { policy: policy.clone(), consumer: consumer.clone(), ..KeySelection::default() };
     let member = &*node.member().await?;
     let agreed = member.consensus.usage().borrow().clone();
     let here = member.limits.period_usage();
-    let (policy, now_s) = (call.parameters.policy.as_ref(), clock::unix_s());
-    let items =
-        agreed.iter().filter(|used| policy.is_none_or(|policy| used.policy == policy.as_str())).map(|used| {
-            let known = here.get(&used.key).filter(|(period, _)| *period == used.period);
-            to_quota_item(used, known.map_or(0, |(_, sum)| *sum), now_s)
-        });
+    let now_s = clock::unix_s();
+    let items = latest_periods(&agreed, &selection, now_s).into_iter().map(|(used, previous)| {
+        let known = here.get(&used.key).filter(|(resets, _)| *resets == used.resets);
+        to_quota_item(used, known.map_or(0, |(_, sum)| *sum), previous, now_s)
+    });
     let mut items: Vec<QuotaReportItem> = items.collect();
     let part = |item: &QuotaReportItem| item.used as f64 / item.requests.max(1) as f64;
     items.sort_by(|one, other| {
@@ -42,7 +47,27 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     reply::json(&QuotaReport { keys, items })
 }
 
-fn to_quota_item(used: &QuotaUsage, known: u64, now_s: u64) -> QuotaReportItem {
+/// Returns the latest period of each selected counter that has begun, and the total of the period
+/// before it.
+fn latest_periods<'u>(
+    usage: &'u Usage,
+    selection: &KeySelection,
+    now_s: u64,
+) -> Vec<(&'u QuotaUsage, Option<u64>)> {
+    let mut by_counter = HashMap::<u64, Vec<&QuotaUsage>>::new();
+    for used in usage.iter() {
+        if used.is_quota() && used.begins_at_s() <= now_s && selection.matches(&used.policy, &used.by) {
+            by_counter.entry(period_key(used.key, used.period)).or_default().push(used);
+        }
+    }
+    let latest = by_counter.into_values().filter_map(|periods| {
+        let latest = *periods.iter().max_by_key(|used| used.period)?;
+        Some((latest, periods.iter().find(|used| used.is_followed_by(latest)).map(|used| used.total())))
+    });
+    latest.collect()
+}
+
+fn to_quota_item(used: &QuotaUsage, known: u64, previous: Option<u64>, now_s: u64) -> QuotaReportItem {
     let mut nodes = BTreeMap::<NodeId, u64>::new();
     for (start, count) in &used.counts {
         *nodes.entry(start.node).or_default() += count;
@@ -58,6 +83,7 @@ fn to_quota_item(used: &QuotaUsage, known: u64, now_s: u64) -> QuotaReportItem {
         replicated,
         ends_at_s: used.ends_at_s,
         over: used.ends_at_s <= now_s,
+        previous,
         nodes: nodes.into_iter().map(|(node_id, admitted)| NodeCount { node_id, admitted }).collect(),
     }
 }

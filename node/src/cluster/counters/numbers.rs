@@ -1,5 +1,6 @@
 //! Assigns the numbers that identify peer processes in the limiter. A restarted node gets a new
-//! number, because it counts from zero while its earlier counts stay valid.
+//! number, because it counts quotas and short windows from zero while its earlier counts stay
+//! valid.
 
 use std::time::Instant;
 
@@ -62,6 +63,12 @@ impl ProcessNumbers {
             let start = NodeProcess { node: holder.node, at_ms: holder.boot_ms };
             (start, since.is_none_or(|since| holder.heard_at >= since))
         })
+    }
+
+    /// The number of the latest process of this node.
+    pub(super) fn latest(&self, node: NodeId) -> Option<usize> {
+        let of_node = self.holders.iter().enumerate().filter(|(_, holder)| holder.node == node);
+        of_node.max_by_key(|(_, holder)| holder.boot_ms).map(|(number, _)| number)
     }
 
     /// The number of this process.

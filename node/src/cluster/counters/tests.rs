@@ -27,7 +27,9 @@ fn members(many: u64) -> BTreeMap<NodeId, Option<SocketAddr>> {
 fn admitted(counters: &Counters, times: u32) -> u32 {
     let rule = Rule::new(RULE.0, RULE.1).unwrap();
     let limiter = counters.rates().limiter();
-    let ask = || limiter.acquire(std::num::NonZeroU64::MIN, rule, 1, clock::unix_us(), &mut false);
+    // A record of a peer takes effect within a millisecond.
+    let now_us = clock::unix_us() + 2_000;
+    let ask = || limiter.acquire(std::num::NonZeroU64::MIN, rule, 1, now_us, &mut false);
     (0..times).map(|_| u32::from(matches!(ask(), Decision::Admit { .. }))).sum()
 }
 
@@ -83,13 +85,39 @@ fn counters_reach_other_nodes_and_survive_a_restart_of_their_sender() {
         |current| wire::encode(&[Record { current, admitted_rate: 0.0, request_rate: 0.0, ..record }]);
     assert_eq!(record.current, 60);
     other.receive(NodeId(1), 1, &at_rest(60), now).unwrap();
-    // The restarted node counts from zero. The requests it admitted before still count.
-    other.receive(NodeId(1), 2, &at_rest(10), now).unwrap();
+    // The restarted node has admitted ten more. The requests it admitted before count once.
+    other.receive(NodeId(1), 2, &at_rest(70), now).unwrap();
     assert_eq!(admitted(&other, 100), 30);
     other.update_reachable(&members, now);
-    let (used, keys) = other.view().most_used(10, None);
+    let (used, keys) = other.view().most_used(10, &model::api::KeySelection::default());
     assert_eq!((keys, used[0].usage.remaining), (1, 0));
     assert_eq!(used[0].by_node, [(NodeId(1), 70), (NodeId(2), 30)]);
+}
+
+#[test]
+fn a_node_that_starts_learns_its_own_counts_and_those_of_silent_nodes() {
+    let (mut running, mut starting) = (counters(), counters());
+    running.view().set_start(NodeProcess { node: NodeId(1), at_ms: 1 });
+    starting.view().set_start(NodeProcess { node: NodeId(2), at_ms: 2 });
+    let (members, now) = (members(2), Instant::now());
+    let window = u32::try_from(clock::unix_ms() / u64::from(RULE.1)).unwrap();
+    for (node, current) in [(2, 40), (3, 25)] {
+        let record = Record {
+            rule: Rule::new(RULE.0, RULE.1),
+            ..Record::new(std::num::NonZeroU64::MIN, window, current)
+        };
+        running.receive(NodeId(node), 1, &wire::encode(&[record]), now).unwrap();
+    }
+    assert_eq!(admitted(&running, 5), 5);
+    running.update_reachable(&members, now + 2 * PEER_TIMEOUT);
+    for _ in 0..2 {
+        let answer = running.view().windows_for(NodeId(2));
+        // The future only waits for the next step.
+        let _ = futures::FutureExt::now_or_never(starting.view().learn_answer(answer));
+        starting.take_learned(now);
+    }
+    let (used, _) = starting.view().most_used(1, &model::api::KeySelection::default());
+    assert_eq!(used[0].by_node, [(NodeId(1), 5), (NodeId(2), 40), (NodeId(3), 25)]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::{
     num::NonZeroU64,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -15,37 +15,47 @@ use gateway::{KeyName, RateLimits};
 use limits::{GaugeUsage, PeriodUsage, Usage};
 use model::{
     NodeId, Usage as CommittedUsage,
+    api::KeySelection,
     usage::{NodeProcess, QuotaUsage},
 };
+use tokio::sync::watch;
+
+use super::windows::Learned;
 
 /// The maximum number of key names kept in memory. Above that, names of unused keys are removed
 /// first.
 const NAMES_MAX: usize = 131_072;
 /// Key names in the Raft log are truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 100;
-/// Grace time for clock skew, in seconds, before a period counts as over on all nodes.
-const PERIOD_END_GRACE_S: u64 = 3_600;
+/// How long the usage of a period is still reported after its end, in seconds.
+pub(crate) const PERIOD_END_GRACE_S: u64 = 300;
 const MONTH_HOURS: u64 = 31 * 24;
 
 /// The rate limit usage that the admin API shows.
 pub(crate) struct View {
     me: AtomicU64,
     started_ms: AtomicU64,
-    rates: Arc<RateLimits>,
+    pub(super) rates: Arc<RateLimits>,
     seen: Mutex<ViewState>,
+    pub(super) learned: Mutex<Vec<Learned>>,
+    /// Signals that the limiter has received changes of the committed usage.
+    pub(super) seeded: watch::Sender<()>,
+    /// True once this process has the counts of long windows from the other members.
+    pub(crate) has_caught_up: AtomicBool,
 }
 
 #[derive(Default)]
-struct ViewState {
+pub(super) struct ViewState {
     names: HashMap<NonZeroU64, KeyName>,
     /// The process of each limiter number, and whether it was heard from recently.
-    starts: Vec<(NodeProcess, bool)>,
+    pub(super) starts: Vec<(NodeProcess, bool)>,
 }
 
 impl ViewState {
-    /// True if the key is known to belong to `policy`, or if there is no such filter.
-    fn belongs_to_policy(&self, key: NonZeroU64, policy: Option<&str>) -> bool {
-        policy.is_none_or(|policy| self.names.get(&key).is_some_and(|name| name.policy.as_str() == policy))
+    /// True if the key is known to be selected, or if all keys are.
+    fn is_selected(&self, key: NonZeroU64, selection: &KeySelection) -> bool {
+        *selection == KeySelection::default()
+            || self.names.get(&key).is_some_and(|name| selection.matches(name.policy.as_str(), &name.by))
     }
 }
 
@@ -60,7 +70,15 @@ pub(crate) struct NamedKeyUsage {
 
 impl View {
     pub(super) fn new(rates: Arc<RateLimits>) -> Self {
-        Self { me: AtomicU64::new(0), started_ms: AtomicU64::new(0), rates, seen: Mutex::default() }
+        Self {
+            me: AtomicU64::new(0),
+            started_ms: AtomicU64::new(0),
+            rates,
+            seen: Mutex::default(),
+            learned: Mutex::default(),
+            seeded: watch::Sender::new(()),
+            has_caught_up: AtomicBool::new(false),
+        }
     }
 
     /// The id of this node, or 0 before the node has one.
@@ -108,7 +126,7 @@ impl View {
         has_new_names
     }
 
-    fn seen(&self) -> MutexGuard<'_, ViewState> {
+    pub(super) fn seen(&self) -> MutexGuard<'_, ViewState> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -120,12 +138,31 @@ impl View {
         has_names
     }
 
-    /// The `count` keys that have used most of their concurrency limit, with their names. With
-    /// `policy`, only keys of the policy with that name.
-    pub(crate) fn in_flight(&self, count: usize, policy: Option<&str>) -> Vec<(GaugeUsage, Option<KeyName>)> {
+    /// Makes the limiter read the committed usage now.
+    pub(crate) fn seed_now(&self) {
+        self.rates.wake();
+    }
+
+    /// The known names of the selected keys, without those of periods that have ended.
+    pub(super) fn names(&self, selection: &KeySelection) -> HashMap<NonZeroU64, KeyName> {
+        let (mut seen, now_s) = (self.seen(), clock::unix_s());
+        self.take_names(&mut seen);
+        let selected = seen.names.values().filter(|name| {
+            name.quota.is_none_or(|quota| quota.ends_at_s > now_s)
+                && selection.matches(name.policy.as_str(), &name.by)
+        });
+        selected.map(|name| (name.key, name.clone())).collect()
+    }
+
+    /// The `count` selected keys that have used most of their concurrency limit, with their names.
+    pub(crate) fn in_flight(
+        &self,
+        count: usize,
+        selection: &KeySelection,
+    ) -> Vec<(GaugeUsage, Option<KeyName>)> {
         let seen = self.seen();
         let named = self.rates.gauges().usage().map(|usage| (usage, seen.names.get(&usage.key)));
-        let mut all: Vec<_> = named.filter(|(usage, _)| seen.belongs_to_policy(usage.key, policy)).collect();
+        let mut all: Vec<_> = named.filter(|(usage, _)| seen.is_selected(usage.key, selection)).collect();
         let full = |usage: &GaugeUsage| {
             (f64::from(usage.in_flight) + f64::from(usage.others)) / f64::from(usage.limit.limit())
         };
@@ -137,11 +174,11 @@ impl View {
     }
 
     /// The `count` keys that have used most of their limits, and the number of all keys. Of keys
-    /// with equal usage, those with more rejected requests come first. With `policy`, only keys of
-    /// the policy with that name, as far as key names are known.
-    pub(crate) fn most_used(&self, count: usize, policy: Option<&str>) -> (Vec<NamedKeyUsage>, usize) {
+    /// with equal usage, those with more rejected requests come first. A key without a known name
+    /// matches only the empty selection.
+    pub(crate) fn most_used(&self, count: usize, selection: &KeySelection) -> (Vec<NamedKeyUsage>, usize) {
         let seen = self.seen();
-        let is_wanted = |usage: &Usage| seen.belongs_to_policy(usage.key, policy);
+        let is_wanted = |usage: &Usage| seen.is_selected(usage.key, selection);
         let limiter = self.rates.limiter();
         let mut all: Vec<Usage> = limiter.usage(clock::unix_us()).filter(is_wanted).collect();
         let keys = all.len();
@@ -190,10 +227,10 @@ impl View {
         seen: &ViewState,
         agreed: Option<&Arc<QuotaUsage>>,
     ) -> Option<QuotaUsage> {
-        if agreed.is_some_and(|agreed| agreed.period > known.period) {
+        // The limiter has not applied a reset yet.
+        if agreed.map_or(0, |agreed| agreed.resets) != known.resets {
             return None;
         }
-        let agreed = agreed.filter(|agreed| agreed.period == known.period);
         let own = (self.start(), known.admitted);
         let heard = known.peers.iter().filter_map(|peer| {
             let (start, is_there) = seen.starts.get(peer.number)?;
@@ -212,41 +249,46 @@ impl View {
         if counts.is_empty() {
             return None;
         }
-        let named = seen.names.get(&known.key).and_then(|name| Some((name, name.quota?)));
-        if let Some((name, quota)) = named.filter(|(_, quota)| quota.number == known.period) {
-            return Some(QuotaUsage {
-                key: known.key.get(),
-                period: known.period,
-                ends_at_s: quota.ends_at_s,
-                policy: name.policy.to_string(),
-                limit_name: name.limit.as_ref().map(ToString::to_string).unwrap_or_default(),
-                by: name.by.chars().take(TEXT_CHARS_MAX).collect(),
-                limit: quota.limit.into(),
-                counts,
-            });
-        }
-        // This node doesn't know the name of the key, but another node has already reported it.
-        agreed.map(|agreed| QuotaUsage { counts, ..QuotaUsage::clone(agreed) })
+        // If this node doesn't know the name of the key, another node may have reported it.
+        let named = seen.names.get(&known.key).map(named_usage);
+        let used = named.or_else(|| agreed.map(|agreed| QuotaUsage::clone(agreed)))?;
+        // The leader may have deleted an ended period to make room.
+        let is_wanted =
+            agreed.is_some() || used.ends_at_s.saturating_add(PERIOD_END_GRACE_S) > clock::unix_s();
+        is_wanted.then_some(QuotaUsage { counts, resets: known.resets, ..used })
     }
 
     /// Removes the counts of quota periods that are over.
-    pub(crate) fn end_periods(&self) {
+    pub(crate) fn end_periods(&self, agreed: &CommittedUsage) {
         let now_s = clock::unix_s();
         let quotas: HashMap<_, _> =
-            self.seen().names.values().filter_map(|name| Some((name.key, name.quota?))).collect();
+            self.seen().names.values().filter_map(|name| Some((name.key, name.quota?.ends_at_s))).collect();
         self.rates.limiter().end_periods(|key, number| {
-            let quota = quotas.get(&key);
-            match quota.filter(|quota| quota.number == number) {
-                Some(quota) => quota.ends_at_s + PERIOD_END_GRACE_S < now_s,
-                // No period is longer than a month.
-                None => (u64::from(number) + MONTH_HOURS) * 3_600 + PERIOD_END_GRACE_S < now_s,
-            }
+            let known =
+                quotas.get(&key).copied().or_else(|| agreed.get(key.get()).map(|used| used.ends_at_s));
+            // No period is longer than a month and an hour, or begins an hour after its number.
+            let ends_at_s = known.unwrap_or((u64::from(number) + MONTH_HOURS + 2) * 3_600);
+            ends_at_s.saturating_add(PERIOD_END_GRACE_S) < now_s
         });
     }
 
-    /// The period and the usage of each quota key, as far as this node knows.
+    /// The number of resets and the usage of each quota key, as far as this node knows.
     pub(crate) fn period_usage(&self) -> HashMap<u64, (u32, u64)> {
         let known = self.rates.limiter().periods(clock::unix_us());
-        known.map(|known| (known.key.get(), (known.period, known.total()))).collect()
+        known.map(|known| (known.key.get(), (known.resets, known.total()))).collect()
+    }
+}
+
+/// Returns the usage of a key without any counts.
+pub(super) fn named_usage(name: &KeyName) -> QuotaUsage {
+    QuotaUsage {
+        key: name.key.get(),
+        period: name.quota.map_or(0, |quota| quota.number),
+        ends_at_s: name.quota.map_or(0, |quota| quota.ends_at_s),
+        policy: name.policy.to_string(),
+        limit_name: name.limit.as_ref().map(ToString::to_string).unwrap_or_default(),
+        by: name.by.chars().take(TEXT_CHARS_MAX).collect(),
+        limit: name.quota.map_or(0, |quota| quota.limit.into()),
+        ..QuotaUsage::default()
     }
 }

@@ -466,7 +466,21 @@ fn a_quota_counts_by_calendar_period() {
     node.now_us += 86_400_000_000;
     assert_eq!(node.admits(&*built, 5, |_| ()), 1);
     let known: Vec<_> = node.rates().limiter().periods(node.now_us).map(|known| known.admitted).collect();
-    assert_eq!(known.iter().sum::<u32>(), 4, "three of the month, one of the day");
+    assert_eq!(known.iter().sum::<u32>(), 6, "three of the month, and three of both days");
+}
+
+#[test]
+fn a_request_in_another_period_does_not_change_the_usage_of_this_one() {
+    for days in [1, -1, 400] {
+        let mut node = Node::new();
+        let built = KIT.policy(r#"{"type":"quota","limit":{"requests":5,"per":"day"}}"#).unwrap();
+        assert_eq!(node.admits(&*built, 3, |_| ()), 3);
+        let now_us = node.now_us;
+        node.now_us = now_us.saturating_add_signed(days * 86_400_000_000);
+        assert_eq!(node.admits(&*built, 1, |_| ()), 1);
+        node.now_us = now_us;
+        assert_eq!(node.admits(&*built, 9, |_| ()), 2, "{days} days");
+    }
 }
 
 #[test]

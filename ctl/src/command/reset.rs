@@ -1,0 +1,69 @@
+//! The options and the output that `gwctl usage reset` and `gwctl limits reset` share.
+
+use clap::{ArgGroup, Args};
+use model::{
+    Name,
+    api::{CommonParameters, KeySelection, ResetKey, ResetResult},
+};
+
+use crate::{
+    failure::Failure,
+    global::Global,
+    output::{self, table::Columns},
+    text::join,
+};
+
+/// The keys to reset.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("keys").required(true).args(["consumer", "by", "all"])))]
+pub(crate) struct Reset {
+    /// Reset the counts of this consumer.
+    #[arg(long, value_name = "NAME")]
+    consumer: Option<Name>,
+    /// Reset the counts with exactly this text in the column BY.
+    #[arg(long, value_name = "TEXT")]
+    by: Option<String>,
+    /// Reset the counts of all clients of a policy.
+    #[arg(long, requires = "policy")]
+    all: bool,
+    /// Reset only the counts of this policy.
+    #[arg(long, value_name = "NAME")]
+    policy: Option<Name>,
+    /// Reason for the reset, which is kept in the audit log.
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+}
+
+impl Reset {
+    /// Returns the body and the parameters of the request.
+    pub(super) fn into_request(self) -> (KeySelection, CommonParameters) {
+        let Self { consumer, by, all, policy, message } = self;
+        (
+            KeySelection { policy, consumer, by, all },
+            CommonParameters { message, ..CommonParameters::default() },
+        )
+    }
+}
+
+/// Prints the keys that were reset. Fails if a node has not applied the reset yet.
+pub(super) fn print(global: &Global, result: &ResetResult) -> Result<(), Failure> {
+    output::print(global.output, result, format_result)?;
+    if result.lagging.is_empty() {
+        return Ok(());
+    }
+    let nodes = join(&result.lagging, ", ");
+    Err(Failure::unknown(format!("the reset was made, but not applied in time on node {nodes}"))
+        .hint("these nodes apply it as soon as they can; don't repeat the reset"))
+}
+
+fn format_result(result: &ResetResult) -> String {
+    let table = Columns::new(&result.items)
+        .column("POLICY", |item: &ResetKey| format_policy(&item.policy, &item.limit))
+        .column("BY", |item| &item.by);
+    format!("{}reset {} {}\n", table.text(), result.keys, if result.keys == 1 { "key" } else { "keys" })
+}
+
+/// Formats the name of a policy, with the name of its limit if it has several.
+pub(super) fn format_policy(policy: &str, limit: &str) -> String {
+    if limit.is_empty() { policy.to_owned() } else { format!("{policy}/{limit}") }
+}

@@ -1,0 +1,106 @@
+//! Keeps counts through restarts, and resets them on request.
+//!
+//! The count of a long window belongs to a node, not to its process. A new process continues with
+//! the count that its predecessor has saved, or that the peers have heard. Every merge takes the
+//! maximum, so no request counts twice.
+
+use std::{num::NonZeroU64, sync::atomic::Ordering::Relaxed};
+
+use super::{Pusher, save_measurement};
+use crate::{Record, Rule, Scope, share::PUSH_DIVISOR, slot::UNSHARED, sync_block::StoredReport, time::Tick};
+
+impl Pusher {
+    /// Raises this node's counts of a long window to those in `record`, which a former process of
+    /// this node has counted. Ignores records whose windows are over, or whose key was reset since.
+    /// [`Self::poll`] must be called afterwards.
+    pub fn restore(&mut self, record: &Record, now_us: u64) {
+        let Some(saved_rule) = record.rule else { return };
+        let (window, _) = saved_rule.window(now_us);
+        let (current, previous) = match window.wrapping_sub(record.window) {
+            0 => (record.current, record.previous),
+            1 => (0, record.current),
+            // The clock of the record was ahead.
+            u32::MAX => (record.current.saturating_add(record.previous), 0),
+            _ => return,
+        };
+        let (limiter, now) = (self.limiter.clone(), Tick::at(now_us));
+        if current == 0 && previous == 0 || record.resets != limiter.resets(record.key) {
+            return;
+        }
+        let Some(index) = limiter.counters().table.find_or_claim(record.key, now) else { return };
+        let slot = limiter.counters().table.slot(index);
+        let rule = slot.rule().unwrap_or(saved_rule);
+        if rule.window_ms() != saved_rule.window_ms() {
+            return;
+        }
+        slot.set_rule(rule);
+        slot.advance_window(rule, now_us);
+        slot.raise(window, current);
+        slot.previous.fetch_max(previous, Relaxed);
+        // The peers may have restarted too. They get the counts that the former process had pushed.
+        let (used, nodes) = (f64::from(current) + f64::from(previous), f64::from(limiter.nodes()));
+        if rule.scope() != Scope::Node
+            && nodes > 1.0
+            && used * PUSH_DIVISOR * nodes >= f64::from(rule.limit())
+        {
+            if self.track(index, None, now) {
+                // The restored requests are not part of the request rate.
+                save_measurement(self.local(slot), slot, now);
+            } else {
+                slot.set_flag(UNSHARED);
+            }
+        }
+        limiter.begin_epoch(slot, rule, now_us);
+    }
+
+    /// Raises this process's count of a calendar period to `admitted`. This is needed if the period
+    /// seemed to be over, and [`Self::seed`] has brought it back.
+    pub fn restore_period(&mut self, key: NonZeroU64, admitted: u32, now_us: u64) {
+        let table = &self.counters().table;
+        let Some(slot) = table.find(key).map(|index| table.slot(index)) else { return };
+        if let Some((rule, period)) = slot.rule().zip(slot.period()) {
+            slot.raise(period, admitted);
+            self.limiter.begin_epoch(slot, rule, now_us);
+        }
+    }
+
+    /// Moves the reports about long windows from the peer `old` to `new`, the next process of the
+    /// same node. Other reports stay with `old`, because the new process counts them from zero. If
+    /// both numbers are equal, the other reports are deleted.
+    pub fn replace_peer(&mut self, old: usize, new: usize) {
+        for entry in &self.tracked {
+            let slot = self.counters().table.slot(entry.index);
+            let reports = self.counters().blocks.reports(slot.block.load(Relaxed));
+            let Some((from, to)) = reports.get(old).zip(reports.get(new)) else { continue };
+            match slot.rule().is_some_and(Rule::has_long_window) {
+                true if old != new => to.take_from(from),
+                false if old == new => from.clear(),
+                _ => {}
+            }
+        }
+    }
+
+    /// Sets how often a key was reset. A new number other than 0 clears the counts of all nodes for
+    /// the key. From then on, records with another number are ignored.
+    pub fn set_resets(&mut self, key: NonZeroU64, resets: u32, now_us: u64) {
+        if resets == 0 {
+            self.limiter.all_resets().remove(&key);
+            return;
+        }
+        if resets == self.limiter.resets(key) {
+            return;
+        }
+        if let Some(counters) = self.limiter.counters_if_any()
+            && let Some(index) = counters.table.find(key)
+        {
+            let slot = counters.table.slot(index);
+            let block = counters.blocks.owned_by(key.get(), slot.block.load(Relaxed));
+            slot.clear_counts();
+            counters.blocks.reports(block).iter().for_each(StoredReport::clear);
+            if let Some(rule) = slot.rule() {
+                self.limiter.begin_epoch(slot, rule, now_us);
+            }
+        }
+        self.limiter.all_resets().insert(key, resets);
+    }
+}

@@ -1,0 +1,104 @@
+//! Learns the counts of long rate limit windows from the other members after a start.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use base::backoff::Backoff;
+use futures::future::join_all;
+use model::NodeId;
+use raft::Consensus;
+use tokio::{sync::watch, time::sleep};
+
+use crate::{
+    cluster::{
+        clocks::Clocks,
+        counters::{
+            View,
+            windows::{self, GetWindows},
+        },
+        peer_service,
+    },
+    identity::NodeIdentity,
+};
+
+/// Time limit for the first answer of a member. It doubles with each attempt, so that a large
+/// answer also arrives over a thin link.
+const TIMEOUT: Backoff = Backoff { base: Duration::from_secs(10), max: Duration::from_secs(600) };
+const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(30) };
+/// When each member is asked a second time. By then it has noticed the nodes that stopped just
+/// before this one started.
+const SECOND_ROUND_AFTER: Duration = Duration::from_secs(3);
+
+/// The handles for learning the counts.
+pub(crate) struct CatchUp {
+    pub(crate) consensus: Consensus,
+    pub(crate) identity: NodeIdentity,
+    pub(crate) view: Arc<View>,
+    /// The data directory.
+    pub(crate) data: PathBuf,
+}
+
+impl CatchUp {
+    /// Learns the counts now, and again after each step of the time: by a wrong time, they belonged
+    /// to other windows.
+    pub(crate) async fn run(self, mut clocks: watch::Receiver<Clocks>) {
+        if clocks.wait_for(|clocks| clocks.is_compared).await.is_err() {
+            return;
+        }
+        loop {
+            let steps = clocks.borrow().steps;
+            let learning = async {
+                if steps > 0 {
+                    let data = self.data.clone();
+                    let saved =
+                        panics::spawn_blocking(move || windows::load(&data)).await.unwrap_or_default();
+                    self.view.learn(vec![(self.view.start(), saved)]).await;
+                }
+                // Members that this node remembers as stopped may be running again.
+                let mut members: Vec<NodeId> =
+                    self.consensus.cluster().borrow().nodes.keys().copied().collect();
+                members.retain(|node| *node != self.identity.node_id);
+                self.view.has_caught_up.fetch_or(members.is_empty(), Relaxed);
+                join_all(members.into_iter().map(|node| self.learn_twice(node))).await;
+                std::future::pending::<()>().await;
+            };
+            let stepped = async { clocks.wait_for(|clocks| clocks.steps != steps).await.is_ok() };
+            tokio::select! {
+                () = learning => {}
+                has_stepped = stepped => if !has_stepped { return },
+            }
+        }
+    }
+
+    async fn learn_twice(&self, node: NodeId) {
+        self.learn_from(node).await;
+        sleep(SECOND_ROUND_AFTER).await;
+        self.learn_from(node).await;
+    }
+
+    /// Asks a node until it answers, or is no longer a member.
+    async fn learn_from(&self, node: NodeId) {
+        let question = GetWindows(self.identity.node_id);
+        for attempt in 0..u32::MAX {
+            if !self.consensus.cluster().borrow().nodes.contains_key(&node) {
+                return;
+            }
+            match peer_service::ask(&self.consensus, &self.identity, node, &question, TIMEOUT.delay(attempt))
+                .await
+            {
+                Ok(answer) => {
+                    self.view.learn_answer(answer).await;
+                    self.view.has_caught_up.store(true, Relaxed);
+                    return;
+                }
+                Err(error) => {
+                    tracing::debug!(%node, %error, "a member has not sent its counts of rate limits")
+                }
+            }
+            sleep(BACKOFF.jittered_delay(attempt)).await;
+        }
+    }
+}
