@@ -1,26 +1,33 @@
 // Preloaded into gwnode by tests: a clock that is wrong, and a disk that is slow.
-//   PHALANX_TEST_CLOCK_S     seconds that the clock is ahead
+//   PHALANX_TEST_CLOCK_FILE  a file with the seconds that the clock is ahead
 //   PHALANX_TEST_SYNC_FILE   a file with the milliseconds that every sync takes
 //   PHALANX_TEST_FULL_FILE   while this file exists, the disk is full: files can't be written
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
+// Allocates nothing, because the allocator reads the clock too.
+static long clock_ahead_s(void) {
+  const char *path = getenv("PHALANX_TEST_CLOCK_FILE");
+  char text[24] = {0};
+  int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
+  if (file < 0) return 0;
+  ssize_t length = read(file, text, sizeof text - 1);
+  close(file);
+  return length > 0 ? atol(text) : 0;
+}
+
 int clock_gettime(clockid_t clock, struct timespec *now) {
   static int (*real)(clockid_t, struct timespec *);
-  static long ahead;
-  if (!real) {
-    const char *setting = getenv("PHALANX_TEST_CLOCK_S");
-    ahead = setting ? atol(setting) : 0;
-    real = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
-  }
+  if (!real) real = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
   int result = real(clock, now);
-  if (result == 0 && clock == CLOCK_REALTIME) now->tv_sec += ahead;
+  if (result == 0 && clock == CLOCK_REALTIME) now->tv_sec += clock_ahead_s();
   return result;
 }
 

@@ -28,11 +28,24 @@ impl Preload {
 
     /// Loads the library into a node at its next start, and sets its clock this many seconds ahead.
     pub fn load(&self, node: &mut Node, clock_ahead_s: i64) {
+        self.set_clock(node, clock_ahead_s);
+        let clock_file = self.clock_file(node);
         let mut set = |name: &str, value: String| drop(node.environment.insert(name.to_owned(), value));
         set("LD_PRELOAD", self.library.display().to_string());
-        set("PHALANX_TEST_CLOCK_S", clock_ahead_s.to_string());
+        set("PHALANX_TEST_CLOCK_FILE", clock_file.display().to_string());
         set("PHALANX_TEST_SYNC_FILE", self.sync_file.display().to_string());
         set("PHALANX_TEST_FULL_FILE", self.full_file.display().to_string());
+    }
+
+    /// Sets the system clock of one of these nodes this many seconds ahead, with immediate effect.
+    pub fn set_clock(&self, node: &Node, ahead_s: i64) {
+        let (file, new) = (self.clock_file(node), self.library.with_file_name("new-clock"));
+        let written = std::fs::write(&new, ahead_s.to_string()).and_then(|()| std::fs::rename(new, file));
+        written.expect("the file can be written");
+    }
+
+    fn clock_file(&self, node: &Node) -> PathBuf {
+        self.library.with_file_name(format!("clock-{}", node.proxy.port()))
     }
 
     /// Makes the disk of these nodes full or usable again, with immediate effect.

@@ -44,8 +44,10 @@ pub enum Fault {
     Detect,
     /// Reconnects all nodes.
     Heal,
-    /// Restarts this node with empty memory.
+    /// Restarts this node with empty memory. It learns the counts of long windows from the others.
     Restart(usize),
+    /// Moves the time of this node forward by this many microseconds.
+    SetClock(usize, i64),
 }
 
 struct Node {
@@ -160,12 +162,12 @@ impl World {
                     node.pusher.receive(peer, &record, node.start_us + at_us);
                     self.poll(to, at_us);
                 }
-                Event::Fault(fault) => self.apply(&fault),
+                Event::Fault(fault) => self.apply(&fault, at_us),
             }
         }
     }
 
-    fn apply(&mut self, fault: &Fault) {
+    fn apply(&mut self, fault: &Fault, at_us: u64) {
         let all = self.nodes.len();
         match fault {
             Fault::Isolate(nodes) => {
@@ -184,7 +186,33 @@ impl World {
                 (node.limiter, node.pusher) = limiter(all, node.peer as u64);
                 node.limiter.set_nodes(count(all), 1.0);
                 node.peer += all;
-                node.poll_at_us = None;
+                let new = node.peer;
+                self.nodes.iter_mut().for_each(|other| other.pusher.replace_peer(new - all, new));
+                self.catch_up(*place, at_us);
+                self.poll(*place, at_us);
+            }
+            Fault::SetClock(place, forward_us) => {
+                let node = &mut self.nodes[*place];
+                node.start_us = node.start_us.saturating_add_signed(*forward_us);
+                self.poll(*place, at_us);
+            }
+        }
+    }
+
+    /// Gives a node what the nodes that it reaches know about long windows.
+    fn catch_up(&mut self, place: usize, at_us: u64) {
+        let mut heard = Vec::new();
+        for other in self.nodes.iter().filter(|other| other.group == self.nodes[place].group) {
+            for known in other.limiter.long_windows(other.start_us + at_us) {
+                heard.push((other.peer, known.own));
+                heard.extend(known.peers.into_iter().flatten());
+            }
+        }
+        let node = &mut self.nodes[place];
+        for (peer, record) in heard {
+            match peer == node.peer {
+                true => node.pusher.restore(&record, node.start_us + at_us),
+                false => node.pusher.receive(peer, &record, node.start_us + at_us),
             }
         }
     }

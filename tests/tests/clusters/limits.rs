@@ -1,8 +1,9 @@
 //! Tests the accuracy of rate limits in simulated clusters. `cargo xtask bench limits_simulated`
 //! prints all measurements. They are in docs/inside/rate-limits.md.
 
+use limits::Rule;
 use phalanx_tests::limits::{
-    Deviation, Disruption, LIMITS, Net, Runs, Scenario, measure, measure_disruption,
+    Deviation, Disruption, Fault, LIMITS, Net, Runs, Scenario, measure, measure_disruption, run,
 };
 
 /// Measures all scenarios at all limits except the highest, which would double the time.
@@ -76,5 +77,42 @@ fn isolated_nodes_use_only_their_share() {
         // of at least twelve windows.
         let under = after.mean(|it| it.under_mean);
         assert!(under <= 5.0, "after {disruption:?}: {under} % under");
+    }
+}
+
+const MINUTE_US: u64 = 60_000_000;
+
+/// Returns by how many requests the cluster differs from a central limiter in its worst window, at
+/// a limit of 100 per minute.
+fn worst_difference(scenario: Scenario, faults: &[(u64, Fault)]) -> u64 {
+    let rule = Rule::new(100, 60_000).unwrap();
+    let differences = (1..=5).flat_map(|seed| {
+        let windows = run(scenario, 3, rule, 8, Net::default(), faults.to_vec(), seed).windows;
+        windows.cluster.into_iter().zip(windows.central).map(|(cluster, central)| cluster.abs_diff(central))
+    });
+    differences.max().unwrap_or_default()
+}
+
+#[test]
+fn a_rolling_restart_keeps_the_counts_of_a_long_window() {
+    // In the first window, the limit is used up after half of the time.
+    for first_us in [MINUTE_US * 6 / 10, MINUTE_US * 39 / 10] {
+        let faults: Vec<_> =
+            (0..3).map(|node| (first_us + node as u64 * 5_000_000, Fault::Restart(node))).collect();
+        for scenario in [Scenario::Uniform, Scenario::Moving] {
+            let difference = worst_difference(scenario, &faults);
+            assert!(difference <= 4, "{scenario:?} from {first_us}: {difference} requests");
+        }
+    }
+}
+
+#[test]
+fn a_clock_that_is_in_another_window_for_a_moment_loses_no_counts() {
+    for forward_us in [45_000_000, -45_000_000] {
+        let at_us = MINUTE_US * 7 / 2;
+        let faults =
+            [(at_us, Fault::SetClock(0, forward_us)), (at_us + 1_000_000, Fault::SetClock(0, -forward_us))];
+        let difference = worst_difference(Scenario::Uniform, &faults);
+        assert!(difference <= 10, "{forward_us}: {difference} requests");
     }
 }

@@ -15,6 +15,7 @@ mod concurrency;
 mod console;
 mod containers;
 mod contexts;
+mod counts;
 mod disks;
 mod docs;
 mod doctor;

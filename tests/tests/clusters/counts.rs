@@ -1,0 +1,177 @@
+//! The counts of quotas and long rate limits under wrong clocks, restarts and resets.
+
+use std::time::UNIX_EPOCH;
+
+use phalanx_tests::{Cluster, Preload, http, until};
+use serde_json::{Value, json};
+
+const LIMIT: u64 = 30;
+const HOUR_S: i64 = 3_600;
+const DAY_S: i64 = 24 * HOUR_S;
+/// The paths of a daily quota, and of a daily rate limit.
+const PATHS: [&str; 2] = ["/quota", "/rate"];
+
+/// Applies both limits, and one for each node. Returns the API keys of two consumers.
+fn apply_limits(cluster: &Cluster) -> [String; 2] {
+    let limit = json!({"requests": LIMIT, "per": "day"});
+    let route = |name: &str| json!({"match": [{"path": {"exact": format!("/{name}")}}], "policies": ["keys", name], "respond": {"status": 200}});
+    let document = json!({
+        "version": 1,
+        "consumers": {"acme": {}, "shop": {}},
+        "policies": {
+            "keys": {"type": "api-key", "in": {"header": "x-api-key"}},
+            "quota": {"type": "quota", "by": "consumer", "limit": limit},
+            "rate": {"type": "rate-limit", "by": "consumer", "limit": limit},
+            "local": {"type": "rate-limit", "by": "consumer", "scope": "node", "limit": limit},
+        },
+        "routes": {"quota": route("quota"), "rate": route("rate"), "local": route("local")},
+    });
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    ["acme", "shop"].map(|consumer| {
+        let issued = cluster.admin(0).must("POST", "/v1/keys?wait=all", &json!({"consumer": consumer}));
+        issued["key"].as_str().expect("the response has the key").to_owned()
+    })
+}
+
+/// Sends requests through a node, and returns how many were admitted.
+fn admits(cluster: &Cluster, index: usize, (path, key): (&str, &str), times: u64) -> u64 {
+    let send =
+        || http::get(cluster.nodes[index].proxy, path, &[("x-api-key", key)]).expect("the node responds");
+    let statuses = (0..times).map(|_| send().status);
+    statuses
+        .inspect(|status| assert!([200, 429].contains(status), "{status}"))
+        .map(|status| u64::from(status == 200))
+        .sum()
+}
+
+/// Sends requests through all nodes until they refuse ten rounds in a row, and checks that about
+/// `expected` were admitted. Returns their number.
+#[track_caller]
+fn assert_left(cluster: &Cluster, client: (&str, &str), expected: u64) -> u64 {
+    let (mut admitted, mut refused) = (0, 0);
+    until("all nodes refuse requests", || {
+        let now: u64 = (0..cluster.nodes.len()).map(|index| admits(cluster, index, client, 1)).sum();
+        admitted += now;
+        refused = if now == 0 { refused + 1 } else { 0 };
+        (refused >= 10).then_some(())
+    });
+    // Each node may admit the last request at the same time.
+    assert!(admitted.abs_diff(expected) <= 3, "{}: {admitted} instead of {expected}", client.0);
+    admitted
+}
+
+fn wait_until_ready(cluster: &Cluster) {
+    for index in 0..cluster.nodes.len() {
+        until("the node is ready, and reaches the others", || {
+            let limits = cluster.admin(index).ask("GET", "/v1/limits", &Value::Null).ok()?.json();
+            (limits["nodes"] == cluster.nodes.len() && cluster.admin(index).is_ready()).then_some(())
+        });
+    }
+}
+
+/// Returns the quota of the consumer `acme`.
+fn usage(cluster: &Cluster) -> Value {
+    cluster.admin(0).must("GET", "/v1/usage?consumer=acme", &Value::Null)["items"][0].clone()
+}
+
+#[test]
+fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (preload, mut cluster) = (Preload::build(dir.path()), Cluster::form(3));
+    // For all nodes it is 16:00 UTC.
+    let now_s = i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap();
+    let right_s = (16 * HOUR_S - now_s).rem_euclid(DAY_S);
+    for node in &mut cluster.nodes {
+        node.kill();
+        preload.load(node, right_s);
+    }
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    wait_until_ready(&cluster);
+    let [key, _] = apply_limits(&cluster);
+    let (clients, leader) = (PATHS.map(|path| (path, key.as_str())), cluster.leader());
+    let follower = cluster.others(leader)[0];
+    clients.iter().for_each(|client| assert_eq!(admits(&cluster, follower, *client, 10), 10));
+
+    // The leader's clock is in the next day: first unnoticed, and then for long.
+    preload.set_clock(&cluster.nodes[leader], right_s + 9 * HOUR_S);
+    clients.iter().for_each(|client| assert_eq!(admits(&cluster, leader, *client, 5), 5));
+    until("the leader has compared the clocks", || {
+        cluster.nodes[leader].log_text().contains("another member differ").then_some(())
+    });
+    let [rest, _] = clients.map(|client| assert_left(&cluster, client, LIMIT - 15));
+    until("the usage is committed", || (usage(&cluster)["replicated"] == 15 + rest).then_some(()));
+    preload.set_clock(&cluster.nodes[leader], right_s);
+
+    // A follower starts with a wrong clock.
+    let mut more = 0;
+    for ahead_s in [40 * DAY_S, -3 * DAY_S] {
+        cluster.nodes[follower].kill();
+        preload.set_clock(&cluster.nodes[follower], right_s + ahead_s);
+        cluster.nodes[follower].start();
+        wait_until_ready(&cluster);
+        more += clients.map(|client| assert_left(&cluster, client, 0))[0];
+    }
+
+    // The day ends.
+    cluster.nodes.iter().for_each(|node| preload.set_clock(node, right_s + 9 * HOUR_S));
+    until("the quota is there again", || (admits(&cluster, 0, clients[0], 1) == 1).then_some(()));
+    until("both days are shown", || {
+        let shown = usage(&cluster);
+        (shown["used"] == 1 && shown["previous"] == 15 + rest + more).then_some(())
+    });
+}
+
+#[test]
+fn long_rate_limits_survive_restarts() {
+    let mut cluster = Cluster::form(3);
+    let [key, _] = apply_limits(&cluster);
+    wait_until_ready(&cluster);
+    let (shared, local) = (("/rate", key.as_str()), ("/local", key.as_str()));
+    (0..3).for_each(|index| assert_eq!(admits(&cluster, index, shared, 5), 5));
+    assert_eq!(admits(&cluster, 0, local, 20), 20);
+
+    // Nobody is left to ask, so each node reads its own counts.
+    cluster.nodes.iter_mut().for_each(|node| assert!(node.stop().success()));
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    wait_until_ready(&cluster);
+    assert_eq!(admits(&cluster, 0, local, 20), LIMIT - 20);
+    assert_left(&cluster, shared, LIMIT - 15);
+
+    // A killed node saves nothing, and learns its counts from the others.
+    for index in 0..3 {
+        cluster.nodes[index].kill();
+        cluster.nodes[index].start();
+        wait_until_ready(&cluster);
+    }
+    assert_left(&cluster, shared, 0);
+}
+
+#[test]
+fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
+    let mut cluster = Cluster::form(3);
+    let [acme, shop] = apply_limits(&cluster);
+    wait_until_ready(&cluster);
+    let socket = cluster.admin(1).socket().to_str().expect("the path is UTF-8").to_owned();
+    for (path, command) in PATHS.into_iter().zip(["usage", "limits"]) {
+        assert_left(&cluster, (path, &shop), LIMIT);
+        assert_left(&cluster, (path, &acme), LIMIT);
+        // The usage need not be in the Raft log yet.
+        let printed =
+            cluster.gwctl(&["--socket", &socket, command, "reset", "--consumer", "acme", "-m", "ticket"]);
+        assert!(printed.contains("consumer acme") && printed.ends_with("reset 1 key\n"), "{printed}");
+        (0..3).for_each(|index| assert_eq!(admits(&cluster, index, (path, &acme), 4), 4));
+    }
+    until("only the new requests are committed", || (usage(&cluster)["replicated"] == 12).then_some(()));
+    assert!(cluster.nodes[2].stop().success());
+    cluster.nodes[2].start();
+    wait_until_ready(&cluster);
+    for path in PATHS {
+        assert_left(&cluster, (path, &acme), LIMIT - 12);
+        assert_left(&cluster, (path, &shop), 0);
+    }
+    let audit = cluster.admin(0).must("GET", "/v1/audit", &Value::Null).to_string();
+    assert!(audit.contains("quota (consumer acme)") && audit.contains("ticket"), "{audit}");
+    for (body, status) in [(json!({"policy": "quota"}), 400), (json!({"consumer": "nobody"}), 404)] {
+        assert_eq!(cluster.admin(0).ask("POST", "/v1/usage/reset", &body).unwrap().status, status, "{body}");
+    }
+}
