@@ -38,8 +38,8 @@ enum Command {
     /// Set the counts of rate limits with periods of at least 10s to 0 on all nodes.
     #[command(before_help = "\
 Examples:
-  gwctl limits reset --consumer acme -m "ticket 4711"
-  gwctl limits reset --policy anonymous --by "address 203.0.113.7"")]
+  gwctl limits reset --consumer acme -m \"ticket 4711\"
+  gwctl limits reset --policy anonymous --by \"address 203.0.113.7\"")]
     Reset(reset::Reset),
 }
 

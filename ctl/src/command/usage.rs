@@ -36,8 +36,8 @@ enum Command {
     /// Set the usage of quotas in the current period to 0 on all nodes.
     #[command(before_help = "\
 Examples:
-  gwctl usage reset --consumer acme -m "ticket 4711"
-  gwctl usage reset --policy plan --by "address 203.0.113.7"
+  gwctl usage reset --consumer acme -m \"ticket 4711\"
+  gwctl usage reset --policy plan --by \"address 203.0.113.7\"
   gwctl usage reset --policy plan --all")]
     Reset(reset::Reset),
 }
