@@ -74,7 +74,8 @@ fn an_access_log_in_a_named_pipe_gets_lines_once_it_has_a_reader() {
     node.kill();
     make_pipe(&path);
     node.environment.insert("PHALANX_ACCESS_LOG".to_owned(), path.display().to_string());
-    node.start();
+    node.start_in_background();
+    until("the node is ready", || node.admin.is_ready().then_some(()));
     request_until_dropped(node, "phalanx_access_log_dropped_total");
 
     let reader = BufReader::new(File::open(&path).unwrap());
