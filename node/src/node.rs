@@ -242,13 +242,18 @@ impl Node {
         }
     }
 
-    /// Announces the current state of this node by gossip.
+    /// Announces the current state of this node by gossip, and passes on the revisions of the others.
     pub(crate) async fn announce(&self) {
         if let Some(member) = &*self.member.read().await {
             if self.phase() == Phase::Starting && member.consensus.status().leader.is_some() {
                 self.set_phase(Phase::Ready);
             }
             member.gossip.announce(self.facts(Some(member)));
+            for peer in member.gossip.peers().iter() {
+                if let (Some(facts), Some(heard)) = (&peer.facts, peer.last_contact) {
+                    member.consensus.record_gossip(peer.node_id, facts.installed, heard);
+                }
+            }
         }
     }
 }

@@ -68,6 +68,8 @@ pub(super) struct Health {
 #[derive(Default)]
 struct Known {
     reports: BTreeMap<NodeId, Report>,
+    /// The revision that each member serves according to gossip, and when it was last heard.
+    gossiped: BTreeMap<NodeId, (Revision, Instant)>,
     backlog: Backlog,
     start: Start,
     /// The last entry that this node had acknowledged before its disk was rolled back.
@@ -91,6 +93,7 @@ impl Health {
     fn lock(&self) -> MutexGuard<'_, Known> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.reports.retain(|_, report| report.at.elapsed() < REPORT_LIFETIME);
+        known.gossiped.retain(|_, (_, heard)| heard.elapsed() < REPORT_LIFETIME);
         known
     }
 
@@ -116,6 +119,12 @@ impl Consensus {
     /// revision counts.
     pub fn follow_installed(&self, installed: watch::Receiver<Revision>) {
         self.inner.health.installed.get_or_init(|| installed);
+    }
+
+    /// Records the revision that another member serves according to gossip, which was last `heard`
+    /// at that time. Gossip may still arrive while the calls between members fail.
+    pub fn record_gossip(&self, node: NodeId, installed: Revision, heard: std::time::Instant) {
+        self.inner.health.lock().gossiped.insert(node, (installed, heard.into()));
     }
 
     /// Returns why a member, which may be this node, can't store changes although it runs. Returns
@@ -169,7 +178,7 @@ impl Consensus {
         let (disk, fatal) = (health.disk.state(), self.inner.fatal.borrow().clone());
 
         let mut known = health.lock();
-        let newest = newest_served(&known.reports, &status);
+        let newest = newest_served(&known, &status);
         known.backlog.update(installed, newest);
         known.start = known.start.advance(position);
         let (missing, overdue) = (known.backlog.missing(), known.backlog.overdue());
@@ -257,11 +266,12 @@ impl Consensus {
 
 /// Returns the newest revision that the leader or a majority of the voters serves. Other members
 /// don't count, because one of them could take all nodes out of the load balancer.
-fn newest_served(reports: &BTreeMap<NodeId, Report>, status: &super::Status) -> Revision {
-    let serves = |node, revision| reports.get(&node).is_some_and(|report| report.installed >= revision);
-    let is_trusted = |(node, report): &(&NodeId, &Report)| {
-        status.leader == Some(**node)
-            || !status.voters.is_empty() && status.has_majority(|voter| serves(voter, report.installed))
+fn newest_served(known: &Known, status: &super::Status) -> Revision {
+    let served = |node: NodeId| {
+        let reported = known.reports.get(&node).map(|report| report.installed);
+        reported.max(known.gossiped.get(&node).map(|(revision, _)| *revision))
     };
-    reports.iter().filter(is_trusted).map(|(_, report)| report.installed).max().unwrap_or_default()
+    let by_majority = (status.voters.iter().filter_map(|voter| served(*voter)))
+        .filter(|revision| status.has_majority(|voter| served(voter) >= Some(*revision)));
+    by_majority.chain(status.leader.and_then(served)).max().unwrap_or_default()
 }

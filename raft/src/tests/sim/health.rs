@@ -131,6 +131,12 @@ fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone
         within(5, "it is outdated", || lagging.outdated() == expected).await;
         separate(group, &followers[..1], &others);
         within(12, "it serves alone", || lagging.outdated().is_none()).await;
+        let gossip = || {
+            let (newest, now) = (revision(group, leader), Instant::now().into_std());
+            others.iter().for_each(|id| lagging.record_gossip(*id, newest, now));
+            lagging.outdated() == expected
+        };
+        within(12, "gossip alone shows that it is outdated", gossip).await;
         group.net.heal();
         install.send_replace(revision(group, leader));
         within(20, "it recovers", || is_well(group)).await;
