@@ -99,7 +99,8 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
         let fitness =
             |id: NodeId| if faulty.contains(&id) { Fitness::Lost } else { tracker.fitness(&metrics, id.0) };
         let membership = metrics.membership_config.membership();
-        step = decide(NodeId(metrics.id), &cluster, membership, fitness, |id| is_answering(&metrics, id.0));
+        let can_store = |id: NodeId| is_answering(&metrics, id.0) && !faulty.contains(&id);
+        step = decide(NodeId(metrics.id), &cluster, membership, fitness, can_store);
         if step.is_none() && cluster.serving().all(|id| tracker.is_known(&metrics, id.0)) {
             dismissed = cluster.nodes.keys().copied().filter(|id| cluster.is_stopped(*id)).collect();
         }
@@ -202,7 +203,13 @@ pub(crate) async fn transfer(
     let presence = |id: u64| consensus.cluster().borrow().nodes.get(&NodeId(id)).map(|node| node.presence);
     let to = match to {
         Some(to) if to == me => return Ok(me),
-        Some(to) if voters.contains(&to.0) => to,
+        Some(to) if voters.contains(&to.0) => {
+            if let Some(fault) = consensus.fault(to) {
+                let reason = format!("node {to} can't become the leader, because {fault}");
+                return Err(refused(Code::Conflict, &reason).into());
+            }
+            to
+        }
         Some(to) => {
             let reason = format!("node {to} has no vote, so it can't become the leader");
             return Err(refused(Code::Invalid, &reason).into());

@@ -150,7 +150,8 @@ async fn wait_for_majority_without(
         }
         let has_answered = |id: &NodeId| {
             let at = metrics.heartbeat.as_ref().and_then(|all| all.get(&id.0)?.as_ref());
-            id.0 == metrics.id || at.is_some_and(|at| at.elapsed() <= start.elapsed())
+            let answers = id.0 == metrics.id || at.is_some_and(|at| at.elapsed() <= start.elapsed());
+            answers && consensus.fault(*id).is_none()
         };
         let attendance = Attendance {
             voters: metrics.membership_config.voter_ids().map(NodeId).collect(),
@@ -166,7 +167,7 @@ async fn wait_for_majority_without(
             let silent: Vec<String> = silent.iter().map(NodeId::to_string).collect();
             let reason = format!(
                 "without node {node}, the cluster would have no quorum. First start or remove the nodes that don't \
-                 answer: {}",
+                 answer or can't store changes: {}",
                 silent.join(", ")
             );
             return Err(Error::Refused { code: Code::Conflict, reason }.into());

@@ -11,7 +11,7 @@ use super::{
     elections::{leader_among, separate, term, time_to_leader, worst},
     group::Group,
 };
-use crate::{Consensus, Edit, Fault, Outdated};
+use crate::{Consensus, Edit, Error, Fault, Outdated};
 
 fn node(group: &Group, id: NodeId) -> Consensus {
     group.members.borrow()[&id].process.as_ref().expect("the node runs").consensus.clone()
@@ -87,7 +87,14 @@ fn an_idle_disk_that_hangs_is_found_and_its_node_is_not_outdated_before_a_change
         disk(group, followers[0]).set_hanging(true);
         within(18, "all know of the disk", || is_stalled(group, followers[0])).await;
         assert_eq!(node(group, followers[0]).outdated(), None);
-        assert!(!node(group, leader).is_blocked_by_faults(None));
+        let (consensus, timeout) = (node(group, leader), Duration::from_secs(10));
+        assert!(!consensus.is_blocked_by_faults(None));
+        // The node answers heartbeats, but the cluster must not come to depend on it.
+        let removed = consensus.remove(followers[1], "sim", None, None, timeout).await.map(drop);
+        let transferred = consensus.transfer(Some(followers[0]), timeout).await.map(drop);
+        for result in [removed, transferred] {
+            assert!(matches!(result, Err(Error::Refused { .. })), "{result:?}");
+        }
         change(group, leader).await;
         within(3, "it is outdated", || node(group, followers[0]).outdated().is_some()).await;
     });
