@@ -16,6 +16,15 @@ use crate::{Role, Settings};
 /// Runs a scenario on a new group of `voters` for each of ten seeds, and returns the highest
 /// result. The scenario gets the group, its leader and its followers.
 pub(super) fn worst<T: Ord>(voters: usize, scenario: impl AsyncFn(&Group, NodeId, &[NodeId]) -> T) -> T {
+    worst_of(10, voters, scenario)
+}
+
+/// Like [`worst`], with this number of seeds.
+pub(super) fn worst_of<T: Ord>(
+    seeds: u64,
+    voters: usize,
+    scenario: impl AsyncFn(&Group, NodeId, &[NodeId]) -> T,
+) -> T {
     let run = async || {
         let group = Group::new(Settings { promote_after: Duration::from_secs(1), ..Settings::default() });
         let leader = form(&group, voters).await;
@@ -24,7 +33,7 @@ pub(super) fn worst<T: Ord>(voters: usize, scenario: impl AsyncFn(&Group, NodeId
         group.net.close();
         result
     };
-    let results = (0..10).map(|number| {
+    let results = (0..seeds).map(|number| {
         seed(number);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         runtime.unwrap().block_on(run())

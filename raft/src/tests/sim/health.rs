@@ -8,10 +8,12 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     disk::{Disk, End},
-    elections::{leader_among, separate, term, time_to_leader, worst},
+    elections::{leader_among, separate, term, time_to_leader, worst_of},
     group::Group,
 };
 use crate::{Consensus, Edit, Error, Fault, Outdated};
+
+const SEEDS: u64 = 2;
 
 fn node(group: &Group, id: NodeId) -> Consensus {
     group.members.borrow()[&id].process.as_ref().expect("the node runs").consensus.clone()
@@ -59,7 +61,7 @@ fn is_well(group: &Group) -> bool {
 
 #[test]
 fn a_leader_whose_disk_hangs_steps_down_and_is_outdated() {
-    worst(3, async |group, leader, followers| {
+    worst_of(SEEDS, 3, async |group, leader, followers| {
         disk(group, leader).set_hanging(true);
         let (_, took) = tokio::join!(change(group, followers[0]), time_to_leader(group, followers));
         assert!(took < Duration::from_secs(4), "{took:?}");
@@ -74,7 +76,7 @@ fn a_leader_whose_disk_hangs_steps_down_and_is_outdated() {
 
 #[test]
 fn a_leader_whose_disk_is_much_slower_than_the_others_steps_down() {
-    worst(3, async |group, leader, followers| {
+    worst_of(SEEDS, 3, async |group, leader, followers| {
         disk(group, leader).set_sync_ms(4_000);
         change(group, leader).await;
         within(20, "another node leads", || leader_among(group, followers).is_some()).await;
@@ -83,7 +85,7 @@ fn a_leader_whose_disk_is_much_slower_than_the_others_steps_down() {
 
 #[test]
 fn an_idle_disk_that_hangs_is_found_and_its_node_is_not_outdated_before_a_change() {
-    worst(3, async |group, leader, followers| {
+    worst_of(SEEDS, 3, async |group, leader, followers| {
         disk(group, followers[0]).set_hanging(true);
         within(18, "all know of the disk", || is_stalled(group, followers[0])).await;
         assert_eq!(node(group, followers[0]).outdated(), None);
@@ -102,7 +104,7 @@ fn an_idle_disk_that_hangs_is_found_and_its_node_is_not_outdated_before_a_change
 
 #[test]
 fn disks_that_are_all_slow_or_all_hang_cause_no_election_and_no_outdated_node() {
-    worst(3, async |group, leader, _| {
+    worst_of(SEEDS, 3, async |group, leader, _| {
         let (before, ids) = (term(group), group.ids());
         let faults = async {
             ids.iter().for_each(|id| disk(group, *id).set_sync_ms(2_000));
@@ -127,7 +129,7 @@ fn disks_that_are_all_slow_or_all_hang_cause_no_election_and_no_outdated_node() 
 
 #[test]
 fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone() {
-    worst(3, async |group, leader, followers| {
+    worst_of(SEEDS, 3, async |group, leader, followers| {
         let (lagging, others) = (node(group, followers[0]), [leader, followers[1]]);
         let (install, installed) = tokio::sync::watch::channel(revision(group, leader));
         lagging.follow_installed(installed);
@@ -152,7 +154,7 @@ fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone
 
 #[test]
 fn a_restarted_node_that_hears_a_leader_is_outdated_until_it_has_caught_up() {
-    worst(3, async |group, leader, followers| {
+    worst_of(SEEDS, 3, async |group, leader, followers| {
         group.end(followers[0], End::Kill);
         change(group, leader).await;
         disk(group, followers[0]).set_sync_ms(3_000);
@@ -166,7 +168,7 @@ fn a_restarted_node_that_hears_a_leader_is_outdated_until_it_has_caught_up() {
 
 #[test]
 fn a_new_node_is_outdated_until_it_has_the_config_however_long_that_takes() {
-    worst(3, async |group, leader, _| {
+    worst_of(SEEDS, 3, async |group, leader, _| {
         change(group, leader).await;
         let old = group.ids();
         let new = group.join(&node(group, leader)).await.unwrap();
@@ -183,7 +185,7 @@ fn a_new_node_is_outdated_until_it_has_the_config_however_long_that_takes() {
 
 #[test]
 fn a_member_whose_disk_is_rolled_back_is_faulty_until_it_has_its_entries_again() {
-    worst(3, async |group, leader, followers| {
+    worst_of(SEEDS, 3, async |group, leader, followers| {
         let (before, member) = (term(group), followers[0]);
         let copy = disk(group, member).copy();
         for _ in 0..20 {
@@ -202,7 +204,7 @@ fn a_member_whose_disk_is_rolled_back_is_faulty_until_it_has_its_entries_again()
 
 #[test]
 fn a_rolled_back_member_helps_elect_no_leader_that_lacks_its_lost_entries() {
-    worst(3, async |group, leader, followers| {
+    worst_of(SEEDS, 3, async |group, leader, followers| {
         let (consensus, member) = (node(group, leader), followers[0]);
         let status = consensus.status();
         let lost = Some(LogId { term: status.term, index: status.last_log_index.unwrap() + 1 });

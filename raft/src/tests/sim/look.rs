@@ -12,7 +12,7 @@ use super::{
     history::{Answer, ClientRequest, Write},
     run::{Simulation, contents},
 };
-use crate::{Role, state::State};
+use crate::{Fault, Role, state::State};
 
 /// How long a healed cluster may take until all nodes agree.
 const SETTLE_MS: u64 = 120_000;
@@ -43,6 +43,10 @@ impl Simulation {
                 if leader != id {
                     self.group.violate(format!("term {} has two leaders, {leader} and {id}", status.term));
                 }
+            }
+            // No fault of these runs may lose an acknowledged entry.
+            if process.consensus.fault(id) == Some(Fault::RolledBack) {
+                self.group.violate(format!("node {id} has lost entries that it had acknowledged"));
             }
             self.check_digest(id, &process.consensus.state());
             let revision = process.consensus.config().borrow().revision;
