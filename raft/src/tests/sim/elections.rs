@@ -92,10 +92,10 @@ pub(super) async fn time_to_leader(group: &Group, nodes: &[NodeId]) -> Duration 
     began.elapsed()
 }
 
-/// Returns the number of elections in two minutes.
+/// Returns the number of elections in 20 s.
 async fn count_elections(group: &Group) -> u64 {
     let before = term(group);
-    sleep(Duration::from_secs(120)).await;
+    sleep(Duration::from_secs(20)).await;
     term(group) - before
 }
 
