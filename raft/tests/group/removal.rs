@@ -37,7 +37,7 @@ async fn a_removal_that_would_lose_the_quorum_is_refused() {
     let remove =
         |node_id| first.consensus.cluster_change(ClusterChange::Remove { node_id }, "test", None, LONG);
     let refused = remove(running).await.unwrap_err();
-    assert!(refused.to_string().ends_with(&format!("don't answer: {stopped}")), "{refused}");
+    assert!(refused.to_string().ends_with(&format!("can't store changes: {stopped}")), "{refused}");
     for node_id in [stopped, running] {
         assert_eq!(remove(node_id).await.unwrap(), ClusterOutcome::Done);
     }
