@@ -8,6 +8,7 @@ use model::NodeId;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{body::Body, transport::Endpoint};
 use tower::util::BoxCloneSyncService;
 
@@ -21,8 +22,9 @@ use crate::{
     },
 };
 
-/// Time limit for connecting to a member, including the TLS handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit for connecting to a member, including the TLS handshake. That takes two round trips,
+/// and a second more for each lost packet.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// If a member does not answer a ping for this long, the connection is closed, and the next call
 /// connects again.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -104,11 +106,14 @@ impl Dial for TlsDial {
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
             let (dial, name, addresses) =
                 (dial.clone(), name.clone(), dial.addresses.candidates(to, &dialled));
-            async move {
+            // In its own task, because tonic only drives a connection attempt while a call waits for
+            // it. Calls with a short timeout would never get a connection to a distant member.
+            let attempt = AbortOnDropHandle::new(tokio::spawn(async move {
                 let connecting = connect_to_any(addresses, |address| dial.connect(to, name.clone(), address));
                 let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
                 stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(TokioIo::new)
-            }
+            }));
+            async move { attempt.await.unwrap_or_else(|error| Err(io::Error::other(error))) }
         }));
         Ok(Channel::new(tower::ServiceExt::map_err(channel, |error| CallError(error.into()))))
     }
