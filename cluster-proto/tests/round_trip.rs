@@ -176,7 +176,7 @@ fn decode_all(bytes: &[u8]) {
         common::Header, forward::ChangeRequest, forward::ClusterChangeRequest, forward::ReportUsageRequest, forward::ForwardReply,
         forward::ReadIndexReply, forward::TransferRequest, forward::TransferReply, peer::JoinRequest, peer::JoinReply,
         peer::AwaitRequest, peer::AwaitReply, raft::Entry, raft::AppendRequest,
-        raft::AppendReply, raft::VoteRequest, raft::VoteReply, raft::SnapshotChunk, raft::SnapshotHead,
+        raft::AppendReply, raft::VoteRequest, raft::VoteReply, raft::PartRequest, raft::SnapshotRequest,
         raft::SnapshotReply, raft::TransferLeaderRequest, raft::TransferLeaderReply, raft::StoredMembership,
     );
 }

@@ -2,6 +2,7 @@
 
 mod call;
 mod compaction;
+mod distance;
 mod edit;
 mod failover;
 mod followers;
@@ -15,6 +16,7 @@ mod member_probe;
 mod membership;
 mod message_validation;
 mod network;
+mod outgoing;
 pub(crate) mod proposer;
 mod removal;
 mod report;
@@ -25,7 +27,11 @@ mod status;
 mod unconfirmed;
 mod voters;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use model::{
     Config, NodeId, Usage,
@@ -38,6 +44,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::call::{USAGE_ITEMS_MAX, random, usage_request};
 pub use self::{
     compaction::DiskUsage,
+    distance::Ping,
     edit::{Admission, Edit, Expect},
     followers::Followers,
     health::{Fault, Outdated},
@@ -55,6 +62,7 @@ use crate::{
         directory::{Directory, PublicKeys},
         peers::{Identity, PeerTls, Peers},
         serve,
+        transfer::{inbox::Inbox, send::Uploader},
     },
     runtime::blocking,
     state::{
@@ -72,6 +80,9 @@ const FORM_TIMEOUT: Duration = Duration::from_secs(300);
 struct Inner {
     raft: Raft<Types, StateMachine>,
     peers: Peers,
+    inbox: Inbox,
+    /// The round trip to the farthest member that has answered the last member probe.
+    round_trip_ms: AtomicU64,
     state_machine: StateMachine,
     snapshots: Snapshots,
     log: Log,
@@ -149,6 +160,8 @@ impl Consensus {
         let inner = Inner {
             raft,
             peers,
+            inbox: Inbox::default(),
+            round_trip_ms: AtomicU64::new(0),
             state_machine,
             snapshots: storage.snapshots,
             log,
@@ -193,7 +206,9 @@ impl Consensus {
 
     /// The services of the peer port: the Raft calls, and the services in `extra`.
     pub(crate) fn services(&self, extra: tonic::service::Routes, on_refusal: OnRefusal) -> Authorized {
-        let service = Service { consensus: self.clone(), incoming: Incoming::default() };
+        let service =
+            Service { consensus: self.clone(), incoming: Incoming::default(), budgets: Arc::default() };
+        let budgets = service.budgets.clone();
         let routes = extra
             .add_service(
                 cluster_proto::raft::raft_server::RaftServer::new(service.clone())
@@ -215,7 +230,7 @@ impl Consensus {
             }),
             probed_at: Arc::default(),
         };
-        Authorized::new(authenticator, routes, on_refusal)
+        Authorized::new(authenticator, routes, budgets, on_refusal)
     }
 
     /// Forms a single-node group, which others will reach at `address`, and proposes its first
@@ -249,6 +264,15 @@ impl Consensus {
 
     /// Returns the mTLS channel to a member. It connects lazily, on the first call.
     pub fn channel(&self, node: NodeId) -> Result<Channel, Error> {
+        self.inner.peers.channel(node, &self.address_of(node)?)
+    }
+
+    /// Prepares uploads to a member that don't depend on this node being the leader.
+    fn uploader(&self, node: NodeId) -> Result<Uploader, Error> {
+        self.inner.peers.uploader(node, &self.address_of(node)?, 0)
+    }
+
+    fn address_of(&self, node: NodeId) -> Result<String, Error> {
         let address = self.cluster().borrow().nodes.get(&node).map(|node| node.address.clone());
         let address = address.or_else(|| {
             let metrics = self.inner.raft.metrics();
@@ -256,11 +280,10 @@ impl Consensus {
             metrics.membership_config.membership().get_node(&node.0).map(|node| node.address.clone())
         });
         let address = address.or_else(|| self.inner.addresses.own(node));
-        let address = address.ok_or_else(|| Error::Refused {
+        address.ok_or_else(|| Error::Refused {
             code: model::Code::NotFound,
             reason: format!("node {node} is not a member of the cluster"),
-        })?;
-        self.inner.peers.channel(node, &address)
+        })
     }
 
     /// The header of a request to this member.
@@ -321,7 +344,8 @@ impl Consensus {
         let status = self.status();
         if status.role == Role::Leader && status.voters.len() > 1 {
             // Otherwise the others would notice only after a timeout, and need an election.
-            if let Err(why) = membership::transfer(&self, None, Duration::from_secs(2)).await {
+            let timeout = Duration::from_secs(2) + self.distance_allowance();
+            if let Err(why) = membership::transfer(&self, None, timeout).await {
                 tracing::warn!(%why, "the leadership was not transferred before the shutdown");
             }
         }

@@ -9,7 +9,7 @@
 //! | module | topic |
 //! |---|---|
 //! | `consensus` | the Raft group: proposals, membership, and the gRPC services |
-//! | `peer` | connections between members, and their authentication |
+//! | `peer` | connections between members, their authentication, and large transfers |
 //! | `storage` | the log, snapshots and the applied state on disk |
 //! | `state` | the replicated state in memory, and the formats of records and messages |
 //! | `error`, `runtime` | errors; the clock and blocking threads |
@@ -26,7 +26,7 @@ mod storage;
 mod tests;
 
 pub use consensus::{
-    Admission, Consensus, DiskUsage, Edit, Expect, Fault, Followers, Outdated, Role, Settings, Status,
+    Admission, Consensus, DiskUsage, Edit, Expect, Fault, Followers, Outdated, Ping, Role, Settings, Status,
 };
 pub use error::Error;
 pub use peer::{
@@ -34,6 +34,7 @@ pub use peer::{
     dial::{CallError, Channel},
     directory::{PeerCertificate, PeerConnection, PublicKeys},
     peers::{Identity, PeerTls, server_name},
+    transfer::while_progressing,
 };
 pub use state::{
     history::{CHANGES_MAX, Difference, EVENTS_MAX, History, Past, Unconfirmed},

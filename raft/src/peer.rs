@@ -4,10 +4,11 @@
 pub(crate) mod addresses;
 pub(crate) mod authenticate;
 pub(crate) mod authorize;
-mod budget;
+pub(crate) mod budget;
 pub(crate) mod dial;
 pub(crate) mod directory;
 mod handshakes;
 pub(crate) mod peers;
 mod preauth_limit;
 pub(crate) mod serve;
+pub(crate) mod transfer;

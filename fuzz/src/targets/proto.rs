@@ -26,7 +26,7 @@ pub(super) fn fuzz(data: &[u8]) {
         4 => entry(bytes),
         5 => membership(bytes),
         6 => append(bytes),
-        7 => check_round_trip::<wire::SnapshotChunk>(bytes),
+        7 => check_round_trip::<wire::PartRequest>(bytes),
         8 => check_round_trip::<forward::ChangeRequest>(bytes),
         9 => cluster_change_request(bytes),
         10 => check_round_trip::<forward::ForwardReply>(bytes),
@@ -129,6 +129,6 @@ fn others(bytes: &[u8]) {
     each!(bytes;
         common::Header, forward::ReadIndexReply, forward::TransferRequest, forward::TransferReply,
         peer::AwaitRequest, peer::AwaitReply, wire::AppendReply, wire::VoteRequest, wire::VoteReply,
-        wire::SnapshotHead, wire::SnapshotReply, wire::TransferLeaderRequest, wire::TransferLeaderReply,
+        wire::SnapshotRequest, wire::SnapshotReply, wire::TransferLeaderRequest, wire::TransferLeaderReply,
     );
 }

@@ -300,6 +300,27 @@ pub struct FreezeRequest {
     pub reason: String,
 }
 
+/// The progress of a large transfer to a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TransferStatus {
+    /// What the member is receiving.
+    pub kind: TransferKind,
+    /// The number of bytes that have arrived.
+    pub done_bytes: u64,
+    /// The size of the transfer in bytes. A member that is far behind may need several transfers.
+    pub total_bytes: u64,
+}
+
+/// The content of a transfer between members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TransferKind {
+    /// Log entries from the leader, or a change that a member forwards to the leader.
+    Changes,
+    /// The whole state of the cluster.
+    Snapshot,
+}
+
 /// The state of a member as the responding node sees it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
@@ -336,6 +357,12 @@ pub struct MemberStatus {
     pub installed: Option<Revision>,
     /// By how many revisions `installed` is behind the latest revision.
     pub lag: Option<u64>,
+    /// The round trip from the responding node to the member, in milliseconds. 0 for the responding
+    /// node itself; missing if the member did not answer.
+    pub round_trip_ms: Option<u64>,
+    /// The large transfer that the member is receiving, for example while it catches up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<TransferStatus>,
     /// The version of the binary.
     #[serde(default)]
     pub version: String,

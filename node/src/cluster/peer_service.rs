@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use cluster_proto::{
     common::Header,
     peer::{
@@ -12,6 +13,7 @@ use cluster_proto::{
     },
 };
 use model::{Code, NodeId, Revision, cluster::Cluster};
+use raft::Consensus;
 use tokio::{sync::watch, time::timeout};
 use tonic::{Extensions, Request, Response, Status};
 
@@ -23,13 +25,13 @@ use crate::{
         questions::{self, Question, Responders},
     },
     identity::{Error, NodeIdentity},
-    tokens::JoinSecret,
+    tokens::{self, JoinSecret},
 };
 
 /// The maximum size of a request, in bytes. A relayed ACME request for 100 hosts has up to 50 KiB.
 const REQUEST_BYTES_MAX: usize = 128 << 10;
-/// The maximum size of an answer to a question, in bytes.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The maximum size of the reply to a question, in bytes. Large answers are uploaded instead.
+const REPLY_BYTES_MAX: usize = 64 << 10;
 /// The maximum time that [`Peer::await_installed`] waits.
 const AWAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -38,7 +40,7 @@ pub(crate) type Caller = fn(&Extensions) -> Option<NodeId>;
 
 /// The services of the peer port besides Raft: joining, and calls between members.
 pub(crate) fn routes(
-    consensus: &raft::Consensus,
+    consensus: &Consensus,
     identity: &NodeIdentity,
     boot: LocalBoot,
     installed: watch::Receiver<Revision>,
@@ -49,12 +51,21 @@ pub(crate) fn routes(
     let by_key: Caller = |extensions| extensions.get::<raft::PeerId>().map(|peer| peer.0);
     let joins = JoinService::new(consensus.clone(), identity.clone(), cluster.clone(), auth_failures, secret);
     let identity = identity.clone();
-    let peers = PeerService { identity, cluster, boot, installed, responders, caller: by_key };
+    let peers = PeerService {
+        group: consensus.clone(),
+        identity,
+        cluster,
+        boot,
+        installed,
+        responders,
+        caller: by_key,
+    };
     tonic::service::Routes::new(joins.server()).add_service(peers.server())
 }
 
 /// The peer service of a member.
-pub(crate) struct PeerService {
+pub(crate) struct PeerService<G> {
+    pub(crate) group: G,
     pub(crate) identity: NodeIdentity,
     pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
     pub(crate) boot: LocalBoot,
@@ -64,7 +75,7 @@ pub(crate) struct PeerService {
     pub(crate) caller: Caller,
 }
 
-impl PeerService {
+impl<G: Group> PeerService<G> {
     /// The gRPC server for the peer port.
     pub(crate) fn server(self) -> PeerServer<Self> {
         PeerServer::new(self).max_decoding_message_size(REQUEST_BYTES_MAX)
@@ -92,7 +103,7 @@ impl PeerService {
 }
 
 #[tonic::async_trait]
-impl Peer for PeerService {
+impl<G: Group> Peer for PeerService<G> {
     async fn await_installed(&self, request: Request<AwaitRequest>) -> Result<Response<AwaitReply>, Status> {
         self.caller(&request, request.get_ref().header.as_ref())?;
         let AwaitRequest { revision, timeout_ms, .. } = request.into_inner();
@@ -105,13 +116,14 @@ impl Peer for PeerService {
     }
 
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
-        self.caller(&request, request.get_ref().header.as_ref())?;
+        let caller = self.caller(&request, request.get_ref().header.as_ref())?;
         let pending = self
             .responders
             .respond(&request.get_ref().question)
             .map_err(|error| Status::unimplemented(format!("this node does not know the query: {error}")))?;
         let answer = pending.await.map_err(|reason| status(Code::Unavailable, reason))?;
-        Ok(Response::new(AskReply { answer: answer.into() }))
+        let answer = self.group.send_answer(caller, request.into_inner().answer_key, answer.into()).await?;
+        Ok(Response::new(AskReply { answer }))
     }
 
     async fn confirm_start(
@@ -162,9 +174,10 @@ pub(crate) async fn await_installed<G: Group>(
     Ok(Revision(reply?.into_inner().installed))
 }
 
-/// Asks another member a question.
-pub(crate) async fn ask<G: Group, Q: Question>(
-    group: &G,
+/// Asks another member a question. `limit` is the time that the member may take to find the answer.
+/// The time for the distance and for the transfer of a large answer is added.
+pub(crate) async fn ask<Q: Question>(
+    consensus: &Consensus,
     identity: &NodeIdentity,
     node: NodeId,
     question: &Q,
@@ -172,22 +185,27 @@ pub(crate) async fn ask<G: Group, Q: Question>(
 ) -> Result<Q::Answer, Error> {
     let invalid = |error: serde_json::Error| Error::refused(Code::Invalid, error.to_string());
     let question = questions::encode(question).map_err(invalid)?;
-    serde_json::from_slice(&send(group, identity, node, question, limit).await?).map_err(invalid)
+    serde_json::from_slice(&send(consensus, identity, node, question, limit).await?).map_err(invalid)
 }
 
 /// Like [`ask`], with an encoded question and answer.
-pub(crate) async fn send<G: Group>(
-    group: &G,
+pub(crate) async fn send(
+    consensus: &Consensus,
     identity: &NodeIdentity,
     node: NodeId,
     question: Vec<u8>,
     limit: Duration,
 ) -> Result<Vec<u8>, Error> {
-    let channel = group.channel(node)?;
-    let request = AskRequest { header: Some(header(identity, node)), question: question.into() };
-    let mut client = PeerClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-    let reply = timeout(limit, client.ask(request)).await.map_err(|_| timed_out(node, limit))?;
-    Ok(reply?.into_inner().answer.into())
+    let key = Bytes::copy_from_slice(&tokens::random::<8>());
+    let request = AskRequest {
+        header: Some(header(identity, node)),
+        question: question.into(),
+        answer_key: key.clone(),
+    };
+    let mut client = PeerClient::new(consensus.channel(node)?).max_decoding_message_size(REPLY_BYTES_MAX);
+    let reply = Box::pin(async move { client.ask(request).await.map(|reply| reply.into_inner().answer) });
+    let answer = consensus.receive_answer(node, key, limit, reply).await;
+    Ok(answer.ok_or_else(|| timed_out(node, limit))??.into())
 }
 
 /// Asks another member for its current boot, and for the secret that decrypts its datagrams.

@@ -65,6 +65,7 @@ impl Cluster for Node {
 
     async fn await_installed(&self, revision: Revision, timeout: Duration) {
         let Some((consensus, identity)) = self.handles().await else { return };
+        let timeout = timeout + consensus.distance_allowance();
         let (nodes, mut installed) =
             (others(&consensus.cluster().borrow(), identity.node_id), self.installed.clone());
         let ask = |node| peer_service::await_installed(&consensus, &identity, node, revision, timeout);

@@ -46,10 +46,11 @@ pub(crate) async fn renew_periodically(
 
 /// Returns true after the data plane has installed everything that was committed before this call.
 async fn confirm(consensus: &Consensus, installed: &mut watch::Receiver<Revision>) -> bool {
+    let timeout = TIMEOUT + consensus.distance_allowance();
     let confirming = async {
-        consensus.read_barrier(TIMEOUT).await.ok()?;
+        consensus.read_barrier(timeout).await.ok()?;
         let newest = consensus.config().borrow().revision;
         installed.wait_for(|installed| *installed >= newest).await.ok().map(drop)
     };
-    tokio::time::timeout(TIMEOUT, confirming).await.is_ok_and(|confirmed| confirmed.is_some())
+    tokio::time::timeout(timeout, confirming).await.is_ok_and(|confirmed| confirmed.is_some())
 }

@@ -1,7 +1,7 @@
 //! Requests to the Raft group that any node can make: changes, read barriers, and a transfer of the
 //! leadership.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use model::{
     NodeId, Outcome,
@@ -16,6 +16,7 @@ use super::{Consensus, Edit};
 use crate::{
     Error,
     consensus::{forward::ForwardError, membership, proposer::Conditions, removal},
+    peer::transfer::while_progressing,
     state::{
         outcomes::key_reused,
         types::{Command, Request, Response},
@@ -156,9 +157,9 @@ impl Consensus {
     }
 
     /// Returns once everything that was committed before the call is applied here (ReadIndex:
-    /// Ongaro, "Consensus", 6.4).
+    /// Ongaro, "Consensus", 6.4). `timeout` applies to the answer of the leader, and to each period
+    /// in which this node receives none of the entries that it lacks.
     pub async fn read_barrier(&self, timeout: Duration) -> Result<(), Error> {
-        let until = Instant::now() + timeout;
         let index = self
             .call_leader(timeout, |leader, left| async move {
                 match leader {
@@ -170,14 +171,14 @@ impl Consensus {
             // A read changes nothing, so a lost answer doesn't leave an unknown outcome.
             .map_err(|error| if matches!(error, Error::TimedOut(_)) { Error::NoQuorum } else { error })?;
         let mut applied = self.inner.state_machine.applied();
-        let reached = applied.wait_for(|applied| *applied >= Some(index));
-        match tokio::time::timeout_at(until, reached).await {
-            Ok(Ok(_)) => {
+        let reached = pin!(async { applied.wait_for(|applied| *applied >= Some(index)).await.is_ok() });
+        match while_progressing(timeout, || self.inner.inbox.received(), reached).await {
+            Some(true) => {
                 self.inner.directory.confirm_state();
                 Ok(())
             }
-            Ok(Err(_)) => Err(Error::Fatal("the state machine has stopped".into())),
-            Err(_) => Err(Error::NoQuorum),
+            Some(false) => Err(Error::Fatal("the state machine has stopped".into())),
+            None => Err(Error::NoQuorum),
         }
     }
 

@@ -24,7 +24,11 @@ impl Consensus {
         }
         let mut client = RaftClient::new(self.channel(leader).ok()?);
         let request = FollowersRequest { header: Some(self.header(leader)) };
-        let reply = timeout(limit, client.followers(request)).await.ok()?.ok()?.into_inner();
+        let reply = timeout(limit + self.distance_allowance(), client.followers(request))
+            .await
+            .ok()?
+            .ok()?
+            .into_inner();
         let follower =
             |follower: Follower| (NodeId(follower.node_id), follower.silent_ms.map(Duration::from_millis));
         Some(reply.followers.into_iter().map(follower).collect())

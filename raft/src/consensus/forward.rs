@@ -1,18 +1,31 @@
 //! Calls from a node to the leader, and the encoding of the leader's replies.
 
-use std::time::Duration;
+use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use base::clock::millis;
+use bytes::Bytes;
 use cluster_proto::{
-    MESSAGE_BYTES_MAX, common::Header, convert, forward as proto, forward::forward_client::ForwardClient,
+    MESSAGE_BYTES_MAX,
+    common::{Header, Upload},
+    convert, forward as proto,
+    forward::forward_client::ForwardClient,
+    raft::UploadKind,
 };
 use model::{Code, NodeId, Revision, Violation, usage::QuotaUsage};
+use prost::Message;
 use tonic::Status;
 
 use crate::{
     Error,
     consensus::{Consensus, Edit, Expect},
-    peer::dial::Channel,
+    peer::{
+        dial::Channel,
+        transfer::{
+            INLINE_BYTES_MAX,
+            send::{Source, Uploader},
+            while_progressing,
+        },
+    },
     state::types::{Command, Request, Response, usage_report},
 };
 
@@ -85,6 +98,7 @@ fn read_reply(reply: proto::ForwardReply) -> Result<Response, ForwardError> {
 /// A client for one call to the leader.
 pub(super) struct LeaderClient {
     client: ForwardClient<Channel>,
+    uploader: Uploader,
     header: Option<Header>,
     timeout: Duration,
 }
@@ -96,7 +110,8 @@ impl Consensus {
         let client = ForwardClient::new(self.channel(leader).map_err(|_| ForwardError::NotReady)?)
             .max_decoding_message_size(REPLY_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(LeaderClient { client, header: Some(self.header(leader)), timeout })
+        let uploader = self.uploader(leader).map_err(|_| ForwardError::NotReady)?;
+        Ok(LeaderClient { client, uploader, header: Some(self.header(leader)), timeout })
     }
 }
 
@@ -107,10 +122,17 @@ impl LeaderClient {
             name: expect.name.to_string(),
             changed: expect.changed.map(|revision| revision.0),
         });
-        let request = proto::ChangeRequest {
-            header: self.header,
+        let mut content = proto::ChangeRequest {
             ops: edit.ops.iter().map(Into::into).collect(),
             expect: expect.collect(),
+            ..Default::default()
+        };
+        if content.encoded_len() > INLINE_BYTES_MAX {
+            let data = Bytes::from(std::mem::take(&mut content).encode_to_vec());
+            content.upload = Some(Box::pin(self.upload(data)).await?);
+        }
+        let request = proto::ChangeRequest {
+            header: self.header,
             base: edit.base.map(|revision| revision.0),
             author: edit.author,
             idempotency_key: edit.idempotency_key.unwrap_or_default(),
@@ -118,8 +140,25 @@ impl LeaderClient {
             action: convert::action_bytes(edit.action.as_ref()),
             confirm_within_ms: edit.confirm_within.map_or(0, millis),
             reverts_unconfirmed: edit.reverts_unconfirmed.unwrap_or_default().0,
+            ..content
         };
         read_reply(call(self.timeout, self.client.change(request)).await?)
+    }
+
+    /// Uploads a large change. The leader proposes nothing yet, so a failed upload can be repeated.
+    async fn upload(&self, data: Bytes) -> Result<Upload, ForwardError> {
+        let sending = pin!(async {
+            let source = Source::Memory(data.clone());
+            let key = source.describe().await?.key;
+            self.uploader.send(UploadKind::Changes, key, data).await
+        });
+        match while_progressing(self.timeout, || self.uploader.sent.load(Ordering::Relaxed), sending).await {
+            Some(Ok(upload)) => Ok(upload),
+            Some(Err(status)) if status.code() == tonic::Code::OutOfRange => {
+                Err(Error::Refused { code: Code::Invalid, reason: status.message().to_owned() }.into())
+            }
+            Some(Err(_)) | None => Err(ForwardError::NotReady),
+        }
     }
 
     pub(super) async fn cluster_change(mut self, request: Request) -> Result<Response, ForwardError> {

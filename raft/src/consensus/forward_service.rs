@@ -40,7 +40,21 @@ fn reply(result: Result<crate::state::types::Response, ForwardError>) -> Respons
 #[tonic::async_trait]
 impl Forward for Service {
     async fn change(&self, request: Request<proto::ChangeRequest>) -> Reply<proto::ForwardReply> {
-        let (caller, message) = self.open(request, |message| message.header.take())?;
+        let (caller, mut message) = self.open(request, |message| message.header.take())?;
+        let _memory = match message.upload.take() {
+            Some(upload) => match self.uploaded::<proto::ChangeRequest>(caller, &upload).await {
+                Ok((uploaded, permit)) => {
+                    (message.ops, message.expect) = (uploaded.ops, uploaded.expect);
+                    permit
+                }
+                // The caller uploads the change again.
+                Err(status) if status.code() == tonic::Code::NotFound => {
+                    return Ok(reply(Err(ForwardError::NotReady)));
+                }
+                Err(status) => return Err(status),
+            },
+            None => None,
+        };
         let timeout = timeout(message.timeout_ms);
         let edit = forward::read_change(message).map_err(convert_error)?;
         Ok(reply(self.consensus.proposer().change(edit, Conditions::forwarded_by(caller), timeout).await))

@@ -18,7 +18,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Consensus {
     /// Runs `call` with the leader, or with `None` if this node is the leader, until it returns a
-    /// definite answer or `timeout` has passed.
+    /// definite answer or `timeout` has passed. The timeout begins anew while large changes or
+    /// snapshots are transferred from or to this node, because the call may have to wait for them.
     ///
     /// A newly elected leader can't commit yet. So this waits if there is no leader or the leader
     /// is not ready. Once the answer to an attempt was lost, the change may have happened, and no
@@ -31,7 +32,7 @@ impl Consensus {
     where
         F: Future<Output = Result<T, ForwardError>>,
     {
-        let until = Instant::now() + timeout;
+        let (mut until, mut transferred) = (Instant::now() + timeout, self.transferred_bytes());
         let mut leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
         let mut sent = false;
         let ended = loop {
@@ -48,6 +49,10 @@ impl Consensus {
                     sent = true;
                     leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
                 }
+            }
+            if self.transferred_bytes() > transferred {
+                (until, transferred) = (Instant::now() + timeout, self.transferred_bytes());
+                leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
             }
             if self.inner.raft.metrics().borrow_watched().running_state.is_err() {
                 break ended_error();

@@ -12,7 +12,7 @@ use cluster_proto::{
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -23,8 +23,10 @@ use crate::{
     },
 };
 
-/// How long to wait for the answer of a member.
+/// How long to wait for the answer of a nearby member.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for a majority. With a new connection, an answer takes three round trips.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between two member probes.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two member probes while this node knows no leader.
@@ -77,7 +79,7 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
         None => consensus.inner.directory.announced(),
     };
     let others = known.iter().copied().filter(|id| *id != me.node_id);
-    let calls: FuturesUnordered<_> = others
+    let mut calls: FuturesUnordered<_> = others
         .filter_map(|id| {
             let mut client = RaftClient::new(consensus.channel(id).ok()?);
             let request = MembersRequest {
@@ -85,13 +87,19 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
                 address: me.address.clone(),
                 feature_level: consensus.inner.levels.own(),
             };
-            Some(async move { (id, timeout(ANSWER_TIMEOUT, client.members(request)).await.ok()) })
+            Some(async move { (id, client.members(request).await) })
         })
         .collect();
     let (mut answers, mut refusals) = (Vec::new(), 0);
-    for (from, reply) in calls.collect::<Vec<_>>().await {
+    let (began, mut round_trip) = (Instant::now(), Duration::ZERO);
+    loop {
+        let has_majority = 2 * (answers.len() + 1) > known.len();
+        let wait =
+            if has_majority { ANSWER_TIMEOUT + consensus.distance_allowance() } else { MAJORITY_TIMEOUT };
+        let Ok(Some((from, reply))) = timeout_at(began + wait, calls.next()).await else { break };
         match reply {
-            Some(Ok(reply)) => {
+            Ok(reply) => {
+                round_trip = began.elapsed();
                 let MembersReply { members, leaving, applied, may_lag, feature_level } = reply.into_inner();
                 consensus.inner.levels.set(from, feature_level);
                 // Skip this node's own address, or the duplicate check would find the node itself
@@ -103,10 +111,11 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
                 let (members, leaving) = (public_keys(members), public_keys(leaving));
                 answers.push(MemberReport { from, applied, may_lag, members, leaving });
             }
-            Some(Err(refusal)) if is_removal_refusal(&refusal) => refusals += 1,
-            Some(Err(_)) | None => {}
+            Err(refusal) if is_removal_refusal(&refusal) => refusals += 1,
+            Err(_) => {}
         }
     }
+    consensus.set_longest_round_trip(round_trip);
     consensus.inner.addresses.retain(|node| known.contains(&node));
     let is_known = |node| cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
     consensus.inner.levels.retain(is_known);

@@ -6,7 +6,6 @@ use cluster_proto::{
     MESSAGE_BYTES_MAX,
     raft::{self as proto, append_reply::Outcome, raft_client::RaftClient},
 };
-use journal::OpenFile;
 use model::NodeId;
 use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
@@ -17,11 +16,15 @@ use openraft::{
     },
     type_config::alias::SnapshotOf,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
 use crate::{
-    peer::{dial::Channel, peers::Peers},
-    runtime::blocking,
+    consensus::outgoing,
+    peer::{
+        dial::Channel,
+        peers::Peers,
+        transfer::{INLINE_BYTES_MAX, send::Uploader},
+    },
     state::{
         types::{LogId, PeerNode, Types, Vote},
         wire,
@@ -38,10 +41,6 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a reply, in bytes. Replies contain only a few numbers.
 const REPLY_BYTES_MAX: usize = 64 << 10;
-/// The chunk size for sending a snapshot.
-const CHUNK_BYTES: usize = 256 << 10;
-/// Maximum number of chunks that are read ahead of the network.
-const CHUNKS_AHEAD: usize = 4;
 
 /// Sends messages to one member.
 pub(crate) struct Link {
@@ -71,13 +70,6 @@ fn network(status: &Status) -> RpcError {
     }
 }
 
-fn read_chunk(file: &dyn OpenFile, at: u64) -> std::io::Result<Vec<u8>> {
-    let mut data = vec![0; CHUNK_BYTES];
-    let read = file.read_at(&mut data, at)?;
-    data.truncate(read);
-    Ok(data)
-}
-
 fn missing(what: &str) -> RpcError {
     RPCError::Network(NetworkError::from_string(format!("the reply has no {what}")))
 }
@@ -88,6 +80,10 @@ impl Link {
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(REPLY_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    fn uploader(&self, vote: &Vote) -> Result<Uploader, RpcError> {
+        self.peers.uploader(self.to, &self.address, vote.leader_id.term).map_err(unreachable)
     }
 
     async fn call<T>(
@@ -155,18 +151,29 @@ impl RaftNetworkV2<Types> for Link {
             entries.push(message);
         }
         let sent = entries.len();
-        let request = proto::AppendRequest {
+        let mut request = proto::AppendRequest {
             header: Some(self.peers.header(self.to)),
             vote: Some(wire::vote(&rpc.vote)),
             prev: rpc.prev_log_id.as_ref().map(wire::log_id_message),
             entries,
             committed: rpc.leader_commit.as_ref().map(wire::log_id_message),
+            upload: None,
         };
+        if bytes > INLINE_BYTES_MAX {
+            // Ask without the entries first, so that they are not uploaded only to conflict.
+            let entries = std::mem::take(&mut request.entries);
+            let reply = Self::call(DISK_TIMEOUT, self.client()?.append(request.clone())).await?;
+            if let Err(refusal) = append_result(reply, rpc.prev_log_id, rpc.prev_log_id)? {
+                return Ok(Err(refusal));
+            }
+            let uploading = outgoing::send_entries(self.uploader(&rpc.vote)?, entries);
+            request.upload = Some(Box::pin(uploading).await.map_err(|status| network(&status))?);
+        }
         // A heartbeat must fail fast. Entries are acknowledged after they are on the disk. With a
         // short timeout, a slow disk would receive the same entries again and again, and never
         // acknowledge them.
         let disk = if sent == 0 { HEARTBEAT_TIMEOUT } else { DISK_TIMEOUT };
-        let timeout = option.hard_ttl().max(disk) + Duration::from_millis(bytes as u64 / 4_096);
+        let timeout = option.hard_ttl().max(disk);
         let reply = Self::call(timeout, self.client()?.append(request)).await?;
         append_result(reply, rpc.prev_log_id, last)
     }
@@ -192,39 +199,12 @@ impl RaftNetworkV2<Types> for Link {
         vote: Vote,
         snapshot: SnapshotOf<Types, SnapshotFile>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let failed = |error: std::io::Error| StreamingError::Network(NetworkError::from_string(error));
-        let file = snapshot.snapshot.open().map_err(failed)?;
-        let head = proto::SnapshotHead {
-            header: Some(self.peers.header(self.to)),
-            vote: Some(wire::vote(&vote)),
-            last: snapshot.meta.last_log_id.as_ref().map(wire::log_id_message),
-            membership: Some(wire::stored_membership(&snapshot.meta.last_membership)),
-            bytes: file.length().map_err(failed)?,
-        };
-        let (chunks, stream) = tokio::sync::mpsc::channel(CHUNKS_AHEAD);
-        // This task ends when the file or the call ends. If the file can't be read, the receiver
-        // gets a snapshot that is too short, and rejects it.
-        let reading = async move {
-            let (mut head, mut at) = (Some(head), 0);
-            loop {
-                let from = file.clone();
-                let Ok(Ok(data)) = blocking::run(move || read_chunk(&*from, at)).await else { return };
-                at += data.len() as u64;
-                let last = data.is_empty();
-                let chunk = proto::SnapshotChunk { head: head.take(), data: data.into() };
-                if chunks.send(chunk).await.is_err() || last {
-                    return;
-                }
-            }
-        };
-        let mut client = self.client()?;
-        let request = Request::new(tokio_stream::wrappers::ReceiverStream::new(stream));
-        let sending = async { tokio::join!(client.snapshot(request), reading).0 };
+        let sending = outgoing::send_snapshot(self.uploader(&vote)?, vote, snapshot);
         let reply = tokio::select! {
             biased;
-            reply = Self::call(option.hard_ttl(), sending) => reply?,
+            reply = sending => reply.map_err(|status| network(&status))?,
             closed = cancel => return Err(closed.into()),
         };
         let vote = reply.vote.ok_or_else(|| missing("vote"))?;

@@ -1,8 +1,10 @@
 //! Answers the Raft calls of other members.
 
+use std::sync::Arc;
+
 use cluster_proto::{
     PROTOCOL_MAX, PROTOCOL_MIN,
-    common::{Header, KnownMember},
+    common::{Header, KnownMember, Upload},
     raft::{self as proto, append_reply::Outcome, raft_server::Raft as RaftService},
 };
 use model::NodeId;
@@ -11,11 +13,16 @@ use openraft::{
     raft::{AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest},
     storage::{Snapshot, SnapshotMeta},
 };
-use tonic::{Request, Response, Status, Streaming};
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::{Request, Response, Status};
 
 use crate::{
-    consensus::{Consensus, incoming::Incoming, message_validation},
-    peer::{authorize::PeerId, peers::Identity},
+    consensus::{
+        Consensus,
+        incoming::{Incoming, Received},
+        message_validation,
+    },
+    peer::{authorize::PeerId, budget::Budgets, peers::Identity},
     state::{
         types::{Types, Vote},
         wire,
@@ -27,6 +34,7 @@ use crate::{
 pub(crate) struct Service {
     pub(crate) consensus: Consensus,
     pub(crate) incoming: Incoming,
+    pub(crate) budgets: Arc<Budgets>,
 }
 
 /// The result of a gRPC call.
@@ -90,6 +98,19 @@ impl Service {
         Ok((caller, message))
     }
 
+    /// Decodes a message that `from` has uploaded. The permit reserves its memory in the budget of
+    /// that member.
+    pub(super) async fn uploaded<M: prost::Name + Default>(
+        &self,
+        from: NodeId,
+        upload: &Upload,
+    ) -> Result<(M, Option<OwnedSemaphorePermit>), Status> {
+        let permit = self.budgets.reserve(from, usize::try_from(upload.bytes).unwrap_or(usize::MAX)).await;
+        let data = self.consensus.inner.inbox.read(from, upload)?;
+        let message = cluster_proto::codec::decode::<M>(&data);
+        Ok((message.map_err(|error| Status::invalid_argument(error.to_string()))?, permit))
+    }
+
     /// Reads the vote of a candidate or leader.
     fn read_vote(&self, vote: Option<proto::Vote>, from: NodeId) -> Result<Vote, Status> {
         let vote = wire::read_vote(vote.ok_or_else(|| missing("vote"))?);
@@ -119,8 +140,16 @@ fn vote_reply(reply: openraft::raft::VoteResponse<Types>) -> Response<proto::Vot
 #[tonic::async_trait]
 impl RaftService for Service {
     async fn append(&self, request: Request<proto::AppendRequest>) -> Reply<proto::AppendReply> {
-        let (from, message) = self.open(request, |message| message.header.take())?;
+        let (from, mut message) = self.open(request, |message| message.header.take())?;
         let vote = self.read_vote(message.vote, from)?;
+        let _memory = match &message.upload {
+            Some(upload) => {
+                let (uploaded, permit) = self.uploaded::<proto::AppendRequest>(from, upload).await?;
+                message.entries = uploaded.entries;
+                permit
+            }
+            None => None,
+        };
         let entries = message.entries.into_iter().map(wire::read_entry).collect::<Result<Vec<_>, _>>();
         let rpc = AppendEntriesRequest {
             vote,
@@ -133,6 +162,9 @@ impl RaftService for Service {
         let reply = self.consensus.inner.raft.append_entries(rpc).await.map_err(stopped)?;
         if !matches!(reply, Err(AppendError::HigherVote(_))) {
             self.consensus.record_leader_contact(vote);
+        }
+        if let (Ok(_), Some(upload)) = (&reply, &message.upload) {
+            self.consensus.inner.inbox.remove(from, &upload.key);
         }
         let outcome = match reply {
             Ok(_) => Outcome::Success(true),
@@ -153,15 +185,8 @@ impl RaftService for Service {
         self.consensus.inner.raft.pre_vote(self.vote_request(request)?).await.map(vote_reply).map_err(stopped)
     }
 
-    async fn snapshot(
-        &self,
-        request: Request<Streaming<proto::SnapshotChunk>>,
-    ) -> Reply<proto::SnapshotReply> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        let mut chunks = request.into_inner();
-        let mut chunk = chunks.message().await?.ok_or_else(|| missing("first chunk"))?;
-        let mut head = chunk.head.take().ok_or_else(|| missing("head"))?;
-        let from = check(&self.consensus, peer.as_ref(), head.header.take())?;
+    async fn snapshot(&self, request: Request<proto::SnapshotRequest>) -> Reply<proto::SnapshotReply> {
+        let (from, head) = self.open(request, |message| message.header.take())?;
         let vote = self.read_vote(head.vote, from)?;
         if !vote.committed {
             return Err(Status::permission_denied("only the leader may send a snapshot"));
@@ -170,7 +195,10 @@ impl RaftService for Service {
         let current = self.consensus.inner.raft.metrics().borrow_watched().vote;
         let is_current = vote >= current;
         if !is_current {
-            return Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&current)) }));
+            return Ok(Response::new(proto::SnapshotReply {
+                vote: Some(wire::vote(&current)),
+                received: None,
+            }));
         }
         let membership = head.membership.ok_or_else(|| missing("membership"))?;
         let meta = SnapshotMeta {
@@ -180,11 +208,41 @@ impl RaftService for Service {
         let applied = self.consensus.inner.raft.metrics().borrow_watched().last_applied;
         message_validation::check_snapshot(meta.last_log_id.as_ref(), applied.as_ref(), &vote)?;
         message_validation::check_log_id(meta.last_membership.log_id().as_ref(), &vote)?;
-        let snapshots = &self.consensus.inner.snapshots;
-        let snapshot = self.incoming.receive(snapshots, head.bytes, chunk, &mut chunks).await?;
+        let (inner, upload) = (&self.consensus.inner, head.upload.ok_or_else(|| missing("upload"))?);
+        let snapshot = match self.incoming.receive(&inner.inbox, &inner.snapshots, from, &upload).await? {
+            Received::Whole(snapshot) => snapshot,
+            Received::Partly(bytes) => {
+                return Ok(Response::new(proto::SnapshotReply { vote: None, received: Some(bytes) }));
+            }
+        };
         let reply = self.consensus.inner.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
         let reply = reply.map_err(stopped)?;
-        Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) }))
+        Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)), received: None }))
+    }
+
+    async fn begin_upload(
+        &self,
+        request: Request<proto::BeginUploadRequest>,
+    ) -> Reply<proto::BeginUploadReply> {
+        let (from, message) = self.open(request, |message| message.header.take())?;
+        let upload = message.upload.as_ref().ok_or_else(|| missing("upload"))?;
+        let received = self.consensus.inner.inbox.begin(from, message.kind(), upload)?;
+        Ok(Response::new(proto::BeginUploadReply { received }))
+    }
+
+    async fn send_part(&self, request: Request<proto::PartRequest>) -> Reply<proto::PartReply> {
+        let (from, part) = self.open(request, |message| message.header.take())?;
+        let term = self.consensus.inner.raft.metrics().borrow_watched().current_term;
+        if (1..term).contains(&part.term) {
+            return Err(Status::aborted("the sender is no longer the leader"));
+        }
+        self.consensus.inner.inbox.store(from, part.key, part.offset, part.data).await?;
+        Ok(Response::new(proto::PartReply {}))
+    }
+
+    async fn ping(&self, request: Request<proto::PingRequest>) -> Reply<proto::PingReply> {
+        self.open(request, |message| message.header.take())?;
+        Ok(Response::new(self.consensus.ping_reply()))
     }
 
     async fn transfer_leader(

@@ -17,8 +17,6 @@ pub struct Settings {
     pub election_min: Duration,
     /// The longest election timeout.
     pub election_max: Duration,
-    /// The timeout for sending and installing a whole snapshot.
-    pub snapshot_timeout: Duration,
     /// The number of log entries after which a new snapshot is made and the log is purged.
     pub snapshot_after_entries: u64,
     /// The size of new log entries after which a snapshot is made too. If half the size of the last
@@ -45,7 +43,6 @@ impl Default for Settings {
             heartbeat: Duration::from_millis(250),
             election_min: Duration::from_secs(1),
             election_max: Duration::from_secs(2),
-            snapshot_timeout: Duration::from_secs(60),
             snapshot_after_entries: 10_000,
             snapshot_after_bytes: 32 << 20,
             log_kept_entries: 1_000,
@@ -64,7 +61,6 @@ impl Settings {
             heartbeat_interval: millis(self.heartbeat),
             election_timeout_min: millis(self.election_min),
             election_timeout_max: millis(self.election_max),
-            install_snapshot_timeout: millis(self.snapshot_timeout),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries),
             max_in_snapshot_log_to_keep: self.log_kept_entries,
             enable_pre_vote: Some(true),

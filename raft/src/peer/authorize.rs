@@ -53,9 +53,14 @@ pub(crate) struct Authorized {
 }
 
 impl Authorized {
-    pub(crate) fn new(authenticator: Authenticator, routes: Routes, on_refusal: OnRefusal) -> Self {
+    pub(crate) fn new(
+        authenticator: Authenticator,
+        routes: Routes,
+        budgets: Arc<Budgets>,
+        on_refusal: OnRefusal,
+    ) -> Self {
         // Prepare the routes once. Otherwise axum rebuilds its routing table for each clone.
-        Self { authenticator, routes: routes.prepare(), budgets: Arc::default(), on_refusal }
+        Self { authenticator, routes: routes.prepare(), budgets, on_refusal }
     }
 
     pub(crate) fn authenticator(&self) -> &Authenticator {

@@ -30,6 +30,11 @@ fn cost(message_bytes: usize) -> usize {
     message_bytes + (message_bytes / 2).min(FIELDS_MAX) * FIELD_BYTES
 }
 
+/// The number of permits for a message of this length.
+fn units(message_bytes: usize) -> u32 {
+    u32::try_from(cost(message_bytes.min(MESSAGE_BYTES_MAX)).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
+}
+
 /// The budgets of all members.
 #[derive(Default)]
 pub(crate) struct Budgets(Mutex<HashMap<NodeId, Arc<Semaphore>>>);
@@ -45,6 +50,11 @@ impl Budgets {
         }
         let new = || Arc::new(Semaphore::new(BUDGET_BYTES / UNIT_BYTES));
         budgets.entry(member).or_insert_with(new).clone()
+    }
+
+    /// Reserves memory to decode a message that `member` has uploaded.
+    pub(crate) async fn reserve(&self, member: NodeId, message_bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.budget_of(member).acquire_many_owned(units(message_bytes)).await.ok()
     }
 }
 
@@ -117,9 +127,7 @@ impl<B> Budgeted<B> {
                     // The previous message has been handled. tonic refuses a message that is too
                     // long.
                     self.reserved.set(None);
-                    let units = cost(length.min(MESSAGE_BYTES_MAX)).div_ceil(UNIT_BYTES);
-                    let units = u32::try_from(units).unwrap_or(u32::MAX);
-                    let permit = ready!(self.budget.poll_acquire_many(cx, units));
+                    let permit = ready!(self.budget.poll_acquire_many(cx, units(length)));
                     self.reserved.set(permit);
                     self.position =
                         if length == 0 { Position::Header(Vec::new()) } else { Position::Message(length) };

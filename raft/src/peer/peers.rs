@@ -2,7 +2,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use cluster_proto::{PROTOCOL, common::Header};
@@ -10,7 +13,10 @@ use model::NodeId;
 
 use crate::{
     Error,
-    peer::dial::{Channel, Dial},
+    peer::{
+        dial::{Channel, Dial},
+        transfer::send::Uploader,
+    },
 };
 
 /// The identity of this node in its cluster.
@@ -48,17 +54,29 @@ pub(crate) fn node_of(name: &str, cluster_id: &str) -> Option<NodeId> {
     (cluster == cluster_id).then_some(NodeId(id))
 }
 
+/// The channels by member and address.
+type Channels = Mutex<HashMap<(NodeId, String), Channel>>;
+
 /// The channels, which are created when they are first needed. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Peers {
     identity: Arc<Identity>,
     dial: Arc<dyn Dial>,
-    channels: Arc<Mutex<HashMap<(NodeId, String), Channel>>>,
+    channels: Arc<Channels>,
+    /// Uploads have their own connections, so that no other call waits behind their data.
+    upload_channels: Arc<Channels>,
+    sent_bytes: Arc<AtomicU64>,
 }
 
 impl Peers {
     pub(crate) fn new(identity: Arc<Identity>, dial: Arc<dyn Dial>) -> Self {
-        Self { identity, dial, channels: Arc::default() }
+        Self {
+            identity,
+            dial,
+            channels: Arc::default(),
+            upload_channels: Arc::default(),
+            sent_bytes: Arc::default(),
+        }
     }
 
     pub(crate) fn identity(&self) -> &Identity {
@@ -79,7 +97,23 @@ impl Peers {
 
     /// The channel to this member at this address.
     pub(crate) fn channel(&self, to: NodeId, address: &str) -> Result<Channel, Error> {
-        let mut channels = self.channels.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        self.cached(&self.channels, to, address)
+    }
+
+    /// Prepares uploads to this member at this address. `term` is the term in which this node sends
+    /// them as the leader, or 0.
+    pub(crate) fn uploader(&self, to: NodeId, address: &str, term: u64) -> Result<Uploader, Error> {
+        let channel = self.cached(&self.upload_channels, to, address)?;
+        Ok(Uploader { channel, header: self.header(to), term, sent: self.sent_bytes.clone() })
+    }
+
+    /// The number of bytes of all changes and snapshots that this process has uploaded.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.sent_bytes.load(Ordering::Relaxed)
+    }
+
+    fn cached(&self, channels: &Channels, to: NodeId, address: &str) -> Result<Channel, Error> {
+        let mut channels = channels.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if let Some(channel) = channels.get(&(to, address.to_owned())) {
             return Ok(channel.clone());
         }

@@ -41,7 +41,7 @@ use crate::peer::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many evicted connections may still be closing when file descriptors run out.
 const DISPLACED_MAX: i32 = 20;
-/// Maximum number of connections per member. One is in use, and the others may be half-open.
+/// Maximum number of connections per member. Two are in use, and the others may be half-open.
 const MEMBER_CONNECTIONS_MAX: usize = 8;
 /// Maximum number of connections of unauthenticated callers. `cargo xtask bench security` measures
 /// their memory.

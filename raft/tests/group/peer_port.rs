@@ -80,7 +80,7 @@ async fn refusals(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_the_leader_did_not_send_is_rejected_by_its_header() {
-    use cluster_proto::raft::{SnapshotChunk, SnapshotHead, Vote, raft_client::RaftClient};
+    use cluster_proto::raft::{SnapshotRequest, Vote, raft_client::RaftClient};
 
     let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
@@ -90,17 +90,14 @@ async fn a_snapshot_that_the_leader_did_not_send_is_rejected_by_its_header() {
     let term = first.consensus.status().term;
     let channel = dial(&ca, &first, Some(&ca.tls(id, &second.key)));
     let send = |term, node_id, committed| {
-        let head = SnapshotHead {
+        let request = SnapshotRequest {
             header: Some(header(CLUSTER, 1, id)),
             vote: Some(Vote { term, node_id, committed }),
-            bytes: 1_000,
+            upload: Some(cluster_proto::common::Upload { key: "a".into(), bytes: 1_000 }),
             ..Default::default()
         };
-        let chunk = SnapshotChunk { head: Some(head), data: vec![0; 10].into() };
-        // The stream never ends, so the test fails if the answer waits for the rest.
-        let chunks = futures::StreamExt::chain(futures::stream::iter([chunk]), futures::stream::pending());
         let mut client = RaftClient::new(channel.clone());
-        async move { tokio::time::timeout(LONG, client.snapshot(chunks)).await.expect("an answer") }
+        async move { tokio::time::timeout(LONG, client.snapshot(request)).await.expect("an answer") }
     };
     for (term, node_id, committed, code) in
         [(term, 1, true, tonic::Code::InvalidArgument), (term + 1, id, false, tonic::Code::PermissionDenied)]

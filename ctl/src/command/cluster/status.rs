@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use model::{
     Revision,
-    api::{ClusterStatus, GetCluster, MemberStatus},
+    api::{ClusterStatus, GetCluster, MemberStatus, TransferKind},
 };
 
 use crate::{
     client::{Client, members},
-    command::token::format_expiry,
+    command::{token::format_expiry, traffic::format::size},
     failure::{AUTH, Failure, USAGE},
     global::Global,
     output::{
@@ -150,6 +150,12 @@ fn format_notes(status: &ClusterStatus) -> String {
     for id in &status.leaving {
         notes += &format!("The removal of node {id} is not complete. The quorum may still need this node.\n");
     }
+    for MemberStatus { id, name, transfer, .. } in &status.members {
+        let Some(transfer) = transfer else { continue };
+        let what = if transfer.kind == TransferKind::Snapshot { "a snapshot" } else { "changes" };
+        let (done, total) = (size(transfer.done_bytes), size(transfer.total_bytes));
+        notes += &format!("Node {id} ({}) is receiving {what}: {done} of {total}\n", sanitize(name));
+    }
     if !status.held_back_by.is_empty() {
         let nodes: Vec<String> = status.held_back_by.iter().map(|id| format!("node {id}")).collect();
         notes += &format!("New features wait until these are upgraded and running: {}\n", nodes.join(", "));
@@ -216,6 +222,7 @@ fn table(status: &ClusterStatus) -> String {
         .column("HEALTH", |member| &member.health)
         .column("PHASE", |member| &member.phase)
         .column("CONTACT", |member| optional(member.last_contact_ms.map(|ms| format!("{ms}ms"))))
+        .column("RTT", |member| optional(member.round_trip_ms.map(|ms| format!("{ms}ms"))))
         .column("APPLIED", |member| optional(member.applied))
         .column("INSTALLED", |member| optional(member.installed))
         .column("LAG", |member| optional(member.lag))
@@ -242,6 +249,19 @@ mod tests {
             notes.contains("Revision 7 will be reverted") && notes.contains("removal of node 5"),
             "{notes}"
         );
+    }
+
+    #[test]
+    fn a_member_that_catches_up_gets_a_note() {
+        let status = serde_json::json!({
+            "node_id": 1, "quorum": true, "tolerates": 0, "revision": 7,
+            "members": [{
+                "id": 3, "name": "n3", "address": "a:1", "admin": "a:2", "role": "voter", "health": "healthy",
+                "transfer": {"kind": "snapshot", "done_bytes": 3 << 19, "total_bytes": 18 << 20},
+            }],
+        });
+        let notes = format_notes(&serde_json::from_value(status).unwrap());
+        assert_eq!(notes, "Node 3 (n3) is receiving a snapshot: 1.5 MiB of 18.0 MiB\n");
     }
 
     #[test]

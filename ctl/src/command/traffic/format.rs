@@ -47,7 +47,8 @@ pub(crate) fn duration(ms: f64) -> String {
     }
 }
 
-fn size(bytes: u64) -> String {
+/// Formats a number of bytes with one decimal.
+pub(crate) fn size(bytes: u64) -> String {
     let units = [(1_u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     match units.iter().find(|(unit, _)| bytes >= *unit) {
         Some((unit, name)) => format!("{:.1} {name}", bytes as f64 / *unit as f64),

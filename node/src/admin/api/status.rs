@@ -6,6 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use base::clock::millis;
+use futures::future::join_all;
 use model::{
     NodeId,
     api::{ClusterStatus, GetCluster, MemberStatus},
@@ -31,8 +32,26 @@ const ELECTION_MAX: Duration = Duration::from_secs(15);
 
 async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
     let member = &*node.member().await?;
-    let followers = member.consensus.followers(FOLLOWERS_TIMEOUT).await;
-    reply::json(&describe(&node, member, followers.as_ref()))
+    let (followers, pings) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), ping_all(member));
+    let mut status = describe(&node, member, followers.as_ref());
+    for (id, ping) in pings {
+        if let Some(described) = status.members.iter_mut().find(|described| described.id == id) {
+            (described.round_trip_ms, described.transfer) = (Some(millis(ping.round_trip)), ping.transfer);
+        }
+    }
+    reply::json(&status)
+}
+
+/// Pings this node, and the members that gossip has not found to be down.
+async fn ping_all(member: &Member) -> Vec<(NodeId, raft::Ping)> {
+    let mut ids = vec![member.identity.node_id];
+    for peer in member.gossip.peers().iter() {
+        if peer.last_contact.is_some_and(|at| at.elapsed() <= SILENCE_MAX) && !ids.contains(&peer.node_id) {
+            ids.push(peer.node_id);
+        }
+    }
+    let ping = |id: NodeId| async move { member.consensus.ping(id).await.map(|ping| (id, ping)) };
+    join_all(ids.into_iter().map(ping)).await.into_iter().flatten().collect()
 }
 
 fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
@@ -77,6 +96,8 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             applied: facts.map(|facts| facts.applied),
             installed: facts.map(|facts| facts.installed),
             lag: facts.map(|facts| newest.0.saturating_sub(facts.installed.0)),
+            round_trip_ms: None,
+            transfer: None,
             version: facts.map_or_else(|| listed.version.clone(), |facts| facts.version.clone()),
             feature_level: member.consensus.feature_level(*id),
             certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),

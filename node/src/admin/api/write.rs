@@ -211,7 +211,8 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     if waits_briefly {
         // Followers learn of a commit only after the leader. If the leader failed right after its
         // answer, they would accept the caller until the next election has ended (docs/adr/0069).
-        let briefly = WriteOptions { wait: WaitFor::All, timeout: REVOCATION_WAIT, ..options.clone() };
+        let timeout = REVOCATION_WAIT + member.consensus.distance_allowance();
+        let briefly = WriteOptions { wait: WaitFor::All, timeout, ..options.clone() };
         wait_for(node, member, &briefly, Goal::Installed(revision)).await;
     }
     let lagging = wait_for(node, member, &options, Goal::Installed(revision)).await;

@@ -63,6 +63,15 @@ impl Group for Shared {
         Ok(raft::Channel::new(tower::ServiceExt::map_err(channel, |error| raft::CallError(error.into()))))
     }
 
+    async fn send_answer(
+        &self,
+        _: NodeId,
+        _: bytes::Bytes,
+        answer: bytes::Bytes,
+    ) -> Result<bytes::Bytes, tonic::Status> {
+        Ok(answer)
+    }
+
     fn members(&self) -> Vec<KnownMember> {
         let member = |(id, node): (&NodeId, &Node)| KnownMember {
             node_id: id.0,
@@ -113,7 +122,8 @@ fn serve(group: &Shared, listener: TcpListener) -> watch::Sender<Revision> {
     };
     let (identity, boot) = (group.identity.clone(), LocalBoot::new(1));
     let responders = questions::Responders::default();
-    let peers = PeerService { identity, cluster, boot, installed, responders, caller: by_name };
+    let peers =
+        PeerService { group: group.clone(), identity, cluster, boot, installed, responders, caller: by_name };
     let acceptor = TlsAcceptor::from(group.identity.peer_tls().unwrap().server);
     let incoming = TcpListenerStream::new(listener).then(move |stream| {
         let acceptor = acceptor.clone();

@@ -1,0 +1,385 @@
+//! The receiving side of uploads. Each member has its own limits, so a member that sends too much
+//! only displaces its own uploads.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use cluster_proto::{ANSWER_BYTES_MAX, MESSAGE_BYTES_MAX, common::Upload, raft::UploadKind};
+use journal::OpenFile;
+use model::NodeId;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+
+use super::STALL_TIMEOUT;
+use crate::{runtime::blocking, storage::snapshot::SnapshotFile};
+
+/// Maximum number of uploads from one member.
+const UPLOADS_MAX: usize = 16;
+/// The memory limit for the uploads from one member, in bytes.
+const MEMORY_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
+/// Maximum length of a key, in bytes.
+const KEY_BYTES_MAX: usize = 32;
+/// Maximum number of parts that have overtaken a missing one.
+const EARLY_PARTS_MAX: usize = 1_024;
+/// How long an interrupted upload can be resumed.
+const KEEP_INCOMPLETE: Duration = Duration::from_secs(600);
+/// How long a complete upload is kept, so that its call can be repeated.
+const KEEP_COMPLETE: Duration = Duration::from_secs(30);
+
+/// The sender and the key of an upload.
+type Id = (NodeId, Bytes);
+type Slots = BTreeMap<Id, Slot>;
+
+enum Content {
+    Memory(Arc<Vec<u8>>),
+    File(SnapshotFile, Arc<dyn OpenFile>),
+}
+
+/// An upload on the receiving node.
+struct Slot {
+    kind: UploadKind,
+    content: Content,
+    total: u64,
+    /// The number of bytes without a gap from the start.
+    received: u64,
+    /// The start and end of each part after a gap.
+    early: BTreeMap<u64, u64>,
+    used: Instant,
+    _expiry: AbortOnDropHandle<()>,
+}
+
+impl Slot {
+    fn is_complete(&self) -> bool {
+        self.received == self.total
+    }
+
+    fn memory_bytes(&self) -> usize {
+        match &self.content {
+            Content::Memory(data) => data.len(),
+            Content::File(..) => 0,
+        }
+    }
+
+    /// Records a stored part. Returns the number of bytes by which `received` has grown.
+    fn record(&mut self, start: u64, end: u64) -> u64 {
+        let (before, known) = (self.received, self.early.entry(start).or_default());
+        *known = end.max(*known);
+        while let Some(part) = self.early.first_entry()
+            && *part.key() <= self.received
+        {
+            self.received = self.received.max(part.remove());
+        }
+        self.received - before
+    }
+}
+
+/// The uploads that this node receives. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Inbox {
+    slots: Arc<Mutex<Slots>>,
+    received: Arc<AtomicU64>,
+}
+
+fn lock(slots: &Mutex<Slots>) -> MutexGuard<'_, Slots> {
+    slots.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn unknown() -> Status {
+    Status::not_found("the receiver does not have this upload: send it again")
+}
+
+fn not_stored(error: impl std::fmt::Display) -> Status {
+    Status::internal(format!("the snapshot can't be stored: {error}"))
+}
+
+impl Inbox {
+    /// Begins or resumes an upload into memory. Returns the number of bytes that are already here.
+    pub(crate) fn begin(&self, from: NodeId, kind: UploadKind, upload: &Upload) -> Result<u64, Status> {
+        let bytes_max = match kind {
+            UploadKind::Changes => MESSAGE_BYTES_MAX,
+            UploadKind::Answer => ANSWER_BYTES_MAX,
+            UploadKind::Snapshot => return Err(Status::invalid_argument("a snapshot has its own call")),
+        };
+        let Some(bytes) = usize::try_from(upload.bytes).ok().filter(|bytes| *bytes <= bytes_max) else {
+            let reason = format!("it may have at most {bytes_max} bytes; this one has {}", upload.bytes);
+            return Err(Status::out_of_range(format!("the message is too large: {reason}")));
+        };
+        let id = new_id(from, upload)?;
+        let mut slots = lock(&self.slots);
+        let mut slot = match slots.remove(&id) {
+            Some(slot) if slot.kind == kind => slot,
+            _ => self.new_slot(&id, kind, Content::Memory(Arc::default()), 0),
+        };
+        make_room(&mut slots, from, bytes.max(slot.memory_bytes()));
+        // A repeated upload of log entries may have further entries at its end.
+        if let Content::Memory(data) = &mut slot.content
+            && data.len() < bytes
+        {
+            let mut longer = vec![0; bytes];
+            longer[..data.len()].copy_from_slice(data.as_slice());
+            *data = Arc::new(longer);
+            slot.total = upload.bytes;
+        }
+        slot.used = Instant::now();
+        let received = slot.received.min(upload.bytes);
+        slots.insert(id, slot);
+        Ok(received)
+    }
+
+    /// Begins the upload of a snapshot into the new file `snapshot`.
+    pub(crate) fn begin_snapshot(
+        &self,
+        from: NodeId,
+        upload: &Upload,
+        snapshot: SnapshotFile,
+    ) -> Result<(), Status> {
+        let id = new_id(from, upload)?;
+        let file = snapshot.create().map_err(not_stored)?;
+        let slot = self.new_slot(&id, UploadKind::Snapshot, Content::File(snapshot, file), upload.bytes);
+        lock(&self.slots).insert(id, slot);
+        Ok(())
+    }
+
+    /// Discards all snapshots but this one. Returns the number of its bytes that are here, or
+    /// `None` if its upload has not begun.
+    pub(crate) fn keep_only_snapshot(&self, from: NodeId, upload: &Upload) -> Option<u64> {
+        let (id, mut slots) = ((from, upload.key.clone()), lock(&self.slots));
+        slots.retain(|other, slot| {
+            slot.kind != UploadKind::Snapshot || (*other == id && slot.total == upload.bytes)
+        });
+        let slot = slots.get_mut(&id).filter(|slot| slot.kind == UploadKind::Snapshot)?;
+        slot.used = Instant::now();
+        Some(slot.received)
+    }
+
+    fn new_slot(&self, id: &Id, kind: UploadKind, content: Content, total: u64) -> Slot {
+        let expiry = AbortOnDropHandle::new(tokio::spawn(expire(Arc::downgrade(&self.slots), id.clone())));
+        Slot {
+            kind,
+            content,
+            total,
+            received: 0,
+            early: BTreeMap::new(),
+            used: Instant::now(),
+            _expiry: expiry,
+        }
+    }
+
+    /// Stores a part. Parts may arrive in any order, and more than once.
+    pub(crate) async fn store(
+        &self,
+        from: NodeId,
+        key: Bytes,
+        offset: u64,
+        part: Bytes,
+    ) -> Result<(), Status> {
+        let (id, end) = ((from, key), offset.saturating_add(part.len() as u64));
+        let outside = || Status::invalid_argument("the part is outside of its upload");
+        let file = {
+            let mut slots = lock(&self.slots);
+            let slot = slots.get_mut(&id).ok_or_else(unknown)?;
+            if end > slot.total {
+                return Err(outside());
+            }
+            if offset > slot.received && slot.early.len() >= EARLY_PARTS_MAX {
+                return Err(Status::resource_exhausted("too many parts have overtaken a missing one"));
+            }
+            slot.used = Instant::now();
+            match &mut slot.content {
+                Content::Memory(data) => {
+                    let start = usize::try_from(offset).map_err(|_| outside())?;
+                    let place = Arc::make_mut(data).get_mut(start..start + part.len()).ok_or_else(outside)?;
+                    place.copy_from_slice(&part);
+                    self.record(slot, offset, end);
+                    return Ok(());
+                }
+                Content::File(_, file) => file.clone(),
+            }
+        };
+        let written = file.clone();
+        blocking::run(move || written.write_at(&part, offset))
+            .await
+            .map_err(not_stored)?
+            .map_err(not_stored)?;
+        let mut slots = lock(&self.slots);
+        let slot = slots.get_mut(&id).ok_or_else(unknown)?;
+        // The upload may have begun anew during the write.
+        if !matches!(&slot.content, Content::File(_, current) if Arc::ptr_eq(current, &file)) {
+            return Err(unknown());
+        }
+        self.record(slot, offset, end);
+        Ok(())
+    }
+
+    fn record(&self, slot: &mut Slot, start: u64, end: u64) {
+        let grown = slot.record(start, end);
+        if slot.kind != UploadKind::Answer {
+            self.received.fetch_add(grown, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the data of an upload in memory, and keeps the upload.
+    pub(crate) fn read(&self, from: NodeId, upload: &Upload) -> Result<Bytes, Status> {
+        let mut slots = lock(&self.slots);
+        let slot = slots.get_mut(&(from, upload.key.clone())).ok_or_else(unknown)?;
+        slot.used = Instant::now();
+        match (&slot.content, usize::try_from(upload.bytes)) {
+            (Content::Memory(data), Ok(bytes)) if upload.bytes <= slot.received => {
+                Ok(Bytes::from_owner(SharedData(data.clone())).slice(..bytes))
+            }
+            _ => Err(unknown()),
+        }
+    }
+
+    /// Removes an upload that is no longer needed.
+    pub(crate) fn remove(&self, from: NodeId, key: &Bytes) {
+        lock(&self.slots).remove(&(from, key.clone()));
+    }
+
+    /// Removes a complete snapshot, and returns its file.
+    pub(crate) fn take_snapshot(&self, from: NodeId, key: &Bytes) -> Result<SnapshotFile, Status> {
+        let slot = lock(&self.slots).remove(&(from, key.clone()));
+        match slot.filter(Slot::is_complete).map(|slot| slot.content) {
+            Some(Content::File(snapshot, _)) => Ok(snapshot),
+            _ => Err(unknown()),
+        }
+    }
+
+    /// The number of bytes that have arrived of one upload.
+    pub(crate) fn received_of(&self, from: NodeId, key: &Bytes) -> u64 {
+        lock(&self.slots).get(&(from, key.clone())).map_or(0, |slot| slot.received)
+    }
+
+    /// The number of bytes of all changes and snapshots that this process has received in uploads.
+    pub(crate) fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    /// Returns the kind, the received bytes and the total bytes of the largest upload of changes or
+    /// of a snapshot that is in progress.
+    pub(crate) fn in_progress(&self) -> Option<(UploadKind, u64, u64)> {
+        let slots = lock(&self.slots);
+        let active = slots.values().filter(|slot| {
+            slot.kind != UploadKind::Answer && !slot.is_complete() && slot.used.elapsed() < STALL_TIMEOUT
+        });
+        active.max_by_key(|slot| slot.total).map(|slot| (slot.kind, slot.received, slot.total))
+    }
+}
+
+/// Lets [`Bytes`] refer to the data of a slot without a copy.
+struct SharedData(Arc<Vec<u8>>);
+
+impl AsRef<[u8]> for SharedData {
+    fn as_ref(&self) -> &[u8] {
+        self.0.as_slice()
+    }
+}
+
+fn new_id(from: NodeId, upload: &Upload) -> Result<Id, Status> {
+    if upload.key.len() > KEY_BYTES_MAX {
+        return Err(Status::invalid_argument("the key of an upload may have at most 32 bytes"));
+    }
+    // A copy, because the key refers to the buffer of the whole request.
+    Ok((from, Bytes::copy_from_slice(&upload.key)))
+}
+
+/// Removes uploads of the member `from` from the memory until another of `bytes` bytes fits:
+/// complete uploads first, and of these the one that was used least recently.
+fn make_room(slots: &mut Slots, from: NodeId, bytes: usize) {
+    loop {
+        let own: Vec<_> =
+            slots.iter().filter(|(id, slot)| id.0 == from && slot.kind != UploadKind::Snapshot).collect();
+        let used: usize = own.iter().map(|(_, slot)| slot.memory_bytes()).sum();
+        if own.len() < UPLOADS_MAX && used + bytes <= MEMORY_BYTES_MAX {
+            return;
+        }
+        let oldest = own.into_iter().min_by_key(|(_, slot)| (!slot.is_complete(), slot.used));
+        let Some(id) = oldest.map(|(id, _)| id.clone()) else { return };
+        slots.remove(&id);
+    }
+}
+
+/// Removes an upload once it has been unused for too long.
+async fn expire(slots: Weak<Mutex<Slots>>, id: Id) {
+    loop {
+        sleep(KEEP_COMPLETE / 2).await;
+        let Some(slots) = slots.upgrade() else { return };
+        let mut slots = lock(&slots);
+        let is_expired = |slot: &Slot| {
+            slot.used.elapsed() >= if slot.is_complete() { KEEP_COMPLETE } else { KEEP_INCOMPLETE }
+        };
+        if slots.get(&id).is_none_or(is_expired) {
+            slots.remove(&id);
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+
+    const FROM: NodeId = NodeId(1);
+
+    fn upload(key: usize, bytes: usize) -> Upload {
+        Upload { key: key.to_string().into(), bytes: bytes as u64 }
+    }
+
+    fn begin(inbox: &Inbox, upload: &Upload) -> Result<u64, Code> {
+        inbox.begin(FROM, UploadKind::Changes, upload).map_err(|status| status.code())
+    }
+
+    async fn store(inbox: &Inbox, upload: &Upload, offset: u64, part: &'static str) -> Result<(), Code> {
+        inbox.store(FROM, upload.key.clone(), offset, part.into()).await.map_err(|status| status.code())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_resumes_at_its_first_gap_and_may_grow() {
+        let (inbox, short, long) = (Inbox::default(), upload(0, 6), upload(0, 8));
+        assert_eq!(begin(&inbox, &short), Ok(0));
+        store(&inbox, &short, 4, "ef").await.unwrap();
+        store(&inbox, &short, 0, "ab").await.unwrap();
+        assert!(inbox.read(FROM, &short).is_err());
+        assert_eq!(inbox.in_progress(), Some((UploadKind::Changes, 2, 6)));
+
+        sleep(KEEP_INCOMPLETE / 2).await;
+        assert_eq!(inbox.in_progress(), None);
+        assert_eq!(begin(&inbox, &long), Ok(2));
+        store(&inbox, &long, 1, "bcd").await.unwrap();
+        store(&inbox, &long, 6, "gh").await.unwrap();
+        assert_eq!(inbox.read(FROM, &long).unwrap(), "abcdefgh");
+        assert_eq!(inbox.read(FROM, &short).unwrap(), "abcdef");
+        assert!(inbox.read(NodeId(2), &long).is_err(), "another member has read the upload");
+
+        sleep(2 * KEEP_COMPLETE).await;
+        assert!(lock(&inbox.slots).is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_member_cannot_exceed_its_limits() {
+        let (inbox, first) = (Inbox::default(), upload(0, 4));
+        assert_eq!(store(&inbox, &first, 0, "a").await, Err(Code::NotFound));
+        assert_eq!(begin(&inbox, &upload(0, MESSAGE_BYTES_MAX + 1)), Err(Code::OutOfRange));
+        begin(&inbox, &first).unwrap();
+        for offset in [3, u64::MAX] {
+            assert_eq!(store(&inbox, &first, offset, "ab").await, Err(Code::InvalidArgument));
+        }
+        inbox.begin(NodeId(2), UploadKind::Changes, &first).unwrap();
+        for (bytes, kept) in [(1, UPLOADS_MAX), (MESSAGE_BYTES_MAX, 2)] {
+            for key in 1..=UPLOADS_MAX + 1 {
+                begin(&inbox, &upload(bytes + key, bytes)).unwrap();
+            }
+            assert_eq!(lock(&inbox.slots).len(), kept + 1, "uploads of {bytes} bytes");
+        }
+    }
+}

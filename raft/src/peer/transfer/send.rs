@@ -1,0 +1,206 @@
+//! The sending side of an upload.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use aws_lc_rs::digest;
+use base::clock::millis;
+use bytes::Bytes;
+use cluster_proto::{
+    common::{Header, Upload},
+    raft::{BeginUploadRequest, PartRequest, UploadKind, raft_client::RaftClient},
+};
+use futures::{StreamExt, stream::FuturesUnordered};
+use journal::OpenFile;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+use super::{STALL_TIMEOUT, window::Window};
+use crate::{peer::dial::Channel, runtime::blocking};
+
+/// Maximum size of a reply, in bytes. Replies contain only a few numbers.
+const REPLY_BYTES_MAX: usize = 64 << 10;
+/// How many bytes are read at once for a digest.
+const DIGEST_CHUNK_BYTES: u64 = 256 << 10;
+/// An upload is logged if it takes longer.
+const SLOW_AFTER: Duration = Duration::from_secs(5);
+/// The time between two log lines about the same upload.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The data of an upload. Cheap to clone.
+#[derive(Clone)]
+pub(crate) enum Source {
+    Memory(Bytes),
+    File(Arc<dyn OpenFile>),
+}
+
+impl Source {
+    /// Returns the length of the data, and its SHA-256 digest as the key.
+    pub(crate) async fn describe(&self) -> Result<Upload, Status> {
+        let bytes = match self {
+            Self::Memory(data) => data.len() as u64,
+            Self::File(file) => file.length().map_err(unreadable)?,
+        };
+        let source = self.clone();
+        let hashing = move || -> io::Result<Upload> {
+            let (mut context, mut at) = (digest::Context::new(&digest::SHA256), 0);
+            while at < bytes {
+                let end = bytes.min(at + DIGEST_CHUNK_BYTES);
+                context.update(&source.read_blocking(at, end)?);
+                at = end;
+            }
+            Ok(Upload { key: Bytes::copy_from_slice(context.finish().as_ref()), bytes })
+        };
+        blocking::run(hashing).await.map_err(unreadable)?.map_err(unreadable)
+    }
+
+    async fn read(self, start: u64, end: u64) -> Result<Bytes, Status> {
+        let data = if matches!(self, Self::Memory(_)) {
+            self.read_blocking(start, end)
+        } else {
+            blocking::run(move || self.read_blocking(start, end)).await.map_err(unreadable)?
+        };
+        data.map_err(unreadable)
+    }
+
+    /// Reads a range that is within the data.
+    fn read_blocking(&self, start: u64, end: u64) -> io::Result<Bytes> {
+        let index = |offset: u64| usize::try_from(offset).map_err(io::Error::other);
+        match self {
+            Self::Memory(data) => Ok(data.slice(index(start)?..index(end)?)),
+            Self::File(file) => {
+                let (mut data, mut filled) = (vec![0; index(end - start)?], 0);
+                while filled < data.len() {
+                    match file.read_at(&mut data[filled..], start + filled as u64)? {
+                        0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                        read => filled += read,
+                    }
+                }
+                Ok(data.into())
+            }
+        }
+    }
+}
+
+fn unreadable(error: impl std::fmt::Display) -> Status {
+    Status::internal(format!("the data to send can't be read: {error}"))
+}
+
+fn stalled() -> Status {
+    Status::deadline_exceeded(format!("the transfer has made no progress for {STALL_TIMEOUT:?}"))
+}
+
+/// Uploads data to one member.
+pub(crate) struct Uploader {
+    pub(crate) channel: Channel,
+    pub(crate) header: Header,
+    /// The term in which this node sends the data as the leader, or 0. The receiver ends the upload
+    /// once it knows a later term.
+    pub(crate) term: u64,
+    /// Counts the acknowledged bytes of changes and snapshots.
+    pub(crate) sent: Arc<AtomicU64>,
+}
+
+impl Uploader {
+    pub(crate) fn client(&self) -> RaftClient<Channel> {
+        RaftClient::new(self.channel.clone()).max_decoding_message_size(REPLY_BYTES_MAX)
+    }
+
+    /// Uploads data that the receiver keeps in memory. Uploads with the same `key` must have the
+    /// same bytes at the same offsets.
+    pub(crate) async fn send(&self, kind: UploadKind, key: Bytes, data: Bytes) -> Result<Upload, Status> {
+        let upload = Upload { key, bytes: data.len() as u64 };
+        let request = BeginUploadRequest {
+            header: Some(self.header.clone()),
+            upload: Some(upload.clone()),
+            kind: kind.into(),
+        };
+        let mut client = self.client();
+        let reply = timeout(STALL_TIMEOUT, client.begin_upload(request)).await.map_err(|_| stalled())??;
+        self.send_rest(kind, &upload, Source::Memory(data), reply.into_inner().received).await?;
+        Ok(upload)
+    }
+
+    /// Sends the data after the first `received` bytes, for an upload that the receiver has begun.
+    pub(crate) async fn send_rest(
+        &self,
+        kind: UploadKind,
+        upload: &Upload,
+        source: Source,
+        received: u64,
+    ) -> Result<(), Status> {
+        let (node, total_bytes, began) = (self.header.to, upload.bytes, Instant::now());
+        let (mut next, mut done_bytes, mut log_at) = (received, received, SLOW_AFTER);
+        let (mut window, mut in_flight, mut parts) = (Window::new(), 0, FuturesUnordered::new());
+        let result = loop {
+            while next < total_bytes
+                && let Some(room) = window.next_part(in_flight)
+            {
+                let bytes = usize::try_from(total_bytes - next).map_or(room, |left| left.min(room));
+                let sending = self.send_part(upload.key.clone(), source.clone(), next, next + bytes as u64);
+                next += bytes as u64;
+                in_flight += bytes;
+                parts.push(async move { (bytes, in_flight, sending.await) });
+            }
+            let bytes = match timeout(STALL_TIMEOUT, parts.next()).await {
+                Ok(Some((bytes, sent_with, Ok(round_trip)))) => {
+                    window.acknowledge(bytes, sent_with, round_trip);
+                    bytes
+                }
+                Ok(Some((_, _, Err(status)))) => break Err(status),
+                Ok(None) => break Ok(()),
+                Err(_) => break Err(stalled()),
+            };
+            in_flight -= bytes;
+            done_bytes += bytes as u64;
+            if kind != UploadKind::Answer {
+                self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+            }
+            if began.elapsed() >= log_at {
+                log_at = began.elapsed() + LOG_INTERVAL;
+                let bytes_per_s = (done_bytes - received) * 1_000 / millis(began.elapsed()).max(1);
+                tracing::warn!(
+                    node,
+                    ?kind,
+                    done_bytes,
+                    total_bytes,
+                    bytes_per_s,
+                    "a transfer to a member is slow"
+                );
+            }
+        };
+        if log_at > SLOW_AFTER {
+            let seconds = began.elapsed().as_secs();
+            match &result {
+                Ok(()) => tracing::info!(node, ?kind, total_bytes, seconds, "a slow transfer is complete"),
+                Err(status) => {
+                    let error = status.message();
+                    tracing::warn!(
+                        node,
+                        ?kind,
+                        done_bytes,
+                        total_bytes,
+                        error,
+                        "a slow transfer was interrupted"
+                    );
+                }
+            }
+        }
+        result
+    }
+
+    /// Sends one part, and returns its round trip.
+    async fn send_part(&self, key: Bytes, source: Source, offset: u64, end: u64) -> Result<Duration, Status> {
+        let data = source.read(offset, end).await?;
+        let request = PartRequest { header: Some(self.header.clone()), key, offset, data, term: self.term };
+        let (mut client, sent) = (self.client(), Instant::now());
+        client.send_part(request).await?;
+        Ok(sent.elapsed())
+    }
+}
