@@ -7,6 +7,7 @@ pub(crate) mod context;
 mod hint;
 pub(crate) mod local;
 pub(crate) mod members;
+mod progress;
 
 use std::{fmt::Display, path::PathBuf, sync::Arc, time::Duration};
 
@@ -23,7 +24,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 
 pub(crate) use self::call::{Call, RawCall};
-use self::{addresses::Addresses, context::Context};
+use self::{addresses::Addresses, context::Context, progress::Progress};
 use crate::{failure::Failure, input::clean_secret};
 
 /// The connect timeout for one node.
@@ -231,29 +232,36 @@ impl Client {
         let mut reasons = Vec::new();
         let mut sent = false;
         for address in &order {
+            let progress = Progress::new();
             let attempt = async {
-                let response = self.attempt(address, &call).await?;
+                let response = self.attempt(address, &call, &progress).await?;
                 read(response).await.map_err(|reason| AttemptError::Broken(format!("{address}: {reason}")))
             };
-            match tokio::time::timeout(self.timeout, attempt).await {
-                Ok(Ok(Err(failure))) if failure.code == "removed" && order.len() > 1 => {
+            let result = tokio::select! {
+                biased;
+                result = attempt => Some(result),
+                () = progress.stalled(self.timeout) => None,
+                () = Box::pin(self.watch_transfers(address, &progress)), if write => None,
+            };
+            match result {
+                Some(Ok(Err(failure))) if failure.code == "removed" && order.len() > 1 => {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: the node was removed from the cluster"));
                 }
-                Ok(Ok(answer)) => {
+                Some(Ok(answer)) => {
                     self.addresses.record_success(address);
                     return answer;
                 }
-                Ok(Err(AttemptError::Unreachable(reason))) => {
+                Some(Err(AttemptError::Unreachable(reason))) => {
                     self.addresses.record_failure(address);
                     reasons.push(reason);
                 }
-                Ok(Err(AttemptError::Broken(reason))) => {
+                Some(Err(AttemptError::Broken(reason))) => {
                     sent = true;
                     reasons.push(reason);
                     break;
                 }
-                Err(_) => {
+                None => {
                     sent = true;
                     reasons.push(format!("{address}: no response in time"));
                     break;
@@ -272,7 +280,12 @@ impl Client {
         Err(failure)
     }
 
-    async fn attempt(&self, address: &str, call: &RawCall) -> Result<Response<Incoming>, AttemptError> {
+    async fn attempt(
+        &self,
+        address: &str,
+        call: &RawCall,
+        progress: &Progress,
+    ) -> Result<Response<Incoming>, AttemptError> {
         match &self.transport {
             Transport::Network { token, tls, .. } => {
                 let unreachable = |what: String| AttemptError::Unreachable(format!("{address}: {what}"));
@@ -287,14 +300,14 @@ impl Client {
                     .await
                     .map_err(|_| unreachable("the connection was not established in time".into()))?
                     .map_err(|error| unreachable(hint::connection_error(&error)))?;
-                request(stream, address, Some(token), call).await
+                request(progress.watch(stream), address, Some(token), call).await
             }
             Transport::Socket(path) => {
                 let at = path.display().to_string();
                 let stream = UnixStream::connect(path)
                     .await
                     .map_err(|error| AttemptError::Unreachable(format!("{at}: {error}")))?;
-                request(stream, "localhost", None, call).await
+                request(progress.watch(stream), "localhost", None, call).await
             }
         }
     }

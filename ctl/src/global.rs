@@ -43,7 +43,7 @@ pub(crate) struct Global {
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub(crate) output: Format,
-    /// Timeout for a response.
+    /// Timeout for a response. Time in which data is transferred does not count.
     #[arg(long, global = true, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 }

@@ -8,7 +8,14 @@ pub(crate) mod server;
 #[cfg(test)]
 mod tests;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use base::{clock, hex};
 use bytes::Bytes;
@@ -39,7 +46,8 @@ pub(crate) use self::{
 };
 use crate::{node::Node, os::descriptors::Descriptors};
 
-/// The time limit for a request, including the time that it waits for other nodes.
+/// The time limit for a request, including the time that it waits for other nodes. It begins anew
+/// while the body arrives, or while large changes are transferred between nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// How much of an oversized body is read and discarded before the error response is sent.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
@@ -59,19 +67,21 @@ impl Api for Arc<Node> {
             self.stopping().cancelled().await;
             tokio::time::sleep(STOP_GRACE).await;
         };
-        let routing = async {
-            panics::catch_future(route(self, request, origin, &request_id)).await.unwrap_or_else(|panic| {
+        let body_bytes = AtomicU64::new(0);
+        let progress = || body_bytes.load(Ordering::Relaxed) + transferred_bytes(self);
+        let routing = pin!(async {
+            panics::catch_future(route(self, request, origin, &request_id, &body_bytes)).await.unwrap_or_else(|panic| {
             let panic = panic.label("method", method.as_str()).label("path", &path);
             panic.label("request_id", &request_id).report(panics::Operation::Admin);
             let detail = "a bug has ended this call. If it was a change, check whether it was made. Please \
                           report the line with this request id in the log of the node";
             Err(Refusal::from_code(Code::Internal, detail))
         })
-        };
+        });
         // Dropping a request releases the parts of the node that it uses, so that they can stop.
         let answered = tokio::select! {
-            answered = tokio::time::timeout(REQUEST_TIMEOUT, routing) => {
-                answered.unwrap_or_else(|_| Err(Refusal::from_code(Code::Timeout, "the request took longer than 90 s")))
+            answered = raft::while_progressing(REQUEST_TIMEOUT, progress, routing) => {
+                answered.unwrap_or_else(|| Err(Refusal::from_code(Code::Timeout, "the request made no progress for 90 s")))
             }
             () = stopped => Err(Refusal::new(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -88,11 +98,18 @@ impl Api for Arc<Node> {
     }
 }
 
+/// Returns the bytes of large changes and snapshots that this node has sent and received.
+fn transferred_bytes(node: &Node) -> u64 {
+    let Ok(member) = node.member.try_read() else { return 0 };
+    member.as_ref().map_or(0, |member| member.consensus.transferred_bytes())
+}
+
 async fn route(
     node: &Arc<Node>,
     request: Request<Incoming>,
     origin: &Origin,
     request_id: &str,
+    body_bytes: &AtomicU64,
 ) -> Result<Response<Body>, Refusal> {
     let path = request.uri().path().to_owned();
     let mut allowed = Vec::new();
@@ -132,7 +149,7 @@ async fn route(
         Some(0) => None,
         length => Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?),
     };
-    let body = if is_open { Bytes::new() } else { read_body(body, bytes_max).await? };
+    let body = if is_open { Bytes::new() } else { read_body(body, bytes_max, body_bytes).await? };
     // The caller's token may have been deleted while the body was being received.
     if !is_open && length != Some(0) {
         check_access(node, &request, operation, origin, &action).await?;
@@ -191,12 +208,25 @@ async fn add_age_headers(node: &Node, response: &mut Response<Body>) {
     }
 }
 
-/// Reads the whole body. If it is too large, reads and discards the rest for a while. Otherwise a
-/// client that is still sending would see a broken connection instead of the response.
-async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Bytes, Refusal> {
-    if let Ok(whole) = Limited::new(&mut body, bytes_max).collect().await {
-        return Ok(whole.to_bytes());
+/// Reads the whole body, and counts its bytes in `received`. If it is too large, reads and discards
+/// the rest for a while. Otherwise a client that is still sending would see a broken connection
+/// instead of the response.
+async fn read_body(mut body: Incoming, bytes_max: usize, received: &AtomicU64) -> Result<Bytes, Refusal> {
+    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let mut whole: Vec<u8> = Vec::with_capacity(announced.min(bytes_max));
+    loop {
+        let data = match body.frame().await {
+            Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
+            Some(Err(_)) => break,
+            None => return Ok(whole.into()),
+        };
+        if whole.len() + data.len() > bytes_max {
+            break;
+        }
+        received.fetch_add(data.len() as u64, Ordering::Relaxed);
+        whole.extend_from_slice(&data);
     }
+    drop(whole);
     let mut rest = Limited::new(body, DISCARDED_BYTES_MAX);
     let discard = async { while let Some(Ok(_)) = rest.frame().await {} };
     // After the timeout, the connection is closed.

@@ -1,0 +1,154 @@
+//! Measures the timeout of a request from its last progress, so that a large request or response
+//! can take as long as the link needs.
+
+use std::{
+    io,
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use model::api::{ClusterStatus, CommonParameters, GetCluster, NoBody, TransferStatus};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Instant, sleep},
+};
+
+use super::{Call, Client, read_body};
+
+/// How often the status is fetched while a change waits for its response.
+const STATUS_INTERVAL: Duration = Duration::from_secs(5);
+/// Fewer bytes don't count as progress. Otherwise a node could keep a request waiting with single
+/// bytes.
+const PROGRESS_BYTES_MIN: usize = 8 << 10;
+
+/// When a request last made progress. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Progress(Arc<Mutex<Instant>>);
+
+impl Progress {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new(Instant::now())))
+    }
+
+    fn record(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    fn last(&self) -> Instant {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns once there was no progress for `limit`.
+    pub(super) async fn stalled(&self, limit: Duration) {
+        while self.last().elapsed() < limit {
+            sleep(limit.saturating_sub(self.last().elapsed())).await;
+        }
+    }
+
+    /// Counts the bytes that pass `stream` as progress.
+    pub(super) fn watch<S>(&self, stream: S) -> Watched<S> {
+        Watched { stream, progress: self.clone(), bytes: 0 }
+    }
+}
+
+impl Client {
+    /// Counts transfers between nodes as progress, because a change is only committed once it has
+    /// reached a majority. Never returns.
+    pub(super) async fn watch_transfers(&self, address: &str, progress: &Progress) {
+        let mut known = Vec::new();
+        loop {
+            sleep(STATUS_INTERVAL).await;
+            let transfers = self.transfers(address).await.unwrap_or_default();
+            if !transfers.is_empty() && transfers != known {
+                progress.record();
+                known = transfers;
+            }
+        }
+    }
+
+    async fn transfers(&self, address: &str) -> Option<Vec<TransferStatus>> {
+        let call = Call::new(&GetCluster {}, &NoBody, &CommonParameters::default()).raw;
+        let response = self.attempt(address, &call, &Progress::new()).await.ok()?;
+        let status: ClusterStatus = serde_json::from_slice(&read_body(response).await.ok()?).ok()?;
+        Some(status.members.iter().filter_map(|member| member.transfer).collect())
+    }
+}
+
+/// A stream whose bytes count as progress.
+pub(super) struct Watched<S> {
+    stream: S,
+    progress: Progress,
+    /// The bytes since the last recorded progress.
+    bytes: usize,
+}
+
+impl<S> Watched<S> {
+    fn count(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        if self.bytes >= PROGRESS_BYTES_MIN {
+            self.bytes = 0;
+            self.progress.record();
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        self.count(buffer.filled().len() - before);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.stream).poll_write(context, data))?;
+        self.count(written);
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, sink};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_times_out_only_if_too_few_bytes_pass() {
+        for (bytes_per_s, is_finished) in [(1, false), (PROGRESS_BYTES_MIN, true)] {
+            let progress = Progress::new();
+            let sending = async {
+                let (mut stream, data) = (progress.watch(sink()), vec![0; bytes_per_s]);
+                for _ in 0..100 {
+                    stream.write_all(&data).await.unwrap();
+                    sleep(Duration::from_secs(1)).await;
+                }
+            };
+            let finished = tokio::select! {
+                () = sending => true,
+                () = progress.stalled(Duration::from_secs(3)) => false,
+            };
+            assert_eq!(finished, is_finished);
+        }
+    }
+}
