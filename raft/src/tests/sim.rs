@@ -17,6 +17,7 @@ mod fuse;
 mod group;
 mod health;
 mod history;
+mod links;
 mod look;
 mod members;
 mod net;

@@ -83,8 +83,11 @@ impl Simulation {
             name: name(object),
             changed: *changed,
         });
+        // Operations without an effect make some changes so large that they are uploaded.
+        let padding =
+            (0..if percent(2) { 600 } else { 0 }).map(|number| op(&(format!("unused-{number:050}"), None)));
         let edit = Edit {
-            ops: write.ops.iter().map(op).collect(),
+            ops: write.ops.iter().map(op).chain(padding).collect(),
             expect: expect.collect(),
             base: write.base,
             author: "sim".into(),

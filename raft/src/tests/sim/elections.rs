@@ -42,7 +42,7 @@ pub(super) fn worst_of<T: Ord>(
 }
 
 /// Forms a group with this number of voters, and returns its leader.
-async fn form(group: &Group, voters: usize) -> NodeId {
+pub(super) async fn form(group: &Group, voters: usize) -> NodeId {
     group.form().await;
     while group.ids().len() < voters {
         group.update_members().await;

@@ -7,7 +7,7 @@ use model::NodeId;
 use super::{
     disk::End,
     fuse::{Fuse, STEPS},
-    net::Quality,
+    net::{Quality, Uplink},
     run::Simulation,
     runtime::{below, ms, percent},
 };
@@ -59,6 +59,11 @@ impl Simulation {
                 self.group.log("the network heals");
                 self.group.net.heal();
             }
+            11 if percent(40) => {
+                let uplink = Uplink { bytes_per_s: 20_000 << below(8), round_trip_ms: below(601) };
+                self.group.log(format!("node {one} has {uplink:?}"));
+                self.group.net.set_uplink(one, uplink);
+            }
             11 => {
                 let quality = Quality { loss: below(15), delay_ms: 1 + below(200) };
                 self.group.log(format!("{quality:?}"));
@@ -66,6 +71,7 @@ impl Simulation {
             }
             12 | 13 => {
                 self.group.net.set_quality(Quality::default());
+                self.group.net.clear_uplinks();
                 if let Some(consensus) = self.random_node() {
                     let moved = consensus.transfer(None, Duration::from_secs(5)).await;
                     self.group.log(format!("leadership moves: {moved:?}"));
@@ -150,6 +156,7 @@ impl Simulation {
         self.over.set(true);
         self.group.net.heal();
         self.group.net.set_quality(Quality::default());
+        self.group.net.clear_uplinks();
         for member in self.group.members.borrow().values() {
             member.disk.stop_failures();
             member.disk.set_full(false);

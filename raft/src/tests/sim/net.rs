@@ -11,7 +11,9 @@ use std::{
 };
 
 use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
 use model::NodeId;
+use tokio::time::Instant;
 use tonic::body::Body;
 use tower::{ServiceExt, service_fn};
 
@@ -21,8 +23,10 @@ use crate::{
     peer::{authorize::Authorized, dial::Dial},
 };
 
-/// How long a call without an answer hangs: longer than the timeout of any caller.
-const FOREVER: Duration = Duration::from_secs(3_600);
+/// How long a call without an answer hangs, until the keepalive closes its connection.
+const KEEPALIVE_FAILS_AFTER: Duration = Duration::from_secs(10);
+/// The bytes of a message besides its body: the headers of TCP, TLS and HTTP/2.
+const OVERHEAD_BYTES: u64 = 150;
 
 /// The quality of the network.
 #[derive(Debug, Clone, Copy, Default)]
@@ -31,6 +35,30 @@ pub(crate) struct Quality {
     pub(crate) loss: u64,
     /// The longest delay of a message, in milliseconds.
     pub(crate) delay_ms: u64,
+}
+
+/// The link between one node and all others. Each direction has one queue without a limit.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Uplink {
+    pub(crate) bytes_per_s: u64,
+    pub(crate) round_trip_ms: u64,
+}
+
+/// One direction of an [`Uplink`].
+struct Queue {
+    uplink: Uplink,
+    busy_until: Instant,
+    bytes: u64,
+}
+
+impl Queue {
+    /// Adds a message that reaches the queue at the time `at`. Returns when it leaves the link.
+    fn pass(&mut self, at: Instant, bytes: u64) -> Instant {
+        self.bytes += bytes;
+        self.busy_until =
+            self.busy_until.max(at) + Duration::from_micros(bytes * 1_000_000 / self.uplink.bytes_per_s);
+        self.busy_until + Duration::from_millis(self.uplink.round_trip_ms / 2)
+    }
 }
 
 #[derive(Clone)]
@@ -46,6 +74,9 @@ struct State {
     /// Pairs of sender and receiver between which all messages are lost.
     cut: BTreeSet<(NodeId, NodeId)>,
     quality: Quality,
+    /// The queues from and to the nodes that have an [`Uplink`].
+    outgoing: BTreeMap<NodeId, Queue>,
+    incoming: BTreeMap<NodeId, Queue>,
 }
 
 /// The simulated network.
@@ -90,12 +121,40 @@ impl Net {
         self.lock().quality = quality;
     }
 
+    /// Limits the bandwidth of a node, and adds to its round trips.
+    pub(crate) fn set_uplink(&self, node: NodeId, uplink: Uplink) {
+        let (mut state, queue) = (self.lock(), || Queue { uplink, busy_until: Instant::now(), bytes: 0 });
+        state.outgoing.insert(node, queue());
+        state.incoming.insert(node, queue());
+    }
+
+    /// Removes the limits of all nodes.
+    pub(crate) fn clear_uplinks(&self) {
+        let mut state = self.lock();
+        state.outgoing.clear();
+        state.incoming.clear();
+    }
+
+    /// The bytes that a node has received since its uplink was set.
+    pub(crate) fn bytes_to(&self, node: NodeId) -> u64 {
+        self.lock().incoming[&node].bytes
+    }
+
+    /// Returns when a message that is sent now has passed the uplinks of both nodes.
+    fn pass_uplinks(&self, from: NodeId, to: NodeId, bytes: u64) -> Instant {
+        let (mut state, now) = (self.lock(), Instant::now());
+        let sent = state.outgoing.get_mut(&from).map_or(now, |queue| queue.pass(now, bytes));
+        state.incoming.get_mut(&to).map_or(sent, |queue| queue.pass(sent, bytes))
+    }
+
     /// Delays a message. Returns an error if its connection broke.
-    async fn travel(&self, from: NodeId, to: NodeId) -> Result<(), CallError> {
+    async fn travel(&self, from: NodeId, to: NodeId, body_bytes: usize) -> Result<(), CallError> {
+        let passed = self.pass_uplinks(from, to, body_bytes as u64 + OVERHEAD_BYTES);
         let quality = self.lock().quality;
-        tokio::time::sleep(ms(0, quality.delay_ms.max(1))).await;
+        tokio::time::sleep_until(passed + ms(0, quality.delay_ms.max(1))).await;
         if self.lock().cut.contains(&(from, to)) {
-            tokio::time::sleep(FOREVER).await;
+            tokio::time::sleep(KEEPALIVE_FAILS_AFTER).await;
+            return Err(failed("the keepalive got no answer"));
         }
         if percent(quality.loss) { Err(failed("the connection broke")) } else { Ok(()) }
     }
@@ -104,7 +163,7 @@ impl Net {
         &self,
         dial: &SimDial,
         address: &str,
-        mut request: Request<Body>,
+        request: Request<Body>,
     ) -> Result<Response<Body>, CallError> {
         let SimDial { node: from, public_key, alive, .. } = dial;
         let from = *from;
@@ -113,7 +172,10 @@ impl Net {
             let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
             return Err(CallError(Box::new(tonic::ConnectError(Box::new(refused)))));
         };
-        self.travel(from, listener.node).await?;
+        let (head, body) = request.into_parts();
+        let body = body.collect().await.map_err(|status| CallError(Box::new(status)))?.to_bytes();
+        self.travel(from, listener.node, body.len()).await?;
+        let mut request = Request::from_parts(head, Body::new(Full::new(body)));
         let dead = |alive: &AtomicBool| !alive.load(Ordering::SeqCst);
         if dead(alive) || dead(&listener.alive) {
             return Err(failed("the process ended"));
@@ -133,7 +195,7 @@ impl Net {
         if dead(&listener.alive) {
             return Err(failed("the process ended"));
         }
-        self.travel(listener.node, from).await?;
+        self.travel(listener.node, from, 0).await?;
         Ok(answer)
     }
 }

@@ -1,0 +1,154 @@
+//! Changes, snapshots and answers over thin and long links. All times are simulated.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use model::{Kind, Name, NodeId, Op, Revision, api::TransferKind};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    elections::{form, separate, term},
+    group::Group,
+    net::Uplink,
+    runtime::seed,
+};
+use crate::{Consensus, Edit, Settings};
+
+/// The size of a large change, in bytes.
+const BYTES: u64 = 1_500_000;
+/// A large change needs 25 s on this link.
+const THIN: Uplink = Uplink { bytes_per_s: 60_000, round_trip_ms: 40 };
+const BYTES_ALONE: Duration = Duration::from_secs(BYTES / THIN.bytes_per_s);
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs a scenario on a group of three. It gets the leader, and then the followers.
+fn run(settings: Settings, scenario: impl AsyncFnOnce(&Group, [NodeId; 3])) {
+    seed(1);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let group = Group::new(Settings { promote_after: Duration::from_secs(1), ..settings });
+        let leader = form(&group, 3).await;
+        let followers: Vec<_> = group.ids().into_iter().filter(|id| *id != leader).collect();
+        let before = term(&group);
+        let running = scenario(&group, [leader, followers[0], followers[1]]);
+        tokio::time::timeout(Duration::from_secs(600), running).await.expect("the scenario ends");
+        assert_eq!(term(&group), before, "there was an election");
+        group.net.close();
+    });
+}
+
+fn node(group: &Group, id: NodeId) -> Consensus {
+    group.running().into_iter().find(|(running, _)| *running == id).unwrap().1.consensus
+}
+
+/// Adds objects with about `bytes` bytes through this node, and returns the new revision.
+async fn add(consensus: &Consensus, prefix: &str, bytes: u64) -> Revision {
+    let doc = format!(r#"{{"targets":[{{"address":"10.0.0.1:80"}}]{}}}"#, " ".repeat(9_950));
+    let put = |number| Op::Put {
+        kind: Kind::Upstream,
+        name: Name::new(&format!("{prefix}-{number}")).unwrap(),
+        doc: Arc::from(doc.as_bytes()),
+    };
+    let edit = Edit { ops: (0..bytes.div_ceil(10_000)).map(put).collect(), ..Edit::default() };
+    match consensus.change(edit, TIMEOUT).await.unwrap() {
+        model::Outcome::Applied(revision) => revision,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn has_revision(consensus: &Consensus, revision: Revision) {
+    consensus.config().wait_for(|config| config.revision >= revision).await.unwrap();
+}
+
+/// Waits until `observer` sees that the node has received half of a large transfer.
+async fn half_received(observer: &Consensus, id: NodeId) -> TransferKind {
+    loop {
+        sleep(Duration::from_millis(500)).await;
+        let ping = observer.ping(id).await.expect("the transfer does not hold up other calls");
+        if let Some(transfer) = ping.transfer.filter(|transfer| transfer.done_bytes > BYTES / 2) {
+            return transfer.kind;
+        }
+    }
+}
+
+#[test]
+fn a_large_change_reaches_a_node_behind_a_thin_link() {
+    run(Settings::default(), async |group, [leader, _, far]| {
+        group.net.set_uplink(far, THIN);
+        let (leader, began) = (node(group, leader), Instant::now());
+        add(&leader, "large", BYTES).await;
+        let revision = add(&leader, "small", 1).await;
+        assert_eq!(half_received(&leader, far).await, TransferKind::Changes);
+        // A linearizable read waits for the transfer.
+        let far = node(group, far);
+        far.read_barrier(TIMEOUT).await.unwrap();
+        assert_eq!(far.config().borrow().revision, revision);
+        assert!(began.elapsed() < BYTES_ALONE * 5 / 4, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn a_large_change_is_forwarded_and_committed_over_the_thin_link_of_the_leader() {
+    run(Settings::default(), async |group, [leader, follower, _]| {
+        group.net.set_uplink(leader, Uplink { bytes_per_s: 2 * THIN.bytes_per_s, ..THIN });
+        add(&node(group, follower), "large", BYTES).await;
+        assert!(group.net.bytes_to(leader) < BYTES * 5 / 4, "the change was forwarded twice");
+    });
+}
+
+#[test]
+fn log_entries_and_snapshots_resume_after_a_break() {
+    let compacting = Settings { snapshot_after_entries: 5, log_kept_entries: 0, ..Settings::default() };
+    for (settings, kind) in
+        [(Settings::default(), TransferKind::Changes), (compacting, TransferKind::Snapshot)]
+    {
+        run(settings, async |group, [leader_id, other, far]| {
+            let leader = node(group, leader_id);
+            separate(group, &[far], &[leader_id, other]);
+            add(&leader, "large", BYTES).await;
+            for number in 0..12 {
+                add(&leader, &format!("small-{number}"), 1).await;
+                sleep(Duration::from_secs(2)).await;
+            }
+            group.net.set_uplink(far, THIN);
+            group.net.heal();
+            assert_eq!(half_received(&leader, far).await, kind);
+
+            separate(group, &[far], &[leader_id, other]);
+            sleep(Duration::from_secs(120)).await;
+            group.net.heal();
+            let revision = leader.config().borrow().revision;
+            has_revision(&node(group, far), revision).await;
+            let bytes = group.net.bytes_to(far);
+            assert!(bytes < BYTES * 7 / 5, "{kind:?}: {bytes} bytes");
+        });
+    }
+}
+
+#[test]
+fn changes_and_reads_work_with_a_round_trip_of_600_ms() {
+    run(Settings::default(), async |group, [leader, follower, _]| {
+        group.net.set_uplink(leader, Uplink { bytes_per_s: 10_000_000, round_trip_ms: 600 });
+        sleep(Duration::from_secs(30)).await;
+        let follower = node(group, follower);
+        assert!(follower.ping(leader).await.unwrap().round_trip >= Duration::from_millis(600));
+        assert!(follower.followers(Duration::from_millis(100)).await.is_some());
+        for (prefix, bytes) in [("small", 1), ("large", BYTES)] {
+            let revision = add(&follower, prefix, bytes).await;
+            follower.read_barrier(TIMEOUT).await.unwrap();
+            assert_eq!(follower.config().borrow().revision, revision);
+        }
+    });
+}
+
+#[test]
+fn a_large_answer_may_take_longer_than_the_timeout_of_its_question() {
+    run(Settings::default(), async |group, [_, asking, far]| {
+        group.net.set_uplink(far, THIN);
+        let (key, answer) = (Bytes::from("key"), Bytes::from(vec![7_u8; 600_000]));
+        let (sender, receiver) = (node(group, far), node(group, asking));
+        let reply = sender.send_answer(asking, key.clone(), answer.clone());
+        let received = receiver.receive_answer(far, key, Duration::from_secs(1), reply).await;
+        assert!(received.unwrap().unwrap() == answer);
+    });
+}
