@@ -39,6 +39,9 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Minimum timeout for the reply to log entries. It is enough for a few syncs of a disk that
 /// needs seconds for each. The keepalive detects a broken connection sooner.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
+/// The target of a leadership transfer may wait an election timeout for its log. This is added for
+/// the distance.
+const TRANSFER_MARGIN: Duration = Duration::from_secs(2);
 /// Maximum size of a reply, in bytes. Replies contain only a few numbers.
 const REPLY_BYTES_MAX: usize = 64 << 10;
 
@@ -222,7 +225,8 @@ impl RaftNetworkV2<Types> for Link {
             to: *rpc.to_node_id(),
             last: rpc.last_log_id().map(wire::log_id_message),
         };
-        let reply = Self::call(option.hard_ttl(), self.client()?.transfer_leader(request)).await?;
+        let reply =
+            Self::call(option.hard_ttl() + TRANSFER_MARGIN, self.client()?.transfer_leader(request)).await?;
         if reply.accepted {
             return Ok(Ok(()));
         }
