@@ -1,4 +1,4 @@
-//! Relays between nodes, which can block, delay and drop traffic.
+//! Relays between nodes, which can block, delay, throttle and drop traffic.
 //!
 //! Each node advertises the address of a relay instead of its own peer port. A relay forwards TCP
 //! and UDP. While a link is cut, it holds back TCP data and drops datagrams. Nobody is notified, as
@@ -19,7 +19,7 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream, UdpSocket},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, atomic::AtomicU32},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 pub use self::quality::NetworkQuality;
@@ -52,6 +52,8 @@ struct State {
     /// The quality of all other links.
     default_quality: NetworkQuality,
     quality: BTreeMap<(Protocol, Link), NetworkQuality>,
+    /// For each thin link: its bytes per second, and when its queue will be empty.
+    queues: BTreeMap<Link, (u64, Instant)>,
     rng: Rng,
     closed: bool,
 }
@@ -59,6 +61,14 @@ struct State {
 impl State {
     fn quality(&self, protocol: Protocol, link: Link) -> NetworkQuality {
         self.quality.get(&(protocol, link)).unwrap_or(&self.default_quality).clone()
+    }
+
+    /// Adds bytes to the queue of a link, and returns when they have passed it.
+    fn enqueue(&mut self, link: Link, bytes: usize) -> Instant {
+        let now = Instant::now();
+        let Some((bytes_per_s, empty_at)) = self.queues.get_mut(&link) else { return now };
+        *empty_at = now.max(*empty_at) + Duration::from_micros(bytes as u64 * 1_000_000 / *bytes_per_s);
+        *empty_at
     }
 }
 
@@ -81,6 +91,7 @@ impl Links {
             cut: BTreeSet::new(),
             default_quality: NetworkQuality::default(),
             quality: BTreeMap::new(),
+            queues: BTreeMap::new(),
             rng: Rng::new(seed, 0),
             closed: false,
         };
@@ -141,8 +152,15 @@ impl Links {
         self.shared.lock().quality.insert((protocol, [from, to]), quality.clone());
     }
 
-    /// Reopens all links, and restores their quality.
+    /// Limits the bandwidth of a link. All its connections and datagrams share one queue, which
+    /// holds megabytes. `bytes_per_s` must be above 0.
+    pub fn set_bandwidth(&self, from: usize, to: usize, bytes_per_s: u64) {
+        self.shared.lock().queues.insert([from, to], (bytes_per_s, Instant::now()));
+    }
+
+    /// Reopens all links, and restores their quality and bandwidth.
     pub fn heal(&self) {
+        self.shared.lock().queues.clear();
         self.set_quality(&NetworkQuality::default());
         self.shared.lock().cut.clear();
         self.shared.healed.notify_all();

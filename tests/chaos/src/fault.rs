@@ -4,6 +4,7 @@
 mod clock;
 mod damage;
 mod disk;
+mod distance;
 mod gossip;
 mod kill;
 mod membership;
@@ -90,6 +91,7 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
         pause::FAULTS,
         partition::FAULTS,
         packet_loss::FAULTS,
+        distance::FAULTS,
         clock::FAULTS,
         disk::FAULTS,
         damage::FAULTS,

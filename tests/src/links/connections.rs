@@ -74,8 +74,9 @@ fn read(shared: &Shared, mut from: TcpStream, sender: &SyncSender<Segment>, link
     let (mut buffer, mut due) = (vec![0; SEGMENT_BYTES_MAX], Instant::now());
     loop {
         let length = from.read(&mut buffer).unwrap_or(0);
+        let passed = shared.lock().enqueue(link, length);
         // A delayed segment also delays those after it.
-        due = due.max(Instant::now() + shared.delay(link));
+        due = due.max(passed + shared.delay(link));
         if sender.send((due, buffer[..length].to_vec())).is_err() || length == 0 {
             break;
         }

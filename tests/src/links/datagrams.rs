@@ -51,9 +51,10 @@ fn receive(shared: &Shared, socket: &UdpSocket, index: usize, queue: &SyncSender
         }
         let quality = state.quality(Protocol::Udp, link);
         let delay = quality.datagram_delay(&mut state.rng);
+        let passed = state.enqueue(link, length);
         drop(state);
         if let Some(delay) = delay {
-            let datagram = Reverse((Instant::now() + delay, number, to, buffer[..length].to_vec()));
+            let datagram = Reverse((passed + delay, number, to, buffer[..length].to_vec()));
             // Like a router, a full queue drops datagrams.
             let _ = queue.try_send(datagram);
         }

@@ -23,7 +23,7 @@ use crate::metrics::Metric::{Elections, Failed, Lost, Settled};
 /// snapshot also has the outcome of each entry, which makes it larger than 1 MB.
 const ENTRIES: usize = 10_500;
 const CLIENTS: usize = 32;
-/// The delay of each segment to and from the new node. An HTTP/2 window needs two segments.
+/// The delay of each segment to and from the new node.
 const SLOW: NetworkQuality = NetworkQuality { loss_percent: 0, delay_ms: 200..300 };
 
 pub(super) const FAULTS: &[Fault] = &[Fault {
