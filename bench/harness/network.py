@@ -1,11 +1,12 @@
-"""Hosts in network namespaces, on a network that can delay packets and partition hosts.
+"""Hosts in network namespaces, on a network that can be slow, thin or partitioned.
 
 Each host has a TUN device, and a thread copies the IP packets between them. That needs neither root
 nor the kernel module netem. It adds about 0.1 ms to each packet.
 """
-import collections
 import contextlib
 import fcntl
+import heapq
+import itertools
 import os
 import select
 import socket
@@ -29,8 +30,29 @@ def is_available():
     return subprocess.run([*UNSHARE, "ip", "tuntap", "add", "mode", "tun"], capture_output=True).returncode == 0
 
 
+class Link:
+    """A thin link between a host and the network. Each direction has a queue, which can be full."""
+
+    def __init__(self, bits_per_s, round_trip_s, queue_s=2):
+        self.bits_per_s, self.round_trip_s, self.queue_s = bits_per_s, round_trip_s, queue_s
+        self.busy_until = {"out": 0, "in": 0}
+
+    def carry(self, direction, packet, at):
+        """Returns when a packet that arrives at the time `at` leaves the link, or None if it is dropped."""
+        start = max(at, self.busy_until[direction])
+        if start - at > self.queue_s:
+            return None
+        self.busy_until[direction] = start + len(packet) * 8 / self.bits_per_s
+        return self.busy_until[direction] + self.round_trip_s / 2
+
+
 class Host:
-    """A network namespace with one address. A command runs in it if it begins with `prefix`."""
+    """A network namespace with one address. A command runs in it if it begins with `prefix`.
+
+    `link` may be set to a `Link` at any time.
+    """
+
+    link = None
 
     def __init__(self, address):
         self.address, self.is_partitioned, self.lock = address, False, threading.Lock()
@@ -78,7 +100,7 @@ class Network:
     def forward(self, stopped):
         senders = {host.device: host for host in self.hosts}
         receivers = {socket.inet_aton(host.address): host for host in self.hosts}
-        delayed = collections.deque()
+        delayed, numbers = [], itertools.count()
         while True:
             wait_s = max(0, delayed[0][0] - time.monotonic()) if delayed else None
             for device in select.select([stopped, *senders], [], [], wait_s)[0]:
@@ -88,9 +110,14 @@ class Network:
                 # The destination in an IPv4 header (RFC 791, section 3.1).
                 receiver = receivers.get(packet[16:20])
                 if receiver and not receiver.is_partitioned and not senders[device].is_partitioned:
-                    delayed.append((time.monotonic() + self.round_trip_s / 2, receiver, packet))
+                    due = time.monotonic() + self.round_trip_s / 2
+                    for link, direction in (senders[device].link, "out"), (receiver.link, "in"):
+                        if link and due:
+                            due = link.carry(direction, packet, due)
+                    if due:
+                        heapq.heappush(delayed, (due, next(numbers), receiver, packet))
             while delayed and delayed[0][0] <= time.monotonic():
-                _, receiver, packet = delayed.popleft()
+                *_, receiver, packet = heapq.heappop(delayed)
                 receiver.device.write(packet)
 
 
