@@ -106,7 +106,13 @@ async fn start_member(
     let (consensus, me) = (member.consensus.clone(), identity.node_id);
     member.spawn(renew::keep_renewed(identity.clone(), consensus.cluster()));
     member.spawn(lease::renew_periodically(consensus.clone(), node.installed.clone(), node.lease.clone()));
-    member.spawn(clocks::keep_time(consensus.clone(), identity.clone(), node.clocks.clone(), clock_gauge));
+    member.spawn(clocks::keep_time(
+        consensus.clone(),
+        identity.clone(),
+        node.clocks.clone(),
+        member.limits.clone(),
+        clock_gauge,
+    ));
     member.spawn(quotas::report_periodically(
         consensus.clone(),
         member.limits.clone(),

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 use crate::{
     cluster::{
         clocks::{ClockOffsets, Clocks, GetClock, Readings, Source, TOLERANCE_MS, Timekeeper},
+        counters::View,
         member::others,
         peer_service,
     },
@@ -52,12 +54,14 @@ pub(crate) async fn keep_time(
     consensus: Consensus,
     identity: NodeIdentity,
     clocks: watch::Sender<Clocks>,
+    limits: Arc<View>,
     gauge: GaugeVec,
 ) {
     clock::set(clock::system_time());
     // A node that has just joined learns the other members from the log.
     let _ = consensus.cluster().wait_for(|cluster| cluster.nodes.contains_key(&identity.node_id)).await;
     let (mut keeper, mut reported) = (Timekeeper::new(Instant::now()), BTreeSet::new());
+    let mut before_last_step = Vec::new();
     loop {
         let is_first = !clocks.borrow().is_compared;
         let readings = read_clocks(&consensus, &identity, is_first).await;
@@ -67,7 +71,19 @@ pub(crate) async fn keep_time(
             Source::System => readings.own_ms,
             Source::Running(ms) => ms,
         };
-        step(step_ms);
+        if step_ms.unsigned_abs() > TOLERANCE_MS {
+            // All clocks may be wrong for a while. Then the next step returns to these windows.
+            let view = limits.clone();
+            let counts = panics::spawn_blocking(move || view.own_windows()).await.unwrap_or_default();
+            step(step_ms);
+            limits.learn(vec![(limits.start(), std::mem::replace(&mut before_last_step, counts))]).await;
+            tracing::warn!(
+                forward_ms = step_ms,
+                "this node has changed the time that it uses, to follow most clocks"
+            );
+        } else if step_ms != 0 {
+            step(step_ms);
+        }
         gauge.reset();
         for (node, ahead_ms) in &compared.offsets {
             #[expect(clippy::cast_precision_loss, reason = "some microseconds in a century")]
@@ -120,14 +136,8 @@ fn system_clock_ahead_ms() -> i64 {
 
 /// Moves the time of this process forward by this many milliseconds.
 fn step(ms: i64) {
-    if ms == 0 {
-        return;
-    }
     let (now, length) = (clock::unix_time(), Duration::from_millis(ms.unsigned_abs()));
     clock::set(if ms > 0 { now.saturating_add(length) } else { now.saturating_sub(length) });
-    if ms.unsigned_abs() > TOLERANCE_MS {
-        tracing::warn!(forward_ms = ms, "this node has changed the time that it uses, to follow most clocks");
-    }
 }
 
 /// Returns once the system clock is no longer `ahead_ms` ahead of the time of this process.

@@ -65,10 +65,15 @@ fn has_requests(record: &Record) -> bool {
 }
 
 impl View {
+    /// Returns this node's counts. Reads the whole table.
+    pub(crate) fn own_windows(&self) -> Vec<Record> {
+        let own = self.rates.limiter().long_windows(clock::unix_us()).map(|known| known.own);
+        own.filter(has_requests).collect()
+    }
+
     /// Saves this node's counts in the data directory `data`. Blocks on file I/O.
     pub(crate) fn save_windows(&self, data: &Path) {
-        let own = self.rates.limiter().long_windows(clock::unix_us()).map(|known| known.own);
-        let (bytes, file) = (wire::encode_list(own.filter(has_requests)), data.join(FILE));
+        let (bytes, file) = (wire::encode_list(self.own_windows()), data.join(FILE));
         if (!bytes.is_empty() || file.exists())
             && let Err(error) = base::file::write_atomically(&file, &journal::seal(FILE.as_bytes(), &bytes))
         {
