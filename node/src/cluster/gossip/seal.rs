@@ -53,7 +53,7 @@ impl Kind {
     /// Returns the label for key derivation.
     fn label(self) -> &'static [u8] {
         match self {
-            Self::Heartbeat => b"phalanx heartbeat 1",
+            Self::Heartbeat => b"phalanx gossip 1",
             Self::Counters => b"phalanx counters 1",
             Self::Health => b"phalanx findings 1",
         }
