@@ -23,10 +23,10 @@ pub(crate) async fn renew_periodically(
     mut installed: watch::Receiver<Revision>,
     lease: Arc<Lease>,
 ) {
-    let mut was_isolated = false;
+    let (mut was_isolated, mut confirmed) = (false, false);
     loop {
         let sent = Moment::now();
-        let confirmed = confirm(&consensus, &mut installed).await;
+        confirmed = confirm(&consensus, &mut installed, confirmed).await;
         if confirmed {
             lease.confirm(sent);
         }
@@ -45,10 +45,16 @@ pub(crate) async fn renew_periodically(
 }
 
 /// Returns true after the data plane has installed everything that was committed before this call.
-async fn confirm(consensus: &Consensus, installed: &mut watch::Receiver<Revision>) -> bool {
+/// If the last confirmation has succeeded, this one `can_wait` for the leader's next heartbeats.
+async fn confirm(consensus: &Consensus, installed: &mut watch::Receiver<Revision>, can_wait: bool) -> bool {
     let timeout = TIMEOUT + consensus.distance_allowance();
     let confirming = async {
-        consensus.read_barrier(timeout).await.ok()?;
+        let barrier = if can_wait {
+            consensus.background_read_barrier(timeout).await
+        } else {
+            consensus.read_barrier(timeout).await
+        };
+        barrier.ok()?;
         let newest = consensus.config().borrow().revision;
         installed.wait_for(|installed| *installed >= newest).await.ok().map(drop)
     };

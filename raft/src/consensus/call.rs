@@ -9,7 +9,7 @@ use model::{
     event::Action,
     usage::QuotaUsage,
 };
-use openraft::raft::ReadPolicy;
+use openraft::LinearizerOption;
 use tokio::{sync::OnceCell, time::Instant};
 
 use super::{Consensus, Edit};
@@ -160,11 +160,21 @@ impl Consensus {
     /// Ongaro, "Consensus", 6.4). `timeout` applies to the answer of the leader, and to each period
     /// in which this node receives none of the entries that it lacks.
     pub async fn read_barrier(&self, timeout: Duration) -> Result<(), Error> {
+        self.barrier(timeout, false).await
+    }
+
+    /// Like [`Self::read_barrier`], but the leader waits for its next heartbeats instead of sending
+    /// extra ones to all members. Use it for calls that every node makes at intervals.
+    pub async fn background_read_barrier(&self, timeout: Duration) -> Result<(), Error> {
+        self.barrier(timeout, true).await
+    }
+
+    async fn barrier(&self, timeout: Duration, is_background: bool) -> Result<(), Error> {
         let index = self
             .call_leader(timeout, |leader, left| async move {
                 match leader {
-                    None => self.read_index(left).await,
-                    Some(leader) => self.forward_to(leader, left)?.read_index().await,
+                    None => self.read_index(left, is_background).await,
+                    Some(leader) => self.forward_to(leader, left)?.read_index(is_background).await,
                 }
             })
             .await
@@ -183,9 +193,14 @@ impl Consensus {
     }
 
     /// On the leader: returns the log index that must be applied before a read.
-    pub(crate) async fn read_index(&self, timeout: Duration) -> Result<u64, ForwardError> {
-        let read_index =
-            tokio::time::timeout(timeout, self.inner.raft.get_read_log_id(ReadPolicy::ReadIndex)).await;
+    pub(crate) async fn read_index(
+        &self,
+        timeout: Duration,
+        is_background: bool,
+    ) -> Result<u64, ForwardError> {
+        // With an age of zero, only heartbeats that are sent after this call count.
+        let option = LinearizerOption::new(Some(Duration::ZERO), !is_background);
+        let read_index = tokio::time::timeout(timeout, self.inner.raft.get_read_log_id(option)).await;
         match read_index {
             Ok(Ok((id, _))) => Ok(id.index()),
             // This node is no longer the leader, or got no majority in time. A read can always be

@@ -182,8 +182,8 @@ impl LeaderClient {
         read_reply(call(self.timeout, self.client.report_usage(request)).await?)
     }
 
-    pub(super) async fn read_index(mut self) -> Result<u64, ForwardError> {
-        let request = proto::ReadIndexRequest { header: self.header };
+    pub(super) async fn read_index(mut self, is_background: bool) -> Result<u64, ForwardError> {
+        let request = proto::ReadIndexRequest { header: self.header, is_background };
         match call(self.timeout, self.client.read_index(request)).await?.result {
             Some(proto::read_index_reply::Result::Index(index)) => Ok(index),
             Some(proto::read_index_reply::Result::Failure(failure)) => Err(read_failure(failure)),

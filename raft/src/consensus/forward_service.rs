@@ -99,8 +99,9 @@ impl Forward for Service {
 
     async fn read_index(&self, request: Request<proto::ReadIndexRequest>) -> Reply<proto::ReadIndexReply> {
         use proto::read_index_reply::Result as To;
-        self.open(request, |message| message.header.take())?;
-        let result = match self.consensus.read_index(self.consensus.inner.settings.election_max).await {
+        let (_, message) = self.open(request, |message| message.header.take())?;
+        let timeout = self.consensus.inner.settings.election_max;
+        let result = match self.consensus.read_index(timeout, message.is_background).await {
             Ok(index) => To::Index(index),
             Err(why) => To::Failure(forward::failure(&why)),
         };

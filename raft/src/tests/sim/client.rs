@@ -157,6 +157,7 @@ impl Simulation {
         let from_ms = self.group.now();
         let barrier = match self.plant {
             Plant::StaleRead => Ok(()),
+            _ if percent(50) => consensus.background_read_barrier(timeout).await,
             _ => consensus.read_barrier(timeout).await,
         };
         let result = match barrier {

@@ -156,3 +156,17 @@ fn a_new_leader_is_elected_however_slow_the_disks_are() {
         assert!(longest.as_secs() < limit_s, "syncs of up to {sync_ms} ms: {longest:?}");
     }
 }
+
+#[test]
+fn background_read_barriers_cause_no_extra_heartbeats() {
+    let has_extra_heartbeats = worst(3, async |group, _, followers| {
+        let (_, follower) = group.running().into_iter().find(|(id, _)| *id == followers[0]).unwrap();
+        let start = Instant::now();
+        for _ in 0..10 {
+            follower.consensus.background_read_barrier(Duration::from_secs(5)).await.unwrap();
+        }
+        // Each barrier needs a heartbeat of its own.
+        start.elapsed() < 8 * Settings::default().heartbeat
+    });
+    assert!(!has_extra_heartbeats);
+}
