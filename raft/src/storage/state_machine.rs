@@ -1,5 +1,5 @@
-//! The state machine for openraft. It writes each batch of log entries to the store, and then
-//! publishes the new state.
+//! The state machine for openraft. It applies a batch of log entries, publishes the new state, and
+//! then completes the store.
 
 use std::{
     io,
@@ -20,6 +20,7 @@ use crate::{
     state::{
         State,
         history::Unconfirmed,
+        record::Step,
         types::{
             CommittedLeaderId, Entry, LogId, Membership, Response, SnapshotMeta, StoredMembership, Types,
         },
@@ -175,22 +176,21 @@ impl StateMachine {
     }
 }
 
-/// Applies entries to `state` and writes them to the store. Returns the new state, and a response
-/// for each entry.
+/// Applies entries to `state`, and writes full batches to the store. Returns the new state, a
+/// response for each entry, and the steps that remain to be written.
 fn apply_entries(
     mut state: State,
     entries: Vec<Entry>,
     store: &StoreWriter,
-) -> Result<(State, Vec<Response>), Error> {
+) -> Result<(State, Vec<Response>, Vec<Step>), Error> {
     let (mut steps, mut responses) = (Vec::new(), Vec::with_capacity(entries.len()));
-    let mut entries = entries.into_iter();
-    while let Some(entry) = entries.next() {
-        responses.push(state.apply(&entry, &mut steps));
-        if entries.as_slice().is_empty() || store.is_batch_full(&steps) {
+    for entry in entries {
+        if store.is_batch_full(&steps) {
             store.write(std::mem::take(&mut steps), &state)?;
         }
+        responses.push(state.apply(&entry, &mut steps));
     }
-    Ok((state, responses))
+    Ok((state, responses, steps))
 }
 
 /// Replaces the value of a channel. Wakes the receivers only if the new value differs.
@@ -232,13 +232,17 @@ impl RaftStateMachine<Types> for StateMachine {
             let (batch, responders): (Vec<_>, Vec<_>) = chunk.into_iter().unzip();
             let (state, store) = (self.state(), self.store.clone());
             // On a blocking thread, because a large change takes seconds.
-            let (state, responses) = blocking::run(move || apply_entries(state, batch, &store)).await??;
-            self.publish(state).await?;
+            let (state, responses, steps) =
+                blocking::run(move || apply_entries(state, batch, &store)).await??;
+            self.publish(state.clone()).await?;
             for (responder, response) in responders.into_iter().zip(responses) {
                 if let Some(responder) = responder {
                     responder.send(response);
                 }
             }
+            // Clients don't wait for the store, which is only a copy.
+            let store = self.store.clone();
+            blocking::run(move || store.write(steps, &state)).await??;
         }
         Ok(())
     }
