@@ -140,7 +140,9 @@ impl Consensus {
         let config = Arc::new(settings.openraft(&identity.cluster_id)?);
         let peers = Peers::new(identity.clone(), dial);
         let (state_machine, log) = (storage.state_machine.clone(), storage.log.clone());
-        let raft = Raft::new(identity.node_id.0, config, peers.clone(), storage.log, storage.state_machine)
+        let cutoff = compaction::Cutoff::default();
+        let network = network::Network { peers: peers.clone(), cutoff: cutoff.clone() };
+        let raft = Raft::new(identity.node_id.0, config, network, storage.log, storage.state_machine)
             .await
             .map_err(|error| Error::Fatal(error.to_string()))?;
         let stop = CancellationToken::new();
@@ -181,7 +183,7 @@ impl Consensus {
         let mut tasks = consensus.inner.tasks.lock().await;
         tasks.spawn(member_probe::repeat(consensus.clone(), stop.clone()));
         tasks.spawn(failover::watch_leader(consensus.clone(), stop.clone()));
-        tasks.spawn(compaction::run(consensus.clone(), stop.clone()));
+        tasks.spawn(compaction::run(consensus.clone(), cutoff, stop.clone()));
         tasks.spawn(health::run(consensus.clone(), stop.clone()));
         tasks.spawn(report::log_changes(consensus.clone(), stop.clone()));
         tasks.spawn(unconfirmed::revert_expired(consensus.clone(), stop.clone()));

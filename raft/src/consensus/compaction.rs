@@ -1,6 +1,12 @@
 //! Compacts the log by bytes (docs/adr/0100). openraft itself only counts entries.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use openraft::async_runtime::WatchReceiver;
 use tokio_util::sync::CancellationToken;
@@ -34,6 +40,18 @@ impl Consensus {
     }
 }
 
+/// The index below which the leader sends no entries, because its snapshot is smaller. openraft does
+/// not purge entries that it is sending, so a slow follower would let the leader's log grow.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Cutoff(Arc<AtomicU64>);
+
+impl Cutoff {
+    /// True if a follower that lacks this entry gets the snapshot.
+    pub(super) fn covers(&self, index: u64) -> bool {
+        index < self.0.load(Ordering::Relaxed)
+    }
+}
+
 /// The sizes that decide whether a snapshot is due, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sizes {
@@ -57,11 +75,11 @@ impl Sizes {
 }
 
 /// Requests snapshots and purges after changes, until `stop` is cancelled or Raft ends.
-pub(super) async fn run(consensus: Consensus, stop: CancellationToken) {
-    stop.run_until_cancelled(compact(&consensus)).await;
+pub(super) async fn run(consensus: Consensus, cutoff: Cutoff, stop: CancellationToken) {
+    stop.run_until_cancelled(compact(&consensus, &cutoff)).await;
 }
 
-async fn compact(consensus: &Consensus) -> Option<()> {
+async fn compact(consensus: &Consensus, cutoff: &Cutoff) -> Option<()> {
     let inner = &*consensus.inner;
     let mut applied = inner.state_machine.applied();
     let (mut snapshot, mut requested_purge) = (inner.raft.metrics().borrow_watched().snapshot, None);
@@ -76,21 +94,23 @@ async fn compact(consensus: &Consensus) -> Option<()> {
         state = consensus.state().bytes();
         state_peak = state_peak.max(state);
         let (journal, kept_bytes) = (inner.log.journal().clone(), inner.settings.log_kept_bytes);
+        let snapshot_bytes = inner.snapshots.bytes();
         // On a blocking thread, because the journal is locked while a write waits for the disk.
         let reading = blocking::run(move || {
             let end = |index: Option<u64>| index.map_or(0, |index| index + 1);
             let snapshot_end = end(newest.map(|id| id.index));
-            (
-                journal.entry_bytes(snapshot_end, end(applied_index)),
-                journal.last_excess(snapshot_end, kept_bytes),
-            )
+            let excess = |bytes_max| journal.last_excess(snapshot_end, bytes_max);
+            let new_entries = journal.entry_bytes(snapshot_end, end(applied_index));
+            (new_entries, excess(kept_bytes), end(excess(kept_bytes.max(snapshot_bytes))))
         });
-        let (new_entries, excess) = reading.await.ok()?;
+        let (new_entries, excess, first_sent) = reading.await.ok()?;
         if let Some(upto) = excess.filter(|_| excess > requested_purge) {
             requested_purge = excess;
             inner.raft.trigger().purge_log(upto).await.ok()?;
         }
-        let sizes = Sizes { snapshot: inner.snapshots.bytes(), new_entries, state, state_peak };
+        // Only after the request for the purge, without which openraft would try the same entries.
+        cutoff.0.fetch_max(first_sent, Ordering::Relaxed);
+        let sizes = Sizes { snapshot: snapshot_bytes, new_entries, state, state_peak };
         if sizes.is_snapshot_due(&inner.settings) {
             inner.raft.trigger().snapshot().await.ok()?;
             let wait = inner.raft.wait(Some(REQUEST_INTERVAL));

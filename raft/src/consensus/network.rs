@@ -19,7 +19,7 @@ use openraft::{
 use tonic::{Response, Status};
 
 use crate::{
-    consensus::outgoing,
+    consensus::{compaction::Cutoff, outgoing},
     peer::{
         dial::Channel,
         peers::Peers,
@@ -45,18 +45,30 @@ const TRANSFER_MARGIN: Duration = Duration::from_secs(2);
 /// Maximum size of a reply, in bytes. Replies contain only a few numbers.
 const REPLY_BYTES_MAX: usize = 64 << 10;
 
+/// Creates the [`Link`]s for openraft.
+pub(super) struct Network {
+    pub(super) peers: Peers,
+    pub(super) cutoff: Cutoff,
+}
+
 /// Sends messages to one member.
 pub(crate) struct Link {
     peers: Peers,
+    cutoff: Cutoff,
     to: NodeId,
     address: String,
 }
 
-impl RaftNetworkFactory<Types> for Peers {
+impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &PeerNode) -> Link {
-        Link { peers: self.clone(), to: NodeId(target), address: node.address.clone() }
+        Link {
+            peers: self.peers.clone(),
+            cutoff: self.cutoff.clone(),
+            to: NodeId(target),
+            address: node.address.clone(),
+        }
     }
 }
 
@@ -141,6 +153,12 @@ impl RaftNetworkV2<Types> for Link {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendResult<Types>, RpcError> {
+        if rpc.entries.first().is_some_and(|first| self.cutoff.covers(first.log_id.index)) {
+            // After an error, openraft purges the log, and sends the snapshot.
+            return Err(RPCError::Network(NetworkError::from_string(
+                "the snapshot is smaller than the missing entries",
+            )));
+        }
         let mut bytes = 0;
         let mut entries = Vec::with_capacity(rpc.entries.len());
         let mut last: Option<LogId> = rpc.prev_log_id;

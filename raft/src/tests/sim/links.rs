@@ -126,6 +126,27 @@ fn log_entries_and_snapshots_resume_after_a_break() {
 }
 
 #[test]
+fn a_follower_that_cannot_keep_up_does_not_let_the_log_of_the_leader_grow() {
+    let settings = Settings { snapshot_after_bytes: 100_000, log_kept_bytes: 10_000, ..Settings::default() };
+    run(settings, async |group, [leader, _, far]| {
+        group.net.set_uplink(far, THIN);
+        let leader = node(group, leader);
+        // 5 MB of changes, eight times as fast as the link. Files have no old versions.
+        for number in 0..100 {
+            let doc = format!(r#"{{"packed":"{number:050000}"}}"#);
+            let name = Name::new("shop").unwrap();
+            let ops = vec![Op::Put { kind: Kind::Schema, name, doc: Arc::from(doc.as_bytes()) }];
+            leader.change(Edit { ops, ..Edit::default() }, TIMEOUT).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+            let usage = leader.disk_usage();
+            assert!(usage.log_bytes < 2_500_000, "{usage:?}");
+        }
+        let revision = leader.config().borrow().revision;
+        has_revision(&node(group, far), revision).await;
+    });
+}
+
+#[test]
 fn changes_and_reads_work_with_a_round_trip_of_600_ms() {
     run(Settings::default(), async |group, [leader, follower, _]| {
         group.net.set_uplink(leader, Uplink { bytes_per_s: 10_000_000, round_trip_ms: 600 });
