@@ -44,6 +44,10 @@ impl Consensus {
             match call(leader, left.min(ATTEMPT_TIMEOUT)).await {
                 Ok(answer) => return Ok(answer),
                 Err(ForwardError::Failed(error)) => break error,
+                // The leader may still be applying this very change.
+                Err(ForwardError::NotReady) if sent && self.status().quorum => {
+                    leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
+                }
                 Err(ForwardError::NotReady) => {}
                 Err(ForwardError::Lost) => {
                     sent = true;
