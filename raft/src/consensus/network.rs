@@ -34,14 +34,12 @@ use crate::{
 
 /// Maximum number of bytes of log entries in one call. Further entries are sent with the next call.
 const APPEND_BYTES_MAX: usize = 16 << 20;
-/// Minimum timeout for the reply to a heartbeat.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Minimum timeout for the reply to log entries. It is enough for a few syncs of a disk that
+/// The timeout of heartbeats, votes and leadership transfers. It covers a new connection and a call
+/// with round trips of 600 ms. openraft suggests shorter timeouts, but uses late replies too.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout for the reply to log entries. It is enough for a few syncs of a disk that
 /// needs seconds for each. The keepalive detects a broken connection sooner.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
-/// The target of a leadership transfer may wait an election timeout for its log. This is added for
-/// the distance.
-const TRANSFER_MARGIN: Duration = Duration::from_secs(2);
 /// Maximum size of a reply, in bytes. Replies contain only a few numbers.
 const REPLY_BYTES_MAX: usize = 64 << 10;
 
@@ -151,7 +149,7 @@ impl RaftNetworkV2<Types> for Link {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendResult<Types>, RpcError> {
         if rpc.entries.first().is_some_and(|first| self.cutoff.covers(first.log_id.index)) {
             // After an error, openraft purges the log, and sends the snapshot.
@@ -190,29 +188,23 @@ impl RaftNetworkV2<Types> for Link {
             let uploading = outgoing::send_entries(self.uploader(&rpc.vote)?, entries);
             request.upload = Some(Box::pin(uploading).await.map_err(|status| network(&status))?);
         }
-        // A heartbeat must fail fast. Entries are acknowledged after they are on the disk. With a
-        // short timeout, a slow disk would receive the same entries again and again, and never
-        // acknowledge them.
-        let disk = if sent == 0 { HEARTBEAT_TIMEOUT } else { DISK_TIMEOUT };
-        let timeout = option.hard_ttl().max(disk);
+        // Entries are acknowledged after they are on the disk. With a short timeout, a slow disk
+        // would receive the same entries again and again, and never acknowledge them.
+        let timeout = if sent == 0 { REPLY_TIMEOUT } else { DISK_TIMEOUT };
         let reply = Self::call(timeout, self.client()?.append(request)).await?;
         append_result(reply, rpc.prev_log_id, last)
     }
 
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<Types>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RpcError> {
-        vote_response(Self::call(option.hard_ttl(), self.client()?.vote(self.vote_request(&rpc))).await?)
+    async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
+        vote_response(Self::call(REPLY_TIMEOUT, self.client()?.vote(self.vote_request(&rpc))).await?)
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        vote_response(Self::call(option.hard_ttl(), self.client()?.pre_vote(self.vote_request(&rpc))).await?)
+        vote_response(Self::call(REPLY_TIMEOUT, self.client()?.pre_vote(self.vote_request(&rpc))).await?)
     }
 
     async fn full_snapshot(
@@ -235,7 +227,7 @@ impl RaftNetworkV2<Types> for Link {
     async fn transfer_leader(
         &mut self,
         rpc: TransferLeaderRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RpcError> {
         let request = proto::TransferLeaderRequest {
             header: Some(self.peers.header(self.to)),
@@ -243,8 +235,7 @@ impl RaftNetworkV2<Types> for Link {
             to: *rpc.to_node_id(),
             last: rpc.last_log_id().map(wire::log_id_message),
         };
-        let reply =
-            Self::call(option.hard_ttl() + TRANSFER_MARGIN, self.client()?.transfer_leader(request)).await?;
+        let reply = Self::call(REPLY_TIMEOUT, self.client()?.transfer_leader(request)).await?;
         if reply.accepted {
             return Ok(Ok(()));
         }
