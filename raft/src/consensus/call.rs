@@ -40,7 +40,7 @@ impl Consensus {
             self.check_leader(leader, || edit.to_command())?;
             let config = self.config().borrow().clone();
             let is_valid = *prechecked.get_or_try_init(|| self.proposer().precheck(config, edit)).await?;
-            match self.forward_to(leader, left)?.change(edit.clone()).await {
+            match self.unless_replaced(leader, self.forward_to(leader, left)?.change(edit.clone())).await {
                 // Don't retry: against a newer config, the leader's check may have got further than
                 // the local one, and crashed the leader.
                 Err(ForwardError::Lost) if !is_valid => Err(Error::TimedOut(timeout).into()),
@@ -83,7 +83,7 @@ impl Consensus {
                 return self.commit_cluster_change(None, request.clone(), left).await;
             };
             self.check_leader(leader, || request.command.clone())?;
-            self.forward_to(leader, left)?.cluster_change(request.clone()).await
+            self.unless_replaced(leader, self.forward_to(leader, left)?.cluster_change(request.clone())).await
         };
         match self.call_leader(timeout, attempt).await? {
             Response::Cluster(outcome) => Ok(outcome),
@@ -135,7 +135,9 @@ impl Consensus {
                 None => {
                     self.proposer().request(usage_request(report.clone()), Conditions::default(), left).await
                 }
-                Some(leader) => self.forward_to(leader, left)?.report_usage(report).await,
+                Some(leader) => {
+                    self.unless_replaced(leader, self.forward_to(leader, left)?.report_usage(report)).await
+                }
             }
         };
         self.call_leader(timeout, attempt).await.map(drop)
@@ -174,7 +176,10 @@ impl Consensus {
             .call_leader(timeout, |leader, left| async move {
                 match leader {
                     None => self.read_index(left, is_background).await,
-                    Some(leader) => self.forward_to(leader, left)?.read_index(is_background).await,
+                    Some(leader) => {
+                        self.unless_replaced(leader, self.forward_to(leader, left)?.read_index(is_background))
+                            .await
+                    }
                 }
             })
             .await

@@ -68,6 +68,32 @@ impl Consensus {
         Err(if unknown { Error::TimedOut(timeout) } else { ended })
     }
 
+    /// Runs a call to `leader`, and gives it up as soon as another node leads. A paused or
+    /// partitioned leader would leave the call without an answer until its timeout.
+    pub(super) fn unless_replaced<T, F: Future<Output = Result<T, ForwardError>>>(
+        &self,
+        leader: NodeId,
+        call: F,
+    ) -> impl Future<Output = Result<T, ForwardError>> + use<T, F> {
+        // On the heap, so that the futures of all callers stay small.
+        let call = Box::pin(call);
+        let mut metrics = self.inner.raft.metrics();
+        let replaced = async move {
+            while metrics.borrow_watched().current_leader.is_none_or(|current| current == leader.0) {
+                if WatchReceiver::changed(&mut metrics).await.is_err() {
+                    return;
+                }
+            }
+        };
+        async move {
+            tokio::select! {
+                biased;
+                answer = call => answer,
+                () = replaced => Err(ForwardError::Lost),
+            }
+        }
+    }
+
     /// Waits until this node is the leader or has heard from one lately. A silent leader is not
     /// called, because the outcome of an unanswered call is unknown.
     async fn leader(&self, wait: Duration) -> Result<NodeId, Error> {

@@ -123,6 +123,18 @@ fn a_silent_leader_is_replaced_by_any_majority_after_one_probe() {
 }
 
 #[test]
+fn a_call_to_a_silent_leader_is_repeated_with_the_next_leader() {
+    let longest = worst(3, async |group, leader, followers| {
+        separate(group, &[leader], followers);
+        let began = Instant::now();
+        let (_, follower) = group.running().into_iter().find(|(id, _)| *id != leader).unwrap();
+        follower.consensus.read_barrier(Duration::from_secs(30)).await.unwrap();
+        began.elapsed()
+    });
+    assert!(longest < Duration::from_millis(1_500), "{longest:?}");
+}
+
+#[test]
 fn a_minority_that_has_lost_the_leader_starts_no_election() {
     for voters in [3, 5] {
         let elections = worst(voters, async |group, leader, followers| {
