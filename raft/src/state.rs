@@ -19,6 +19,7 @@ use cluster_proto::command;
 use model::{
     Code, Config, Kind, Name, Op, Outcome, Purges, Revision, Usage,
     cluster::{Cluster, ClusterChange, ClusterOutcome},
+    event::OBJECTS_MAX,
 };
 use openraft::EntryPayload;
 use prost::Message;
@@ -215,8 +216,10 @@ impl State {
             && !matches!(outcome, ClusterOutcome::Refused { .. })
             && request.action.is_some()
         {
-            let subjects = change.subjects();
+            let mut subjects = change.subjects();
             let total = subjects.len();
+            subjects.truncate(OBJECTS_MAX);
+            subjects.shrink_to_fit();
             self.history.add_event(&applied(request), (subjects, total), None, &mut touched);
         }
         steps.extend(touched.iter().map(|key| self.history_step(key)));
@@ -319,7 +322,11 @@ fn applied(request: &Request) -> Applied<'_> {
 
 #[cfg(test)]
 mod tests {
-    use model::feature::{FEATURE_LEVEL, FeatureLevel};
+    use model::{
+        event::Action,
+        feature::{FEATURE_LEVEL, FeatureLevel},
+        usage::QuotaUsage,
+    };
 
     use super::*;
 
@@ -332,6 +339,19 @@ mod tests {
             state.request(&request, index, &mut Vec::new());
             assert_eq!(state.cluster.feature_level.level, expected);
         }
+    }
+
+    #[test]
+    fn the_event_of_a_large_reset_names_only_its_first_keys() {
+        let keys = (1..=1_000).map(|key| QuotaUsage { key, resets: 1, ..QuotaUsage::default() }).collect();
+        let request = Request {
+            action: Some(Action::of_cluster("POST /v1/usage/reset", String::new())),
+            ..Request::new("test", Command::Cluster(ClusterChange::ResetUsage { keys }))
+        };
+        let mut state = State::default();
+        state.request(&request, 1, &mut Vec::new());
+        let event = state.history.events().next().unwrap();
+        assert_eq!((event.objects.len(), event.objects_total), (OBJECTS_MAX, 1_000));
     }
 
     #[test]
