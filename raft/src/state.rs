@@ -27,7 +27,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::encoding::{object_record, stored_object};
 use self::{
-    cluster::{cluster_parts, secrets},
+    cluster::{cluster_parts, has_long_id, secrets},
     history::{Applied, History, HistoryKey, Unconfirmed},
     outcomes::{Outcomes, StoredOutcome},
     record::{OutcomeRecord, Step},
@@ -199,6 +199,10 @@ impl State {
                 }
                 Response::Cluster(ClusterOutcome::Done)
             }
+            Command::Cluster(change) if has_long_id(change) => {
+                let reason = "the id of a token or of a wait is too long".to_owned();
+                Response::Cluster(ClusterOutcome::Refused { code: Code::Invalid, reason })
+            }
             Command::Cluster(change) => {
                 let keys = self.config.keys.clone();
                 let outcome = self.change_cluster(steps, |cluster| {
@@ -325,6 +329,7 @@ mod tests {
     use model::{
         event::Action,
         feature::{FEATURE_LEVEL, FeatureLevel},
+        orders::OrderChange,
         usage::QuotaUsage,
     };
 
@@ -352,6 +357,17 @@ mod tests {
         state.request(&request, 1, &mut Vec::new());
         let event = state.history.events().next().unwrap();
         assert_eq!((event.objects.len(), event.objects_total), (OBJECTS_MAX, 1_000));
+    }
+
+    #[test]
+    fn an_id_that_no_snapshot_can_store_is_refused() {
+        let mut state = State::default();
+        for (index, bytes) in [(1, 64), (2, 70_000)] {
+            let change = OrderChange::Wait { key: "a".repeat(bytes), until_s: base::clock::unix_s() + 600 };
+            let request = Request::new("test", Command::Cluster(ClusterChange::Order { change }));
+            state.request(&request, index, &mut Vec::new());
+        }
+        assert_eq!(state.cluster.orders.waits.keys().map(String::len).collect::<Vec<_>>(), [64]);
     }
 
     #[test]

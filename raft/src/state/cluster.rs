@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     Name, NodeId,
-    cluster::{Cluster, Secret},
+    cluster::{Cluster, ClusterChange, Secret},
     config::Secrets,
     feature::FeatureLevel,
+    orders::OrderChange,
 };
 
 use super::{json, read_json};
@@ -14,6 +15,19 @@ use crate::error::BadRecord;
 
 /// The key of the feature level, which sorts before all other records of the cluster.
 const FEATURE_LEVEL: &[u8] = b"a";
+/// The maximum length of an id in the key of a record, in bytes.
+const ID_BYTES_MAX: usize = 1 << 10;
+
+/// True if the change would create a record with an overlong key. No correct member proposes such a
+/// change. With a key of 64 KiB, no node could write a snapshot again.
+pub(super) fn has_long_id(change: &ClusterChange) -> bool {
+    match change {
+        ClusterChange::PutJoinToken { id, .. }
+        | ClusterChange::PutAdminToken { id, .. }
+        | ClusterChange::Order { change: OrderChange::Wait { key: id, .. } } => id.len() > ID_BYTES_MAX,
+        _ => false,
+    }
+}
 
 /// Splits the cluster state into records, by key suffix (the part after the first byte).
 pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
