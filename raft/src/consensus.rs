@@ -58,6 +58,7 @@ use crate::{
         addresses::{Addresses, SUGGESTED_MAX, is_host_port},
         authenticate::Authenticator,
         authorize::{Authorized, OnRefusal},
+        budget::Budgets,
         dial::{Channel, Dial, TlsDial},
         directory::{Directory, PublicKeys},
         peers::{Identity, PeerTls, Peers},
@@ -81,6 +82,8 @@ struct Inner {
     raft: Raft<Types, StateMachine>,
     peers: Peers,
     inbox: Inbox,
+    /// The memory of the answers that this node is uploading to each member.
+    answers: Budgets,
     /// The round trip to the farthest member that has answered the last member probe.
     round_trip_ms: AtomicU64,
     state_machine: StateMachine,
@@ -163,6 +166,7 @@ impl Consensus {
             raft,
             peers,
             inbox: Inbox::default(),
+            answers: Budgets::default(),
             round_trip_ms: AtomicU64::new(0),
             state_machine,
             snapshots: storage.snapshots,

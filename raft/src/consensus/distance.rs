@@ -75,11 +75,13 @@ impl Consensus {
     /// is empty.
     ///
     /// # Errors
-    /// The answer has more than 8 MiB, or its upload has failed.
+    /// The answer has more than 8 MiB, too many answers wait for the member, or the upload has failed.
     pub async fn send_answer(&self, to: NodeId, key: Bytes, answer: Bytes) -> Result<Bytes, Status> {
         if answer.len() <= INLINE_BYTES_MAX {
             return Ok(answer);
         }
+        let exhausted = || Status::resource_exhausted("too many large answers wait for this member");
+        let _memory = self.inner.answers.try_reserve(to, answer.len()).ok_or_else(exhausted)?;
         let uploader = self.uploader(to).map_err(|error| Status::unavailable(error.to_string()))?;
         uploader.send(UploadKind::Answer, key, answer).await.map(|_| Bytes::new())
     }

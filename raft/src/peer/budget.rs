@@ -56,6 +56,12 @@ impl Budgets {
     pub(crate) async fn reserve(&self, member: NodeId, message_bytes: usize) -> Option<OwnedSemaphorePermit> {
         self.budget_of(member).acquire_many_owned(units(message_bytes)).await.ok()
     }
+
+    /// Reserves memory for encoded data of `member`. Returns `None` if its budget is used up.
+    pub(crate) fn try_reserve(&self, member: NodeId, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).ok()?;
+        self.budget_of(member).try_acquire_many_owned(units).ok()
+    }
 }
 
 /// The memory that a call has reserved for its current message. It is shared by the body and the

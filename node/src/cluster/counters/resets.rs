@@ -42,7 +42,7 @@ impl Question for AwaitReset {
 }
 
 pub(super) async fn find_keys(view: Arc<View>, question: FindKeys) -> Result<Vec<QuotaUsage>, String> {
-    let find = move || {
+    let find = move |view: &View| {
         let names = view.names(&question.selection);
         if question.of_quotas {
             let quotas = names.values().filter(|name| name.quota.is_some());
@@ -53,7 +53,7 @@ pub(super) async fn find_keys(view: Arc<View>, question: FindKeys) -> Result<Vec
         let named = counted.filter_map(|known| names.get(&known.own.key));
         named.map(|name| QuotaUsage { ends_at_s, ..named_usage(name) }).take(KEYS_MAX).collect::<Vec<_>>()
     };
-    panics::spawn_blocking(find).await.map_err(|error| error.to_string())
+    view.scan(find).await
 }
 
 pub(super) async fn await_reset(view: Arc<View>, question: AwaitReset) -> Result<(), String> {

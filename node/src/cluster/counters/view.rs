@@ -18,7 +18,7 @@ use model::{
     api::KeySelection,
     usage::{NodeProcess, QuotaUsage},
 };
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::windows::Learned;
 
@@ -42,6 +42,8 @@ pub(crate) struct View {
     pub(super) seeded: watch::Sender<()>,
     /// True once this process has the counts of long windows from the other members.
     pub(crate) has_caught_up: AtomicBool,
+    /// Has one permit, for [`View::scan`].
+    scans: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -78,7 +80,23 @@ impl View {
             learned: Mutex::default(),
             seeded: watch::Sender::new(()),
             has_caught_up: AtomicBool::new(false),
+            scans: Arc::new(Semaphore::new(1)),
         }
+    }
+
+    /// Runs `work`, which reads the whole table for a member, on a blocking thread. Only one scan
+    /// runs at a time, because Raft needs these threads too.
+    pub(super) async fn scan<T: Send + 'static>(
+        self: Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let permit = self.scans.clone().acquire_owned().await;
+        let scanning = panics::spawn_blocking(move || {
+            // The scan continues if the member cancels its call.
+            let _permit = permit;
+            work(&self)
+        });
+        scanning.await.map_err(|error| error.to_string())
     }
 
     /// The id of this node, or 0 before the node has one.

@@ -131,7 +131,7 @@ pub(super) async fn respond(
     view: Arc<View>,
     GetWindows(asking): GetWindows,
 ) -> Result<Vec<(NodeProcess, String)>, String> {
-    panics::spawn_blocking(move || view.windows_for(asking)).await.map_err(|error| error.to_string())
+    view.scan(move |view| view.windows_for(asking)).await
 }
 
 impl Counters {

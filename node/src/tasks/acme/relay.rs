@@ -24,6 +24,7 @@ use model::orders::WAIT_MAX_S;
 use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use crate::{
     cluster::questions::{Question, Responders},
@@ -40,6 +41,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of cached clients.
 const CLIENTS_MAX: usize = 16;
+/// The maximum number of concurrent requests. The leader has up to 64 at one authority.
+const REQUESTS_MAX: usize = 256;
 /// The headers that ACME needs in either direction, besides `Retry-After`.
 const HEADERS: [&str; 4] = ["content-type", "user-agent", "location", "replay-nonce"];
 
@@ -71,7 +74,7 @@ impl Question for AcmeRequest {
 
 /// Adds the responder for [`AcmeRequest`].
 pub(super) fn add_responder(responders: &mut Responders, proxy: Option<HttpProxy>) {
-    let relay = Arc::new(Relay { proxy, clients: Mutex::default() });
+    let relay = Arc::new(Relay { proxy, clients: Mutex::default(), permits: Semaphore::new(REQUESTS_MAX) });
     responders.add(&relay, |relay, request: AcmeRequest| async move {
         let ca = request.ca.clone();
         relay.send(request).await.map_err(|error| {
@@ -99,6 +102,8 @@ struct Relay {
     proxy: Option<HttpProxy>,
     /// The clients, by the CA certificate that they trust.
     clients: Mutex<BTreeMap<Option<String>, Client>>,
+    /// Limits the connections and the memory that other members can make this node use.
+    permits: Semaphore,
 }
 
 impl Relay {
@@ -107,6 +112,7 @@ impl Relay {
     }
 
     async fn send(&self, request: AcmeRequest) -> anyhow::Result<AcmeResponse> {
+        let _permit = self.permits.try_acquire().context("this node is sending too many ACME requests")?;
         let AcmeRequest { ca, method, uri, headers, body } = request;
         let mut request = Request::builder().method(method.as_str()).uri(uri);
         for (name, value) in headers {
