@@ -312,7 +312,10 @@ export type MemberStatus = {
   phase: string;
   problem?: string;
   role: string;
+  round_trip_ms: number | null;
+  transfer?: TransferStatus;
   version: string;
+  zone?: string;
 };
 
 export type Mirror = {
@@ -406,7 +409,7 @@ export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "ConfigStuck" | "TargetsOut" | "ErrorsUp" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "TargetsOut" | "ErrorsUp" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer";
 
 export type ProblemReport = {
   checks: number;
@@ -439,6 +442,7 @@ export type QuotaReportItem = {
   nodes: Array<NodeCount>;
   over?: boolean;
   policy: string;
+  previous?: number;
   replicated: number;
   requests: number;
   used: number;
@@ -475,6 +479,13 @@ export type RefusedAttempt = {
   tool: Tool;
 };
 
+export type RenewalStatus = {
+  error?: string;
+  fingerprint: string;
+  pending: boolean;
+  wait_s: number;
+};
+
 export type ReportedFinding = {
   has_macros?: boolean;
   matched: string;
@@ -496,6 +507,18 @@ export type Reroute = {
   from: string | null;
   samples: number;
   to: string | null;
+};
+
+export type ResetKey = {
+  by: string;
+  limit?: string;
+  policy: string;
+};
+
+export type ResetResult = {
+  items: Array<ResetKey>;
+  keys: number;
+  lagging?: Array<NodeId>;
 };
 
 export type Respond = {
@@ -742,8 +765,16 @@ export type TrafficTotal = {
   requests: number;
 };
 
+export type TransferKind = "changes" | "snapshot";
+
 export type TransferResult = {
   leader: NodeId;
+};
+
+export type TransferStatus = {
+  done_bytes: number;
+  kind: TransferKind;
+  total_bytes: number;
 };
 
 export type Trial = {
