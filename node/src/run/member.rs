@@ -136,7 +136,7 @@ async fn start_member(
     let (cluster, failed) = (consensus.cluster(), member.failed.clone());
     let listing =
         Listing { consensus, identity, boot: member.boot.clone(), info: node.info(node.advertised()) };
-    let updating = member.draining.clone().run_until_cancelled_owned(listing.keep_updated(cluster));
+    let updating = member.draining.clone().run_until_cancelled_owned(Box::pin(listing.keep_updated(cluster)));
     member.spawn(async move {
         if let Some(duplicate) = updating.await {
             failed.send_replace(Some(duplicate.to_string()));

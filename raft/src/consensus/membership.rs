@@ -73,7 +73,7 @@ pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
             }
         }
         tracing::info!(?step, "changing the Raft membership");
-        let running = tokio::time::timeout(STEP_TIMEOUT, run_step(&consensus, step));
+        let running = tokio::time::timeout(STEP_TIMEOUT, Box::pin(run_step(&consensus, step)));
         let Some(result) = stop.run_until_cancelled(running).await else { return };
         if let Err(error) = result.unwrap_or_else(|_| Err("timed out".into())) {
             tracing::warn!(%error, "a change of the Raft membership failed; it is tried again");
@@ -147,7 +147,7 @@ fn decide(
             return Some(Step::SetVoters(chosen));
         }
     }
-    membership.learner_ids().find(|id| !cluster.nodes.contains_key(&NodeId(*id))).map(Step::Remove)
+    membership.non_write_voter_ids().find(|id| !cluster.nodes.contains_key(&NodeId(*id))).map(Step::Remove)
 }
 
 async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {

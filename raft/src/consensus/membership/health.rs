@@ -96,7 +96,7 @@ pub(super) async fn confirm(consensus: &Consensus, voters: &BTreeSet<NodeId>) ->
     let (start, mut watched) = (Instant::now(), consensus.inner.raft.metrics());
     let is_confirmed = |metrics: &Metrics| {
         let has_answered = |id: u64| silence(metrics, id).is_some_and(|silence| silence <= start.elapsed());
-        let mut learners = metrics.membership_config.membership().learner_ids();
+        let mut learners = metrics.membership_config.membership().non_write_voter_ids();
         2 * voters.iter().filter(|id| has_answered(id.0)).count() > voters.len()
             && learners.all(|id| !voters.contains(&NodeId(id)) || has_answered(id))
     };
