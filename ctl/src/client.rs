@@ -149,8 +149,9 @@ impl Client {
 
     /// Sends the request and parses a successful response.
     ///
-    /// Nodes that cannot be reached or were removed are skipped. A request that was sent but got no
-    /// response goes to no other node, because it may have crashed the first node (ADR 0077).
+    /// Nodes that cannot be reached, were removed or have a faulty disk are skipped. A request that
+    /// was sent but got no response goes to no other node, because it may have crashed the first
+    /// node (ADR 0077).
     pub(crate) async fn send<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, Failure> {
         let body = self.exchange(call.raw, read_body).await?;
         // An unexpected body is ignored. Otherwise a stolen node could use it to abort its removal.
@@ -177,8 +178,8 @@ impl Client {
             let body = read_body(Response::new(body)).await?;
             let failure =
                 head.status.is_server_error().then(|| Failure::from_response(head.status.as_u16(), &body));
-            match failure.filter(|failure| failure.code == "removed") {
-                Some(removed) => Ok(Err(removed)),
+            match failure.filter(|failure| matches!(failure.code.as_str(), "removed" | "disk")) {
+                Some(skipped) => Ok(Err(skipped)),
                 None => Ok(Ok(Response::from_parts(head, body))),
             }
         };
@@ -247,6 +248,10 @@ impl Client {
                 Some(Ok(Err(failure))) if failure.code == "removed" && order.len() > 1 => {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: the node was removed from the cluster"));
+                }
+                Some(Ok(Err(failure))) if failure.code == "disk" && order.last() != Some(address) => {
+                    self.addresses.avoid(address);
+                    reasons.push(format!("{address}: {}", failure.text));
                 }
                 Some(Ok(answer)) => {
                     self.addresses.record_success(address);

@@ -89,13 +89,20 @@ impl Api for Arc<Node> {
                 "the node has stopped. Repeat the request at another node with the same idempotency key",
             )),
         };
-        let mut response = answered.unwrap_or_else(|refusal| refusal.response(&request_id));
+        let mut response =
+            answered.unwrap_or_else(|refusal| refusal.blame_disk(|| own_fault(self)).response(&request_id));
         tracing::debug!(%method, path, status = response.status().as_u16(), request_id, "admin");
         if let Ok(id) = header::HeaderValue::from_str(&request_id) {
             response.headers_mut().insert("x-request-id", id);
         }
         response
     }
+}
+
+/// Returns why this node can't store changes.
+fn own_fault(node: &Node) -> Option<raft::Fault> {
+    let member = node.member.try_read().ok()?;
+    member.as_ref().and_then(|member| member.consensus.fault(member.identity.node_id))
 }
 
 /// Returns the bytes of large changes and snapshots that this node has sent and received.

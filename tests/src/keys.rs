@@ -242,7 +242,9 @@ fn outcome_of(answer: &Answer) -> Outcome {
     match (answer.status, body["revision"].as_u64(), body["code"].as_str()) {
         (200..300, Some(revision), _) => Outcome::Committed(revision),
         (404, _, Some("not_found")) => Outcome::NotFound,
-        (503, _, Some("no_quorum" | "draining" | "not_formed" | "removed")) => Outcome::Rejected(text()),
+        (503, _, Some("no_quorum" | "disk" | "draining" | "not_formed" | "removed")) => {
+            Outcome::Rejected(text())
+        }
         _ => Outcome::Unknown(text()),
     }
 }

@@ -34,7 +34,7 @@ impl Written {
             (200, _) => {
                 self.acknowledged.insert(name, body["revision"].as_u64().expect("a revision"));
             }
-            (503, Some("no_quorum")) => self.unchanged.push(name),
+            (503, Some("no_quorum" | "disk")) => self.unchanged.push(name),
             (504, Some("unknown_outcome")) => self.unknown.push(name),
             (status, _) => panic!("{status} {body}"),
         }

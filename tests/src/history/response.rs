@@ -40,7 +40,9 @@ pub(crate) fn outcome(action: &Action, answer: &Answer, prefix: &str) -> Outcome
             Outcome::NotFound
         }
         (Action::Write { .. }, 409 | 412, Some("conflict")) => Outcome::ConditionFailed,
-        (_, 503, Some("no_quorum" | "draining" | "not_formed" | "removed")) => Outcome::Rejected(text()),
+        (_, 503, Some("no_quorum" | "disk" | "draining" | "not_formed" | "removed")) => {
+            Outcome::Rejected(text())
+        }
         (Action::Read(_) | Action::ReadAll, 500.., _) => Outcome::Rejected(text()),
         (Action::Write { .. }, 500.., _) => Outcome::Unknown(text()),
         _ => Outcome::Unexpected(text()),

@@ -47,6 +47,8 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
         report["problems"].as_array()?.iter().find(|found| found["problem"] == "DiskFault").map(drop)
     });
     assert!(other.is_ready());
+    let refused = hung.within(Duration::from_secs(60)).put_route("refused", "1s");
+    assert_eq!((refused.status, refused.json()["code"].as_str()), (503, Some("disk")));
 
     preload.set_sync_time(Duration::ZERO);
     wait_until_whole(&cluster, "new");

@@ -36,6 +36,20 @@ impl Refusal {
         Self { status, code: code.to_owned(), detail: detail.into(), violations: Vec::new() }
     }
 
+    /// Replaces `no_quorum` if `fault` returns a fault of this node's disk. Such a node may not
+    /// notice the leader of the others.
+    pub(crate) fn blame_disk(self, fault: impl FnOnce() -> Option<raft::Fault>) -> Self {
+        match (self.code == "no_quorum").then(fault).flatten() {
+            Some(fault @ (raft::Fault::Stalled(_) | raft::Fault::Failed(_))) => {
+                let detail = format!(
+                    "this node can't store changes, because {fault}. Nothing was changed. Use another node"
+                );
+                Self::new(self.status, "disk", detail)
+            }
+            _ => self,
+        }
+    }
+
     pub(crate) fn invalid(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", detail)
     }
