@@ -61,6 +61,8 @@ struct Node {
     peer: usize,
     /// Nodes reach each other if they are in the same group.
     group: usize,
+    /// Its counts before the last step of its time, which it restores after the next one.
+    before_last_step: Vec<Record>,
 }
 
 enum Event {
@@ -126,7 +128,15 @@ impl World {
             let (limiter, pusher) = limiter(nodes, seed * 1_000 + number as u64);
             limiter.set_nodes(count(nodes), 1.0);
             let start_us = START_US + rng.below(skews) - net.skew_us;
-            Node { limiter, pusher, start_us, poll_at_us: None, peer: number, group: 0 }
+            Node {
+                limiter,
+                pusher,
+                start_us,
+                poll_at_us: None,
+                peer: number,
+                group: 0,
+                before_last_step: Vec::new(),
+            }
         };
         let nodes: Vec<Node> = (0..nodes).map(node).collect();
         let central = ReferenceLimiter { rule, window: 0, current: 0.0, previous: 0.0 };
@@ -193,7 +203,12 @@ impl World {
             }
             Fault::SetClock(place, forward_us) => {
                 let node = &mut self.nodes[*place];
+                let counts =
+                    node.limiter.long_windows(node.start_us + at_us).map(|known| known.own).collect();
                 node.start_us = node.start_us.saturating_add_signed(*forward_us);
+                for record in std::mem::replace(&mut node.before_last_step, counts) {
+                    node.pusher.restore(&record, node.start_us + at_us);
+                }
                 self.poll(*place, at_us);
             }
         }

@@ -85,3 +85,11 @@ fn a_clock_that_was_in_another_window_loses_no_requests() {
     assert_eq!(admitted(&limiter, rule(), NOW_US + 9 * HOUR_US, 5), 5);
     assert_eq!(admitted(&limiter, rule(), NOW_US + 1_000_000, 100), 25);
 }
+
+#[test]
+fn a_count_that_is_restored_after_a_clock_was_behind_applies_once() {
+    let (limiter, mut pusher) = limiter();
+    pusher.restore(&report(60), NOW_US - 20 * HOUR_US);
+    pusher.restore(&report(60), NOW_US);
+    assert_eq!(admitted(&limiter, rule(), NOW_US + 10_000, 100), 40);
+}

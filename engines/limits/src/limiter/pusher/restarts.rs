@@ -36,7 +36,13 @@ impl Pusher {
         slot.set_rule(rule);
         slot.advance_window(rule, now_us);
         slot.raise(window, current);
-        slot.previous.fetch_max(previous, Relaxed);
+        if record.window == window && record.current > 0 {
+            // The previous window had ended, so its count is final. The slot has more if the clock
+            // was back in that window.
+            slot.previous.store(previous, Relaxed);
+        } else {
+            slot.previous.fetch_max(previous, Relaxed);
+        }
         // The peers may have restarted too. They get the counts that the former process had pushed.
         let (used, nodes) = (f64::from(current) + f64::from(previous), f64::from(limiter.nodes()));
         if rule.scope() != Scope::Node
