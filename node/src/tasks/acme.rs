@@ -140,7 +140,7 @@ pub(crate) fn provisional(hosts: &[String]) -> anyhow::Result<(String, String)> 
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, PROVISIONAL_NAME);
     params.distinguished_name = name;
-    let now = std::time::SystemTime::now();
+    let now = std::time::UNIX_EPOCH + base::clock::unix_time();
     params.not_before = now.into();
     params.not_after = (now + Duration::from_secs(PROVISIONAL_S)).into();
     let key = KeyPair::generate()?;
