@@ -133,12 +133,14 @@ def compare(values, bar):
 
 def idle(options, clusters):
     def totals(node):
-        return *node.host.sent(), node.wakeups(), node.cpu_us() / 10_000
+        # Subtracting by thread leaves out the threads that end meanwhile.
+        return *node.host.sent(), (node.wakeups() - wakeups[node]).total(), node.cpu_us() / 10_000
 
     roles = [cluster.roles() for cluster in clusters]
     # Work that follows the last change is not idle work.
     time.sleep(size(5, 0))
-    start, before = time.monotonic(), {node: totals(node) for cluster in clusters for node in cluster.nodes}
+    wakeups = {node: node.wakeups() for cluster in clusters for node in cluster.nodes}
+    start, before = time.monotonic(), {node: totals(node) for node in wakeups}
     time.sleep(options.seconds)
     seconds = time.monotonic() - start
     rates = {node: [(new - old) / seconds for old, new in zip(before[node], totals(node))] for node in before}

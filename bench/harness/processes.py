@@ -1,4 +1,5 @@
 """Processes, threads, temporary files and ports, and their cleanup."""
+import collections
 import concurrent.futures
 import contextlib
 import http.client
@@ -153,13 +154,13 @@ class Process:
         return time.clock_gettime_ns(~self.pid << 3 | 2) / 1000
 
     def wakeups(self):
-        """Returns how often the running threads of the process have waited, and so were woken."""
-        total = 0
+        """Returns a `Counter` of how often each running thread has waited, and so was woken."""
+        counts = collections.Counter()
         for thread in os.listdir(f"/proc/{self.pid}/task"):
             # The thread may have ended since.
             with contextlib.suppress(OSError):
-                total += int(read_status(f"{self.pid}/task/{thread}")["voluntary_ctxt_switches"])
-        return total
+                counts[thread] = int(read_status(f"{self.pid}/task/{thread}")["voluntary_ctxt_switches"])
+        return counts
 
     def memory_mb(self, field="VmRSS"):
         return memory_mb(self.pid, field)
