@@ -1,6 +1,7 @@
 //! The table of all targets. Each of these modules has a function `fuzz`.
 
 mod admin;
+mod chitchat;
 mod compressed;
 mod convert;
 mod document;
@@ -34,7 +35,7 @@ mod waf;
 macro_rules! with_target_names {
     ($callback:ident) => {
         $callback! {
-            admin compressed convert document expression framing gossip headers hello
+            admin chitchat compressed convert document expression framing gossip headers hello
             imports journal jwt login path peer_certificate proto proto_files proxy_header records request
             responses signing_request sinks summaries tokens transcode validate waf
         }

@@ -3,7 +3,7 @@
 pub use crate::{
     admin::{api::console::encoding, server::credentials},
     cluster::{
-        gossip::{facts, open, seal, window},
+        gossip::{address, content, forge, open, seal, window},
         health_gossip::wire as health_gossip,
     },
     identity::csr,

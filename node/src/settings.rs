@@ -34,7 +34,7 @@ use crate::{os::descriptors::Descriptors, tokens::JoinSecret};
 /// The default of the `log` setting. openraft warns about every failed call, many times a second
 /// while a member is down, and `raft_inner` logs a normal stop as an error. The `raft` crate
 /// reports the relevant events once.
-const LOG: &str = "info,openraft=error,openraft::raft::raft_inner=off,sled=warn";
+const LOG: &str = "info,openraft=error,openraft::raft::raft_inner=off,chitchat=warn,sled=warn";
 
 model::declare_settings! {
     /// The checked settings of this process.
@@ -89,7 +89,7 @@ model::declare_settings! {
         pub(crate) traffic_disk: u64 = setting(Traffic, values::traffic_disk(), "512MiB"),
         /// What to log: `info`, or `info,raft=debug`. Lines with the target `audit` say who changed
         /// what. The library `h2` logs only if it is named [default: `info`, with `openraft` at
-        /// `error` and `sled` at `warn`]
+        /// `error`, `chitchat` and `sled` at `warn`]
         pub(crate) log: String = setting(Logs, values::log_filter(), LOG),
         /// Format of the log and the access log: `text` or `json`. The log goes to stderr
         pub(crate) log_json: bool =

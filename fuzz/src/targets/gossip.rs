@@ -1,5 +1,5 @@
-//! Gossip datagrams. Each input is used twice: as a payload with facts, counters or health status,
-//! and as a list of operations on the datagrams of two members. Datagrams are encrypted, truncated,
+//! Gossip datagrams. Each input is used twice: as a payload with counters or health status, and as
+//! a list of operations on the datagrams of two members. Datagrams are encrypted, truncated,
 //! corrupted, replayed and reordered, while the members restart, are removed and rotate their keys.
 
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use limits::wire;
 use model::{NodeId, cluster::GossipKey};
 use node::{
     fuzzing::{
-        facts, health_gossip,
+        health_gossip,
         open::Opener,
         seal::{self, Boot, Drop, Keyring, Kind, LocalBoot, Sealer},
         window::WINDOW,
@@ -23,13 +23,6 @@ const CLUSTER: &str = "00112233445566778899aabbccddeeff";
 
 pub(super) fn fuzz(data: &[u8]) {
     counters(data);
-    if let Some(read) = facts::decode(data) {
-        assert_eq!(
-            facts::decode(&facts::encode(&read)),
-            Some(read),
-            "facts change when they are written again"
-        );
-    }
     if let Some(read) = health_gossip::decode(data) {
         assert_eq!(
             health_gossip::encode(&read),
@@ -77,7 +70,7 @@ struct Node {
 impl Node {
     fn start(node: usize, started_ms: u64) -> Self {
         let boot = LocalBoot::new(started_ms);
-        let sealer = Sealer::new(Kind::Heartbeat, id(node), boot.clone());
+        let sealer = Sealer::new(Kind::Gossip, id(node), boot.clone());
         Self { sealer, boot, counter: 0, is_member: true, confirmed: None }
     }
 }

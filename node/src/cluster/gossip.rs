@@ -1,14 +1,18 @@
 //! Gossip: tracks which members are alive, and some slowly changing facts about each.
 //!
-//! Each node sends encrypted heartbeats directly to every other member (ADR 0101). Members don't
-//! trust each other here, so none passes on what it has heard (ADR 0030).
+//! Each node sends heartbeats to every other member, and chitchat carries the facts (ADR 0101). All
+//! datagrams are encrypted. Members don't trust each other here: see ADR 0030.
 
+#[doc(hidden)]
+pub mod address;
 mod confirm;
 mod contact;
-mod directory;
 #[doc(hidden)]
-pub mod facts;
-mod heartbeat;
+pub mod content;
+mod directory;
+mod facts;
+#[doc(hidden)]
+pub mod forge;
 #[doc(hidden)]
 pub mod open;
 mod reader;
@@ -45,6 +49,7 @@ pub(crate) use self::{
 };
 use self::{
     directory::Directory,
+    facts::{Exchange, KnownFacts},
     reader::Reader,
     transport::{GossipSocket, Metrics},
 };
@@ -67,6 +72,7 @@ pub(crate) struct PeerFacts {
 /// The gossip of this node.
 pub(crate) struct Gossip {
     announced: watch::Sender<Facts>,
+    known: KnownFacts,
     port: Arc<GossipSocket>,
     closed: watch::Receiver<Option<String>>,
     address: SocketAddr,
@@ -107,22 +113,28 @@ impl Gossip {
             contacts: Mutex::default(),
         });
         let (announced, announcements) = watch::channel(facts);
-        let mut reader = Box::new(Reader::new(&port, announcements, ask, removed_senders, (rates, health)));
+        let (mut reader, messages) = Reader::new(&port, cluster_id, ask, removed_senders, (rates, health));
+        let starting = Exchange::start(port.clone(), address, cluster_id, messages, announcements);
+        let mut exchange = Box::pin(starting).await?;
+        let known = exchange.known.clone();
         let (closing, closed) = watch::channel(None);
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
-            tokio::select! {
+            let failure = tokio::select! {
                 // The reader needs the members for its first heartbeats.
                 biased;
-                _ = stopped => {}
-                () = directory.keep_updated() => {}
-                error = reader.run() => {
-                    tracing::error!(%error, "gossip has failed");
-                    closing.send_replace(Some(error.to_string()));
-                }
+                _ = stopped => None,
+                () = directory.keep_updated() => None,
+                error = reader.run() => Some(error.to_string()),
+                why = exchange.run() => Some(why),
+            };
+            if let Some(why) = failure {
+                tracing::error!(%why, "gossip has failed");
+                closing.send_replace(Some(why));
             }
+            exchange.stop().await;
         });
-        Ok(Self { announced, port, closed, address, stop, task })
+        Ok(Self { announced, known, port, closed, address, stop, task })
     }
 
     /// Announces new facts about this node. Others receive them within a few hundred milliseconds.
@@ -130,16 +142,17 @@ impl Gossip {
         self.announced.send_if_modified(|announced| std::mem::replace(announced, facts) != *announced);
     }
 
-    /// All other members, ordered by id.
+    /// All other members, ordered by id. Their facts are up to 200 ms old.
     pub(crate) fn peers(&self) -> Vec<PeerFacts> {
         let (members, contacts, now) = (self.port.members.load_full(), self.port.contacts(), Instant::now());
+        let known = self.known.load();
         let peer = |node: &NodeId| {
             let contact = contacts.get(node);
             PeerFacts {
                 node_id: *node,
                 health: contact.map_or(Health::Down, |contact| contact.health(now)),
                 last_contact: contact.map(|contact| contact.at),
-                facts: contact.and_then(|contact| contact.received.facts()).cloned(),
+                facts: known.get(node).cloned(),
             }
         };
         members.addresses.keys().filter(|node| **node != self.port.node).map(peer).collect()

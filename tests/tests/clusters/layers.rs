@@ -148,11 +148,12 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Libraries that only some crates may use.
-const OWNED: [(&str, &[&str]); 7] = [
+const OWNED: [(&str, &[&str]); 8] = [
     ("openraft", &["raft"]),
     ("openraft-rt-tokio", &["raft"]),
     ("sled", &["raft"]),
     ("bincode", &["raft"]),
+    ("chitchat", &["fuzz", "node"]),
     ("tonic", &["cluster-proto", "node", "raft"]),
     ("prost", &["cluster-proto", "fuzz", "journal", "raft", "traffic"]),
     // `waf` only implements the traits with which quick-xml reads. A test below checks that.

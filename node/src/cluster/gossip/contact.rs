@@ -9,9 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{heartbeat::Received, seal::Boot};
+use super::seal::Boot;
 use crate::cluster::counters::{PEER_TIMEOUT, PEER_TIMEOUT_MAX};
 
+/// The time between two heartbeats.
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout is this many times the longest recent gap.
 const GAP_FACTOR: u32 = 4;
 /// A gap counts for between one and two of these periods.
@@ -39,7 +41,7 @@ impl Health {
 
 /// The valid datagrams of one boot of a member.
 pub(super) struct Contact {
-    boot: Boot,
+    pub(super) boot: Boot,
     /// When the last one arrived.
     pub(super) at: Instant,
     /// Its source address, which is the fallback while the member's name does not resolve.
@@ -47,13 +49,12 @@ pub(super) struct Contact {
     /// The longest gap in the current period, and in the previous one.
     longest_gaps: [Duration; 2],
     period_began_at: Instant,
-    pub(super) received: Received,
 }
 
 impl Contact {
     pub(super) fn new(boot: Boot, from: SocketAddr, now: Instant) -> Self {
         let longest_gaps = [Duration::ZERO; 2];
-        Self { boot, at: now, from, longest_gaps, period_began_at: now, received: Received::default() }
+        Self { boot, at: now, from, longest_gaps, period_began_at: now }
     }
 
     /// Records a valid datagram.
@@ -88,7 +89,7 @@ impl Contact {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::heartbeat::INTERVAL, *};
+    use super::{HEARTBEAT_INTERVAL as INTERVAL, *};
 
     const BOOT: Boot = Boot { started_ms: 1, nonce: 1 };
 

@@ -1,17 +1,33 @@
-//! The facts that a node announces about itself, and their encoding as JSON.
+//! The facts that each node announces about itself, and their exchange by chitchat.
+//!
+//! chitchat has one global lock, so only [`Exchange`] uses it. The rest of the node reads a copy.
 
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use arc_swap::ArcSwap;
+use chitchat::{ChitchatConfig, ChitchatHandle, FailureDetectorConfig, NodeState, spawn_chitchat};
 use model::{NodeId, Revision};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use tokio::{sync::watch, time::MissedTickBehavior};
 
-/// The maximum size of a text among the facts, in bytes.
-const TEXT_BYTES_MAX: usize = 1024;
+use super::{
+    address::virtual_address,
+    content::{self, FACT_BYTES_MAX, FACTS, FORGET_AFTER},
+    transport::{GossipSocket, Messages, Sealed},
+};
 
-/// The facts that a node announces about itself. Unknown facts are ignored, and missing ones have
-/// their default, because members have different versions during an upgrade.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Facts {
+/// The time between chitchat's own rounds, each with three members. They only repair losses.
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// How often new facts are sent to all members, and the state of chitchat is copied.
+const COPY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The facts that a node announces about itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Facts {
     /// `starting`, `ready` or `draining`.
     pub(crate) phase: String,
     /// The version of Phalanx.
@@ -24,7 +40,7 @@ pub struct Facts {
     pub(crate) leader: Option<NodeId>,
     /// When the node's certificate expires, in milliseconds since the Unix epoch.
     pub(crate) certificate_expires_at_ms: u64,
-    /// The CA that signed the node's certificate: see `identity::ca_fingerprint`.
+    /// The CA that signed the node's certificate: see [`identity::ca_fingerprint`].
     pub(crate) ca: String,
     /// `host:port` at which other members reach the node.
     pub(crate) advertise: String,
@@ -34,48 +50,131 @@ pub struct Facts {
     pub(crate) policy_types: String,
 }
 
-/// Encodes the facts. Leaves out those that the receiver would ignore.
-pub fn encode(facts: &Facts) -> Vec<u8> {
-    let Ok(Value::Object(mut fields)) = serde_json::to_value(facts) else { return Vec::new() };
-    fields.retain(|_, value| is_printable(value));
-    Value::Object(fields).to_string().into_bytes()
+/// The newest facts of each node.
+pub(super) type KnownFacts = Arc<ArcSwap<BTreeMap<NodeId, Facts>>>;
+
+/// Sends the facts of this node to the other members, and collects theirs.
+pub(super) struct Exchange {
+    port: Arc<GossipSocket>,
+    handle: ChitchatHandle,
+    announcements: watch::Receiver<Facts>,
+    pub(super) known: KnownFacts,
 }
 
-/// Decodes the facts of another member. Ignores a fact if its text is too long or has control
-/// characters. Returns `None` if the bytes are not a JSON object, or a fact has the wrong type.
-pub fn decode(bytes: &[u8]) -> Option<Facts> {
-    let mut fields: Map<String, Value> = serde_json::from_slice(bytes).ok()?;
-    fields.retain(|_, value| is_printable(value));
-    serde_json::from_value(Value::Object(fields)).ok()
-}
-
-/// True if the value can be shown on a terminal.
-fn is_printable(value: &Value) -> bool {
-    match value {
-        Value::String(text) => text.len() <= TEXT_BYTES_MAX && !text.chars().any(char::is_control),
-        Value::Array(items) => items.iter().all(is_printable),
-        Value::Object(fields) => fields.values().all(is_printable),
-        Value::Null | Value::Bool(_) | Value::Number(_) => true,
+impl Exchange {
+    /// Starts chitchat. `address` is the local address of the socket.
+    pub(super) async fn start(
+        port: Arc<GossipSocket>,
+        address: SocketAddr,
+        cluster_id: &str,
+        messages: Messages,
+        mut announcements: watch::Receiver<Facts>,
+    ) -> anyhow::Result<Self> {
+        let config = ChitchatConfig {
+            chitchat_id: content::id((port.node, port.boot.boot.started_ms)),
+            cluster_id: cluster_id.to_owned(),
+            gossip_interval: ROUND_INTERVAL,
+            listen_addr: address,
+            seed_nodes: Vec::new(), // `keep_copied` contacts members as they join
+            // This detector only decides when chitchat forgets a boot. In a large cluster, two
+            // members may not meet in many rounds.
+            failure_detector_config: FailureDetectorConfig {
+                phi_threshold: 8.0,
+                sampling_window_size: 200,
+                max_interval: ROUND_INTERVAL * 30,
+                initial_interval: ROUND_INTERVAL,
+                dead_node_grace_period: FORGET_AFTER,
+            },
+            marked_for_deletion_grace_period: FORGET_AFTER,
+            catchup_callback: None,
+            extra_liveness_predicate: None,
+        };
+        let transport = Sealed { port: port.clone(), messages: Mutex::new(Some(messages)) };
+        let facts = write(&announcements.borrow_and_update());
+        let handle = spawn_chitchat(config, facts, &transport).await?;
+        Ok(Self { port, handle, announcements, known: KnownFacts::default() })
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unknown_long_and_unprintable_facts_are_ignored() {
-        let long = "x".repeat(TEXT_BYTES_MAX + 1);
-        let sent = serde_json::json!({"phase": "ready", "new": 1, "version": "\u{1b}[2J", "admin": long});
-        let expected = Facts { phase: "ready".to_owned(), ..Facts::default() };
-        assert_eq!(decode(sent.to_string().as_bytes()).as_ref(), Some(&expected));
-        assert!(encode(&Facts { policy_types: long, ..expected }).len() < TEXT_BYTES_MAX);
-    }
-
-    #[test]
-    fn malformed_facts_are_refused() {
-        for bytes in ["", "[]", "{", r#"{"applied": "seven"}"#, "[".repeat(4_000).as_str()] {
-            assert_eq!(decode(bytes.as_bytes()), None, "{bytes}");
+    /// Runs until chitchat fails, and returns the reason.
+    pub(super) async fn run(&mut self) -> String {
+        let ended = self.handle.termination_watcher();
+        tokio::select! {
+            never = self.keep_copied() => never,
+            why = ended => why.err().map_or_else(|| "it ended by itself".to_owned(), |error| error.to_string()),
         }
     }
+
+    /// Stops chitchat.
+    pub(super) async fn stop(self) {
+        if let Err(error) = self.handle.shutdown().await {
+            tracing::warn!(%error, "gossip did not end cleanly");
+        }
+    }
+
+    async fn keep_copied<R>(&mut self) -> R {
+        let mut ticks = tokio::time::interval(COPY_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let shared = self.handle.chitchat();
+        loop {
+            ticks.tick().await;
+            let mut chitchat = shared.lock().await;
+            let has_news = self.announcements.has_changed().unwrap_or(false);
+            if has_news {
+                for (key, value) in write(&self.announcements.borrow_and_update()) {
+                    chitchat.self_node_state().set(key, value);
+                }
+            }
+            // States are ordered by node id and then by start time, so the last one of a node is
+            // the newest.
+            let states = chitchat.node_states();
+            let known = states
+                .iter()
+                .filter_map(|(id, state)| Some((NodeId(id.node_id.parse().ok()?), read(state)?)));
+            self.known.store(Arc::new(known.collect()));
+            let now = Instant::now();
+            for (node, contact) in self.port.contacts().iter() {
+                let state = states.get(&content::id((*node, contact.boot.started_ms)));
+                let is_unknown = state.is_none_or(|state| state.max_version() == 0);
+                if (has_news || is_unknown) && contact.health(now).is_reachable() {
+                    // An error means that chitchat has ended, which `run` reports.
+                    let _ = self.handle.gossip(virtual_address(*node));
+                }
+            }
+        }
+    }
+}
+
+/// Encodes the facts as key-value pairs, with the keys in [`FACTS`].
+fn write(facts: &Facts) -> Vec<(String, String)> {
+    let values = [
+        facts.phase.clone(),
+        facts.version.clone(),
+        facts.applied.to_string(),
+        facts.installed.to_string(),
+        facts.leader.map(|leader| leader.to_string()).unwrap_or_default(),
+        facts.certificate_expires_at_ms.to_string(),
+        facts.ca.clone(),
+        facts.advertise.clone(),
+        facts.admin.clone(),
+        if facts.policy_types.len() <= FACT_BYTES_MAX { facts.policy_types.clone() } else { String::new() },
+    ];
+    FACTS.iter().map(ToString::to_string).zip(values).collect()
+}
+
+fn read(state: &NodeState) -> Option<Facts> {
+    let text = |name: &str| state.get(name).unwrap_or_default().to_owned();
+    let number = |name: &str| text(name).parse::<u64>().unwrap_or(0);
+    state.get("phase")?;
+    Some(Facts {
+        phase: text("phase"),
+        version: text("version"),
+        applied: Revision(number("applied")),
+        installed: Revision(number("installed")),
+        leader: text("leader").parse().ok().map(NodeId),
+        certificate_expires_at_ms: number("certificate_expires_at_ms"),
+        ca: text("ca"),
+        advertise: text("advertise"),
+        admin: text("admin"),
+        policy_types: text("policy_types"),
+    })
 }

@@ -20,8 +20,8 @@ const BURST: Duration = Duration::from_secs(1);
 /// member.
 ///
 /// The replay state is not persisted, so after a restart, datagrams for the previous process can be
-/// replayed once. That is harmless: the next heartbeat replaces old facts, counters only grow, and
-/// a node verifies target failures itself.
+/// replayed once. That is harmless: gossip versions and counters only grow, and a node verifies
+/// target failures itself.
 #[derive(Default)]
 pub struct Opener {
     senders: HashMap<NodeId, Sender>,
@@ -33,8 +33,6 @@ pub struct Opened<'d> {
     pub kind: Kind,
     pub from: NodeId,
     pub boot: Boot,
-    /// Increases with each datagram of this kind and boot.
-    pub counter: u64,
     pub body: &'d [u8],
 }
 
@@ -71,7 +69,7 @@ impl Opener {
         let known = self.senders.get_mut(&head.node).filter(|sender| sender.session.boot == head.boot);
         let length = known.ok_or(Drop::Boot)?.open(keyring, &head, datagram, now)?;
         let body = &datagram[HEAD_BYTES..HEAD_BYTES + length];
-        Ok(Opened { kind: head.kind, from: head.node, boot: head.boot, counter: head.counter, body })
+        Ok(Opened { kind: head.kind, from: head.node, boot: head.boot, body })
     }
 }
 
@@ -131,7 +129,7 @@ impl Inbox {
 /// times the normal send rate.
 fn interval(kind: Kind) -> Duration {
     match kind {
-        Kind::Heartbeat | Kind::Health => Duration::from_millis(1),
+        Kind::Gossip | Kind::Health | Kind::Heartbeat => Duration::from_millis(1),
         Kind::Counters => Duration::from_micros(100),
     }
 }

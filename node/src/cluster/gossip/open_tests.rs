@@ -28,7 +28,7 @@ impl Pair {
         let boot = LocalBoot::new(1_000);
         let mut opener = Opener::default();
         opener.confirm(TWO, boot.session(ME));
-        Self { keyring, sealer: Sealer::new(Kind::Heartbeat, TWO, boot.clone()), boot, opener }
+        Self { keyring, sealer: Sealer::new(Kind::Gossip, TWO, boot.clone()), boot, opener }
     }
 
     fn seal(&mut self, body: &[u8]) -> Vec<u8> {
@@ -51,7 +51,7 @@ fn open(opener: &mut Opener, keyring: &Keyring, datagram: &[u8]) -> Result<(Kind
 fn a_datagram_opens_once() {
     let mut pair = Pair::new(&tokens::gossip_key(1));
     let datagram = pair.seal(b"hello");
-    assert_eq!(pair.open(&datagram), Ok((Kind::Heartbeat, b"hello".to_vec())));
+    assert_eq!(pair.open(&datagram), Ok((Kind::Gossip, b"hello".to_vec())));
     assert_eq!(pair.open(&datagram), Err(Drop::Replay));
     assert_eq!(datagram.len(), 5 + ADDED_BYTES);
 }
@@ -131,7 +131,7 @@ fn a_member_can_not_seal_in_the_name_of_another() {
     let mut pair = Pair::new(&tokens::gossip_key(1));
     // Node 3 knows the gossip key, every head that node 2 has sent, and its own secrets.
     let three = LocalBoot::new(2_000);
-    let mut forger = Sealer::new(Kind::Heartbeat, TWO, three);
+    let mut forger = Sealer::new(Kind::Gossip, TWO, three);
     let copied = pair.seal(b"x");
     let mut forged = forger.seal(&pair.keyring, ME, b"forged").unwrap();
     assert_eq!(pair.open(&forged), Err(Drop::Boot), "a later start");
@@ -146,7 +146,7 @@ fn a_start_is_believed_once_it_is_confirmed() {
     let mut pair = Pair::new(&tokens::gossip_key(1));
     // Earlier by the clock, which may have been set back.
     let restarted = LocalBoot::new(500);
-    let mut sealer = Sealer::new(Kind::Heartbeat, TWO, restarted.clone());
+    let mut sealer = Sealer::new(Kind::Gossip, TWO, restarted.clone());
     let first = sealer.seal(&pair.keyring, ME, b"x").unwrap();
     assert_eq!(pair.open(&first), Err(Drop::Boot));
     let before = pair.seal(b"x");
@@ -168,7 +168,7 @@ fn a_datagram_of_another_implementation_opens() {
     let secret = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
     let mut pair = Pair::new(&GossipKey { id: 5, secret: Secret(secret.to_owned()) });
     pair.opener.confirm(TWO, Session { boot: Boot { started_ms: 1_000, nonce: 7 }, secret: Vec::new() });
-    assert_eq!(pair.open(&hex::decode(datagram).unwrap()), Ok((Kind::Heartbeat, b"hello".to_vec())));
+    assert_eq!(pair.open(&hex::decode(datagram).unwrap()), Ok((Kind::Gossip, b"hello".to_vec())));
 }
 
 #[test]

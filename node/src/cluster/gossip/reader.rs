@@ -1,23 +1,28 @@
-//! The task that owns the gossip socket. It decrypts and checks datagrams, and passes them to the
-//! failure detector, the rate limit counters or the health checks. It also sends their datagrams.
+//! The task that reads the gossip socket. It decrypts and checks datagrams, and passes them to the
+//! failure detector, chitchat, the rate limit counters or the health checks. It also sends
+//! heartbeats, counters and the results of health checks.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
+use chitchat::ChitchatMessage;
 use model::NodeId;
-use tokio::{sync::watch, time::sleep_until};
+use tokio::{sync::mpsc, time::sleep_until};
 
 use super::{
     confirm::{Ask, Confirmations},
-    contact::Contact,
-    facts::Facts,
-    heartbeat::{Heartbeat, Heartbeats},
+    contact::{Contact, HEARTBEAT_INTERVAL},
+    content::Content,
     open::Opener,
     removed::RemovedSenderLog,
     seal::{Drop, Head, Kind},
-    transport::{DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Members, is_transient},
+    transport::{DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Members, Messages, is_transient},
 };
 use crate::cluster::{counters::Counters, health_gossip::HealthGossip};
 
+/// The capacity of chitchat's message queue. Excess messages are dropped, which gossip tolerates.
+const MESSAGES_MAX: usize = 256;
+/// A heartbeat is one byte of flags. This flag is set if the sender runs health checks.
+const RUNS_CHECKS: u8 = 1;
 /// The maximum number of datagrams that are read in a row before counters and health checks are
 /// sent.
 const READ_BATCH_MAX: usize = 64;
@@ -29,8 +34,9 @@ pub(super) struct Reader {
     opener: Opener,
     confirmations: Confirmations,
     removed_senders: RemovedSenderLog,
-    announcements: watch::Receiver<Facts>,
-    heartbeats: Heartbeats,
+    content: Content,
+    messages: mpsc::Sender<(NodeId, ChitchatMessage)>,
+    heartbeats_due_at: Instant,
     heartbeat_outlet: DatagramSender,
     outlet: DatagramSender,
     health_outlet: DatagramSender,
@@ -40,15 +46,16 @@ pub(super) struct Reader {
 }
 
 impl Reader {
+    /// Returns the reader of this socket, and the receiver of chitchat's messages.
     pub(super) fn new(
         port: &Arc<GossipSocket>,
-        mut announcements: watch::Receiver<Facts>,
+        cluster_id: &str,
         ask: Ask,
         removed_senders: RemovedSenderLog,
         (counters, health): (Counters, HealthGossip),
-    ) -> Self {
-        let heartbeats = Heartbeats::new(&announcements.borrow_and_update());
-        Self {
+    ) -> (Box<Self>, Messages) {
+        let (messages, taken) = mpsc::channel(MESSAGES_MAX);
+        let reader = Self {
             port: port.clone(),
             outlet: DatagramSender::new(Kind::Counters, port),
             health_outlet: DatagramSender::new(Kind::Health, port),
@@ -56,13 +63,15 @@ impl Reader {
             opener: Opener::default(),
             confirmations: Confirmations::new(ask),
             removed_senders,
-            announcements,
-            heartbeats,
+            content: Content::new(cluster_id, (port.node, port.boot.boot.started_ms)),
+            messages,
+            heartbeats_due_at: Instant::now(),
             heartbeat_outlet: DatagramSender::new(Kind::Heartbeat, port),
             counters,
             health,
             buffer: vec![0; DATAGRAM_BYTES_MAX + 1],
-        }
+        };
+        (Box::new(reader), taken)
     }
 
     /// Reads and sends until the socket fails, and returns its error.
@@ -74,9 +83,6 @@ impl Reader {
             tokio::select! {
                 received = self.port.socket.recv_from(&mut self.buffer) => first = Some(received),
                 (node, session) = self.confirmations.next() => self.opener.confirm(node, session),
-                Ok(()) = self.announcements.changed() => {
-                    self.heartbeats.announce(&self.announcements.borrow_and_update());
-                }
                 () = rates.due() => self.counters.make_due(),
                 () = checks.is_urgent() => self.health.make_due(),
                 () = sleep_until(at.into()) => {}
@@ -132,27 +138,26 @@ impl Reader {
             opened => opened?,
         };
         let (sender, started_ms) = (opened.from, opened.boot.started_ms);
-        let mut heartbeat = None;
         match opened.kind {
             Kind::Counters => {
                 self.counters.receive(sender, started_ms, opened.body, now).map_err(|_| Drop::Message)?
             }
             Kind::Health => self.health.receive(sender, opened.body, now).map_err(|_| Drop::Message)?,
-            Kind::Heartbeat => heartbeat = Some(Heartbeat::decode(opened.body).ok_or(Drop::Message)?),
+            Kind::Heartbeat => {
+                if opened.body.first().ok_or(Drop::Message)? & RUNS_CHECKS != 0 {
+                    self.health.hear(sender, now);
+                }
+            }
+            Kind::Gossip => {
+                let message =
+                    self.content.check(opened.body, (sender, started_ms), members.addresses.len(), now)?;
+                self.messages.try_send((sender, message)).map_err(|_| Drop::Busy)?;
+            }
         }
         let mut contacts = self.port.contacts();
         let contact = contacts.entry(sender).or_insert_with(|| Contact::new(opened.boot, from, now));
         contact.record(opened.boot, from, now);
         let timeout = contact.timeout();
-        if let Some(heartbeat) = heartbeat {
-            if heartbeat.runs_checks {
-                self.health.hear(sender, now);
-            }
-            if contact.received.is_empty() {
-                self.heartbeats.make_urgent();
-            }
-            contact.received.store(opened.counter, heartbeat);
-        }
         drop(contacts);
         self.counters.hear(sender, started_ms, timeout, now);
         Ok(())
@@ -162,25 +167,21 @@ impl Reader {
     fn send_due(&mut self) -> Instant {
         let members = self.port.members.load_full();
         let (now, addresses) = (Instant::now(), &members.addresses);
-        if self.heartbeats.due_at(now) <= now {
+        if self.heartbeats_due_at <= now {
             self.send_heartbeats(&members, now);
         }
         let send_counters = |body: &[u8], to: &[NodeId]| self.outlet.try_send(&members, body, to);
         let send_health = |body: &[u8], to: &[NodeId]| self.health_outlet.try_send(&members, body, to);
         let counters_at = self.counters.send_due(addresses, now, send_counters);
         let health_at = self.health.send_due(self.port.node, addresses, now, send_health);
-        health_at.into_iter().fold(counters_at.min(self.heartbeats.due_at(now)), Instant::min)
+        health_at.into_iter().fold(counters_at.min(self.heartbeats_due_at), Instant::min)
     }
 
     fn send_heartbeats(&mut self, members: &Members, now: Instant) {
-        let runs_checks = self.health.checks().is_running();
-        for node in members.addresses.keys().filter(|node| **node != self.port.node) {
-            let contacts = self.port.contacts();
-            let contact = contacts.get(node).filter(|contact| contact.health(now).is_reachable());
-            let body = self.heartbeats.encode(contact.map(|contact| &contact.received), runs_checks);
-            drop(contacts);
-            self.heartbeat_outlet.try_send(members, &body, &[*node]);
-        }
-        self.heartbeats.mark_sent(now);
+        let flags = if self.health.checks().is_running() { RUNS_CHECKS } else { 0 };
+        let others: Vec<_> =
+            members.addresses.keys().copied().filter(|node| *node != self.port.node).collect();
+        self.heartbeat_outlet.try_send(members, &[flags], &others);
+        self.heartbeats_due_at = now + HEARTBEAT_INTERVAL;
     }
 }

@@ -38,22 +38,25 @@ const MAGIC: [u8; 2] = *b"PG";
 /// The type of a datagram's body. The discriminant is sent in the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// A heartbeat, with or without facts.
-    Heartbeat = 1,
+    /// A message of chitchat.
+    Gossip = 1,
     /// Counters of rate limits.
     Counters = 2,
     /// Results of health checks.
     Health = 3,
+    /// A heartbeat.
+    Heartbeat = 4,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 3] = [Self::Heartbeat, Self::Counters, Self::Health];
+    pub const ALL: [Self; 4] = [Self::Gossip, Self::Counters, Self::Health, Self::Heartbeat];
 
     /// Returns the label for key derivation.
     fn label(self) -> &'static [u8] {
         match self {
-            Self::Heartbeat => b"phalanx gossip 1",
+            Self::Gossip => b"phalanx gossip 1",
+            Self::Heartbeat => b"phalanx heartbeat 1",
             Self::Counters => b"phalanx counters 1",
             Self::Health => b"phalanx findings 1",
         }
@@ -84,7 +87,9 @@ pub enum Drop {
     Old,
     /// Its content is invalid or exceeds a limit.
     Message,
-    /// The sender exceeds the rate that this node accepts.
+    /// It is too large to be sent.
+    Size,
+    /// The sender, or all members together, exceed the rate that this node accepts.
     Busy,
 }
 

@@ -8,6 +8,7 @@ use model::{
 use tempfile::TempDir;
 
 use super::{
+    forge::{Delta, Known},
     seal::{Keyring, Kind, Sealer},
     *,
 };
@@ -28,11 +29,6 @@ fn node(address: SocketAddr) -> Node {
 
 fn facts(phase: &str) -> Facts {
     Facts { phase: phase.to_owned(), installed: Revision(7), ..Facts::default() }
-}
-
-/// A heartbeat without flags or acknowledgement.
-fn heartbeat(facts: &str) -> Vec<u8> {
-    [&[0_u8; 9][..], facts.as_bytes()].concat()
 }
 
 /// Starts of nodes, which members of the test ask for here instead of over TLS.
@@ -57,7 +53,8 @@ impl Ring {
         let (socket, boot) = (socket.unwrap(), LocalBoot::new(clock::unix_ms()));
         ring.boots.lock().unwrap().insert(NodeId(3), boot.clone());
         let keyring = Keyring::new("c", &ring.cluster.borrow().gossip_keys);
-        (ring, Attacker { socket, keyring, sealer: Sealer::new(Kind::Heartbeat, NodeId(3), boot) })
+        let start = (NodeId(3), boot.boot.started_ms);
+        (ring, Attacker { socket, keyring, start, sealer: Sealer::new(Kind::Gossip, NodeId(3), boot) })
     }
 
     async fn with_attacker(is_attacked: bool) -> (Self, Option<UdpSocket>) {
@@ -111,6 +108,7 @@ impl Ring {
 struct Attacker {
     socket: UdpSocket,
     keyring: Keyring,
+    start: (NodeId, u64),
     sealer: Sealer,
 }
 
@@ -125,7 +123,7 @@ impl Attacker {
         let is_heard =
             || by.peers().iter().any(|peer| peer.node_id == NodeId(3) && peer.last_contact.is_some());
         while !is_heard() {
-            self.send(by, &heartbeat("")).await;
+            self.send(by, &forge::syn("c", &[])).await;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -213,16 +211,36 @@ async fn unsealed_datagrams_are_dropped_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn malformed_facts_are_dropped_and_valid_ones_belong_to_their_sender() {
+async fn a_member_that_invents_nodes_changes_nothing() {
     let (ring, mut attacker) = Ring::attacked().await;
     let one = &ring.gossips[0];
     attacker.is_heard(one).await;
-    attacker.send(one, &heartbeat(&"[".repeat(60_000))).await;
+    // chitchat ends the process once it knows 1,140 nodes.
+    for datagram in 0..17_u64 {
+        let invented =
+            |node| Known { start: (NodeId(1_000 + datagram * 70 + node), 1), heartbeat: 1, version: 1 };
+        attacker.send(one, &forge::syn("c", &(0..70).map(invented).collect::<Vec<_>>())).await;
+    }
+    ring.still_works().await;
+    assert_eq!(one.peers().len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_datagram_that_unpacks_to_142_megabytes_is_dropped() {
+    let (ring, mut attacker) = Ring::attacked().await;
+    let one = &ring.gossips[0];
+    attacker.is_heard(one).await;
+    let block = zstd::bulk::compress(&[0; 65_000], 0).unwrap();
+    let mut message = forge::ack(&Delta::default());
+    message.pop();
+    while message.len() < 64_000 {
+        message.push(1);
+        message.extend(u16::try_from(block.len()).unwrap().to_le_bytes());
+        message.extend(&block);
+    }
+    message.push(0);
+    attacker.send(one, &message).await;
     until("it to be dropped", || dropped(one, "message") == 1).await;
-    attacker.send(one, &heartbeat(r#"{"phase": "forged", "node_id": 2}"#)).await;
-    let phase = |at: usize| one.peers().remove(at).facts.map(|facts| facts.phase);
-    until("the facts of node 3", || phase(1).as_deref() == Some("forged")).await;
-    assert_ne!(phase(0).as_deref(), Some("forged"));
     ring.still_works().await;
 }
 
@@ -232,11 +250,41 @@ async fn a_forged_start_does_not_silence_the_real_node() {
     let one = &ring.gossips[0];
     until("node 2", || hears(one, 2, "starting")).await;
     let later = LocalBoot::new(clock::unix_ms() + 3_600_000);
-    let mut forger = Sealer::new(Kind::Heartbeat, NodeId(2), later);
+    let mut forger = Sealer::new(Kind::Gossip, NodeId(2), later);
     let before = dropped(one, "boot");
-    let datagram = forger.seal(&attacker.keyring, NodeId(1), &heartbeat("")).unwrap();
+    let datagram = forger.seal(&attacker.keyring, NodeId(1), &forge::syn("c", &[])).unwrap();
     attacker.socket.send_to(&datagram, one.address()).await.unwrap();
     until("it to be dropped", || dropped(one, "boot") > before).await;
+    ring.still_works().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_can_not_change_facts_of_others() {
+    let (ring, mut attacker) = Ring::attacked().await;
+    let one = &ring.gossips[0];
+    until("node 2", || hears(one, 2, "starting")).await;
+    attacker.is_heard(one).await;
+    let start = |node| (node, ring.boots.lock().unwrap()[&node].boot.started_ms);
+    let (me, two) = (start(NodeId(1)), start(NodeId(2)));
+    // The highest heartbeat and version would make chitchat ignore every later one. Of this node
+    // itself, the next change of a fact would end the process.
+    let known = |start| Known { start, heartbeat: u64::MAX, version: u64::MAX };
+    let delta = Delta::default()
+        .node(two, 0)
+        .fact("phase", "forged", u64::MAX, 0)
+        .node(me, 0)
+        .fact("phase", "forged", u64::MAX, 0)
+        .node(attacker.start, 0)
+        .fact("phase", "ready", u64::MAX, 0)
+        .max_version(1);
+    attacker.send(one, &forge::syn_ack(&[known(two), known(me), known(attacker.start)], &delta)).await;
+    let phase = |node| {
+        let peers = one.peers();
+        let peer = peers.iter().find(|peer| peer.node_id == node)?;
+        peer.facts.as_ref().map(|facts| facts.phase.clone())
+    };
+    until("what node 3 says of itself", || phase(NodeId(3)).as_deref() == Some("ready")).await;
+    assert_eq!(phase(NodeId(2)).as_deref(), Some("starting"));
     ring.still_works().await;
 }
 

@@ -1,4 +1,8 @@
 //! The gossip socket. Sends sealed datagrams to members, which are addressed by their node id.
+//!
+//! chitchat knows each node by one fixed socket address. The real address may change, and may be a
+//! DNS name. So chitchat gets a virtual address that only holds the node id, and its transport
+//! looks up the real address.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -7,16 +11,23 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use anyhow::Context as _;
 use arc_swap::ArcSwap;
+use async_trait::async_trait;
+use chitchat::{
+    ChitchatMessage, Serializable,
+    transport::{Socket, Transport},
+};
 use gateway::Registry;
 use model::NodeId;
 use prometheus::{IntCounter, IntCounterVec, Opts};
 use strum::VariantArray;
-use tokio::net::UdpSocket;
+use tokio::{net::UdpSocket, sync::mpsc};
 
 use super::{
+    address::{node_of, virtual_address},
     contact::Contact,
-    seal::{Drop, Keyring, Kind, LocalBoot, Sealer},
+    seal::{ADDED_BYTES, Drop, Keyring, Kind, LocalBoot, Sealer},
 };
 
 /// The maximum size of a UDP datagram over IPv4.
@@ -86,6 +97,50 @@ impl Metrics {
 
     pub(super) fn drop(&self, reason: Drop) {
         self.dropped.with_label_values(&[reason]).inc();
+    }
+}
+
+/// The transport of one node, which chitchat opens once.
+pub(super) struct Sealed {
+    pub(super) port: Arc<GossipSocket>,
+    /// The messages from the reader. Moved out when chitchat opens the transport.
+    pub(super) messages: Mutex<Option<Messages>>,
+}
+
+/// Incoming messages for chitchat with their senders.
+pub(super) type Messages = mpsc::Receiver<(NodeId, ChitchatMessage)>;
+
+#[async_trait]
+impl Transport for Sealed {
+    async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
+        let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let messages = messages.context("gossip is opened once")?;
+        Ok(Box::new(SealedSocket { outlet: DatagramSender::new(Kind::Gossip, &self.port), messages }))
+    }
+}
+
+struct SealedSocket {
+    outlet: DatagramSender,
+    messages: Messages,
+}
+
+#[async_trait]
+impl Socket for SealedSocket {
+    async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        let Some(node) = node_of(to) else { return Ok(()) };
+        let body = message.serialize_to_vec();
+        if body.len() + ADDED_BYTES > DATAGRAM_BYTES_MAX {
+            self.outlet.port.metrics.drop(Drop::Size);
+            return Ok(());
+        }
+        let members = self.outlet.port.members.load_full();
+        self.outlet.try_send(&members, &body, &[node]);
+        Ok(())
+    }
+
+    async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
+        let (node, message) = self.messages.recv().await.context("the socket is not read any more")?;
+        Ok((virtual_address(node), message))
     }
 }
 

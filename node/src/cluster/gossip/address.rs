@@ -1,0 +1,34 @@
+//! The addresses by which chitchat knows the members. They hold a node id and are not routable (ADR
+//! 0008).
+
+use std::net::{Ipv6Addr, SocketAddr};
+
+use model::NodeId;
+
+/// The virtual address that chitchat uses for this node.
+pub fn virtual_address(node: NodeId) -> SocketAddr {
+    // fd00::/8: unique local addresses (RFC 4193).
+    SocketAddr::from((Ipv6Addr::from(0xfd << 120 | u128::from(node.0)), 1))
+}
+
+/// The node with this virtual address.
+pub(super) fn node_of(address: SocketAddr) -> Option<NodeId> {
+    let SocketAddr::V6(address) = address else { return None };
+    let bits = u128::from(*address.ip());
+    let node = NodeId(u64::try_from(bits & u128::from(u64::MAX)).ok()?);
+    (virtual_address(node) == SocketAddr::V6(address)).then_some(node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn made_up_addresses_hold_the_node_id() {
+        for id in [0, 1, 77, u64::MAX] {
+            assert_eq!(node_of(virtual_address(NodeId(id))), Some(NodeId(id)));
+        }
+        assert_eq!(node_of(SocketAddr::from(([127, 0, 0, 1], 1))), None);
+        assert_eq!(node_of(SocketAddr::from((Ipv6Addr::LOCALHOST, 1))), None);
+    }
+}

@@ -1,0 +1,309 @@
+//! Checks the messages of other members before chitchat reads them.
+//!
+//! chitchat trusts every sender: a message can make it store any number of nodes and facts, replace
+//! the facts of a third node, or end the process by a failed assertion. So this module writes a new
+//! message for chitchat, with only two things from the original:
+//!
+//! - the sender's heartbeat and the sender's facts, if their names are known and their size is
+//!   within the limit;
+//! - the versions of other members' facts that the sender has, so that chitchat sends only newer
+//!   facts.
+//!
+//! Everything else is left out, but the message is not dropped: for some minutes, honest members
+//! also report removed nodes and earlier starts.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
+use model::NodeId;
+
+use super::{address::virtual_address, seal::Drop};
+
+/// The keys of the facts that chitchat stores for each member.
+pub const FACTS: [&str; 10] = [
+    "phase",
+    "version",
+    "applied",
+    "installed",
+    "leader",
+    "certificate_expires_at_ms",
+    "ca",
+    "advertise",
+    "admin",
+    "policy_types",
+];
+/// The longest value of a fact, in bytes.
+pub(crate) const FACT_BYTES_MAX: usize = 1024;
+/// The maximum decompressed size of the facts in a message. The facts of 64 members take a quarter
+/// of it.
+const UNPACKED_BYTES_MAX: usize = 256 << 10;
+/// The maximum number of peer boots that chitchat may store. With about 900, its digest would
+/// overflow a datagram, and chitchat would abort the process.
+const STARTS_MAX: usize = 512;
+/// chitchat forgets a node after this time without a heartbeat.
+pub(super) const FORGET_AFTER: Duration = Duration::from_secs(600);
+/// The time after which chitchat has certainly forgotten a boot. It includes the time to detect the
+/// missing heartbeat.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(660);
+
+// The format of chitchat 0.11. The tests with real nodes fail if another version changes it.
+const MAGIC: [u8; 2] = 45_139_u16.to_le_bytes();
+const VERSION: u8 = 0;
+const SYN: u8 = 0;
+const SYN_ACK: u8 = 1;
+const ACK: u8 = 2;
+const END: u8 = 0;
+const COMPRESSED: u8 = 1;
+const PLAIN: u8 = 2;
+const NODE: u8 = 0;
+const FACT: u8 = 1;
+const MAX_VERSION: u8 = 2;
+/// The status byte of a fact that is not a tombstone. Nodes never delete facts.
+const PRESENT: u8 = 0;
+
+/// One boot of a member: the node id, and the boot time in milliseconds since the Unix epoch.
+pub type Start = (NodeId, u64);
+
+/// Validates messages, and tracks which boots chitchat knows.
+pub struct Content {
+    cluster_id: String,
+    me: Start,
+    /// When each boot last sent a message.
+    starts: HashMap<Start, Instant>,
+    unpacked: Vec<u8>,
+}
+
+impl Content {
+    /// Creates a validator for messages to the local boot `me`.
+    pub fn new(cluster_id: &str, me: Start) -> Self {
+        Self {
+            cluster_id: cluster_id.to_owned(),
+            me,
+            starts: HashMap::new(),
+            unpacked: vec![0; UNPACKED_BYTES_MAX],
+        }
+    }
+
+    /// Returns the message that chitchat may read. `sender` is the sender's current boot, and
+    /// `members` the number of members in the cluster.
+    ///
+    /// # Errors
+    /// [`Drop::Message`] if the message is invalid or exceeds a limit, [`Drop::Busy`] if the member
+    /// has restarted too often.
+    pub fn check(
+        &mut self,
+        message: &[u8],
+        sender: Start,
+        members: usize,
+        now: Instant,
+    ) -> Result<ChitchatMessage, Drop> {
+        self.admit(sender, members, now)?;
+        let rewritten = self.rewrite(message, sender).ok_or(Drop::Message)?;
+        ChitchatMessage::deserialize(&mut &rewritten[..]).map_err(|_| Drop::Message)
+    }
+
+    /// Limits how many boots each member may add to chitchat.
+    fn admit(&mut self, sender: Start, members: usize, now: Instant) -> Result<(), Drop> {
+        if !self.starts.contains_key(&sender) {
+            self.starts.retain(|_, heard_at| now.saturating_duration_since(*heard_at) < FORGOTTEN_AFTER);
+            let known = self.starts.keys().filter(|(node, _)| *node == sender.0).count();
+            if known >= STARTS_MAX / members.max(1) || self.starts.len() >= STARTS_MAX {
+                return Err(Drop::Busy);
+            }
+        }
+        self.starts.insert(sender, now);
+        Ok(())
+    }
+
+    fn rewrite(&mut self, message: &[u8], sender: Start) -> Option<Vec<u8>> {
+        let mut input = Input(message);
+        if input.take(2)? != MAGIC || input.byte()? != VERSION {
+            return None;
+        }
+        let kind = input.byte()?;
+        let mut output = Vec::from(MAGIC);
+        output.extend([VERSION, kind]);
+        match kind {
+            SYN => {
+                self.rewrite_digest(&mut input, sender, &mut output)?;
+                // chitchat would log a warning for each message of another cluster.
+                let cluster_id = input.text().filter(|cluster_id| *cluster_id == self.cluster_id)?;
+                cluster_id.serialize(&mut output);
+            }
+            SYN_ACK => {
+                self.rewrite_digest(&mut input, sender, &mut output)?;
+                self.rewrite_delta(&mut input, sender, &mut output)?;
+            }
+            ACK => self.rewrite_delta(&mut input, sender, &mut output)?,
+            _ => return None,
+        }
+        Some(output)
+    }
+
+    /// Rewrites the digest: the nodes that the sender knows, each with its heartbeat and fact
+    /// version.
+    fn rewrite_digest(&self, input: &mut Input<'_>, sender: Start, output: &mut Vec<u8>) -> Option<()> {
+        let mut nodes = Vec::new();
+        for _ in 0..input.read_u16()? {
+            let start = input.start()?;
+            let [heartbeat, _, version] = [input.read_u64()?, input.read_u64()?, input.read_u64()?];
+            if let Some(start) = start.filter(|start| *start == self.me || self.starts.contains_key(start)) {
+                // chitchat ignores a heartbeat of 0. A node's heartbeat counts only if the node
+                // itself sends it.
+                nodes.push((start, if start == sender { heartbeat } else { 0 }, version));
+            }
+        }
+        u16::try_from(nodes.len()).ok()?.serialize(output);
+        for (start, heartbeat, version) in nodes {
+            id(start).serialize(output);
+            // The middle field is the last garbage-collected version. It is 0: facts are never
+            // deleted.
+            [heartbeat, 0, version].iter().for_each(|number| number.serialize(output));
+        }
+        Some(())
+    }
+
+    /// Rewrites the delta: the facts that the receiver lacks, by node.
+    fn rewrite_delta(&mut self, input: &mut Input<'_>, sender: Start, output: &mut Vec<u8>) -> Option<()> {
+        let length = unpack(input, &mut self.unpacked)?;
+        let mut input = Input(&self.unpacked[..length]);
+        let (mut facts, mut own) = (Vec::new(), None);
+        let mut is_own = false;
+        while !input.0.is_empty() {
+            match input.byte()? {
+                NODE => {
+                    is_own = input.start()? == Some(sender);
+                    let [_, after] = [input.read_u64()?, input.read_u64()?];
+                    if is_own && own.replace((after, 0)).is_some() {
+                        return None;
+                    }
+                }
+                FACT => {
+                    let (name, value) = (input.text()?, input.text()?);
+                    let (version, state) = (input.read_u64()?, input.byte()?);
+                    if let Some((_, newest)) = own.as_mut().filter(|_| is_own) {
+                        if version <= *newest {
+                            return None;
+                        }
+                        *newest = version;
+                        if state == PRESENT && is_fact(name, value) {
+                            facts.push((name, value, version));
+                        }
+                    }
+                }
+                MAX_VERSION => {
+                    let version = input.read_u64()?;
+                    if let Some((_, newest)) = own.as_mut().filter(|_| is_own) {
+                        // chitchat would abort the process if a fact were newer than the maximum
+                        // version.
+                        *newest = version.max(*newest);
+                    }
+                }
+                _ => return None,
+            }
+        }
+        if let Some((after, newest)) = own {
+            let mut block = vec![NODE];
+            id(sender).serialize(&mut block);
+            [0, after].iter().for_each(|number: &u64| number.serialize(&mut block));
+            for (name, value, version) in facts {
+                block.push(FACT);
+                name.serialize(&mut block);
+                value.serialize(&mut block);
+                version.serialize(&mut block);
+                block.push(PRESENT);
+            }
+            block.push(MAX_VERSION);
+            newest.serialize(&mut block);
+            output.push(PLAIN);
+            u16::try_from(block.len()).ok()?.serialize(output);
+            output.extend(block);
+        }
+        output.push(END);
+        Some(())
+    }
+}
+
+/// True if chitchat may store this fact. Values are shown on terminals, so they must not contain
+/// control characters.
+fn is_fact(name: &str, value: &str) -> bool {
+    FACTS.contains(&name) && value.len() <= FACT_BYTES_MAX && !value.chars().any(char::is_control)
+}
+
+/// Returns the chitchat id of this boot of a node.
+pub fn id((node, started_ms): Start) -> ChitchatId {
+    ChitchatId::new(node.to_string(), started_ms, virtual_address(node))
+}
+
+/// Decompresses the blocks of a stream into `buffer`, and returns their total length. Returns
+/// `None` if they don't fit.
+fn unpack(input: &mut Input<'_>, buffer: &mut [u8]) -> Option<usize> {
+    let mut length = 0;
+    loop {
+        let rest = &mut buffer[length..];
+        match input.byte()? {
+            END => return Some(length),
+            COMPRESSED => {
+                let block = input.part()?;
+                length += zstd::bulk::decompress_to_buffer(block, rest).ok()?;
+            }
+            PLAIN => {
+                let block = input.part()?;
+                rest.get_mut(..block.len())?.copy_from_slice(block);
+                length += block.len();
+            }
+            _ => return None,
+        }
+    }
+}
+
+/// The unread rest of a message. Numbers are little-endian.
+struct Input<'m>(&'m [u8]);
+
+impl<'m> Input<'m> {
+    fn take(&mut self, count: usize) -> Option<&'m [u8]> {
+        self.0.split_off(..count)
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.take(1).map(|bytes| bytes[0])
+    }
+
+    fn read_u16(&mut self) -> Option<u16> {
+        Some(u16::from_le_bytes(self.take(2)?.try_into().ok()?))
+    }
+
+    fn read_u64(&mut self) -> Option<u64> {
+        Some(u64::from_le_bytes(self.take(8)?.try_into().ok()?))
+    }
+
+    /// Reads length-prefixed bytes.
+    fn part(&mut self) -> Option<&'m [u8]> {
+        let length = self.read_u16()?;
+        self.take(length.into())
+    }
+
+    fn text(&mut self) -> Option<&'m str> {
+        std::str::from_utf8(self.part()?).ok()
+    }
+
+    /// Reads a chitchat id. The inner `None` means that the id is well-formed but not one of ours.
+    fn start(&mut self) -> Option<Option<Start>> {
+        let name = self.text()?;
+        let started_ms = self.read_u64()?;
+        let address_bytes = match self.byte()? {
+            4 => 4,
+            6 => 16,
+            _ => return None,
+        };
+        self.take(address_bytes + 2)?;
+        Some(name.parse().ok().map(|node| (NodeId(node), started_ms)))
+    }
+}
+
+#[cfg(test)]
+#[path = "content_tests.rs"]
+mod tests;

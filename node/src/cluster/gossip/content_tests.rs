@@ -1,0 +1,126 @@
+use super::*;
+use crate::cluster::gossip::forge::{self, Delta, Known};
+
+const ME: Start = (NodeId(1), 10);
+const TWO: Start = (NodeId(2), 20);
+const THREE: Start = (NodeId(3), 30);
+
+fn known(start: Start, heartbeat: u64, version: u64) -> Known {
+    Known { start, heartbeat, version }
+}
+
+/// Checks messages of a cluster of three, in which nodes 2 and 3 were heard before.
+fn content() -> Content {
+    let mut content = Content::new("c", ME);
+    for sender in [TWO, THREE] {
+        content.check(&forge::syn("c", &[]), sender, 3, Instant::now()).unwrap();
+    }
+    content
+}
+
+/// Checks that a message from node 3 is rewritten as expected.
+#[track_caller]
+fn assert_rewritten(message: &[u8], expected: &[u8]) {
+    let checked = content().check(message, THREE, 3, Instant::now()).unwrap();
+    assert_eq!(checked, ChitchatMessage::deserialize(&mut &expected[..]).unwrap());
+}
+
+fn refusal(message: &[u8]) -> Option<Drop> {
+    content().check(message, THREE, 3, Instant::now()).err()
+}
+
+#[test]
+fn a_member_can_only_change_its_own_facts() {
+    let message = forge::syn(
+        "c",
+        &[known(ME, 5, 6), known(TWO, u64::MAX, 7), known((NodeId(9), 1), 1, 1), known(THREE, 8, 9)],
+    );
+    assert_rewritten(&message, &forge::syn("c", &[known(ME, 0, 6), known(TWO, 0, 7), known(THREE, 8, 9)]));
+
+    let own = |delta: Delta| delta.node(THREE, 0).fact("phase", "ready", 1, 0);
+    let others = own(Delta::default().node(TWO, 0).fact("phase", "draining", u64::MAX, 0))
+        .node(ME, 0)
+        .fact("phase", "draining", 5, 0)
+        .max_version(u64::MAX);
+    let expected = own(Delta::default()).max_version(1);
+    assert_rewritten(&forge::ack(&others), &forge::ack(&expected));
+    assert_rewritten(&forge::syn_ack(&[], &others), &forge::syn_ack(&[], &expected));
+}
+
+#[test]
+fn former_starts_are_left_out() {
+    let former = (THREE.0, THREE.1 - 1);
+    assert_rewritten(&forge::syn("c", &[known(former, 5, 6)]), &forge::syn("c", &[]));
+    let delta = Delta::default().node(former, 0).fact("phase", "ready", 1, 0);
+    assert_rewritten(&forge::ack(&delta), &forge::ack(&Delta::default()));
+}
+
+#[test]
+fn only_known_facts_of_a_limited_size_are_left() {
+    let long = "x".repeat(FACT_BYTES_MAX + 1);
+    let delta = Delta::default()
+        .node(THREE, 0)
+        .fact("phase", "ready", 1, 0)
+        .fact("unknown", "x", 2, 0)
+        .fact("version", &long, 3, 0)
+        .fact("admin", "\u{1b}[2J", 4, 0)
+        .fact("leader", "", 5, 1);
+    let expected = Delta::default().node(THREE, 0).fact("phase", "ready", 1, 0).max_version(5);
+    assert_rewritten(&forge::ack(&delta), &forge::ack(&expected));
+}
+
+#[test]
+fn versions_that_would_end_the_process_are_corrected_or_refused() {
+    let facts = |delta: Delta| delta.node(THREE, 0).fact("phase", "ready", 7, 0);
+    let lower = facts(Delta::default()).max_version(3);
+    assert_rewritten(&forge::ack(&lower), &forge::ack(&facts(Delta::default()).max_version(7)));
+    let again = facts(Delta::default()).fact("version", "1", 7, 0);
+    assert_eq!(refusal(&forge::ack(&again)), Some(Drop::Message));
+    assert_eq!(refusal(&forge::ack(&facts(facts(Delta::default())))), Some(Drop::Message));
+}
+
+#[test]
+fn a_message_that_unpacks_to_more_than_the_limit_is_refused() {
+    let zeros = vec![0; 60_000];
+    let block = zstd::bulk::compress(&zeros, 0).unwrap();
+    let mut message = forge::ack(&Delta::default());
+    message.pop();
+    while message.len() + block.len() + 3 < 65_000 {
+        message.push(COMPRESSED);
+        u16::try_from(block.len()).unwrap().serialize(&mut message);
+        message.extend(&block);
+    }
+    message.push(END);
+    assert_eq!(refusal(&message), Some(Drop::Message));
+}
+
+#[test]
+fn messages_that_are_cut_or_of_another_kind_or_cluster_are_refused() {
+    let delta = Delta::default().node(THREE, 0).fact("phase", "ready", 1, 0);
+    let message = forge::syn_ack(&[known(THREE, 1, 1)], &delta);
+    for length in 0..message.len() {
+        assert_eq!(refusal(&message[..length]), Some(Drop::Message), "{length} bytes");
+    }
+    assert_eq!(refusal(&forge::syn("other", &[])), Some(Drop::Message));
+    // The answer to a message of another cluster.
+    let mut answer = message;
+    answer[3] = 3;
+    assert_eq!(refusal(&answer), Some(Drop::Message));
+}
+
+#[test]
+fn a_member_that_starts_too_often_takes_no_place_from_others() {
+    let (mut content, now) = (Content::new("c", ME), Instant::now());
+    let mut check =
+        |node, started_ms, at| content.check(&forge::syn("c", &[]), (NodeId(node), started_ms), 64, at).err();
+    let each = u64::try_from(STARTS_MAX / 64).unwrap();
+    for start in 0..each {
+        assert_eq!(check(3, start, now), None);
+    }
+    assert_eq!(check(3, each, now), Some(Drop::Busy));
+    assert_eq!(check(3, 0, now), None, "a start that is known");
+    for node in (2..=64).filter(|node| *node != 3) {
+        assert_eq!(check(node, 1, now), None);
+    }
+    assert_eq!(check(3, each, now + FORGOTTEN_AFTER), None, "the others are forgotten");
+}
