@@ -63,9 +63,10 @@ fn problems_are_found_and_gone_after_the_cure() {
 
     // A frozen node does not keep the others from answering.
     cluster.nodes[2].pause();
-    let (_, report) = problems(&cluster);
+    until("only the frozen node is silent", || {
+        (problems(&cluster).1["silent"].as_array().unwrap().len() == 1).then_some(())
+    });
     cluster.nodes[2].resume();
-    assert_eq!(report["silent"].as_array().unwrap().len(), 1, "{report}");
 }
 
 #[test]
