@@ -93,6 +93,8 @@ fn requests(method: &str, path: &str, document: &Value, attack: &str) -> Vec<(St
         ("POST", "/v1/explain/tcp") => vec![(path.to_owned(), json!({}))],
         // These have no content, or the test reads it while requests run.
         ("POST", "/v1/session") | (_, "/v1/tap") => Vec::new(),
+        // This needs an ACME authority, and has only its errors and a fingerprint.
+        (_, "/v1/certificates/{name}/renewal") => Vec::new(),
         (_, "/v1/config") => with(&["", "format=yaml", "revision=2"]),
         (_, "/v1/diff") => with(&["from=1"]),
         (_, "/v1/history/{revision}") => vec![named("2")],
