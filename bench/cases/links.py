@@ -14,6 +14,7 @@ from harness.sizes import add_size, size
 
 BODY_BYTES = 20_000
 PATIENCE_S = 600
+SILENT = "unreachable", "down"
 
 
 def add_options(parser):
@@ -60,21 +61,22 @@ def show_health(statuses):
     members = [member for seen in statuses for member in seen["members"]]
     transfers = [member["transfer"] for member in members if "transfer" in member]
     show("  longest round trip in the status", f"{max(member.get('round_trip_ms') or 0 for member in members)} ms")
-    show("  statuses with an unhealthy member; elections",
-         f"{sum(any(member['health'] != 'healthy' for member in seen['members']) for seen in statuses)}"
+    show("  statuses with a member that does not answer; elections",
+         f"{sum(any(member['health'] in SILENT for member in seen['members']) for seen in statuses)}"
          f" of {len(statuses)}; {statuses[-1]['term'] - statuses[0]['term']}")
-    show("  last progress in the status", transfers[-1] if transfers else "none")
+    show("  seconds of transfers in the status; their last progress",
+         f"{len(transfers)}; {transfers[-1] if transfers else 'none'}")
 
 
 def thin_follower(options):
     _, (leader, _, far) = start_cluster()
     far.host.link = network.Link(4e6, 0.04)
     with repeating(lambda: status(leader), 1) as statuses:
-        newest = leader.apply("wait=none&timeout=60s", routes=large_routes(options.change_kb))
-        start = time.monotonic()
+        routes, start = large_routes(options.change_kb), time.monotonic()
+        newest = leader.apply("wait=none&timeout=60s", routes=routes)
         until(lambda: revision(far) >= newest, PATIENCE_S)
         seconds = time.monotonic() - start
-    show_transfer("to a follower behind 4 Mbit/s, after the commit", options.change_kb, far.host.link, seconds)
+    show_transfer("to a follower behind 4 Mbit/s, from the request on", options.change_kb, far.host.link, seconds)
     show_health(statuses)
 
 
