@@ -24,9 +24,8 @@ use crate::{
     identity::NodeIdentity,
 };
 
-/// Time limit for the first answer of a member. It doubles with each attempt, so that a large
-/// answer also arrives over a thin link.
-const TIMEOUT: Backoff = Backoff { base: Duration::from_secs(10), max: Duration::from_secs(600) };
+/// Time limit for a member to begin its answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(30) };
 /// When each member is asked a second time. By then it has noticed the nodes that stopped just
 /// before this one started.
@@ -86,9 +85,7 @@ impl CatchUp {
             if !self.consensus.cluster().borrow().nodes.contains_key(&node) {
                 return;
             }
-            match peer_service::ask(&self.consensus, &self.identity, node, &question, TIMEOUT.delay(attempt))
-                .await
-            {
+            match peer_service::ask(&self.consensus, &self.identity, node, &question, TIMEOUT).await {
                 Ok(answer) => {
                     self.view.learn_answer(answer).await;
                     self.view.has_caught_up.store(true, Relaxed);
