@@ -7,7 +7,9 @@
 use std::time::Duration;
 
 /// How much an upload may add to the round trip. This is the target of RFC 6817, section 2.5.
-const QUEUE_DELAY_MAX: Duration = Duration::from_millis(100);
+const TOLERANCE: Duration = Duration::from_millis(100);
+/// The highest tolerance. It covers a route that has become longer by 600 ms.
+const TOLERANCE_MAX: Duration = Duration::from_millis(700);
 /// The smallest window, in bytes: two of the smallest parts.
 const BYTES_MIN: usize = 16 << 10;
 /// The largest window, in bytes: the HTTP/2 window of a connection between members.
@@ -20,11 +22,13 @@ pub(super) struct Window {
     bytes: usize,
     /// The round trip of a part on the idle link, as far as it is known.
     base: Duration,
+    /// The window shrinks if a round trip exceeds `base` by more.
+    tolerance: Duration,
 }
 
 impl Window {
     pub(super) fn new() -> Self {
-        Self { bytes: 2 * BYTES_MIN, base: Duration::MAX }
+        Self { bytes: 2 * BYTES_MIN, base: Duration::MAX, tolerance: TOLERANCE }
     }
 
     /// Returns the size of the next part, or `None` if `in_flight` bytes leave no room for one.
@@ -36,13 +40,15 @@ impl Window {
     /// Records that a part of `bytes` bytes took `round_trip`. It was sent with `in_flight`
     /// unacknowledged bytes, including its own.
     pub(super) fn acknowledge(&mut self, bytes: usize, in_flight: usize, round_trip: Duration) {
-        // This upload has not caused such a delay, and other uploads cause less. So the route has
-        // changed, or other traffic fills the queue. To yield to that would starve the upload.
-        let is_new_base =
-            in_flight <= BYTES_MIN && round_trip.saturating_sub(self.base) > 3 * QUEUE_DELAY_MAX;
-        self.base = if is_new_base { round_trip } else { self.base.min(round_trip) };
+        self.base = self.base.min(round_trip);
+        let delay = round_trip.saturating_sub(self.base);
+        // The smallest window can't shrink to avoid this delay. It has another cause, such as a busy
+        // machine, other traffic or a longer route. To yield to that would starve the upload.
+        if in_flight <= BYTES_MIN {
+            self.tolerance = self.tolerance.max(delay + delay / 4).min(TOLERANCE_MAX);
+        }
         // The window grows or shrinks by half in each round trip.
-        self.bytes = match round_trip.saturating_sub(self.base) <= QUEUE_DELAY_MAX {
+        self.bytes = match delay <= self.tolerance {
             true => (self.bytes + bytes / 2).min(BYTES_MAX),
             false => self.bytes.saturating_sub(bytes / 2).max(BYTES_MIN),
         };
@@ -80,7 +86,7 @@ mod tests {
     fn an_upload_uses_the_link_and_keeps_its_queue_short() {
         for (bytes_per_s, round_trip_s) in [(60e3, 0.04), (500e3, 0.04), (500e3, 0.6), (12e6, 0.1)] {
             let (used, queue_s) = send(&mut Window::new(), bytes_per_s, round_trip_s);
-            assert!(used > 0.75 && queue_s < 0.6, "{bytes_per_s} B/s, {round_trip_s} s: {used}, {queue_s} s");
+            assert!(used > 0.75 && queue_s < 0.7, "{bytes_per_s} B/s, {round_trip_s} s: {used}, {queue_s} s");
         }
     }
 
@@ -90,5 +96,14 @@ mod tests {
         send(&mut window, 500e3, 0.01);
         let (used, _) = send(&mut window, 500e3, 0.6);
         assert!(used > 0.6, "{used}");
+    }
+
+    #[test]
+    fn a_busy_machine_does_not_starve_an_upload() {
+        let mut window = Window::new();
+        for round_trip_ms in [1, 250, 180, 300].into_iter().cycle().take(400) {
+            window.acknowledge(BYTES_MIN / 2, window.bytes, Duration::from_millis(round_trip_ms));
+        }
+        assert!(window.bytes > 10 * BYTES_MIN, "{}", window.bytes);
     }
 }
