@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn a_busy_machine_does_not_starve_an_upload() {
         let mut window = Window::new();
-        for round_trip_ms in [1, 250, 180, 300].into_iter().cycle().take(400) {
+        for round_trip_ms in [1].into_iter().chain([250, 180, 300].into_iter().cycle().take(400)) {
             window.acknowledge(BYTES_MIN / 2, window.bytes, Duration::from_millis(round_trip_ms));
         }
         assert!(window.bytes > 10 * BYTES_MIN, "{}", window.bytes);
