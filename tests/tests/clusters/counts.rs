@@ -44,6 +44,16 @@ fn admits(cluster: &Cluster, index: usize, (path, key): (&str, &str), times: u64
         .sum()
 }
 
+/// Sends requests through a node until it has admitted `count`. After a burst on another node, its
+/// share of the rest is small for a moment.
+fn use_up(cluster: &Cluster, index: usize, client: (&str, &str), count: u64) {
+    let mut admitted = 0;
+    until("the node has admitted the requests", || {
+        admitted += admits(cluster, index, client, count - admitted);
+        (admitted == count).then_some(())
+    });
+}
+
 /// Sends requests through all nodes until they refuse ten rounds in a row, and checks that about
 /// `expected` were admitted. Returns their number.
 #[track_caller]
@@ -90,11 +100,11 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     let [key, _] = apply_limits(&cluster);
     let (clients, leader) = (PATHS.map(|path| (path, key.as_str())), cluster.leader());
     let follower = cluster.others(leader)[0];
-    clients.iter().for_each(|client| assert_eq!(admits(&cluster, follower, *client, 10), 10));
+    clients.iter().for_each(|client| use_up(&cluster, follower, *client, 10));
 
     // The leader's clock is in the next day: first unnoticed, and then for long.
     preload.set_clock(&cluster.nodes[leader], right_s + 9 * HOUR_S);
-    clients.iter().for_each(|client| assert_eq!(admits(&cluster, leader, *client, 5), 5));
+    clients.iter().for_each(|client| use_up(&cluster, leader, *client, 5));
     until("the leader has compared the clocks", || {
         cluster.nodes[leader].log_text().contains("another member differ").then_some(())
     });
@@ -151,7 +161,7 @@ fn long_rate_limits_survive_restarts() {
     let [key, _] = apply_limits(&cluster);
     wait_until_ready(&cluster);
     let (shared, local) = (("/rate", key.as_str()), ("/local", key.as_str()));
-    (0..3).for_each(|index| assert_eq!(admits(&cluster, index, shared, 5), 5));
+    (0..3).for_each(|index| use_up(&cluster, index, shared, 5));
     assert_eq!(admits(&cluster, 0, local, 20), 20);
 
     // Nobody is left to ask, so each node reads its own counts.
@@ -183,7 +193,7 @@ fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
         let printed =
             cluster.gwctl(&["--socket", &socket, command, "reset", "--consumer", "acme", "-m", "ticket"]);
         assert!(printed.contains("consumer acme") && printed.ends_with("reset 1 key\n"), "{printed}");
-        (0..3).for_each(|index| assert_eq!(admits(&cluster, index, (path, &acme), 4), 4));
+        (0..3).for_each(|index| use_up(&cluster, index, (path, &acme), 4));
     }
     until("only the new requests are committed", || (usage(&cluster)["replicated"] == 12).then_some(()));
     assert!(cluster.nodes[2].stop().success());
