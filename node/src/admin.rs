@@ -46,7 +46,7 @@ pub(crate) use self::{
 };
 use crate::{node::Node, os::descriptors::Descriptors};
 
-/// The time limit for a request, including the time that it waits for other nodes. It begins anew
+/// The time limit for a request, including the time that it waits for other nodes. It restarts
 /// while the body arrives, or while large changes are transferred between nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// How much of an oversized body is read and discarded before the error response is sent.

@@ -280,7 +280,7 @@ pub(crate) async fn first_reason(why: &mut watch::Receiver<Option<String>>) -> S
     }
 }
 
-/// The members besides this node, without those that have shut down gracefully.
+/// The other members that have not shut down gracefully.
 pub(crate) fn others(cluster: &Cluster, me: NodeId) -> Vec<NodeId> {
     cluster.serving().filter(|id| *id != me).collect()
 }

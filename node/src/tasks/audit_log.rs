@@ -67,7 +67,7 @@ pub(crate) async fn commit_progress(consensus: Consensus, mut delivered: watch::
 pub(crate) async fn commit(consensus: &Consensus, sinks: AuditPositions) -> Result<(), raft::Error> {
     let Some(history) = history_if_leader(consensus) else { return Ok(()) };
     if history.delivered().iter().any(|(name, known)| sinks.get(name).is_some_and(|own| own > known)) {
-        // The timeout of a change begins anew during any transfer, which may take minutes.
+        // The timeout of a change restarts during any transfer, which may take minutes.
         let committing =
             consensus.cluster_change(ClusterChange::AuditDelivered { sinks }, "sinks", None, TIMEOUT);
         tokio::time::timeout(TIMEOUT, committing).await.unwrap_or(Err(raft::Error::TimedOut(TIMEOUT)))?;

@@ -1,6 +1,6 @@
 //! Whether members can store changes, and whether this node's config is old (docs/adr/0094).
 //!
-//! Each member judges itself. Members exchange their reports only while one of them has a fault or
+//! Each member judges itself. Members exchange their reports only while a member has a fault or
 //! may be behind. Raft's own task takes no part in this, because it may hang on the disk.
 
 mod backlog;
@@ -265,7 +265,7 @@ impl Consensus {
 }
 
 /// Returns the newest revision that the leader or a majority of the voters serves. Other members
-/// don't count, because one of them could take all nodes out of the load balancer.
+/// don't count, because a single member could take all nodes out of the load balancer.
 fn newest_served(known: &Known, status: &super::Status) -> Revision {
     let served = |node: NodeId| {
         let reported = known.reports.get(&node).map(|report| report.installed);

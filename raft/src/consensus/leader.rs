@@ -18,7 +18,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Consensus {
     /// Runs `call` with the leader, or with `None` if this node is the leader, until it returns a
-    /// definite answer or `timeout` has passed. The timeout begins anew while large changes or
+    /// definite answer or `timeout` has passed. The timeout restarts while large changes or
     /// snapshots are transferred from or to this node, because the call may have to wait for them.
     ///
     /// A newly elected leader can't commit yet. So this waits if there is no leader or the leader

@@ -35,7 +35,7 @@ impl Consensus {
             biased;
             ended = self.until_announcing_is_useless() => ended,
             outcome = self.cluster_change(change, "node", None, TIMEOUT) => outcome.map(drop),
-            // The timeout of a change begins anew during any transfer, which may take minutes.
+            // The timeout of a change restarts during any transfer, which may take minutes.
             () = sleep(TIMEOUT) => Err(Error::TimedOut(TIMEOUT)),
         }
     }

@@ -21,7 +21,7 @@ pub enum Fault {
     /// The storage has failed with this error.
     #[error("it can't write to its disk: {0}")]
     Failed(String),
-    /// The member has lost entries that it had acknowledged, and does not have them again yet.
+    /// The member has lost entries that it had acknowledged, and has not recovered them yet.
     #[error("its disk was rolled back: it has lost changes that it had stored, and receives them again")]
     RolledBack,
     /// The member has lacked a change for 10 s, while other members use it.

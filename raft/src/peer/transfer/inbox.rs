@@ -211,7 +211,7 @@ impl Inbox {
             .map_err(not_stored)?;
         let mut slots = lock(&self.slots);
         let slot = slots.get_mut(&id).ok_or_else(unknown)?;
-        // The upload may have begun anew during the write.
+        // The upload may have restarted during the write.
         if !matches!(&slot.content, Content::File(_, current) if Arc::ptr_eq(current, &file)) {
             return Err(unknown());
         }
