@@ -15,9 +15,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{Consensus, Role, Settings, forward::never_connected};
-use crate::state::{
-    types::{LogId, Types, Vote},
-    wire,
+use crate::{
+    peer::REPLY_BYTES_MAX,
+    state::{
+        types::{LogId, Types, Vote},
+        wire,
+    },
 };
 
 /// Lateness is forgotten at this fraction of the time that passes: one second in about a minute.
@@ -190,7 +193,8 @@ async fn poll(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId>
 async fn leader_state(consensus: &Consensus, of: NodeId) -> Result<LeaderStateReply, Status> {
     let channel = consensus.channel(of).map_err(|error| Status::unavailable(error.to_string()))?;
     let request = LeaderStateRequest { header: Some(consensus.header(of)) };
-    Ok(RaftClient::new(channel).leader_state(request).await?.into_inner())
+    let mut client = RaftClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
+    Ok(client.leader_state(request).await?.into_inner())
 }
 
 impl Consensus {

@@ -21,6 +21,7 @@ use tonic::{Response, Status};
 use crate::{
     consensus::{compaction::Cutoff, outgoing},
     peer::{
+        REPLY_BYTES_MAX,
         dial::Channel,
         peers::Peers,
         transfer::{INLINE_BYTES_MAX, send::Uploader},
@@ -40,8 +41,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for the reply to log entries. It is enough for a few syncs of a disk that
 /// needs seconds for each. The keepalive detects a broken connection sooner.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum size of a reply, in bytes. Replies contain only a few numbers.
-const REPLY_BYTES_MAX: usize = 64 << 10;
 
 /// Creates the [`Link`]s for openraft.
 pub(super) struct Network {

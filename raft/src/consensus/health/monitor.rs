@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     consensus::{Consensus, Role},
+    peer::REPLY_BYTES_MAX,
     state::{types::LogId, wire},
 };
 
@@ -28,8 +29,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// A leader steps down if its disk is this many times slower than those of a majority.
 const SLOWER_FACTOR: u32 = 4;
-/// Maximum size of a reply, in bytes.
-const REPLY_BYTES_MAX: usize = 64 << 10;
 
 struct Monitor<'a> {
     consensus: &'a Consensus,

@@ -22,10 +22,11 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::{STALL_TIMEOUT, window::Window};
-use crate::{peer::dial::Channel, runtime::blocking};
+use crate::{
+    peer::{REPLY_BYTES_MAX, dial::Channel},
+    runtime::blocking,
+};
 
-/// Maximum size of a reply, in bytes. Replies contain only a few numbers.
-const REPLY_BYTES_MAX: usize = 64 << 10;
 /// How many bytes are read at once for a digest.
 const DIGEST_CHUNK_BYTES: u64 = 256 << 10;
 /// An upload is logged if it takes longer.
