@@ -16,7 +16,7 @@ const KEYS_MAX: usize = 10_000;
 const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MS_MAX as u64 / 1_000;
 
 /// Asks for the selected keys whose names a node knows. The Raft log has no names of rate limits,
-/// and gets resets of quotas some seconds late.
+/// and gets the names of quotas some seconds late.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FindKeys {
     pub(crate) selection: KeySelection,
