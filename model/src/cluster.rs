@@ -1,6 +1,7 @@
 //! The replicated state of a cluster besides the configuration: identity, members, tokens and
 //! secrets.
 
+mod change;
 mod voting;
 
 use std::{
@@ -11,13 +12,11 @@ use std::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::voting::{Presence, Voting};
-use crate::{
-    Code, Name, NodeId, Purge, Revision,
-    feature::FeatureLevel,
-    orders::{OrderChange, Orders},
-    usage::QuotaUsage,
+pub use self::{
+    change::{ClusterChange, ClusterOutcome},
+    voting::{Presence, Voting},
 };
+use crate::{NodeId, feature::FeatureLevel, orders::Orders};
 
 /// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 64;
@@ -185,285 +184,7 @@ pub struct MemberSecrets {
     pub tickets: Secret<String>,
 }
 
-/// A change of the [`Cluster`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ClusterChange {
-    /// Form the cluster with its first node, admin token and gossip key.
-    Form {
-        /// The identity and the secrets of the cluster.
-        founding: Founding,
-        /// The id of the first node.
-        node_id: NodeId,
-        /// The first node.
-        node: Node,
-        /// The id of the first admin token.
-        admin_token_id: String,
-        /// The first admin token.
-        admin_token: AdminToken,
-        /// The first gossip key.
-        gossip_key: GossipKey,
-    },
-    /// Add a node, which uses up one use of a join token. The log index of this entry becomes the
-    /// id of the node. If a member with the same public key sends the request again, it keeps its
-    /// id, and the token keeps its uses.
-    Admit {
-        /// The id of the join token.
-        token_id: String,
-        /// The SHA-256 of the secret that the node presented: 64 hexadecimal digits.
-        token_digest: String,
-        /// The new node.
-        node: Node,
-        /// The feature level that the node understands.
-        #[serde(default)]
-        feature_level: u32,
-    },
-    /// Update the entry of a member, such as its addresses or its presence.
-    Update {
-        /// The id of the member.
-        node_id: NodeId,
-        /// The new data. The public key is ignored, because it identifies the node.
-        node: Node,
-    },
-    /// Remove a member permanently. Join tokens that the member has used are deleted, because it
-    /// could join again with them.
-    Remove {
-        /// The member's id.
-        node_id: NodeId,
-    },
-    /// Rotate the secrets that removed nodes know. Proposed once the Raft group has released these
-    /// nodes, so that they never receive the new secrets.
-    Release {
-        /// The removed nodes.
-        node_ids: Vec<NodeId>,
-        /// The new secrets.
-        secrets: MemberSecrets,
-    },
-    /// Rotate all secrets of the cluster: the CA, the pepper and the member secrets. Join tokens
-    /// are deleted, because they pin the old CA.
-    ReplaceSecrets {
-        /// The new CA's certificate, PEM.
-        ca_certificate: String,
-        /// The new CA's key, PKCS#8 PEM.
-        ca_key: Secret<String>,
-        /// The new pepper: 64 hexadecimal digits.
-        pepper: Secret<String>,
-        /// The new secrets of members.
-        secrets: MemberSecrets,
-    },
-    /// Create or replace a join token.
-    PutJoinToken {
-        /// The id of the token.
-        id: String,
-        /// The token.
-        token: JoinToken,
-    },
-    /// Delete a join token.
-    DeleteJoinToken {
-        /// The id of the token.
-        id: String,
-    },
-    /// Create or replace an admin token.
-    PutAdminToken {
-        /// The id of the token.
-        id: String,
-        /// The token.
-        token: AdminToken,
-    },
-    /// Delete an admin token.
-    DeleteAdminToken {
-        /// The id of the token.
-        id: String,
-    },
-    /// Record the progress of an ACME order.
-    Order {
-        /// The change.
-        change: OrderChange,
-    },
-    /// Freeze the configuration, or replace the reason if it is already frozen.
-    Freeze {
-        /// The reason, which is shown to users.
-        reason: String,
-        /// The label of the admin token that was used.
-        by: String,
-    },
-    /// Allow changes to the configuration again.
-    Unfreeze,
-    /// Confirm the config change of this revision, so that it is not reverted.
-    Confirm {
-        /// The revision.
-        revision: Revision,
-    },
-    /// Only an entry in the audit log, for an action that changes nothing, such as a backup.
-    Record,
-    /// Save how far sinks have got in the audit log. This is not itself recorded there.
-    AuditDelivered {
-        /// The number of the last delivered record, by sink.
-        sinks: BTreeMap<Name, u64>,
-    },
-    /// Purge cached responses. The purges are stored outside the [`Cluster`], since there are many.
-    Purge {
-        /// The purges.
-        purges: Vec<Purge>,
-    },
-    /// Set the usage of quotas or rate limits to 0. Usage is stored outside the [`Cluster`].
-    ResetUsage {
-        /// The keys, each with its new number of resets.
-        keys: Vec<QuotaUsage>,
-    },
-    /// Delete the usage of periods that have ended.
-    DeleteUsage {
-        /// The digests of the keys.
-        keys: Vec<u64>,
-    },
-}
-
-impl ClusterChange {
-    /// True if the change is idempotent, so that its outcome need not be stored.
-    pub fn is_repeatable(&self) -> bool {
-        matches!(
-            self,
-            Self::Purge { .. }
-                | Self::Order { .. }
-                | Self::AuditDelivered { .. }
-                | Self::ResetUsage { .. }
-                | Self::DeleteUsage { .. }
-        )
-    }
-}
-
-/// The result of applying a [`ClusterChange`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ClusterOutcome {
-    /// The change was applied, or had no effect because nothing was left to change.
-    Done,
-    /// The node is a member with this id.
-    Admitted(NodeId),
-    /// The purges were recorded. The value is the sequence number of the last one.
-    Purged(u64),
-    /// The change was refused. The members and secrets are unchanged.
-    Refused {
-        /// The error code.
-        code: Code,
-        /// The human-readable reason.
-        reason: String,
-    },
-}
-
 impl Cluster {
-    /// Applies a committed change. `index` is the log index of the change, and `at_ms` is the time
-    /// at which it was proposed, in milliseconds since the Unix epoch. The result depends only on
-    /// the arguments, so that all nodes agree.
-    pub fn apply(&mut self, change: &ClusterChange, index: u64, at_ms: u64) -> ClusterOutcome {
-        let refused = |code, reason: &str| ClusterOutcome::Refused { code, reason: reason.to_owned() };
-        match change {
-            ClusterChange::Form { founding, node_id, node, admin_token_id, admin_token, gossip_key } => {
-                if self.founding.is_some() {
-                    return refused(Code::Conflict, "the cluster already exists");
-                }
-                self.founding = Some(founding.clone());
-                self.nodes.insert(*node_id, node.clone());
-                self.admin_tokens.insert(admin_token_id.clone(), admin_token.clone());
-                self.gossip_keys = vec![gossip_key.clone()];
-                ClusterOutcome::Done
-            }
-            ClusterChange::Admit { token_id, token_digest, node, feature_level } => {
-                match self.check_feature_level(*feature_level) {
-                    Ok(()) => self.admit(token_id, token_digest, node, NodeId(index), at_ms),
-                    Err(reason) => refused(Code::Conflict, &reason),
-                }
-            }
-            ClusterChange::Update { node_id, node } => {
-                let Some(listed) = self.nodes.get(node_id) else {
-                    return refused(Code::NotFound, "no such node in the cluster");
-                };
-                if let Some(refusal) = self.check_address(&node.address, Some(*node_id)) {
-                    return refusal;
-                }
-                let public_key = listed.public_key.clone();
-                self.nodes.insert(*node_id, Node { public_key, ..node.clone() });
-                ClusterOutcome::Done
-            }
-            ClusterChange::Remove { node_id } => {
-                if let Some(node) = self.nodes.remove(node_id) {
-                    self.leaving.insert(*node_id, node.public_key);
-                }
-                self.join_tokens.retain(|_, token| !token.used_by.contains(node_id));
-                ClusterOutcome::Done
-            }
-            ClusterChange::Release { node_ids, secrets } => {
-                // After a leader change, the new leader may propose the same release again.
-                let leaving = self.leaving.len();
-                self.leaving.retain(|id, _| !node_ids.contains(id));
-                if self.leaving.len() < leaving {
-                    self.rotate_member_secrets(secrets);
-                }
-                ClusterOutcome::Done
-            }
-            ClusterChange::ReplaceSecrets { ca_certificate, ca_key, pepper, secrets } => {
-                let Some(founding) = &mut self.founding else {
-                    return refused(Code::Unavailable, "the cluster is not formed yet");
-                };
-                founding.ca_certificate.clone_from(ca_certificate);
-                founding.ca_key = ca_key.clone();
-                let old_pepper = std::mem::replace(&mut founding.pepper, pepper.clone());
-                self.old_peppers.insert(founding.pepper_number, old_pepper);
-                founding.pepper_number += 1;
-                self.join_tokens.clear();
-                self.rotate_member_secrets(secrets);
-                ClusterOutcome::Done
-            }
-            ClusterChange::PutJoinToken { id, token } => {
-                self.join_tokens.retain(|_, token| token.expires_at_ms > at_ms && token.uses_left > 0);
-                if self.join_tokens.len() >= TOKENS_MAX && !self.join_tokens.contains_key(id) {
-                    return refused(
-                        Code::Exhausted,
-                        "there are already 1,000 join tokens: delete some first",
-                    );
-                }
-                self.join_tokens.insert(id.clone(), token.clone());
-                ClusterOutcome::Done
-            }
-            ClusterChange::DeleteJoinToken { id } => match self.join_tokens.remove(id) {
-                Some(_) => ClusterOutcome::Done,
-                None => refused(Code::NotFound, "no such join token"),
-            },
-            ClusterChange::PutAdminToken { id, token } => {
-                if self.admin_tokens.len() >= TOKENS_MAX && !self.admin_tokens.contains_key(id) {
-                    return refused(
-                        Code::Exhausted,
-                        "there are already 1,000 admin tokens: delete some first",
-                    );
-                }
-                self.admin_tokens.insert(id.clone(), token.clone());
-                ClusterOutcome::Done
-            }
-            ClusterChange::DeleteAdminToken { id } => match self.admin_tokens.remove(id) {
-                Some(_) => ClusterOutcome::Done,
-                None => refused(Code::NotFound, "no such admin token"),
-            },
-            ClusterChange::Order { change } => {
-                self.orders.apply(change, at_ms / 1_000);
-                ClusterOutcome::Done
-            }
-            ClusterChange::Freeze { reason, by } => {
-                self.freeze = Some(ConfigFreeze { reason: reason.clone(), by: by.clone(), since_ms: at_ms });
-                ClusterOutcome::Done
-            }
-            ClusterChange::Unfreeze => {
-                self.freeze = None;
-                ClusterOutcome::Done
-            }
-            // These changes are applied outside `Cluster`.
-            ClusterChange::Purge { .. }
-            | ClusterChange::ResetUsage { .. }
-            | ClusterChange::DeleteUsage { .. }
-            | ClusterChange::Confirm { .. }
-            | ClusterChange::Record
-            | ClusterChange::AuditDelivered { .. } => ClusterOutcome::Done,
-        }
-    }
-
     /// Checks that a node which understands features up to `level` can be a member.
     ///
     /// # Errors
@@ -479,68 +200,10 @@ impl Cluster {
         ))
     }
 
-    /// Rotates the secrets that all members know. The old ones are invalid at once.
-    fn rotate_member_secrets(&mut self, secrets: &MemberSecrets) {
-        let id = self.gossip_keys.first().map_or(1, |key| key.id.wrapping_add(1));
-        self.gossip_keys = vec![GossipKey { id, secret: secrets.gossip.clone() }];
-        self.ticket_secret = Some(secrets.tickets.clone());
-    }
-
     /// Deletes old peppers whose numbers are not in `used`. The newest old pepper is always kept,
     /// because an API key issued just before the rotation may be stored after it.
     pub fn forget_old_peppers(&mut self, used: &BTreeSet<u32>) {
         let last = self.old_peppers.last_key_value().map(|(number, _)| *number);
         self.old_peppers.retain(|number, _| Some(*number) == last || used.contains(number));
-    }
-
-    fn admit(&mut self, token_id: &str, digest: &str, node: &Node, id: NodeId, at_ms: u64) -> ClusterOutcome {
-        let refused = |code, reason: &str| ClusterOutcome::Refused { code, reason: reason.to_owned() };
-        let Some(token) = self.join_tokens.get(token_id).filter(|token| token.digest == digest) else {
-            return refused(
-                Code::Unauthenticated,
-                "the join token is unknown, or was deleted or used up long ago",
-            );
-        };
-        // A node that did not receive the response to its join request sends the request again.
-        // This must succeed even if the token is used up. The node is identified by its public key.
-        let known = self.nodes.iter().find(|(_, known)| known.public_key == node.public_key);
-        if let Some((known, joined_at_ms)) = known.map(|(id, known)| (*id, known.joined_at_ms)) {
-            if let Some(refusal) = self.check_address(&node.address, Some(known)) {
-                return refusal;
-            }
-            self.nodes.insert(known, Node { joined_at_ms, ..node.clone() });
-            if let Some(token) = self.join_tokens.get_mut(token_id) {
-                token.used_by.insert(known);
-            }
-            return ClusterOutcome::Admitted(known);
-        }
-        if token.expires_at_ms <= at_ms {
-            return refused(Code::Unauthenticated, "the join token has expired: make another");
-        }
-        if token.uses_left == 0 {
-            return refused(Code::Unauthenticated, "the join token is used up: make another");
-        }
-        if self.nodes.len() >= NODES_MAX {
-            return refused(Code::Exhausted, "the cluster already has 64 nodes, which is the maximum");
-        }
-        if let Some(refusal) = self.check_address(&node.address, None) {
-            return refusal;
-        }
-        if let Some(token) = self.join_tokens.get_mut(token_id) {
-            token.uses_left -= 1;
-            token.used_by.insert(id);
-        }
-        self.nodes.insert(id, Node { joined_at_ms: at_ms, ..node.clone() });
-        ClusterOutcome::Admitted(id)
-    }
-
-    /// Returns an error if a node other than `except` already has this address.
-    fn check_address(&self, address: &str, except: Option<NodeId>) -> Option<ClusterOutcome> {
-        let mut others = self.nodes.iter().filter(|(id, _)| Some(**id) != except);
-        let (other, _) = others.find(|(_, other)| other.address == address)?;
-        Some(ClusterOutcome::Refused {
-            code: Code::Conflict,
-            reason: format!("node {other} already has the address {address}: remove that node first"),
-        })
     }
 }
