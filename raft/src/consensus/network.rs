@@ -33,8 +33,6 @@ use crate::{
     storage::snapshot::SnapshotFile,
 };
 
-/// Maximum number of bytes of log entries in one call. Further entries are sent with the next call.
-const APPEND_BYTES_MAX: usize = 16 << 20;
 /// The timeout of heartbeats, votes and leadership transfers. It covers a new connection and a call
 /// with round trips of 600 ms. openraft suggests shorter timeouts, but uses late replies too.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -156,19 +154,10 @@ impl RaftNetworkV2<Types> for Link {
                 "the snapshot is smaller than the missing entries",
             )));
         }
-        let mut bytes = 0;
-        let mut entries = Vec::with_capacity(rpc.entries.len());
-        let mut last: Option<LogId> = rpc.prev_log_id;
-        for entry in &rpc.entries {
-            let message = wire::entry(entry);
-            bytes += prost::Message::encoded_len(&message);
-            if bytes > APPEND_BYTES_MAX && !entries.is_empty() {
-                break;
-            }
-            last = Some(entry.log_id);
-            entries.push(message);
-        }
-        let sent = entries.len();
+        // The log limits the bytes of one batch.
+        let entries: Vec<_> = rpc.entries.iter().map(wire::entry).collect();
+        let bytes: usize = entries.iter().map(prost::Message::encoded_len).sum();
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         let mut request = proto::AppendRequest {
             header: Some(self.peers.header(self.to)),
             vote: Some(wire::vote(&rpc.vote)),
@@ -189,7 +178,7 @@ impl RaftNetworkV2<Types> for Link {
         }
         // Entries are acknowledged after they are on the disk. With a short timeout, a slow disk
         // would receive the same entries again and again, and never acknowledge them.
-        let timeout = if sent == 0 { REPLY_TIMEOUT } else { DISK_TIMEOUT };
+        let timeout = if rpc.entries.is_empty() { REPLY_TIMEOUT } else { DISK_TIMEOUT };
         let reply = Self::call(timeout, self.client()?.append(request)).await?;
         append_result(reply, rpc.prev_log_id, last)
     }
