@@ -40,3 +40,5 @@ pub const PROTOCOL_MAX: u32 = PROTOCOL + 1;
 pub const MESSAGE_BYTES_MAX: usize = 72 << 20;
 /// The maximum size of an answer to a question, in bytes.
 pub const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The maximum size of a reply between members, in bytes. Larger data is uploaded instead.
+pub const REPLY_BYTES_MAX: usize = 64 << 10;

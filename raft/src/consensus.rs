@@ -33,6 +33,7 @@ use std::{
     time::Duration,
 };
 
+use cluster_proto::{REPLY_BYTES_MAX, raft::raft_client::RaftClient};
 use model::{
     Config, NodeId, Usage,
     cluster::{Cluster, ClusterChange, ClusterOutcome},
@@ -271,6 +272,11 @@ impl Consensus {
     /// Returns the mTLS channel to a member. It connects lazily, on the first call.
     pub fn channel(&self, node: NodeId) -> Result<Channel, Error> {
         self.inner.peers.channel(node, &self.address_of(node)?)
+    }
+
+    /// Returns a client for the calls to a member whose replies are small.
+    fn client(&self, node: NodeId) -> Result<RaftClient<Channel>, Error> {
+        Ok(RaftClient::new(self.channel(node)?).max_decoding_message_size(REPLY_BYTES_MAX))
     }
 
     /// Prepares uploads to a member that don't depend on this node being the leader.

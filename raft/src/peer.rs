@@ -12,6 +12,3 @@ pub(crate) mod peers;
 mod preauth_limit;
 pub(crate) mod serve;
 pub(crate) mod transfer;
-
-/// Maximum size of a reply that contains only a few numbers or a short text, in bytes.
-pub(crate) const REPLY_BYTES_MAX: usize = 64 << 10;

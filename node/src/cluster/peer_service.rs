@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use cluster_proto::{
+    REPLY_BYTES_MAX,
     common::Header,
     peer::{
         AskReply, AskRequest, AwaitReply, AwaitRequest, ConfirmStartReply, ConfirmStartRequest,
@@ -30,8 +31,6 @@ use crate::{
 
 /// The maximum size of a request, in bytes. A relayed ACME request for 100 hosts has up to 50 KiB.
 const REQUEST_BYTES_MAX: usize = 128 << 10;
-/// The maximum size of the reply to a question, in bytes. Large answers are uploaded instead.
-const REPLY_BYTES_MAX: usize = 64 << 10;
 /// The maximum time that [`Peer::await_installed`] waits.
 const AWAIT_MAX: Duration = Duration::from_secs(60);
 

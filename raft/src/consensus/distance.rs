@@ -4,23 +4,18 @@ use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use base::clock::millis;
 use bytes::Bytes;
-use cluster_proto::{
-    common::Upload,
-    raft::{PingReply, PingRequest, UploadKind, raft_client::RaftClient},
-};
+use cluster_proto::{common::Upload, raft::UploadKind};
 use model::{NodeId, api::TransferStatus};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Consensus;
-use crate::peer::transfer::{INLINE_BYTES_MAX, status_kind, while_progressing};
+use crate::peer::transfer::{INLINE_BYTES_MAX, while_progressing};
 
 /// A longer round trip extends no timeout further. Otherwise one member could delay all calls.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// The timeout of a ping to a nearby member.
 const PING_TIMEOUT: Duration = Duration::from_millis(750);
-/// Maximum size of the reply to a ping, in bytes.
-const PING_REPLY_BYTES_MAX: usize = 1 << 10;
 
 /// The result of a ping to a member.
 #[derive(Debug, Clone)]
@@ -48,26 +43,17 @@ impl Consensus {
         self.inner.peers.sent_bytes() + self.inner.inbox.received()
     }
 
-    /// Measures the round trip to a member, which may be this node. Returns `None` if the member
-    /// does not answer in time.
+    /// Exchanges health reports with a member, which may be this node, and measures the round trip.
+    /// Returns `None` if the member does not answer in time.
     pub async fn ping(&self, node: NodeId) -> Option<Ping> {
-        let (reply, round_trip) = if node == self.identity().node_id {
-            (self.ping_reply(), Duration::ZERO)
+        let sent = Instant::now();
+        let (report, round_trip) = if node == self.identity().node_id {
+            (self.own_report(), Duration::ZERO)
         } else {
-            let mut client =
-                RaftClient::new(self.channel(node).ok()?).max_decoding_message_size(PING_REPLY_BYTES_MAX);
-            let (request, sent) = (PingRequest { header: Some(self.header(node)) }, Instant::now());
-            let reply = timeout(PING_TIMEOUT + self.distance_allowance(), client.ping(request)).await;
-            (reply.ok()?.ok()?.into_inner(), sent.elapsed())
+            let report = timeout(PING_TIMEOUT + self.distance_allowance(), self.exchange_reports(node, None));
+            (report.await.ok()??, sent.elapsed())
         };
-        let (done_bytes, total_bytes) = (reply.done_bytes, reply.total_bytes);
-        let kind = status_kind(reply.kind()).filter(|_| total_bytes > 0);
-        Some(Ping { round_trip, transfer: kind.map(|kind| TransferStatus { kind, done_bytes, total_bytes }) })
-    }
-
-    pub(super) fn ping_reply(&self) -> PingReply {
-        let (kind, done_bytes, total_bytes) = self.inner.inbox.in_progress().unwrap_or_default();
-        PingReply { kind: kind.into(), done_bytes, total_bytes }
+        Some(Ping { round_trip, transfer: report.transfer })
     }
 
     /// Returns the bytes for the reply to a question of the member `to`. A small `answer` is

@@ -6,7 +6,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use base::backoff::Backoff;
-use cluster_proto::raft::{LeaderStateReply, LeaderStateRequest, raft_client::RaftClient};
+use cluster_proto::raft::{LeaderStateReply, LeaderStateRequest};
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
 use openraft::{errors::Fatal, raft::TransferLeaderRequest};
@@ -15,12 +15,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{Consensus, Role, Settings, forward::never_connected};
-use crate::{
-    peer::REPLY_BYTES_MAX,
-    state::{
-        types::{LogId, Types, Vote},
-        wire,
-    },
+use crate::state::{
+    types::{LogId, Types, Vote},
+    wire,
 };
 
 /// Lateness is forgotten at this fraction of the time that passes: one second in about a minute.
@@ -191,9 +188,8 @@ async fn poll(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId>
 }
 
 async fn leader_state(consensus: &Consensus, of: NodeId) -> Result<LeaderStateReply, Status> {
-    let channel = consensus.channel(of).map_err(|error| Status::unavailable(error.to_string()))?;
+    let mut client = consensus.client(of).map_err(|error| Status::unavailable(error.to_string()))?;
     let request = LeaderStateRequest { header: Some(consensus.header(of)) };
-    let mut client = RaftClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
     Ok(client.leader_state(request).await?.into_inner())
 }
 

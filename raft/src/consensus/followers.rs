@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use base::clock::millis;
-use cluster_proto::raft::{Follower, FollowersReply, FollowersRequest, raft_client::RaftClient};
+use cluster_proto::raft::{Follower, FollowersReply, FollowersRequest};
 use model::NodeId;
 use openraft::{Instant as _, async_runtime::WatchReceiver};
 use tokio::time::timeout;
@@ -22,7 +22,7 @@ impl Consensus {
         if leader == self.identity().node_id {
             return self.own_followers();
         }
-        let mut client = RaftClient::new(self.channel(leader).ok()?);
+        let mut client = self.client(leader).ok()?;
         let request = FollowersRequest { header: Some(self.header(leader)) };
         let reply = timeout(limit + self.distance_allowance(), client.followers(request))
             .await

@@ -53,7 +53,7 @@ const LOST: &str = "lost";
 const UNCONFIRMED: &str = "unconfirmed";
 
 /// Maximum size of a reply, in bytes. Lists of violations in large documents can be long.
-const REPLY_BYTES_MAX: usize = 16 << 20;
+const OUTCOME_BYTES_MAX: usize = 16 << 20;
 
 /// Sends a call and returns the answer. Errors distinguish connections that failed before the call
 /// was sent, connections that broke later, and rejections by the leader.
@@ -108,7 +108,7 @@ impl Consensus {
     /// the leader's address yet. Then nothing was sent.
     pub(super) fn forward_to(&self, leader: NodeId, timeout: Duration) -> Result<LeaderClient, ForwardError> {
         let client = ForwardClient::new(self.channel(leader).map_err(|_| ForwardError::NotReady)?)
-            .max_decoding_message_size(REPLY_BYTES_MAX)
+            .max_decoding_message_size(OUTCOME_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let uploader = self.uploader(leader).map_err(|_| ForwardError::NotReady)?;
         Ok(LeaderClient { client, uploader, header: Some(self.header(leader)), timeout })

@@ -1,7 +1,8 @@
 //! Whether members can store changes, and whether this node's config is old (docs/adr/0094).
 //!
 //! Each member judges itself. Members exchange their reports only while a member has a fault or
-//! may be behind. Raft's own task takes no part in this, because it may hang on the disk.
+//! may be behind, and for the status. Raft's own task takes no part in this, because it may hang on
+//! the disk.
 
 mod backlog;
 mod monitor;
@@ -202,10 +203,24 @@ impl Consensus {
         Assessment { position, fault, lags: missing.is_some(), outdated }
     }
 
-    fn own_report(&self) -> HealthReport {
+    pub(super) fn own_report(&self) -> Report {
         let Assessment { position, fault, .. } = self.assess();
-        let disk_delay = self.inner.health.disk.state().worst_delay;
-        Report { fault, disk_delay, installed: position.installed, at: Instant::now() }.into()
+        let (disk_delay, transfer) =
+            (self.inner.health.disk.state().worst_delay, self.inner.inbox.in_progress());
+        Report { fault, disk_delay, installed: position.installed, transfer, at: Instant::now() }
+    }
+
+    /// Sends this node's report to a member, with the entry that the member has `lost`. Records and
+    /// returns the member's report.
+    pub(super) async fn exchange_reports(&self, node: NodeId, lost: Option<LogId>) -> Option<Report> {
+        let request = HealthRequest {
+            header: Some(self.header(node)),
+            report: Some(self.own_report().into()),
+            lost: lost.as_ref().map(wire::log_id_message),
+        };
+        let report = Report::from(self.client(node).ok()?.health(request).await.ok()?.into_inner());
+        self.inner.health.lock().reports.insert(node, report.clone());
+        Some(report)
     }
 
     /// Records the report of another member, and returns this node's.
@@ -227,7 +242,7 @@ impl Consensus {
             message_validation::check_log_id(Some(&lost), &vote)?;
             self.abstain_until(lost);
         }
-        Ok(self.own_report())
+        Ok(self.own_report().into())
     }
 
     /// Keeps this node from standing for election until it has the `lost` entry again.

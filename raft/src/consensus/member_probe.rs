@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster_proto::{
     common::KnownMember,
-    raft::{MembersReply, MembersRequest, raft_client::RaftClient},
+    raft::{MembersReply, MembersRequest},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
@@ -81,7 +81,7 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
     let others = known.iter().copied().filter(|id| *id != me.node_id);
     let mut calls: FuturesUnordered<_> = others
         .filter_map(|id| {
-            let mut client = RaftClient::new(consensus.channel(id).ok()?);
+            let mut client = consensus.client(id).ok()?;
             let request = MembersRequest {
                 header: Some(consensus.header(id)),
                 address: me.address.clone(),

@@ -3,7 +3,7 @@
 use std::{future::Future, time::Duration};
 
 use cluster_proto::{
-    MESSAGE_BYTES_MAX,
+    MESSAGE_BYTES_MAX, REPLY_BYTES_MAX,
     raft::{self as proto, append_reply::Outcome, raft_client::RaftClient},
 };
 use model::NodeId;
@@ -21,7 +21,6 @@ use tonic::{Response, Status};
 use crate::{
     consensus::{compaction::Cutoff, outgoing},
     peer::{
-        REPLY_BYTES_MAX,
         dial::Channel,
         peers::Peers,
         transfer::{INLINE_BYTES_MAX, send::Uploader},

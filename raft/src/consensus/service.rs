@@ -240,11 +240,6 @@ impl RaftService for Service {
         Ok(Response::new(proto::PartReply {}))
     }
 
-    async fn ping(&self, request: Request<proto::PingRequest>) -> Reply<proto::PingReply> {
-        self.open(request, |message| message.header.take())?;
-        Ok(Response::new(self.consensus.ping_reply()))
-    }
-
     async fn transfer_leader(
         &self,
         request: Request<proto::TransferLeaderRequest>,

@@ -11,8 +11,6 @@ mod window;
 
 use std::time::Duration;
 
-use cluster_proto::raft::UploadKind;
-use model::api::TransferKind;
 use tokio::time::timeout;
 
 /// Data up to this size, in bytes, is sent in its call. It delays a heartbeat by 170 ms on a link
@@ -38,15 +36,6 @@ pub async fn while_progressing<F: Future + Unpin>(
         if bytes().saturating_sub(before) < PROGRESS_BYTES_MIN {
             return None;
         }
-    }
-}
-
-/// Returns the kind of an upload in the status. Answers are no part of catching up, and have none.
-pub(crate) fn status_kind(kind: UploadKind) -> Option<TransferKind> {
-    match kind {
-        UploadKind::Changes => Some(TransferKind::Changes),
-        UploadKind::Snapshot => Some(TransferKind::Snapshot),
-        UploadKind::Answer => None,
     }
 }
 

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use cluster_proto::raft::{HealthRequest, raft_client::RaftClient};
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
 use openraft::async_runtime::WatchReceiver;
@@ -19,8 +18,7 @@ use super::{
 };
 use crate::{
     consensus::{Consensus, Role},
-    peer::REPLY_BYTES_MAX,
-    state::{types::LogId, wire},
+    state::types::LogId,
 };
 
 /// The time between two checks.
@@ -172,19 +170,6 @@ impl Monitor<'_> {
 /// Exchanges reports with a member, and tells it of the entry that it has `lost`. Returns the
 /// member, and that entry if the member has it again.
 async fn exchange(consensus: &Consensus, node: NodeId, lost: Option<LogId>) -> (NodeId, Option<LogId>) {
-    let calling = async {
-        let channel = consensus.channel(node).ok()?;
-        let request = HealthRequest {
-            header: Some(consensus.header(node)),
-            report: Some(consensus.own_report()),
-            lost: lost.as_ref().map(wire::log_id_message),
-        };
-        let mut client = RaftClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
-        client.health(request).await.ok()
-    };
-    let Ok(Some(reply)) = timeout(REPORT_LIFETIME, calling).await else { return (node, None) };
-    let report = Report::from(reply.into_inner());
-    let recovered = lost.filter(|_| report.fault.is_none());
-    consensus.inner.health.lock().reports.insert(node, report);
-    (node, recovered)
+    let report = timeout(REPORT_LIFETIME, consensus.exchange_reports(node, lost)).await.ok().flatten();
+    (node, lost.filter(|_| report.is_some_and(|report| report.fault.is_none())))
 }

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use base::clock::millis;
-use cluster_proto::raft::{HealthReport, health_report};
-use model::Revision;
+use cluster_proto::raft::{HealthReport, Transfer, UploadKind, health_report};
+use model::{
+    Revision,
+    api::{TransferKind, TransferStatus},
+};
 use tokio::time::Instant;
 
 /// A disk is stalled if an operation is this late.
@@ -31,12 +34,14 @@ pub enum Fault {
 
 /// The health of a member, according to that member.
 #[derive(Debug, Clone)]
-pub(super) struct Report {
+pub(crate) struct Report {
     pub(super) fault: Option<Fault>,
     /// The worst recent delay of its disk.
     pub(super) disk_delay: Duration,
     /// The revision with which it serves clients.
     pub(super) installed: Revision,
+    /// The large transfer that it is receiving.
+    pub(crate) transfer: Option<TransferStatus>,
     /// When this node received or made the report.
     pub(super) at: Instant,
 }
@@ -49,7 +54,12 @@ impl From<Report> for HealthReport {
             Fault::RolledBack => health_report::Fault::RolledBack(true),
             Fault::Behind => health_report::Fault::Behind(true),
         });
-        Self { fault, disk_delay_ms: millis(report.disk_delay), installed: report.installed.0 }
+        let transfer = report.transfer.map(|TransferStatus { kind, done_bytes, total_bytes }| {
+            let kind =
+                if kind == TransferKind::Snapshot { UploadKind::Snapshot } else { UploadKind::Changes };
+            Transfer { kind: kind.into(), done_bytes, total_bytes }
+        });
+        Self { fault, disk_delay_ms: millis(report.disk_delay), installed: report.installed.0, transfer }
     }
 }
 
@@ -65,7 +75,16 @@ impl From<HealthReport> for Report {
             health_report::Fault::Behind(_) => Fault::Behind,
         });
         let disk_delay = Duration::from_millis(report.disk_delay_ms);
-        Self { fault, disk_delay, installed: Revision(report.installed), at: Instant::now() }
+        let transfer = report.transfer.map(|transfer| TransferStatus {
+            kind: if transfer.kind() == UploadKind::Snapshot {
+                TransferKind::Snapshot
+            } else {
+                TransferKind::Changes
+            },
+            done_bytes: transfer.done_bytes,
+            total_bytes: transfer.total_bytes,
+        });
+        Self { fault, disk_delay, installed: Revision(report.installed), transfer, at: Instant::now() }
     }
 }
 

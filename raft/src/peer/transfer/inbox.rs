@@ -13,7 +13,10 @@ use std::{
 use bytes::Bytes;
 use cluster_proto::{ANSWER_BYTES_MAX, MESSAGE_BYTES_MAX, common::Upload, raft::UploadKind};
 use journal::OpenFile;
-use model::NodeId;
+use model::{
+    NodeId,
+    api::{TransferKind, TransferStatus},
+};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -263,14 +266,16 @@ impl Inbox {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Returns the kind, the received bytes and the total bytes of the largest upload of changes or
-    /// of a snapshot that is in progress.
-    pub(crate) fn in_progress(&self) -> Option<(UploadKind, u64, u64)> {
+    /// Returns the largest upload of changes or of a snapshot that is in progress.
+    pub(crate) fn in_progress(&self) -> Option<TransferStatus> {
         let slots = lock(&self.slots);
         let active = slots.values().filter(|slot| {
             slot.kind != UploadKind::Answer && !slot.is_complete() && slot.used.elapsed() < STALL_TIMEOUT
         });
-        active.max_by_key(|slot| slot.total).map(|slot| (slot.kind, slot.received, slot.total))
+        let slot = active.max_by_key(|slot| slot.total)?;
+        let kind =
+            if slot.kind == UploadKind::Snapshot { TransferKind::Snapshot } else { TransferKind::Changes };
+        Some(TransferStatus { kind, done_bytes: slot.received, total_bytes: slot.total })
     }
 }
 
@@ -350,10 +355,11 @@ mod tests {
         store(&inbox, &short, 4, "ef").await.unwrap();
         store(&inbox, &short, 0, "ab").await.unwrap();
         assert!(inbox.read(FROM, &short).is_err());
-        assert_eq!(inbox.in_progress(), Some((UploadKind::Changes, 2, 6)));
+        let progress = inbox.in_progress().unwrap();
+        assert_eq!((progress.kind, progress.done_bytes, progress.total_bytes), (TransferKind::Changes, 2, 6));
 
         sleep(KEEP_INCOMPLETE / 2).await;
-        assert_eq!(inbox.in_progress(), None);
+        assert!(inbox.in_progress().is_none());
         assert_eq!(begin(&inbox, &long), Ok(2));
         store(&inbox, &long, 1, "bcd").await.unwrap();
         store(&inbox, &long, 6, "gh").await.unwrap();

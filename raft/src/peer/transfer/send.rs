@@ -13,6 +13,7 @@ use aws_lc_rs::digest;
 use base::clock::millis;
 use bytes::Bytes;
 use cluster_proto::{
+    REPLY_BYTES_MAX,
     common::{Header, Upload},
     raft::{BeginUploadRequest, PartRequest, UploadKind, raft_client::RaftClient},
 };
@@ -22,10 +23,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::{STALL_TIMEOUT, window::Window};
-use crate::{
-    peer::{REPLY_BYTES_MAX, dial::Channel},
-    runtime::blocking,
-};
+use crate::{peer::dial::Channel, runtime::blocking};
 
 /// How many bytes are read at once for a digest.
 const DIGEST_CHUNK_BYTES: u64 = 256 << 10;
