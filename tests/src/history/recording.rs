@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{ClientFault, History, Operation, Outcome, client::Client};
+use super::{Action, ClientFault, Condition, History, Operation, Outcome, Values, client::Client};
 use crate::{Member, rng::Rng, until};
 
 /// How many requests are sent.
@@ -38,8 +38,8 @@ struct Log {
     stop: AtomicBool,
 }
 
-/// Running clients. Nothing else may change the config meanwhile, because [`judge`](super::judge)
-/// counts revisions.
+/// Running clients. Other changes of the config must be made through [`Recording::record_write`],
+/// because [`judge`](super::judge) counts revisions.
 pub struct Recording {
     began: Instant,
     log: Arc<Log>,
@@ -92,6 +92,16 @@ impl Recording {
     /// Time since the recording began.
     pub fn elapsed(&self) -> Duration {
         self.began.elapsed()
+    }
+
+    /// Runs and records a change that touches none of the clients' routes. `write` returns the new
+    /// revision.
+    pub fn record_write(&self, write: impl FnOnce() -> u64) {
+        let called_us = self.now_us();
+        let outcome = Outcome::Committed(write());
+        let action = Action::Write { values: Values::new(), only_if: Condition::Always };
+        let (node, returned_us) = (String::new(), self.now_us());
+        self.log.add(Operation { client: u32::MAX, node, called_us, returned_us, action, outcome });
     }
 
     /// Returns the number of operations that have ended.

@@ -60,19 +60,19 @@ fn thin_link(experiment: &mut Experiment) {
             experiment.links().set_link_quality(Protocol::Tcp, from, to, &quality);
         }
     }
-    // The routes are deleted again at once, because the observers read all routes many times.
+    // The observers read all routes many times, so the admin API is busy too.
     let route = |number: usize| {
         let respond = json!({"status": 200, "body": "x".repeat(BODY_BYTES)});
         let spec = json!({"match": [{"path": {"exact": format!("/large/{number}")}}], "respond": respond});
         (format!("large-{number}"), spec)
     };
     let document = json!({"version": 1, "routes": (0..ROUTES).map(route).collect::<Map<String, Value>>()});
-    let admin = experiment.nodes.admin(leader);
-    admin.must("POST", "/v1/apply", &json!({"document": document.to_string()}));
     let since = Instant::now();
-    for number in 0..ROUTES {
-        admin.must("DELETE", &format!("/v1/routes/large-{number}"), &Value::Null);
-    }
+    experiment.recording.record_write(|| {
+        let body = json!({"document": document.to_string()});
+        let applied = experiment.nodes.admin(leader).must("POST", "/v1/apply", &body);
+        applied["revision"].as_u64().expect("a change has a revision")
+    });
     until("the status shows the progress", || {
         let is_receiving = |member: &Value| member["transfer"]["done_bytes"].as_u64() > Some(0);
         any_member(experiment, leader, is_receiving).then_some(())
