@@ -20,6 +20,7 @@ impl Consensus {
     /// Runs `call` with the leader, or with `None` if this node is the leader, until it returns a
     /// definite answer or `timeout` has passed. The timeout restarts while large changes or
     /// snapshots are transferred from or to this node, because the call may have to wait for them.
+    /// It does not restart without a quorum, because no transfer would help the call then.
     ///
     /// A newly elected leader can't commit yet. So this waits if there is no leader or the leader
     /// is not ready. Once the answer to an attempt was lost, the change may have happened, and no
@@ -54,7 +55,7 @@ impl Consensus {
                     leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
                 }
             }
-            if self.transferred_bytes() > transferred {
+            if self.transferred_bytes() > transferred && self.status().quorum {
                 (until, transferred) = (Instant::now() + timeout, self.transferred_bytes());
                 leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
             }

@@ -7,7 +7,8 @@ use model::{Kind, Name, NodeId, Op, Revision, api::TransferKind};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    elections::{form, separate, term},
+    disk::End,
+    elections::{form, separate, term, worst_of},
     group::Group,
     net::Uplink,
     runtime::seed,
@@ -171,5 +172,18 @@ fn a_large_answer_may_take_longer_than_the_timeout_of_its_question() {
         let reply = sender.send_answer(asking, key.clone(), answer.clone());
         let received = receiver.receive_answer(far, key, Duration::from_secs(1), reply).await;
         assert!(received.unwrap().unwrap() == answer);
+    });
+}
+
+#[test]
+fn a_transfer_does_not_prolong_a_call_that_has_no_quorum() {
+    worst_of(1, 5, async |group, leader, followers| {
+        group.net.set_uplink(followers[0], THIN);
+        let consensus = node(group, leader);
+        add(&consensus, "large", BYTES).await;
+        followers[1..].iter().for_each(|id| group.end(*id, End::Kill));
+        let began = Instant::now();
+        consensus.read_barrier(TIMEOUT).await.unwrap_err();
+        assert!(began.elapsed() < BYTES_ALONE / 2, "{:?}", began.elapsed());
     });
 }
