@@ -10,7 +10,10 @@ use cluster_proto::raft::{LeaderStateReply, LeaderStateRequest};
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
 use openraft::{errors::Fatal, raft::TransferLeaderRequest};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -197,11 +200,15 @@ impl Consensus {
     /// Answers a probe or a poll. The answer comes from Raft's own task, so a node whose Raft hangs
     /// gives none.
     pub(super) async fn leader_state(&self) -> Result<LeaderStateReply, Fatal<Types>> {
-        let (vote, last) = self
-            .inner
-            .raft
-            .with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()))
-            .await?;
+        // `with_raft_state` would log an error for each caller that has given up.
+        let (sender, state) = oneshot::channel();
+        let reading = self.inner.raft.external_request(|state| {
+            let _ = sender.send((*state.vote_ref(), state.log_ids.last().copied()));
+        });
+        reading.await?;
+        let (vote, last) = state.await.map_err(|_| Fatal::Stopped)?;
+        // Without a log, a node that could not lead is the last choice as a candidate.
+        let last = last.filter(|_| self.fault(self.identity().node_id).is_none());
         let is_lost =
             self.inner.contact.borrow().is_some_and(|contact| contact.is_lost && contact.vote == vote);
         Ok(LeaderStateReply {

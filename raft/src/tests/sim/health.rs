@@ -103,6 +103,19 @@ fn an_idle_disk_that_hangs_is_found_and_its_node_is_not_outdated_before_a_change
 }
 
 #[test]
+fn a_voter_whose_disk_hangs_is_not_the_candidate_after_the_leader_is_killed() {
+    worst_of(SEEDS, 5, async |group, leader, followers| {
+        // Among equal logs, the lowest id would be chosen.
+        disk(group, followers[0]).set_hanging(true);
+        let stalled = node(group, followers[0]);
+        within(18, "it knows of its disk", || stalled.fault(followers[0]).is_some()).await;
+        group.end(leader, End::Kill);
+        let took = time_to_leader(group, followers).await;
+        assert!(took < Duration::from_secs(1), "{took:?}");
+    });
+}
+
+#[test]
 fn disks_that_are_all_slow_or_all_hang_cause_no_election_and_no_outdated_node() {
     worst_of(SEEDS, 3, async |group, leader, _| {
         let (before, ids) = (term(group), group.ids());
