@@ -95,6 +95,13 @@ fn lock(slots: &Mutex<Slots>) -> MutexGuard<'_, Slots> {
     slots.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Removes the matching uploads. They are dropped without the lock, because a snapshot then deletes
+/// its file, and the disk may hang.
+fn discard(slots: &Mutex<Slots>, matches: impl Fn(&Id, &Slot) -> bool) {
+    let removed: Vec<_> = lock(slots).extract_if(.., |id, slot| matches(id, slot)).collect();
+    drop(removed);
+}
+
 fn unknown() -> Status {
     Status::not_found("the receiver does not have this upload: send it again")
 }
@@ -116,11 +123,10 @@ impl Inbox {
             return Err(Status::out_of_range(format!("the message is too large: {reason}")));
         };
         let id = new_id(from, upload)?;
+        discard(&self.slots, |other, slot| *other == id && slot.kind != kind);
         let mut slots = lock(&self.slots);
-        let mut slot = match slots.remove(&id) {
-            Some(slot) if slot.kind == kind => slot,
-            _ => self.new_slot(&id, kind, Content::Memory(Arc::default()), 0),
-        };
+        let new = || self.new_slot(&id, kind, Content::Memory(Arc::default()), 0);
+        let mut slot = slots.remove(&id).unwrap_or_else(new);
         make_room(&mut slots, from, bytes.max(slot.memory_bytes()));
         // A repeated upload of log entries may have further entries at its end.
         if let Content::Memory(data) = &mut slot.content
@@ -154,10 +160,11 @@ impl Inbox {
     /// Discards all snapshots but this one. Returns the number of its bytes that are here, or
     /// `None` if its upload has not begun.
     pub(crate) fn keep_only_snapshot(&self, from: NodeId, upload: &Upload) -> Option<u64> {
-        let (id, mut slots) = ((from, upload.key.clone()), lock(&self.slots));
-        slots.retain(|other, slot| {
-            slot.kind != UploadKind::Snapshot || (*other == id && slot.total == upload.bytes)
+        let id = (from, upload.key.clone());
+        discard(&self.slots, |other, slot| {
+            slot.kind == UploadKind::Snapshot && (*other != id || slot.total != upload.bytes)
         });
+        let mut slots = lock(&self.slots);
         let slot = slots.get_mut(&id).filter(|slot| slot.kind == UploadKind::Snapshot)?;
         slot.used = Instant::now();
         Some(slot.received)
@@ -244,7 +251,7 @@ impl Inbox {
 
     /// Removes an upload that is no longer needed.
     pub(crate) fn remove(&self, from: NodeId, key: &Bytes) {
-        lock(&self.slots).remove(&(from, key.clone()));
+        discard(&self.slots, |id, _| id.0 == from && id.1 == key);
     }
 
     /// Removes a complete snapshot, and returns its file.
@@ -317,14 +324,11 @@ async fn expire(slots: Weak<Mutex<Slots>>, id: Id) {
     loop {
         sleep(KEEP_COMPLETE / 2).await;
         let Some(slots) = slots.upgrade() else { return };
-        let mut slots = lock(&slots);
         let is_expired = |slot: &Slot| {
             slot.used.elapsed() >= if slot.is_complete() { KEEP_COMPLETE } else { KEEP_INCOMPLETE }
         };
-        if slots.get(&id).is_none_or(is_expired) {
-            slots.remove(&id);
-            return;
-        }
+        // Dropping the slot aborts this task.
+        discard(&slots, |other, slot| *other == id && is_expired(slot));
     }
 }
 
