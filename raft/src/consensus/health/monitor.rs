@@ -93,8 +93,9 @@ impl Monitor<'_> {
         let kind = fault.as_ref().map(discriminant);
         let has_changed = std::mem::replace(&mut self.fault, kind) != kind;
         match &fault {
+            Some(fault @ Fault::Behind) if has_changed => tracing::warn!(%fault, "this node is behind"),
             Some(fault) if has_changed => tracing::error!(%fault, "this node can't store changes"),
-            None if has_changed => tracing::info!("this node can store changes again"),
+            None if has_changed => tracing::info!("this node is healthy again"),
             _ => {}
         }
         let is_slow =
