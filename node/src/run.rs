@@ -12,6 +12,7 @@ use std::{
     ops::ControlFlow,
     sync::{Arc, Mutex, PoisonError},
     thread::JoinHandle,
+    time::Duration,
 };
 
 use anyhow::Context;
@@ -33,6 +34,9 @@ use crate::{
     tasks::{audit_log, quotas},
     traffic,
 };
+
+/// The time limit for each write to the disk during a shutdown.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Owns the tasks of a node, and the components that only start once the node is in a cluster.
 struct Runner {
@@ -79,6 +83,14 @@ pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry
     result
 }
 
+/// Runs a step of the shutdown that writes to the disk. If the disk hangs, the node must still hand
+/// over its vote.
+async fn save(what: &str, write: impl FnOnce() + Send + 'static) {
+    if tokio::time::timeout(SAVE_TIMEOUT, panics::spawn_blocking(write)).await.is_err() {
+        tracing::warn!("the disk does not answer: the node stops without saving {what}");
+    }
+}
+
 impl Runner {
     /// Waits for a signal to stop, or until a part has failed permanently.
     async fn serve(&self) -> anyhow::Result<()> {
@@ -121,12 +133,12 @@ impl Runner {
         // Boxed, because the future is large.
         tokio::join!(Box::pin(announcing), draining);
         // The last minute is stored once all workers have ended.
-        let _ = tokio::task::spawn_blocking(move || collector.join()).await;
+        save("the traffic statistics", move || drop(collector.join())).await;
         traffic::hand_over_before_stop(&node.traffic, &node.member).await;
         node.stop.cancel();
         if let Some(member) = node.member.write().await.take() {
             let (view, data) = (member.limits.clone(), node.settings.data.clone());
-            let _ = panics::spawn_blocking(move || view.save_windows(&data)).await;
+            save("the counts of rate limits", move || view.save_windows(&data)).await;
             quotas::report_last(&member.consensus, &member.limits).await;
             let delivered = self.audit_delivered.borrow().clone();
             if let Err(error) = audit_log::commit(&member.consensus, delivered).await {

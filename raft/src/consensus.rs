@@ -351,7 +351,7 @@ impl Consensus {
     }
 
     /// Transfers the leadership if this node has it, and stops. Acknowledged writes are already on
-    /// the disk.
+    /// the disk, so this does not wait for a disk that hangs.
     pub async fn shutdown(self) -> Result<(), Error> {
         let status = self.status();
         if status.role == Role::Leader && status.voters.len() > 1 {
@@ -362,10 +362,22 @@ impl Consensus {
             }
         }
         self.inner.stop.cancel();
-        self.inner.raft.shutdown().await.map_err(|error| Error::Fatal(error.to_string()))?;
-        let mut tasks = self.inner.tasks.lock().await;
-        while tasks.join_next().await.is_some() {}
-        Ok(())
+        let stopping = async {
+            self.inner.raft.shutdown().await.map_err(|error| Error::Fatal(error.to_string()))?;
+            let mut tasks = self.inner.tasks.lock().await;
+            while tasks.join_next().await.is_some() {}
+            Ok(())
+        };
+        let stalled = async {
+            while !self.inner.health.is_stalled() {
+                tokio::time::sleep(self.inner.settings.heartbeat).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            stopped = stopping => stopped,
+            () = stalled => Err(Error::Fatal("the disk does not answer".into())),
+        }
     }
 
     /// Stops like a crash, without transferring the leadership.

@@ -2,8 +2,8 @@
 
 use std::{process::Command, time::Duration};
 
-use phalanx_tests::{Cluster, Preload, member, until};
-use serde_json::Value;
+use phalanx_tests::{Cluster, Preload, http, member, until};
+use serde_json::{Value, json};
 
 fn wait_until_whole(cluster: &Cluster, route: &str) {
     until("all nodes are healthy and ready, and have the route", || {
@@ -26,7 +26,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
     let (hung, other) = (cluster.admin(1), cluster.admin(0).within(Duration::from_secs(60)));
     let id = until("the node is a member again", || hung.status()["node_id"].as_u64());
     until("the node leads", || {
-        drop(other.ask("POST", "/v1/cluster/transfer", &serde_json::json!({"to": id})));
+        drop(other.ask("POST", "/v1/cluster/transfer", &json!({"to": id})));
         (other.status()["leader"] == id).then_some(())
     });
 
@@ -52,6 +52,34 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
 
     preload.set_sync_time(Duration::ZERO);
     wait_until_whole(&cluster, "new");
+}
+
+#[test]
+fn a_node_whose_disk_hangs_announces_its_shutdown_and_exits() {
+    let dir = tempfile::tempdir().unwrap();
+    let preload = Preload::build(dir.path());
+    let mut cluster = Cluster::form(3);
+    cluster.nodes[1].kill();
+    preload.load(&mut cluster.nodes[1], 0);
+    cluster.nodes[1].start();
+    // A node saves the counts of such a limit when it stops.
+    let document = json!({
+        "version": 1,
+        "policies": {"daily": {"type": "rate-limit", "by": "address", "limit": {"requests": 100, "per": "1d"}}},
+        "routes": {"limited": {"match": [{"path": {"prefix": "/"}}], "policies": ["daily"], "respond": {"status": 200}}},
+    });
+    until("the node is ready", || cluster.admin(1).is_ready().then_some(()));
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    assert_eq!(http::get(cluster.nodes[1].proxy, "/", &[]).unwrap().status, 200);
+    let id = cluster.admin(1).id();
+
+    preload.set_sync_time(Duration::from_secs(3_600));
+    cluster.nodes[1].stop();
+    until("the others know of the shutdown", || {
+        let status = cluster.admin(0).status();
+        let member = status["members"].as_array()?.iter().find(|member| member["id"] == id)?;
+        (member["phase"] == "stopped").then_some(())
+    });
 }
 
 #[test]
