@@ -1,8 +1,8 @@
 //! Warnings about changes that are accepted: objects that have no effect because of the settings of
-//! this node, and rules that clients can bypass.
+//! this node, rules that clients can bypass, and members that were not waited for.
 
 use gateway::Gateway;
-use model::{Change, Config, Kind, Op, TcpRoute, tcp_route::PROXY_TLS};
+use model::{Change, Config, Kind, Op, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS};
 
 use crate::{node::Node, settings::Settings};
 
@@ -27,6 +27,15 @@ pub(super) fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String
     });
     warnings.truncate(WARNINGS_MAX);
     warnings
+}
+
+/// Returns a warning for each member that `wait=all` leaves out. Such a member may have started
+/// again without contact to the cluster, and then serves its old config.
+pub(super) fn stopped_members(cluster: &Cluster) -> Vec<String> {
+    let stopped = cluster.nodes.keys().filter(|id| cluster.is_stopped(**id)).take(WARNINGS_MAX);
+    stopped
+        .map(|id| format!("node {id} was shut down, and gets the change when it reaches the cluster again"))
+        .collect()
 }
 
 /// Returns a warning for each listener that these operations need and this node lacks.

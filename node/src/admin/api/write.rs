@@ -216,6 +216,9 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
         wait_for(node, member, &briefly, Goal::Installed(revision)).await;
     }
     let lagging = wait_for(node, member, &options, Goal::Installed(revision)).await;
+    if matches!(options.wait, WaitFor::All) {
+        warnings.extend(warnings::stopped_members(&member.consensus.cluster().borrow()));
+    }
     let config = member.consensus.config().borrow().clone();
     warnings.extend(warnings::bypasses(node, &config, routing_ops));
     let (counts, steps, reroutes) = (Counts::default(), Vec::new(), Vec::new());
