@@ -100,8 +100,15 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
     if status.quorum && !status.removed {
         return None;
     }
-    let voters = status.members.iter().filter(|member| matches!(&*member.role, "leader" | "voter")).count();
-    let majority = voters / 2 + 1;
+    let voters = status.members.iter().filter(|member| matches!(&*member.role, "leader" | "voter"));
+    let (healthy, missing): (Vec<_>, Vec<_>) = voters.partition(|member| member.health == "healthy");
+    let needed = ((healthy.len() + missing.len()) / 2 + 1).saturating_sub(healthy.len());
+    let names: Vec<_> =
+        missing.iter().map(|voter| format!("node {} ({})", voter.id, sanitize(&voter.name))).collect();
+    let repair = |action: &str| match needed {
+        0 => "check that the voters reach each other on the peer port, by TCP".to_owned(),
+        _ => format!("{action} {needed} of these voters: {}", names.join(", ")),
+    };
     Some(if status.removed {
         Failure::unavailable("the responding node was removed from the cluster")
             .hint("use another node: --address HOST:PORT")
@@ -110,13 +117,13 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
             .hint("repair its disk. The other nodes may still accept changes: --address HOST:PORT")
     } else if status.members.iter().any(|member| member.health == "faulty") && !status.is_electing {
         Failure::unavailable("the cluster refuses changes: too few of its members can store them")
-            .hint(format!("repair disks or start members until {majority} of {voters} voters are healthy"))
+            .hint(repair("repair or start"))
     } else if status.is_electing {
         Failure::unavailable("the cluster refuses changes while it elects a leader")
             .hint("this takes some seconds; `gwctl cluster wait` waits for it")
     } else {
         Failure::unavailable("the cluster refuses changes: too few of its voters reach each other")
-            .hint(format!("start or reconnect members until {majority} of {voters} voters are healthy"))
+            .hint(repair("start or reconnect"))
     })
 }
 
@@ -306,6 +313,20 @@ mod tests {
             "The config is frozen by ann: a migration\n\
              New features wait until these are upgraded and running: node 2, node 3\n"
         );
+    }
+
+    #[test]
+    fn a_refusal_names_the_voters_that_are_missing() {
+        let member = |id: u64, role: &str, health: &str| serde_json::json!({"id": id, "name": format!("n{id}"), "address": "a:1", "admin": "a:2", "role": role, "health": health});
+        let members = [
+            member(1, "non-voter", "down"),
+            member(2, "voter", "healthy"),
+            member(3, "voter", "down"),
+            member(4, "voter", "down"),
+        ];
+        let status = serde_json::json!({"node_id": 2, "quorum": false, "tolerates": 0, "revision": 7, "members": members});
+        let refusal = change_refusal(&serde_json::from_value(status).unwrap()).unwrap();
+        assert_eq!(refusal.hint.unwrap(), "start or reconnect 1 of these voters: node 3 (n3), node 4 (n4)");
     }
 
     #[test]
