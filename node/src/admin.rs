@@ -9,7 +9,8 @@ pub(crate) mod server;
 mod tests;
 
 use std::{
-    pin::pin,
+    future::poll_fn,
+    pin::{Pin, pin},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -166,7 +167,9 @@ async fn route(
     let is_get = operation.method == Method::GET;
     let known = headers.get(header::IF_NONE_MATCH).filter(|_| is_get).cloned();
     let context = Context { caller, common: CommonParameters::default(), headers, action };
-    let mut response = endpoint.handle(node.clone(), context, (path_values, query), body).await?;
+    let handling = pin!(endpoint.handle(node.clone(), context, (path_values, query), body));
+    // Public operations are quick, and unauthenticated clients must not start threads.
+    let mut response = if is_open { handling.await? } else { off_workers(handling).await? };
     if is_get {
         add_age_headers(node, &mut response).await;
     }
@@ -176,6 +179,12 @@ async fn route(
         *response.body_mut() = reply::full_body(Bytes::new());
     }
     Ok(response)
+}
+
+/// Runs a future without holding a worker of the runtime. The work of a handler grows with the
+/// config, and the workers also send Raft's heartbeats. A future that waits holds no thread.
+async fn off_workers<F: Future + Unpin>(mut future: F) -> F::Output {
+    poll_fn(|context| tokio::task::block_in_place(|| Pin::new(&mut future).poll(context))).await
 }
 
 /// Describes a request for the history.

@@ -54,6 +54,16 @@ async fn until(data: &Path, path: &str, status: StatusCode) -> Got {
     tokio::time::timeout(Duration::from_secs(60), asking).await.unwrap()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn other_tasks_run_while_a_handler_computes() {
+    let handler = off_workers(Box::pin(async {
+        let (sender, heartbeat) = std::sync::mpsc::channel();
+        tokio::spawn(async move { sender.send(()) });
+        heartbeat.recv_timeout(Duration::from_secs(60))
+    }));
+    tokio::spawn(handler).await.unwrap().unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_formed_and_configured_over_its_socket() {
     let dir = tempfile::tempdir().unwrap();

@@ -34,7 +34,7 @@ async fn put(
     if files.is_empty() {
         return Err(Refusal::invalid("files is empty: write {\"files\": {\"NAME\": \"TEXT\"}}"));
     }
-    let set = tokio::task::block_in_place(|| gateway::pack(&files)).map_err(Refusal::invalid)?;
+    let set = gateway::pack(&files).map_err(Refusal::invalid)?;
     let doc = document::canonical(&json!(set));
     if doc.len() > kind.bytes_max() {
         let (mebibytes, most) = (doc.len() >> 20, kind.bytes_max() >> 20);

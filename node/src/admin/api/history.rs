@@ -205,13 +205,9 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
         objects::newest(node, &call).await?;
         let past = past(node, &call).await?;
         let current = past.config.revision;
-        // This is slow for large configs, and must not block heartbeats.
-        let (ops, differences) = tokio::task::block_in_place(|| {
-            let (mut ops, differences) = undo.plan(&past, revision)?;
-            keys::delete_expired(&past.config, &mut ops);
-            undo.check_keys(&past.config, &ops, revision)?;
-            Ok::<_, Refusal>((ops, differences))
-        })?;
+        let (mut ops, differences) = undo.plan(&past, revision)?;
+        keys::delete_expired(&past.config, &mut ops);
+        undo.check_keys(&past.config, &ops, revision)?;
         let (counts, steps) = steps::compare(&call.caller, &differences);
         if dry_run {
             let (changed, lagging, warnings) = (false, Vec::new(), Vec::new());
@@ -285,7 +281,7 @@ pub(super) async fn config_at(
 ) -> Result<Arc<Config>, Refusal> {
     let Some(revision) = revision else { return objects::config(node, call).await };
     let past = past(node, call).await?;
-    Ok(Arc::new(tokio::task::block_in_place(|| past.at(revision))?))
+    Ok(Arc::new(past.at(revision)?))
 }
 
 /// Checks that a change can be reverted as a whole if nobody confirms it.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use model::{
-    Code, Config, Kind, Name, Op, Revision,
+    Config, Kind, Name, Op, Revision,
     api::{
         Apply, Consistency, DeleteObject, ExplainTcp, ExportConfig, ExportFormat, GetObject, ListObjects,
         Object, ObjectSpec, Objects, PutObject, TcpExplanation, WriteResult,
@@ -102,8 +102,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         None => Default::default(),
     };
     let _memory = memory::for_list().await?;
-    // This is slow for large configs, and must not block heartbeats.
-    let (names, total) = tokio::task::block_in_place(|| search.page(&config, &used, after, limit + 1));
+    let (names, total) = search.page(&config, &used, after, limit + 1);
     // Lists don't show the contents of files.
     let bytes = |name: &Name| {
         config.get(kind, name).filter(|_| !kind.has_files()).map_or(0, |stored| stored.doc.len())
@@ -206,25 +205,20 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
 
 async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     let Call { context: call, body: request, .. } = call;
-    let text = request.document;
-    let read = panics::spawn_blocking(move || Document::read_leniently(&text)).await;
-    let (document, found) = read.map_err(|error| Refusal::from_code(Code::Internal, error.to_string()))?;
+    let (document, found) = Document::read_leniently(&request.document);
+    drop(request.document);
     if !found.is_empty() {
         let config = config(&node, &call).await?;
-        let all = tokio::task::block_in_place(|| violations::all(&node.catalog, &config, &document, found));
+        let all = violations::all(&node.catalog, &config, &document, found);
         return Err(Refusal::violations(all));
     }
     let requested_base = write::if_match(&call.headers)?;
     let mut tries = 0;
     loop {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
-        // This is slow for large documents, and must not block heartbeats.
-        let (change, counts, steps) = tokio::task::block_in_place(|| {
-            let mut change = document.change(&config, request.prune);
-            keys::delete_expired(&config, &mut change.ops);
-            let (counts, steps) = steps::describe(&call.caller, &config, &change.ops);
-            (change, counts, steps)
-        });
+        let mut change = document.change(&config, request.prune);
+        keys::delete_expired(&config, &mut change.ops);
+        let (counts, steps) = steps::describe(&call.caller, &config, &change.ops);
         if request.dry_run {
             if let Some(base) = requested_base.filter(|base| *base != config.revision) {
                 let member = &*node.member().await?;
@@ -232,8 +226,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                 let detail = format!("the config is at revision {}{since}", config.revision);
                 return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));
             }
-            let violations =
-                tokio::task::block_in_place(|| admission::violations(&node.catalog, &config, &change));
+            let violations = admission::violations(&node.catalog, &config, &change);
             if !violations.is_empty() {
                 return Err(Refusal::violations(violations));
             }

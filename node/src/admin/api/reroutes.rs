@@ -15,13 +15,9 @@ pub(super) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<Rero
     if !ops.iter().any(|op| op.target().0 == Kind::Route) {
         return Vec::new();
     }
-    // This is slow with many routes, and must not block heartbeats.
-    let (after, names) = tokio::task::block_in_place(|| {
-        let mut after = config.clone();
-        after.apply(&Change { base: config.revision, ops });
-        let names = MatchedNames::new(&[config, &after]);
-        (after, names)
-    });
+    let mut after = config.clone();
+    after.apply(&Change { base: config.revision, ops });
+    let names = MatchedNames::new(&[config, &after]);
     let requests: Vec<RecentRequest> = {
         let member = node.member.read().await;
         let Some(member) = &*member else { return Vec::new() };
@@ -30,9 +26,7 @@ pub(super) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<Rero
         asked.await.answers.into_values().flatten().collect()
     };
     match node.with_gateway(Gateway::plan) {
-        Ok(plan) if !requests.is_empty() => {
-            tokio::task::block_in_place(|| plan.reroutes(config, &after, &requests))
-        }
+        Ok(plan) if !requests.is_empty() => plan.reroutes(config, &after, &requests),
         _ => Vec::new(),
     }
 }

@@ -89,9 +89,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
         );
         return Err(Refusal::from_code(Code::Conflict, text));
     }
-    let rotated =
-        panics::spawn_blocking(move || rotation::rotate(&catalog, &config, |one| *one == name, request.now));
-    let ops = rotated.await.map_err(|error| Refusal::invalid(error.to_string()))?;
+    let ops = rotation::rotate(&catalog, &config, |one| *one == name, request.now);
     let applied = write::change(&node, &call, ops, Vec::new(), None).await?;
     reply::tagged(&applied, applied.revision, applied.revision)
 }

@@ -8,7 +8,6 @@ use model::{
     cluster::{Cluster, ClusterChange, MemberSecrets},
     secrets::{ACME_ACCOUNTS, StoredSecrets},
 };
-use panics::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -78,9 +77,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     let members =
         before.nodes.iter().chain(&cluster.nodes).map(|(id, node)| (*id, node.address.clone())).collect();
     let was_node_removed = was_node_removed(&before, &cluster);
-    let listing = spawn_blocking(move || model::secrets::list_manual(&config, &cluster, NAMES_MAX));
-    // The task only fails if the node stops.
-    let mut remaining = listing.await.unwrap_or_default();
+    let mut remaining = model::secrets::list_manual(&config, &cluster, NAMES_MAX);
     if !still_active.is_empty() {
         let names = still_active.iter().take(NAMES_MAX).map(ToString::to_string).collect();
         remaining.push(StoredSecrets { kind: ACME_ACCOUNTS.to_owned(), count: still_active.len(), names });

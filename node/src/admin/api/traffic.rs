@@ -1,6 +1,4 @@
 //! Cluster traffic reports: requests, errors and degraded routes.
-//!
-//! Aggregating many routes is slow, so it runs in `block_in_place` and does not block heartbeats.
 
 mod cause;
 
@@ -17,7 +15,6 @@ use model::{
     },
 };
 use raft::Past;
-use tokio::task::block_in_place;
 use traffic::{
     Columns, Comparison, Counts, Parts, Query, Row, Side, Sum, Tally, Trace, find_changes, find_suspects,
 };
@@ -96,7 +93,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let (mut sum, mut from_s) = (Sum::default(), None);
     for (id, received) in &answers {
         if let Some(Some(summary)) = received.sums.first() {
-            block_in_place(|| sum.add(&id.to_string(), summary));
+            sum.add(&id.to_string(), summary);
             from_s = Some(from_s.map_or(summary.from_s, |first: u64| first.min(summary.from_s)));
         }
     }
@@ -111,8 +108,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
         let route = config.routes.get(route)?;
         route.spec.labels.get(query.by.label()?).map(|value| &**value)
     };
-    let found =
-        block_in_place(|| query.answer(&sum, label)).map_err(|error| Refusal::invalid(error.to_string()))?;
+    let found = query.answer(&sum, label).map_err(|error| Refusal::invalid(error.to_string()))?;
     let (members, former): (Vec<NodeId>, Vec<NodeId>) =
         answers.keys().copied().partition(|id| cluster.nodes.contains_key(id));
     let report = TrafficReport {
@@ -134,7 +130,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
 fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Counts {
     let mut counts = Counts::default();
     for summary in answers.values().filter_map(|received| received.sums.get(index)?.as_ref()) {
-        block_in_place(|| counts.add(summary));
+        counts.add(summary);
     }
     counts
 }
@@ -280,12 +276,10 @@ pub(super) async fn traffic_by_object(
     let mut sum = Sum::default();
     for (id, received) in &answers {
         for summary in received.sums.iter().flatten() {
-            block_in_place(|| sum.add(&id.to_string(), summary));
+            sum.add(&id.to_string(), summary);
         }
     }
-    let rows = |query: &Query| {
-        block_in_place(|| query.answer(&sum, |_| None)).into_iter().flat_map(|found| found.rows).map(row)
-    };
+    let rows = |query: &Query| query.answer(&sum, |_| None).into_iter().flat_map(|found| found.rows).map(row);
     let mut found: search::Traffic =
         rows(&query).filter_map(|row| Some((row.keys.first()?.clone(), row))).collect();
     if kind == Kind::Route {
@@ -401,7 +395,7 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let Answers { answers, silent } = ask(&node.traffic, member, question, &[]).await;
     let (mut counts, mut first_s) = (Counts::default(), now_s);
     for summary in answers.values().flat_map(|received| received.sums.iter().flatten()) {
-        block_in_place(|| counts.add(summary));
+        counts.add(summary);
         first_s = first_s.min(summary.from_s);
     }
     let config = member.consensus.config().borrow().clone();

@@ -90,7 +90,7 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
 /// plane calls identity providers as soon as it installs a config.
 async fn config_with(node: &Node, call: &Context, what: &str, document: &str) -> Result<Config, Refusal> {
     let current = objects::config(node, call).await?;
-    let (config, uses) = tokio::task::block_in_place(|| applied(&node.catalog, &current, document))?;
+    let (config, uses) = applied(&node.catalog, &current, document)?;
     record::record(node, call, &format!("{what}, with a document"), &uses).await?;
     Ok(config)
 }

@@ -19,12 +19,9 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
 pub(super) fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
     let plan = node.with_gateway(Gateway::plan).ok();
     let Some(plan) = plan.filter(|_| !ops.is_empty()) else { return Vec::new() };
-    // Compiling can be slow, and must not block heartbeats.
-    let mut warnings = tokio::task::block_in_place(|| {
-        let (mut after, change) = (config.clone(), Change { base: config.revision, ops });
-        after.apply(&change);
-        plan.warnings(&after, &change.ops)
-    });
+    let (mut after, change) = (config.clone(), Change { base: config.revision, ops });
+    after.apply(&change);
+    let mut warnings = plan.warnings(&after, &change.ops);
     warnings.truncate(WARNINGS_MAX);
     warnings
 }
