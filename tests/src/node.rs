@@ -241,7 +241,10 @@ impl Node {
 
     /// Waits until the process exits.
     pub fn wait_for_exit(&mut self) -> ExitStatus {
-        self.child.take().expect("the node runs").wait().expect("wait for the process")
+        let child = self.child.as_mut().expect("the node runs");
+        let status = until("the node exits", || child.try_wait().expect("wait for the process"));
+        self.child = None;
+        status
     }
 }
 
