@@ -229,8 +229,10 @@ pub(crate) async fn hand_over_before_removal(traffic: &Arc<Traffic>, member: &Me
 
 /// Lets the other members copy today's statistics of this node, which may never start again.
 pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, membership: &Membership) {
+    // The disk may hang.
+    let counting = tokio::time::timeout(HAND_OVER_TIMEOUT, traffic.run_blocking(Traffic::requests_today));
     if let Ok(sharing) = Sharing::from_membership(traffic, membership).await
-        && sharing.traffic.run_blocking(Traffic::requests_today).await.is_ok_and(|requests| requests > 0)
+        && let Ok(Ok(1..)) = counting.await
     {
         sharing.hand_over(sharing.identity.node_id).await;
     }
