@@ -169,7 +169,7 @@ async fn route(
     let context = Context { caller, common: CommonParameters::default(), headers, action };
     let handling = pin!(endpoint.handle(node.clone(), context, (path_values, query), body));
     // Public operations are quick, and unauthenticated clients must not start threads.
-    let mut response = if is_open { handling.await? } else { off_workers(handling).await? };
+    let mut response = if is_open { handling.await? } else { poll_blocking(handling).await? };
     if is_get {
         add_age_headers(node, &mut response).await;
     }
@@ -183,7 +183,7 @@ async fn route(
 
 /// Runs a future without holding a worker of the runtime. The work of a handler grows with the
 /// config, and the workers also send Raft's heartbeats. A future that waits holds no thread.
-async fn off_workers<F: Future + Unpin>(mut future: F) -> F::Output {
+async fn poll_blocking<F: Future + Unpin>(mut future: F) -> F::Output {
     poll_fn(|context| tokio::task::block_in_place(|| Pin::new(&mut future).poll(context))).await
 }
 

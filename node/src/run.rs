@@ -87,7 +87,7 @@ pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry
 /// over its vote.
 async fn save(what: &str, write: impl FnOnce() + Send + 'static) {
     if tokio::time::timeout(SAVE_TIMEOUT, panics::spawn_blocking(write)).await.is_err() {
-        tracing::warn!("the disk does not answer: the node stops without saving {what}");
+        tracing::warn!("the disk is stalled: the node stops without saving {what}");
     }
 }
 

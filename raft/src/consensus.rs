@@ -376,7 +376,7 @@ impl Consensus {
         tokio::select! {
             biased;
             stopped = stopping => stopped,
-            () = stalled => Err(Error::Fatal("the disk does not answer".into())),
+            () = stalled => Err(Error::Fatal("the disk is stalled".into())),
         }
     }
 

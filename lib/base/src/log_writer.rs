@@ -33,7 +33,7 @@ struct Shared {
 #[derive(Debug)]
 enum Message {
     Lines { bytes: Vec<u8>, count: u64, memory: Permit },
-    LastWords(Vec<u8>),
+    Fatal(Vec<u8>),
     Flush(Sender<()>),
 }
 
@@ -79,11 +79,11 @@ impl LogWriter {
 
     /// Writes the reason why the process ends, even if the queue is full. Earlier lines get
     /// `timeout`, and the rest of them is dropped. Then `line` gets `timeout`.
-    pub fn write_last_words(&self, line: Vec<u8>, timeout: Duration) {
+    pub fn write_fatal(&self, line: Vec<u8>, timeout: Duration) {
         if !self.flush(timeout) {
             self.shared.is_skipping.store(true, Relaxed);
         }
-        if self.queue.send(Message::LastWords(line)).is_ok() {
+        if self.queue.send(Message::Fatal(line)).is_ok() {
             self.flush(timeout);
         }
     }
@@ -105,7 +105,7 @@ impl Shared {
                     continue;
                 }
                 Message::Lines { bytes, count, memory } => (bytes, count, Some(memory)),
-                Message::LastWords(bytes) => {
+                Message::Fatal(bytes) => {
                     self.is_skipping.store(false, Relaxed);
                     (bytes, 1, None)
                 }
@@ -164,10 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn last_words_overtake_a_full_queue_and_do_not_wait_for_a_blocked_log() {
+    fn a_fatal_line_overtakes_a_full_queue_and_does_not_wait_for_a_blocked_log() {
         let (log, written) = blocked();
         (0..5).for_each(|_| log.send(b"x\n".to_vec(), 1));
-        log.write_last_words(b"end\n".to_vec(), Duration::ZERO);
+        log.write_fatal(b"end\n".to_vec(), Duration::ZERO);
         // The thread may have begun to write one line.
         let before = written.iter().take_while(|line| line != b"end\n").count();
         assert!(before <= 1);

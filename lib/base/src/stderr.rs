@@ -59,10 +59,10 @@ pub fn flush() {
 
 /// Writes the reason why the process ends as a line, even if other lines are being dropped. Waits up
 /// to two seconds until the line is written.
-pub fn write_last_words(reason: impl Display) {
+pub fn write_fatal(reason: impl Display) {
     let line = format!("{reason}\n").into_bytes();
     match WRITER.get() {
-        Some(writer) => writer.write_last_words(line, EXIT_TIMEOUT),
+        Some(writer) => writer.write_fatal(line, EXIT_TIMEOUT),
         None => drop(io::stderr().write_all(&line)),
     }
 }

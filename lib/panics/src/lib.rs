@@ -50,7 +50,7 @@ fn print(info: &PanicHookInfo<'_>) {
         BacktraceStatus::Captured => format!("\nstack backtrace:\n{backtrace}"),
         _ => String::new(),
     };
-    base::stderr::write_last_words(format_args!("thread '{name}' {info}{backtrace}"));
+    base::stderr::write_fatal(format_args!("thread '{name}' {info}{backtrace}"));
 }
 
 /// Runs `work`, and returns its panic as an error.

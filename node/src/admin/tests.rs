@@ -56,7 +56,7 @@ async fn until(data: &Path, path: &str, status: StatusCode) -> Got {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn other_tasks_run_while_a_handler_computes() {
-    let handler = off_workers(Box::pin(async {
+    let handler = poll_blocking(Box::pin(async {
         let (sender, heartbeat) = std::sync::mpsc::channel();
         tokio::spawn(async move { sender.send(()) });
         heartbeat.recv_timeout(Duration::from_secs(60))

@@ -52,7 +52,7 @@ pub(crate) fn print(line: impl Display) {
 
 /// Writes the reason for an exit to the standard error.
 pub(crate) fn print_error(line: impl Display) {
-    base::stderr::write_last_words(format_args!("gwnode: {line}"));
+    base::stderr::write_fatal(format_args!("gwnode: {line}"));
 }
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ pub(crate) enum Source {
     Running(i64),
 }
 
-/// Remembers what earlier comparisons have shown.
+/// The state of earlier clock comparisons.
 pub(crate) struct Timekeeper {
     steps: u32,
     stepped_at: Instant,

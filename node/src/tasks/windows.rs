@@ -61,7 +61,7 @@ impl CatchUp {
                     self.consensus.cluster().borrow().nodes.keys().copied().collect();
                 members.retain(|node| *node != self.identity.node_id);
                 self.view.has_caught_up.fetch_or(members.is_empty(), Relaxed);
-                join_all(members.into_iter().map(|node| self.learn_twice(node))).await;
+                join_all(members.into_iter().map(|node| self.fetch_counts_twice(node))).await;
                 std::future::pending::<()>().await;
             };
             let stepped = async { clocks.wait_for(|clocks| clocks.steps != steps).await.is_ok() };
@@ -72,7 +72,7 @@ impl CatchUp {
         }
     }
 
-    async fn learn_twice(&self, node: NodeId) {
+    async fn fetch_counts_twice(&self, node: NodeId) {
         self.learn_from(node).await;
         sleep(SECOND_ROUND_AFTER).await;
         self.learn_from(node).await;

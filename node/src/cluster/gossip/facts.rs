@@ -75,7 +75,7 @@ impl Exchange {
             cluster_id: cluster_id.to_owned(),
             gossip_interval: ROUND_INTERVAL,
             listen_addr: address,
-            seed_nodes: Vec::new(), // `keep_copied` contacts members as they join
+            seed_nodes: Vec::new(), // `sync_facts` contacts members as they join
             // This detector only decides when chitchat forgets a boot. In a large cluster, two
             // members may not meet in many rounds.
             failure_detector_config: FailureDetectorConfig {
@@ -99,7 +99,7 @@ impl Exchange {
     pub(super) async fn run(&mut self) -> String {
         let ended = self.handle.termination_watcher();
         tokio::select! {
-            never = self.keep_copied() => never,
+            never = self.sync_facts() => never,
             why = ended => why.err().map_or_else(|| "it ended by itself".to_owned(), |error| error.to_string()),
         }
     }
@@ -111,7 +111,7 @@ impl Exchange {
         }
     }
 
-    async fn keep_copied<R>(&mut self) -> R {
+    async fn sync_facts<R>(&mut self) -> R {
         let mut ticks = tokio::time::interval(COPY_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let shared = self.handle.chitchat();
