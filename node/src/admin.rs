@@ -15,6 +15,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    task::Poll,
     time::Duration,
 };
 
@@ -28,6 +29,7 @@ use model::{
     api::CommonParameters,
     event::{Action, Tool},
 };
+use tokio::{sync::Semaphore, task::block_in_place};
 
 use self::{
     api::all_endpoints,
@@ -50,6 +52,8 @@ use crate::{node::Node, os::descriptors::Descriptors};
 /// The time limit for a request, including the time that it waits for other nodes. It restarts
 /// while the body arrives, or while large changes are transferred between nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+/// How many handlers may compute at once. More would take the CPU from Raft and from clients.
+const HANDLER_THREADS_MAX: usize = 8;
 /// How much of an oversized body is read and discarded before the error response is sent.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -184,7 +188,17 @@ async fn route(
 /// Runs a future without holding a worker of the runtime. The work of a handler grows with the
 /// config, and the workers also send Raft's heartbeats. A future that waits holds no thread.
 async fn poll_blocking<F: Future + Unpin>(mut future: F) -> F::Output {
-    poll_fn(|context| tokio::task::block_in_place(|| Pin::new(&mut future).poll(context))).await
+    static THREADS: Semaphore = Semaphore::const_new(HANDLER_THREADS_MAX);
+    loop {
+        let permit = THREADS.acquire().await;
+        let polling = poll_fn(|context| Poll::Ready(block_in_place(|| Pin::new(&mut future).poll(context))));
+        if let Poll::Ready(output) = polling.await {
+            return output;
+        }
+        drop(permit);
+        // The future has registered the waker of this task.
+        futures::pending!();
+    }
 }
 
 /// Describes a request for the history.

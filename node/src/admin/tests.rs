@@ -65,6 +65,22 @@ async fn other_tasks_run_while_a_handler_computes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_few_handlers_compute_at_once_and_waiting_ones_do_not_count() {
+    const HANDLERS: usize = 10 * HANDLER_THREADS_MAX;
+    let shared = Arc::new((tokio::sync::Barrier::new(HANDLERS), Semaphore::new(HANDLER_THREADS_MAX)));
+    let handlers = (0..HANDLERS).map(|_| {
+        let shared = shared.clone();
+        tokio::spawn(poll_blocking(Box::pin(async move {
+            let (all_wait, computing) = &*shared;
+            all_wait.wait().await;
+            let _computing = computing.try_acquire().expect("few handlers compute");
+            (0..1_000).for_each(|_| std::thread::yield_now());
+        })))
+    });
+    futures::future::try_join_all(handlers).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_formed_and_configured_over_its_socket() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");

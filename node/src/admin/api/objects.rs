@@ -258,8 +258,8 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
 }
 
 async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
-    let config = history::config_at(&node, &call, call.parameters.revision).await?;
     let _memory = memory::for_list().await?;
+    let config = history::config_at(&node, &call, call.parameters.revision).await?;
     let mut document = Document::export(&config);
     if !call.caller.role.may_see_values() {
         for kind in Kind::ALL {
