@@ -174,7 +174,7 @@ async fn route(
     let handling = pin!(endpoint.handle(node.clone(), context, (path_values, query), body));
     // Public operations are quick, and unauthenticated clients must not start threads.
     let mut response = if is_open { handling.await? } else { poll_blocking(handling).await? };
-    if is_get {
+    if is_get && !is_open {
         add_age_headers(node, &mut response).await;
     }
     if known.is_some() && response.headers().get(header::ETAG) == known.as_ref() {
