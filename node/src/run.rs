@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// The time limit for each write to the disk during a shutdown.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Owns the tasks of a node, and the components that only start once the node is in a cluster.
 struct Runner {
@@ -79,15 +79,14 @@ pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry
         () = runner.stop(collector) => tracing::info!("stopped"),
         () = shutdown_signal() => tracing::warn!("stopped immediately after a second signal"),
     }
-    let _ = std::fs::remove_file(runner.node.socket_path());
     result
 }
 
 /// Runs a step of the shutdown that writes to the disk. If the disk hangs, the node must still hand
 /// over its vote.
-async fn save(what: &str, write: impl FnOnce() + Send + 'static) {
-    if tokio::time::timeout(SAVE_TIMEOUT, panics::spawn_blocking(write)).await.is_err() {
-        tracing::warn!("the disk is stalled: the node stops without saving {what}");
+async fn write_to_disk(action: &str, write: impl FnOnce() + Send + 'static) {
+    if tokio::time::timeout(WRITE_TIMEOUT, panics::spawn_blocking(write)).await.is_err() {
+        tracing::warn!("the disk is stalled: the stopping node can't {action}");
     }
 }
 
@@ -133,12 +132,12 @@ impl Runner {
         // Boxed, because the future is large.
         tokio::join!(Box::pin(announcing), draining);
         // The last minute is stored once all workers have ended.
-        save("the traffic statistics", move || drop(collector.join())).await;
+        write_to_disk("save the traffic statistics", move || drop(collector.join())).await;
         traffic::hand_over_before_stop(&node.traffic, &node.member).await;
         node.stop.cancel();
         if let Some(member) = node.member.write().await.take() {
             let (view, data) = (member.limits.clone(), node.settings.data.clone());
-            save("the counts of rate limits", move || view.save_windows(&data)).await;
+            write_to_disk("save the counts of rate limits", move || view.save_windows(&data)).await;
             quotas::report_last(&member.consensus, &member.limits).await;
             let delivered = self.audit_delivered.borrow().clone();
             if let Err(error) = audit_log::commit(&member.consensus, delivered).await {
@@ -148,6 +147,8 @@ impl Runner {
         }
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         while tasks.join_next().await.is_some() {}
+        let socket = node.socket_path();
+        write_to_disk("remove its socket", move || drop(std::fs::remove_file(socket))).await;
     }
 
     /// Spawns a task that handles shutdown itself. The node waits for the task to finish.
