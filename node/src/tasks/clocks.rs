@@ -116,7 +116,7 @@ async fn read_clocks(consensus: &Consensus, identity: &NodeIdentity, is_first: b
     Readings {
         own_ms: system_clock_ahead_ms(),
         others: answers.into_iter().flatten().collect(),
-        is_alone: members.is_empty(),
+        is_alone: cluster.nodes.len() <= 1,
     }
 }
 
