@@ -10,7 +10,7 @@ mod report;
 mod rollback;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
@@ -279,14 +279,17 @@ impl Consensus {
     }
 }
 
-/// Returns the newest revision that the leader or a majority of the voters serves. Other members
-/// don't count, because a single member could take all nodes out of the load balancer.
+/// Returns the newest revision that the leader or two members serve, so that a single follower
+/// can't take all nodes out of the load balancer. Without a leader to compare with, one member is
+/// enough. Votes don't matter, because an outdated node may not know the present voters.
 fn newest_served(known: &Known, status: &super::Status) -> Revision {
     let served = |node: NodeId| {
         let reported = known.reports.get(&node).map(|report| report.installed);
         reported.max(known.gossiped.get(&node).map(|(revision, _)| *revision))
     };
-    let by_majority = (status.voters.iter().filter_map(|voter| served(*voter)))
-        .filter(|revision| status.has_majority(|voter| served(voter) >= Some(*revision)));
-    by_majority.chain(status.leader.and_then(served)).max().unwrap_or_default()
+    let members: BTreeSet<NodeId> = known.reports.keys().chain(known.gossiped.keys()).copied().collect();
+    let mut revisions: Vec<Revision> = members.into_iter().filter_map(served).collect();
+    revisions.sort_unstable();
+    let confirmed = revisions.into_iter().nth_back(usize::from(status.quorum));
+    confirmed.max(status.leader.and_then(served)).unwrap_or_default()
 }

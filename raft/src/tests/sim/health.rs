@@ -166,6 +166,16 @@ fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone
 }
 
 #[test]
+fn a_voter_that_cannot_reach_the_leader_learns_from_another_member_that_it_is_outdated() {
+    worst_of(SEEDS, 3, async |group, leader, followers| {
+        separate(group, &followers[..1], &[leader]);
+        change(group, leader).await;
+        let expected = Some(Outdated::Behind(revision(group, leader)));
+        within(20, "it is outdated", || node(group, followers[0]).outdated() == expected).await;
+    });
+}
+
+#[test]
 fn a_restarted_node_that_hears_a_leader_is_outdated_until_it_has_caught_up() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
         group.end(followers[0], End::Kill);
