@@ -65,10 +65,21 @@ pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
         }
         let Some(step) = next_step(&consensus, &mut tracker) else { continue };
         if let Step::SetVoters(voters) = &step {
-            // The change can't be undone if it needs a member that has just crashed or begun to
-            // shut down.
-            let confirmed = stop.run_until_cancelled(health::confirm(&consensus, voters)).await;
-            if confirmed != Some(true) || next_step(&consensus, &mut tracker).as_ref() != Some(&step) {
+            // The change can't be undone if it needs a member that has just crashed, has begun to
+            // shut down, or has a disk that hangs.
+            let mut is_due = || next_step(&consensus, &mut tracker).as_ref() == Some(&step);
+            let overtaken = async {
+                while is_due() {
+                    tokio::time::sleep(INTERVAL).await;
+                }
+            };
+            let confirmed = tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                confirmed = Box::pin(health::confirm_storing(&consensus, voters)) => confirmed,
+                () = overtaken => None,
+            };
+            if confirmed.is_none() || !is_due() {
                 continue;
             }
         }
@@ -206,6 +217,11 @@ pub(crate) async fn transfer(
         Some(to) if voters.contains(&to.0) => {
             if let Some(fault) = consensus.fault(to) {
                 let reason = format!("node {to} can't become the leader, because {fault}");
+                return Err(refused(Code::Conflict, &reason).into());
+            }
+            // A transfer stops all changes until it has succeeded or timed out.
+            if !health::answers_heartbeat(consensus, to).await {
+                let reason = format!("node {to} can't become the leader, because it does not answer");
                 return Err(refused(Code::Conflict, &reason).into());
             }
             to

@@ -90,24 +90,37 @@ pub(super) fn matched_index(metrics: &Metrics, id: u64) -> Option<u64> {
     Some(metrics.replication.as_ref()?.get(&id)?.as_ref()?.index)
 }
 
-/// Returns true once a majority of `voters`, and all of them that have no vote yet, have answered a
-/// new heartbeat.
-pub(super) async fn confirm(consensus: &Consensus, voters: &BTreeSet<NodeId>) -> bool {
-    let (start, mut watched) = (Instant::now(), consensus.inner.raft.metrics());
-    let is_confirmed = |metrics: &Metrics| {
-        let has_answered = |id: u64| silence(metrics, id).is_some_and(|silence| silence <= start.elapsed());
+/// Appends a blank entry. Returns once a majority of `voters`, and all of them that have no vote
+/// yet, have stored it. A heartbeat would not do, because it needs no disk.
+pub(super) async fn confirm_storing(consensus: &Consensus, voters: &BTreeSet<NodeId>) -> Option<()> {
+    let index = consensus.inner.raft.write_blank().await.ok()?.log_id.index;
+    wait_for(consensus, |metrics| {
+        let has_stored = |id: u64| matched_index(metrics, id) >= Some(index);
         let mut learners = metrics.membership_config.membership().non_write_voter_ids();
-        2 * voters.iter().filter(|id| has_answered(id.0)).count() > voters.len()
-            && learners.all(|id| !voters.contains(&NodeId(id)) || has_answered(id))
-    };
+        2 * voters.iter().filter(|id| has_stored(id.0)).count() > voters.len()
+            && learners.all(|id| !voters.contains(&NodeId(id)) || has_stored(id))
+    })
+    .await
+}
+
+/// Returns true if a member answers a new heartbeat in time.
+pub(super) async fn answers_heartbeat(consensus: &Consensus, id: NodeId) -> bool {
+    let start = Instant::now();
     let waiting = async {
         consensus.inner.raft.trigger().heartbeat().await.ok()?;
-        loop {
-            if is_confirmed(&watched.borrow_watched()) {
-                return Some(());
-            }
-            WatchReceiver::changed(&mut watched).await.ok()?;
-        }
+        wait_for(consensus, |metrics| {
+            silence(metrics, id.0).is_some_and(|silence| silence <= start.elapsed())
+        })
+        .await
     };
     timeout(SILENT_AFTER, waiting).await.ok().flatten().is_some()
+}
+
+/// Waits until the metrics meet a condition. Returns `None` if Raft has stopped.
+async fn wait_for(consensus: &Consensus, is_met: impl Fn(&Metrics) -> bool) -> Option<()> {
+    let mut metrics = consensus.inner.raft.metrics();
+    while !is_met(&metrics.borrow_watched()) {
+        WatchReceiver::changed(&mut metrics).await.ok()?;
+    }
+    Some(())
 }

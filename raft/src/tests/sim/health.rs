@@ -176,6 +176,17 @@ fn a_voter_that_cannot_reach_the_leader_learns_from_another_member_that_it_is_ou
 }
 
 #[test]
+fn the_leadership_is_not_offered_to_a_dead_voter() {
+    worst_of(SEEDS, 3, async |group, leader, followers| {
+        let before = term(group);
+        group.end(followers[0], End::Kill);
+        let refused = node(group, leader).transfer(Some(followers[0]), Duration::from_secs(10)).await;
+        assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
+        assert_eq!(term(group), before);
+    });
+}
+
+#[test]
 fn a_restarted_node_that_hears_a_leader_is_outdated_until_it_has_caught_up() {
     worst_of(SEEDS, 3, async |group, leader, followers| {
         group.end(followers[0], End::Kill);

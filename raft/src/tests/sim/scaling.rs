@@ -103,6 +103,21 @@ fn a_voter_whose_disk_hangs_is_replaced() {
 }
 
 #[test]
+fn members_whose_disks_have_just_begun_to_hang_get_no_vote() {
+    simulate(4, async {
+        let group = form(5, 3).await;
+        let before = voters(&group);
+        // The announcements of the shutdown are the first entries that these disks can't store.
+        for id in group.ids().into_iter().filter(|id| !before.contains(id)) {
+            group.members.borrow()[&id].disk.set_hanging(true);
+        }
+        group.shut_down(&before[1..]).await;
+        assert_eq!(voters(&group), before, "{:#?}", group.trace());
+        group.net.close();
+    });
+}
+
+#[test]
 fn a_rolling_restart_moves_only_the_vote_of_the_node_that_stops() {
     for (nodes, voters_max) in [(3, 3), (5, 3), (5, 5)] {
         simulate(2, async {
