@@ -145,16 +145,22 @@ impl Consensus {
     }
 
     /// True if changes are impossible because voters have faults, although a majority may answer.
-    /// Voters that are silent according to `followers` can't make up for them.
     pub fn is_blocked_by_faults(&self, followers: Option<&Followers>) -> bool {
-        let status = self.status();
-        let is_faulty = |node: NodeId| self.fault(node).is_some_and(|fault| fault != Fault::Behind);
+        self.status().voters.iter().any(|voter| self.is_faulty(*voter)) && self.lacks_majority(followers)
+    }
+
+    /// True if too many voters have faults, or are silent according to `followers`. A follower
+    /// can't tell this from heartbeats, because a leader sends them also without a majority.
+    pub fn lacks_majority(&self, followers: Option<&Followers>) -> bool {
         let is_silent = |node: NodeId| {
             let silence = followers.and_then(|followers| followers.get(&node));
             silence.is_some_and(|silence| silence.is_none_or(|silence| silence >= STALLED_AFTER))
         };
-        status.voters.iter().any(|voter| is_faulty(*voter))
-            && !status.has_majority(|voter| !is_faulty(voter) && !is_silent(voter))
+        !self.status().has_majority(|voter| !self.is_faulty(voter) && !is_silent(voter))
+    }
+
+    fn is_faulty(&self, node: NodeId) -> bool {
+        self.fault(node).is_some_and(|fault| fault != Fault::Behind)
     }
 
     /// The recent delay of this node's disk, including operations that have not ended.

@@ -56,7 +56,7 @@ pub struct Status {
 
 impl Status {
     /// True if `agrees` holds for a majority of each voter set.
-    pub(super) fn has_majority(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
+    pub fn has_majority(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
         let count = |voters: &BTreeSet<NodeId>| voters.iter().filter(|voter| agrees(**voter)).count();
         self.voter_sets.iter().all(|voters| count(voters) > voters.len() / 2)
     }

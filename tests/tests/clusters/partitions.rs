@@ -98,6 +98,23 @@ fn a_follower_without_a_link_to_the_leader_causes_no_elections() {
 }
 
 #[test]
+fn a_follower_that_is_isolated_together_with_the_leader_reports_no_quorum() {
+    let cluster = Cluster::form_linked(5);
+    let leader = cluster.leader();
+    let others = cluster.others(leader);
+    for (inside, outside) in
+        [leader, others[0]].into_iter().flat_map(|at| others[1..].iter().map(move |to| (at, *to)))
+    {
+        cluster.cut(inside, outside);
+        cluster.cut(outside, inside);
+    }
+    until("the follower reports that there is no quorum", || {
+        let status = cluster.admin(others[0]).status();
+        (status["quorum"] == false && status["is_electing"] != true).then_some(())
+    });
+}
+
+#[test]
 fn a_leader_that_receives_nothing_is_replaced() {
     let cluster = Cluster::form_linked(3);
     let leader = cluster.leader();

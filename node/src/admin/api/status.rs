@@ -127,10 +127,11 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         node_id: Some(me),
         leader: status.leader,
         term: status.term,
-        quorum: status.quorum && !member.consensus.is_blocked_by_faults(followers),
+        quorum: status.quorum && !member.consensus.lacks_majority(followers),
         is_electing: !status.quorum
             && status.leader != Some(me)
             && since_leader < ELECTION_MAX
+            && status.has_majority(|id| reached.contains(&id))
             && member.consensus.fault(me).is_none(),
         removed: member.consensus.was_removed_itself(),
         tolerates: if status.quorum { status.tolerates(|id| reached.contains(&id)) } else { 0 },
