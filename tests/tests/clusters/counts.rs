@@ -181,6 +181,18 @@ fn long_rate_limits_survive_restarts() {
 }
 
 #[test]
+fn every_node_finds_the_limits_of_a_consumer_that_only_one_node_has_served() {
+    let cluster = Cluster::form(3);
+    let [acme, _] = apply_limits(&cluster);
+    wait_until_ready(&cluster);
+    use_up(&cluster, 0, (PATHS[1], &acme), 20);
+    until("another node shows the consumer", || {
+        let report = cluster.admin(1).must("GET", "/v1/limits?consumer=acme", &Value::Null);
+        (report["items"][0]["by"] == "consumer acme").then_some(())
+    });
+}
+
+#[test]
 fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
     let mut cluster = Cluster::form(3);
     let [acme, shop] = apply_limits(&cluster);

@@ -1,15 +1,22 @@
 //! Reports the usage of rate limits.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, num::NonZeroU64, sync::Arc, time::Duration};
 
 use gateway::KeyName;
 use limits::{GaugeUsage, Scope};
-use model::api::{ConcurrencyReportItem, GetLimits, KeySelection, LimitReport, LimitReportItem, NodeCount};
+use model::{
+    Name,
+    api::{ConcurrencyReportItem, GetLimits, KeySelection, LimitReport, LimitReportItem, NodeCount},
+    usage::QuotaUsage,
+};
 
 use super::content;
 use crate::{
     admin::server::{Answer, Call, reply},
-    cluster::counters::NamedKeyUsage,
+    cluster::{
+        counters::{NamedKeyUsage, resets::FindKeys},
+        member::Member,
+    },
     node::Node,
 };
 
@@ -23,8 +30,9 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let top = limit.unwrap_or(TOP);
     let selection =
         KeySelection { policy: policy.clone(), consumer: consumer.clone(), ..KeySelection::default() };
-    let view = &node.member().await?.limits;
-    let (used, keys) = view.most_used(top, &selection);
+    let member = &*node.member().await?;
+    let view = &member.limits;
+    let (used, keys) = view.most_used(top, &selection, &find_names(member, &selection).await);
     let (nodes, cut_off) = view.reached();
     let mut items: Vec<_> = used.into_iter().map(to_limit_item).collect();
     let in_flight = view.in_flight(top, &selection);
@@ -34,6 +42,23 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         in_flight.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
     }
     reply::json(&LimitReport { node_id: view.me(), nodes, cut_off, keys, items, in_flight })
+}
+
+/// Asks all nodes for the names of the selected keys, because a node only knows the names of the
+/// keys that it has counted itself. Without a selection, that would be too many.
+async fn find_names(member: &Member, selection: &KeySelection) -> HashMap<NonZeroU64, KeyName> {
+    if *selection == KeySelection::default() {
+        return HashMap::new();
+    }
+    let found = member.ask(&FindKeys { selection: selection.clone(), of_quotas: false }).await.answers;
+    let name = |used: QuotaUsage| {
+        let (key, policy) = (NonZeroU64::new(used.key)?, Name::new(&used.policy).ok()?);
+        Some((
+            key,
+            KeyName { key, policy, limit: Name::new(&used.limit_name).ok(), by: used.by, quota: None },
+        ))
+    };
+    found.into_values().flatten().filter_map(name).collect()
 }
 
 fn to_concurrency_item((usage, name): (GaugeUsage, Option<KeyName>)) -> ConcurrencyReportItem {

@@ -89,7 +89,7 @@ fn counters_reach_other_nodes_and_survive_a_restart_of_their_sender() {
     other.receive(NodeId(1), 2, &at_rest(70), now).unwrap();
     assert_eq!(admitted(&other, 100), 30);
     other.update_reachable(&members, now);
-    let (used, keys) = other.view().most_used(10, &model::api::KeySelection::default());
+    let (used, keys) = other.view().most_used(10, &model::api::KeySelection::default(), &Default::default());
     assert_eq!((keys, used[0].usage.remaining), (1, 0));
     assert_eq!(used[0].by_node, [(NodeId(1), 70), (NodeId(2), 30)]);
 }
@@ -116,7 +116,7 @@ fn a_node_that_starts_learns_its_own_counts_and_those_of_silent_nodes() {
         let _ = futures::FutureExt::now_or_never(starting.view().learn_answer(answer));
         starting.take_learned(now);
     }
-    let (used, _) = starting.view().most_used(1, &model::api::KeySelection::default());
+    let (used, _) = starting.view().most_used(1, &model::api::KeySelection::default(), &Default::default());
     assert_eq!(used[0].by_node, [(NodeId(1), 5), (NodeId(2), 40), (NodeId(3), 25)]);
 }
 

@@ -193,10 +193,16 @@ impl View {
 
     /// The `count` keys that have used most of their limits, and the number of all keys. Of keys
     /// with equal usage, those with more rejected requests come first. A key without a known name
-    /// matches only the empty selection.
-    pub(crate) fn most_used(&self, count: usize, selection: &KeySelection) -> (Vec<NamedKeyUsage>, usize) {
+    /// matches only the empty selection. `selected` are matching names from other nodes.
+    pub(crate) fn most_used(
+        &self,
+        count: usize,
+        selection: &KeySelection,
+        selected: &HashMap<NonZeroU64, KeyName>,
+    ) -> (Vec<NamedKeyUsage>, usize) {
         let seen = self.seen();
-        let is_wanted = |usage: &Usage| seen.is_selected(usage.key, selection);
+        let is_wanted =
+            |usage: &Usage| selected.contains_key(&usage.key) || seen.is_selected(usage.key, selection);
         let limiter = self.rates.limiter();
         let mut all: Vec<Usage> = limiter.usage(clock::unix_us()).filter(is_wanted).collect();
         let keys = all.len();
@@ -217,7 +223,7 @@ impl View {
                 }
             }
             NamedKeyUsage {
-                name: seen.names.get(&usage.key).cloned(),
+                name: seen.names.get(&usage.key).or(selected.get(&usage.key)).cloned(),
                 by_node: by_node.into_iter().collect(),
                 usage,
             }
