@@ -246,7 +246,7 @@ fn a_rolled_back_member_helps_elect_no_leader_that_lacks_its_lost_entries() {
         RaftClient::new(consensus.channel(member).unwrap()).health(request).await.unwrap();
         group.end(leader, End::Kill);
         sleep(Duration::from_secs(30)).await;
-        assert_eq!(term(group), status.term);
+        assert_eq!(leader_among(group, followers), None);
         group.start(leader).await;
         within(30, "it recovers", || is_well(group)).await;
     });
