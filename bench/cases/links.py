@@ -106,8 +106,10 @@ def snapshot(options):
             time.sleep(break_s)
         until(lambda: revision(far) >= newest, PATIENCE_S)
         seconds = time.monotonic() - start - break_s
-    show_transfer(f"of config to a node behind 1.5 Mbit/s, besides a break of {break_s} s",
-                  options.snapshot_kb, far.host.link, seconds)
+    # The snapshot also has the history, and the last change may follow it.
+    sizes = {member["transfer"]["total_bytes"] for seen in statuses for member in seen["members"] if "transfer" in member}
+    show_transfer(f"of snapshot and changes to a node behind 1.5 Mbit/s, besides a break of {break_s} s",
+                  sum(sizes) // 1000 or options.snapshot_kb, far.host.link, seconds)
     show_health(statuses)
 
 
