@@ -85,6 +85,12 @@ impl Body {
         self.find(content_type).map_or(true, |(_, format)| format != Format::Other)
     }
 
+    /// True if the content of at least one allowed type is validated.
+    pub(crate) fn checks_any_content(&self) -> bool {
+        let types = self.types.iter().map(|own| own.range.as_str()).chain(["application/json"]);
+        types.filter_map(|own| self.find(Some(own)).ok()).any(|(_, format)| format != Format::Other)
+    }
+
     /// Validates a body. `is_expected` is true if the request method calls for a body.
     pub(crate) fn check(
         &self,

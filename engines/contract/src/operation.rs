@@ -18,6 +18,14 @@ use crate::{
     validators::{Validators, Values},
 };
 
+/// The statuses that HTTP itself causes, or a server in front of the operation: conditions and
+/// ranges, authentication, limits of size and rate, and outages (RFC 9110, section 15; RFC 6585).
+/// Descriptions rarely list them, and clients must see them to react correctly.
+const PROTOCOL_STATUSES: [u16; 17] =
+    [304, 401, 407, 408, 411, 412, 413, 414, 416, 421, 425, 426, 429, 431, 502, 503, 504];
+/// 206 Partial Content.
+const PARTIAL: u16 = 206;
+
 /// The rules for an operation.
 #[derive(Debug)]
 pub(crate) struct Rules {
@@ -124,7 +132,15 @@ impl Operation {
         rules.and_then(|rules| rules.body.as_ref()).is_some_and(|body| body.needs_content(content_type))
     }
 
-    /// Returns the violations of a response. Responses to HEAD have no `body`.
+    /// True if the target must not answer with a byte range, because only a whole body can be checked.
+    pub fn needs_whole_response(&self) -> bool {
+        let responses = self.rules.responses.as_ref().filter(|responses| responses.find(PARTIAL).is_none());
+        let body = responses.and_then(|responses| responses.find(200)?.body.as_ref());
+        body.is_some_and(Body::checks_any_content)
+    }
+
+    /// Returns the violations of a response. Responses to HEAD have no `body`. A status that the
+    /// protocol causes, such as 304 or 429, is only checked if the document lists exactly that status.
     pub fn check_response(
         &self,
         status: u16,
@@ -134,6 +150,9 @@ impl Operation {
     ) -> Vec<Violation> {
         let Some(responses) = &self.rules.responses else { return Vec::new() };
         let Some(rules) = responses.find(status) else {
+            if PROTOCOL_STATUSES.contains(&status) || status == PARTIAL && !self.needs_whole_response() {
+                return Vec::new();
+            }
             return vec![Violation::new("status", "must be one that the document has")];
         };
         let head = Head::new(&[], "", headers);
@@ -152,6 +171,9 @@ impl Operation {
 impl Responses {
     fn find(&self, status: u16) -> Option<&Response> {
         let exact = self.statuses.get(&status.to_string());
+        if status == PARTIAL || PROTOCOL_STATUSES.contains(&status) {
+            return exact;
+        }
         let class = || self.statuses.get(&format!("{}XX", status / 100));
         exact.or_else(class).or_else(|| self.statuses.get("default"))
     }

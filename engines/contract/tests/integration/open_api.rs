@@ -152,6 +152,37 @@ fn responses_are_checked_by_their_status() {
     );
 }
 
+fn compile(paths: &str) -> Contract {
+    let document = format!("openapi: 3.1.0\nservers: [{{url: /v2}}]\npaths:\n{paths}");
+    Contract::compile(document.as_bytes(), &Options { has_responses: true, base: None }).unwrap()
+}
+
+#[test]
+fn statuses_of_the_protocol_need_not_be_listed() {
+    let contract = compile(
+        "
+  /json: {get: {responses: {default: {content: {application/json: {schema: {type: object}}}}}}}
+  /video: {get: {responses: {'200': {content: {video/mp4: {schema: {type: string}}}}}}}
+  /listed: {get: {responses: {'429': {headers: {retry-after: {required: true}}}}}}",
+    );
+    for (path, status, is_valid) in [
+        ("/json", 304, true),
+        ("/json", 401, true),
+        ("/json", 503, true),
+        ("/json", 500, false),
+        ("/json", 206, false),
+        ("/video", 206, true),
+        ("/video", 429, true),
+        ("/video", 404, false),
+        ("/listed", 429, false),
+    ] {
+        let operation = contract.find("GET", &format!("/v2{path}")).unwrap();
+        let html = headers(&[("content-type", "text/html")]);
+        let violations = operation.check_response(status, &html, Some(b"<p>"), &Unlimited);
+        assert_eq!(violations.is_empty(), is_valid, "{path} {status}: {violations:?}");
+    }
+}
+
 #[test]
 fn violations_are_limited_and_have_no_values() {
     let parts: String = vec!["{\"price\": \"secret\"}"; 100].join(",");

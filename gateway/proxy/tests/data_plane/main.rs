@@ -60,6 +60,7 @@ mod transports;
 mod trial;
 mod trusted_proxies;
 mod uploads;
+mod validate;
 mod waf;
 mod waf_rules;
 mod waiting_policies;

@@ -1,0 +1,58 @@
+//! The policy `validate` with responses that the protocol causes.
+
+use model::Kind;
+use serde_json::json;
+
+use crate::support::{Origin, TestGateway, header, settings, start, status};
+
+const DOCUMENT: &str = "
+openapi: 3.1.0
+paths:
+  /a.json: {get: {responses: {'200': {content: {application/json: {schema: {type: object}}}}}}}
+";
+
+/// Starts a gateway with these policies, and a target whose responses are stale at once.
+async fn gateway(policies: &[&str]) -> (TestGateway, Origin) {
+    let origin = Origin::with_response(|request| {
+        let fields = "etag: \"1\"\r\ncache-control: max-age=0\r\ncontent-type: application/json\r\n";
+        match (header(&request.head, "if-none-match"), header(&request.head, "range")) {
+            (Some(_), _) => format!("HTTP/1.1 304 Not Modified\r\n{fields}\r\n"),
+            (_, Some(_)) => format!("HTTP/1.1 206 Partial Content\r\n{fields}content-length: 1\r\n\r\n{{"),
+            _ => format!("HTTP/1.1 200 OK\r\n{fields}content-length: 2\r\n\r\n{{}}"),
+        }
+    })
+    .await;
+    let files = gateway::pack(&[("api.yaml".to_owned(), DOCUMENT.to_owned())].into()).unwrap();
+    let objects = [
+        (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
+        (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+        (Kind::Policy, "cache", json!({"type": "cache"})),
+        (Kind::Policy, "validate", json!({"type": "validate", "schema": "api", "responses": true})),
+        (Kind::Route, "r", json!({"policies": policies, "upstream": "u"})),
+    ];
+    (start(settings(), &objects), origin)
+}
+
+async fn get(gateway: &TestGateway, headers: &str) -> String {
+    gateway
+        .send(format!("GET /a.json HTTP/1.1\r\nhost: a.example\r\nconnection: close\r\n{headers}\r\n"))
+        .await
+}
+
+#[tokio::test]
+async fn a_cache_can_revalidate_its_responses() {
+    let (gateway, origin) = gateway(&["cache", "validate"]).await;
+    for _ in 0..3 {
+        let response = get(&gateway, "").await;
+        assert!(status(&response) == "200" && response.ends_with("{}"), "{response}");
+    }
+    assert_eq!(header(&origin.last().head, "if-none-match"), Some("\"1\""));
+}
+
+#[tokio::test]
+async fn a_condition_gets_304_and_a_range_gets_the_whole_checked_body() {
+    let (gateway, _origin) = gateway(&["validate"]).await;
+    assert_eq!(status(&get(&gateway, "if-none-match: \"1\"\r\n").await), "304");
+    let response = get(&gateway, "range: bytes=0-0\r\n").await;
+    assert!(status(&response) == "200" && response.ends_with("{}"), "{response}");
+}
