@@ -128,8 +128,9 @@ impl Shape {
             return Value::Number(number);
         }
         match text {
-            "true" if self.has_boolean => Value::Bool(true),
-            "false" if self.has_boolean => Value::Bool(false),
+            // Python writes booleans with a capital letter.
+            "true" | "True" if self.has_boolean => Value::Bool(true),
+            "false" | "False" if self.has_boolean => Value::Bool(false),
             "" if self.has_null && !self.has_text => Value::Null,
             _ => text.into(),
         }
@@ -166,6 +167,8 @@ mod tests {
             (json!({"oneOf": [{"type": "number"}, {"enum": ["all"]}]}), "all", json!("all")),
             (json!({"type": ["boolean", "null"]}), "true", json!(true)),
             (json!({"type": ["boolean", "null"]}), "", json!(null)),
+            (json!({"type": "boolean"}), "True", json!(true)),
+            (json!({"type": "boolean"}), "False", json!(false)),
             (json!({"type": "boolean"}), "yes", json!("yes")),
         ] {
             assert_eq!(Shape::new(&schema, &bundle).value(text), value, "{schema} {text}");

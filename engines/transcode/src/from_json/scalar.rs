@@ -55,7 +55,8 @@ impl Encoder<'_, '_> {
     pub(super) fn token_for_text<'t>(&self, field: &Field, text: &'t str) -> Token<'t> {
         let wrapper = self.types.message_type(field).filter(|message| message.form == Form::Wrapper);
         match (&wrapper.and_then(|wrapper| wrapper.field(1)).unwrap_or(field).kind, text) {
-            (Kind::Bool, "true" | "false") => Token::Bool(text == "true"),
+            (Kind::Bool, "true" | "True") => Token::Bool(true),
+            (Kind::Bool, "false" | "False") => Token::Bool(false),
             (Kind::Enum(_), _) if text.parse::<i32>().is_ok() => Token::Number(text),
             _ => Token::Text(text.into()),
         }

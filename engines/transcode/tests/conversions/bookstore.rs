@@ -85,6 +85,7 @@ fn parameters_have_the_types_of_their_fields() {
         ("token=AQI%3D", Ok(b"\x42\x02\x01\x02")),
         ("stars=5", Ok(b"\x62\x02\x08\x05")),
         ("price_max=x", Err("The query parameter `price_max` must be a number.")),
+        ("lent=True", Ok(&b"\x32\x02\x08\x01"[..])),
         ("none=1", Err("The query parameter `none` is unknown.")),
     ] {
         let found = request("GET", &format!("/v1/books:watch?{query}"), "");
