@@ -225,7 +225,11 @@ fn options() -> Options {
     let is_int = |number: &Number, bits: u32| match (number.as_i64(), number.as_u64()) {
         (Some(number), _) => bits == 64 || i32::try_from(number).is_ok(),
         (None, Some(_)) => false,
-        (None, None) => true,
+        // Integers just outside of 64 bits are read as floats, and rounded to its limits.
+        (None, None) => number.as_f64().is_some_and(|number| match bits {
+            64 => number.abs() < 2_f64.powi(63),
+            _ => (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&number),
+        }),
     };
     jsonschema::options_for::<Metered>()
         .offline()

@@ -184,6 +184,26 @@ fn statuses_of_the_protocol_need_not_be_listed() {
 }
 
 #[test]
+fn integer_formats_hold_for_numbers_that_are_read_as_floats() {
+    for (format, number, is_valid) in [
+        ("int64", "-9223372036854775808", true),
+        ("int64", "-9223372036854775809", false),
+        ("int64", "18446744073709551616", false),
+        ("int64", "1e18", true),
+        ("int32", "2147483647.0", true),
+        ("int32", "3e9", false),
+    ] {
+        let schema = format!("{{type: integer, format: {format}}}");
+        let contract = compile(&format!(
+            "  /a: {{post: {{requestBody: {{content: {{{JSON}: {{schema: {schema}}}}}}}}}}}"
+        ));
+        let violations =
+            contract.find("POST", "/v2/a").unwrap().check_body(Some(JSON), number.as_bytes(), &Unlimited);
+        assert_eq!(violations.is_empty(), is_valid, "{format} {number}");
+    }
+}
+
+#[test]
 fn violations_are_limited_and_have_no_values() {
     let parts: String = vec!["{\"price\": \"secret\"}"; 100].join(",");
     let body = format!(r#"{{"name": "pen", "secret": "x", "parts": [{parts}]}}"#);
