@@ -1,5 +1,7 @@
 //! An OpenAPI document, and the references in it.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 /// The maximum length of a chain of references.
@@ -37,19 +39,6 @@ impl Document {
         self.root.get("openapi").is_some()
     }
 
-    /// Returns the paths of the servers.
-    pub(crate) fn bases(&self) -> Vec<String> {
-        let servers = self.root.get("servers").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-        let mut bases: Vec<String> = servers.iter().filter_map(base).collect();
-        if bases.is_empty() {
-            bases.push(String::new());
-        }
-        // The longest one must be tried first.
-        bases.sort_by_key(|base| std::cmp::Reverse(base.len()));
-        bases.dedup();
-        bases
-    }
-
     /// Returns the value at a reference such as `#/components/schemas/Order`.
     pub(crate) fn resolve(&self, reference: &str) -> Result<&Value, String> {
         let Some(pointer) = reference.strip_prefix('#') else {
@@ -70,6 +59,13 @@ impl Document {
         }
         Err("references lead from one to another without end".to_owned())
     }
+}
+
+/// Returns the paths of the `servers` of a document, a path item or an operation. Returns `None` if it
+/// names none.
+pub(crate) fn bases(owner: &Value) -> Option<BTreeSet<String>> {
+    let bases: BTreeSet<String> = owner.get("servers")?.as_array()?.iter().filter_map(base).collect();
+    (!bases.is_empty()).then_some(bases)
 }
 
 /// Returns the path of a server URL, with its variables set to their defaults.
@@ -99,14 +95,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_paths_of_servers_come_before_all_others() {
+    fn the_paths_of_servers_are_bases() {
         let bases = |servers: &str| {
-            Document::parse(format!("openapi: 3.1.0\nservers: {servers}").as_bytes()).unwrap().bases()
+            let document = Document::parse(format!("openapi: 3.1.0\nservers: {servers}").as_bytes()).unwrap();
+            Vec::from_iter(bases(&document.root).unwrap_or_default())
         };
-        assert_eq!(bases("[]"), [""]);
+        assert_eq!(bases("[]"), [""; 0]);
         assert_eq!(
             bases("[{url: 'https://a.example'}, {url: '/v1/'}, {url: 'https://b.example/v1'}]"),
-            ["/v1", ""]
+            ["", "/v1"]
         );
         assert_eq!(
             bases("[{url: 'https://{host}/{v}', variables: {host: {default: a}, v: {default: v2}}}]"),

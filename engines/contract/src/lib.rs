@@ -39,7 +39,7 @@ mod table;
 mod tree;
 mod validators;
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 pub use budget::{Budget, Unlimited};
 pub use operation::Operation;
@@ -65,9 +65,8 @@ pub struct Contract(Kind);
 #[derive(Debug)]
 enum Kind {
     OpenApi {
-        /// The base paths of the operations.
-        bases: Vec<String>,
-        table: Table,
+        /// The operations below each base path. A base comes after the bases that it begins with.
+        tables: BTreeMap<String, Table>,
         operations: Vec<Arc<operation::Rules>>,
     },
     /// All bodies must match one schema.
@@ -112,10 +111,8 @@ impl Contract {
             let validators = Validators::for_schema(document.root).map_err(|problem| vec![problem])?;
             return Ok(Self(Kind::Schema(Arc::new(operation::Rules::for_schema(validators)))));
         }
-        let bases = options.base.as_ref().map_or_else(|| document.bases(), |base| vec![base.clone()]);
-        let bases = bases.into_iter().map(|base| base.trim_end_matches('/').to_owned()).collect();
-        let (table, operations) = operation::compile(&document, options.has_responses)?;
-        Ok(Self(Kind::OpenApi { bases, table, operations }))
+        let (tables, operations) = operation::compile(&document, options)?;
+        Ok(Self(Kind::OpenApi { tables, operations }))
     }
 
     /// Returns the operation for a method and a path, without the query. Returns `None` if the document
@@ -123,7 +120,8 @@ impl Contract {
     pub fn find(&self, method: &str, path: &str) -> Option<Operation> {
         match &self.0 {
             Kind::Schema(rules) => Some(Operation::new(rules, method, Vec::new())),
-            Kind::OpenApi { bases, table, operations } => bases.iter().find_map(|base| {
+            // The longest base is tried first.
+            Kind::OpenApi { tables, operations } => tables.iter().rev().find_map(|(base, table)| {
                 let path = path.strip_prefix(base.as_str()).filter(|path| path.starts_with('/'))?;
                 // Each GET can also be a HEAD (RFC 9110, section 9.3.2).
                 let found = table

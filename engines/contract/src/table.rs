@@ -13,6 +13,8 @@ pub(crate) struct Table {
     texts: HashMap<Box<str>, Table>,
     /// Segments with variables, sorted by the length of their literal text, descending.
     patterns: Vec<(Pattern, Table)>,
+    /// The templates that continue with a variable for one or more segments.
+    multi_segment: Option<Box<Table>>,
     /// The operation indexes, by HTTP method.
     operations_by_method: HashMap<Box<str>, usize>,
 }
@@ -22,12 +24,21 @@ pub(crate) struct Table {
 struct Pattern(Vec<Box<str>>);
 
 impl Table {
-    /// Adds the operation for a method and a template such as `/orders/{id}`.
-    pub(crate) fn add(&mut self, method: &str, template: &str, number: usize) {
-        let mut table = self;
+    /// Adds the operation for a method and a template such as `/orders/{id}`. One variable can match
+    /// several segments: the variable `multi_segment`, or a variable that is written `{path+}` or `{+path}`.
+    pub(crate) fn add(&mut self, method: &str, template: &str, multi_segment: Option<&str>, number: usize) {
+        // With two such variables, the time of a search would be quadratic.
+        let (mut table, mut has_multi_segment) = (self, false);
         for segment in template.trim_start_matches('/').split('/') {
             let pattern = Pattern::parse(segment);
-            table = if pattern.0.len() == 1 {
+            let is_multi_segment = !has_multi_segment
+                && pattern.0.len() == 2
+                && pattern.length() == 0
+                && (segment.contains('+') || variables(segment).next() == multi_segment);
+            has_multi_segment |= is_multi_segment;
+            table = if is_multi_segment {
+                table.multi_segment.get_or_insert_default()
+            } else if pattern.0.len() == 1 {
                 table.texts.entry(segment.into()).or_default()
             } else {
                 let place = table.patterns.iter().position(|(own, _)| *own == pattern).unwrap_or_else(|| {
@@ -60,13 +71,21 @@ impl Table {
             return Some(number);
         }
         let count = values.len();
-        self.patterns.iter().find_map(|(pattern, table)| {
+        let number = self.patterns.iter().find_map(|(pattern, table)| {
             let found = pattern.read(segment, values) && !segment.is_empty();
             let number = found.then(|| table.search(method, after, values)).flatten();
             if number.is_none() {
                 values.truncate(count);
             }
             number
+        });
+        // The shortest value wins, so `/branches/{name+}/lock` comes before `/branches/{name+}`.
+        number.or_else(|| {
+            let table = self.multi_segment.as_ref()?;
+            let (length, number) = (1..=path.len())
+                .find_map(|length| Some((length, table.search(method, &path[length..], values)?)))?;
+            values.insert(count, path[..length].join("/"));
+            Some(number)
         })
     }
 }
@@ -108,7 +127,11 @@ impl Pattern {
 
 /// Returns the names of the variables in a template, in their order.
 pub(crate) fn variables(template: &str) -> impl Iterator<Item = &str> {
-    template.split('{').skip(1).filter_map(|part| part.split_once('}')).map(|(name, _)| name)
+    template
+        .split('{')
+        .skip(1)
+        .filter_map(|part| part.split_once('}'))
+        .map(|(name, _)| name.trim_matches('+'))
 }
 
 /// Decodes `%XX`.
@@ -132,10 +155,12 @@ mod tests {
             "/",
             "/{any}/latest/items",
             "/jobs/{id}:cancel",
+            "/refs/{name+}",
+            "/refs/{+name}/logs/{id}",
         ];
         let mut table = Table::default();
         for (number, template) in templates.iter().enumerate() {
-            table.add("GET", template, number);
+            table.add("GET", template, None, number);
         }
         for (path, template, values) in [
             ("/orders/7", "/orders/{id}", "7"),
@@ -147,6 +172,8 @@ mod tests {
             ("/files/a", "/files/{name}", "a"),
             ("/orders/latest/items", "/{any}/latest/items", "orders"),
             ("/jobs/7:cancel", "/jobs/{id}:cancel", "7"),
+            ("/refs/a/b", "/refs/{name+}", "a/b"),
+            ("/refs/a/b/logs/7", "/refs/{+name}/logs/{id}", "a/b 7"),
             ("/", "/", ""),
             ("/orders", "", ""),
             ("/orders/", "", ""),

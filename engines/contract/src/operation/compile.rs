@@ -1,15 +1,19 @@
 //! Compiles the operations of an OpenAPI document.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use base::media_type;
 use serde_json::{Map, Value};
 
 use super::{Response, Responses, Rules};
 use crate::{
+    Options,
     body::{Body, MediaType},
     bundle::{Bundle, Direction},
-    document::Document,
+    document::{Document, bases},
     memory::{MemoryBudget, OBJECT_BYTES},
     parameter::{Location, Parameter, Style},
     shape::Shape,
@@ -18,34 +22,49 @@ use crate::{
 };
 
 const METHODS: [&str; 8] = ["get", "put", "post", "delete", "options", "head", "patch", "trace"];
+/// These characters end the template in a key of `paths`, such as `/files/{id}#lock`.
+const SUFFIX_STARTS: [char; 2] = ['#', '?'];
 /// Headers that OpenAPI describes elsewhere, and not as parameters.
 const RESERVED_HEADERS: [&str; 3] = ["accept", "content-type", "authorization"];
 
-/// Compiles all operations. Returns a table of their indexes, and their rules. The errors have
-/// their locations in the document.
-pub(crate) fn compile(
-    document: &Document,
-    has_responses: bool,
-) -> Result<(Table, Vec<Arc<Rules>>), Vec<String>> {
+/// The tables of the operations' indexes by base path, and the rules of the operations.
+type Compiled = (BTreeMap<String, Table>, Vec<Arc<Rules>>);
+
+/// Compiles all operations. The errors have their locations in the document.
+pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled, Vec<String>> {
+    let has_responses = options.has_responses;
     let mut requests = Compiler::new(document, Direction::Request);
     let mut responses = Compiler::new(document, Direction::Response);
-    let (mut table, mut drafts) = (Table::default(), Vec::new());
+    let (mut tables, mut drafts) = (BTreeMap::<String, Table>::new(), Vec::new());
+    let fixed_base =
+        options.base.as_ref().map(|base| BTreeSet::from([base.trim_end_matches('/').to_owned()]));
+    let root_bases = bases(&document.root).unwrap_or_else(|| BTreeSet::from([String::new()]));
     let items = document.root.get("paths").and_then(Value::as_object);
-    for (path, item) in items.into_iter().flatten().filter(|(path, _)| path.starts_with('/')) {
+    let mut items: Vec<_> = items.into_iter().flatten().filter(|(path, _)| path.starts_with('/')).collect();
+    // Vendors describe a path twice by adding a suffix. The path without one comes last, and wins.
+    items.sort_by_key(|(path, _)| !path.contains(SUFFIX_STARTS));
+    for (path, item) in items {
         if path.split('/').count() > SEGMENTS_MAX {
             requests.problems.push(format!("{path}: the path has too many segments"));
             continue;
         }
         let Some(item) = requests.follow(path, item) else { continue };
+        let template = path.split(SUFFIX_STARTS).next().unwrap_or_default();
         for method in METHODS {
             let Some(operation) = item.get(method) else { continue };
             let method = method.to_uppercase();
             let name = format!("{method} {path}");
-            requests.bundle.memory.spend(OBJECT_BYTES + name.len());
-            let parameters = requests.parameters(&name, path, [item, operation]);
+            let (parameters, multi_segment) = requests.parameters(&name, template, [item, operation]);
             let body = operation.get("requestBody").and_then(|body| requests.body(&name, body));
             let answers = has_responses.then(|| responses.responses(&name, operation));
-            table.add(&method, path, drafts.len());
+            // OpenAPI 3.0.3, "Operation Object": the innermost `servers` replace the others.
+            let own_bases = requests.bases(operation).or_else(|| requests.bases(item));
+            for base in fixed_base.as_ref().or(own_bases.as_ref()).unwrap_or(&root_bases) {
+                if !requests.bundle.memory.spend(OBJECT_BYTES + name.len() + base.len()) {
+                    break;
+                }
+                tables.entry(base.clone()).or_default().add(&method, template, multi_segment, drafts.len());
+            }
             drafts.push((parameters, body, answers));
         }
     }
@@ -67,7 +86,7 @@ pub(crate) fn compile(
     });
     let rules = rules.collect();
     memory.check().map_err(|problem| vec![problem])?;
-    Ok((table, rules))
+    Ok((tables, rules))
 }
 
 /// Collects the schemas of all operations for one direction.
@@ -123,9 +142,22 @@ impl<'d> Compiler<'d> {
         self.document.follow(value).map_err(|problem| self.problems.push(format!("{name}: {problem}"))).ok()
     }
 
-    /// Returns an operation's parameters. They override the same parameters of the path item.
-    fn parameters(&mut self, name: &str, path: &str, owners: [&'d Value; 2]) -> Vec<Parameter> {
-        let mut parameters: Vec<Parameter> = Vec::new();
+    /// Returns the base paths of a path item or an operation, if it has `servers` of its own.
+    fn bases(&self, owner: &Value) -> Option<BTreeSet<String>> {
+        // References can repeat the same long list for each path.
+        let count = owner.get("servers")?.as_array()?.len();
+        self.bundle.memory.spend(count * OBJECT_BYTES).then(|| bases(owner))?
+    }
+
+    /// Returns an operation's parameters. They override the same parameters of the path item. Also
+    /// returns the name of the path parameter that has GitHub's `x-multi-segment`.
+    fn parameters(
+        &mut self,
+        name: &str,
+        path: &str,
+        owners: [&'d Value; 2],
+    ) -> (Vec<Parameter>, Option<&'d str>) {
+        let (mut parameters, mut multi_segment) = (Vec::<Parameter>::new(), None);
         for owner in owners {
             for parameter in owner.get("parameters").and_then(Value::as_array).into_iter().flatten() {
                 let Some(parameter) = self.follow(name, parameter) else { break };
@@ -134,13 +166,16 @@ impl<'d> Compiler<'d> {
                 // The parameter is also compared with all earlier ones.
                 self.bundle.memory.spend(3 * own.len() + text("in").len() + parameters.len());
                 let location = match text("in") {
-                    "path" => match variables(path).position(|variable| variable == own) {
-                        Some(number) => Location::Path(number),
-                        None => {
-                            self.problems.push(format!("{name}: the path lacks the parameter `{own}`"));
+                    "path" => {
+                        // No request can have a parameter that the path lacks, so there is nothing to check.
+                        let Some(number) = variables(path).position(|variable| variable == own) else {
                             continue;
+                        };
+                        if parameter["x-multi-segment"] == true {
+                            multi_segment = Some(own);
                         }
-                    },
+                        Location::Path(number)
+                    }
                     "query" => Location::Query,
                     "cookie" => Location::Cookie,
                     "header" if RESERVED_HEADERS.iter().any(|other| own.eq_ignore_ascii_case(other)) => {
@@ -157,7 +192,7 @@ impl<'d> Compiler<'d> {
                 parameters.push(parameter);
             }
         }
-        parameters
+        (parameters, multi_segment)
     }
 
     fn parameter(&mut self, owner: &str, name: &str, location: Location, parameter: &'d Value) -> Parameter {

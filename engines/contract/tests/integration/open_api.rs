@@ -204,6 +204,37 @@ fn integer_formats_hold_for_numbers_that_are_read_as_floats() {
 }
 
 #[test]
+fn operations_are_found_however_the_document_names_their_paths() {
+    let contract = compile(
+        "
+  /uploads: {get: {}, post: {servers: [{url: 'https://up.example/api/v2'}]}}
+  /health: {servers: [{url: /}], get: {}}
+  /x: {get: {}}
+  /x#lock: {put: {}, get: {parameters: [{name: lock, in: query, required: true}]}}
+  /y: {get: {parameters: [{name: missing, in: path, required: true}]}}
+  /contents/{path}: {get: {parameters: [{name: path, in: path, x-multi-segment: true, schema: {pattern: '^src/'}}]}}
+  /proxy/{rest+}: {get: {parameters: [{name: rest, in: path, schema: {const: a/b}}]}}",
+    );
+    for (method, path, violations) in [
+        ("POST", "/api/v2/uploads", Some(0)),
+        ("POST", "/v2/uploads", None),
+        ("GET", "/v2/uploads", Some(0)),
+        ("GET", "/health", Some(0)),
+        ("PUT", "/v2/x", Some(0)),
+        ("GET", "/v2/x", Some(0)),
+        ("GET", "/v2/y", Some(0)),
+        ("GET", "/v2/contents/src/main.rs", Some(0)),
+        ("GET", "/v2/contents/docs/a.md", Some(1)),
+        ("GET", "/v2/proxy/a/b", Some(0)),
+        ("GET", "/v2/proxy/a/c", Some(1)),
+    ] {
+        let found =
+            contract.find(method, path).map(|found| found.check_head(None, &HeaderMap::new(), &Unlimited));
+        assert_eq!(found.map(|found| found.len()), violations, "{method} {path}");
+    }
+}
+
+#[test]
 fn violations_are_limited_and_have_no_values() {
     let parts: String = vec!["{\"price\": \"secret\"}"; 100].join(",");
     let body = format!(r#"{{"name": "pen", "secret": "x", "parts": [{parts}]}}"#);
@@ -257,10 +288,6 @@ fn problems_say_where_they_are() {
     assert!(pattern[0].starts_with("#/components/schemas/A/properties/b/pattern: "), "{pattern:?}");
     let wrong = problems(&body("{type: text}"));
     assert!(wrong[0].starts_with("POST /a body application/json"), "{wrong:?}");
-    assert_eq!(
-        problems("/a: {get: {parameters: [{name: id, in: path}]}}"),
-        ["GET /a: the path lacks the parameter `id`"]
-    );
     assert_eq!(
         problems("/a: {$ref: '#/paths/~1a'}"),
         ["/a: references lead from one to another without end"]
