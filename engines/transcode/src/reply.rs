@@ -149,6 +149,11 @@ impl Reply {
         }
     }
 
+    /// True if the response depends on the [`Format`].
+    pub fn has_format(&self) -> bool {
+        self.binding.method.is_server_streaming() && !self.is_raw()
+    }
+
     /// True if each message, or its field that is the response, is a `google.api.HttpBody`.
     fn is_raw(&self) -> bool {
         self.binding.is_http_body(self.binding.output(), self.binding.reply)

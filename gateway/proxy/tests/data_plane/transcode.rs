@@ -168,6 +168,7 @@ async fn a_stream_has_the_form_that_the_client_accepts() {
     ] {
         let response = ask(&gateway, "GET /items", &format!("accept: {accept}\r\n"), "").await;
         assert_eq!(header(&response, "content-type"), Some(kind));
+        assert_eq!(header(&response, "vary"), Some("accept"));
         assert!(parts.iter().all(|part| response.contains(part)), "{response}");
     }
     // An early error has its own status, and a late one ends the connection.

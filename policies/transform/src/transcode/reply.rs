@@ -16,6 +16,7 @@ use gateway_core::{
         body::{BodyError, BodyStream},
         buffered::Missing,
         grpc::{GRPC_MESSAGE, GRPC_STATUS, decode_message},
+        vary,
     },
     support::{helper, memory::Memory},
 };
@@ -211,6 +212,10 @@ impl ResponseHook for ToJson {
     fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         let Some(reply) = self.reply.take() else { return };
         GRPC_HEADERS.iter().for_each(|name| drop(response.headers_mut().remove(name)));
+        // `Accept` chooses the format of a stream, even of an empty one.
+        if reply.has_format() {
+            vary::add(response.headers_mut(), &header::ACCEPT);
+        }
         let kind = if self.is_stream {
             let body = mem::replace(response.body_mut(), ResponseBody::empty());
             let mut stream = JsonStream {
