@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    InvalidRequest,
+    InvalidRequest, Options, Unknown,
     binding::{Binding, Body},
     budget::{Budget, Output, VALUE_WORK},
     frame,
@@ -17,25 +17,6 @@ pub struct Call {
     pub(crate) binding: Arc<Binding>,
     /// The values of the variables in the path.
     values: Vec<String>,
-}
-
-/// How requests are read.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Options {
-    /// How unknown query parameters are handled.
-    pub unknown_query: UnknownQuery,
-    /// True if only the JSON names of fields are accepted, and not their `.proto` names.
-    pub has_strict_names: bool,
-}
-
-/// How to handle query parameters that match no field of the request message.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum UnknownQuery {
-    /// The request is refused.
-    #[default]
-    Refuse,
-    /// The parameters are left out.
-    Ignore,
 }
 
 impl Call {
@@ -75,7 +56,7 @@ impl Call {
         let part = if let Body::Field(index) = binding.body { Some(index) } else { None };
         let mut write = |source: Source<'_, '_>, parameters: &Parameters| -> Result<(), InvalidRequest> {
             let start = output.len();
-            let mut encoder = Encoder::new(&binding.types, &mut output, options.has_strict_names);
+            let mut encoder = Encoder::new(&binding.types, &mut output, options);
             encoder.write(binding.input(), part, source, parameters)?;
             Ok(frame::insert_header(&mut output, start)?)
         };
@@ -124,7 +105,8 @@ impl Call {
                 Some((path, field)) => {
                     parameters.add(&path, field.shape == Shape::List, value.into_owned(), &subject)?;
                 }
-                None if options.unknown_query == UnknownQuery::Ignore => {}
+                // Google's clients send system parameters such as `$alt`. No field has such a name.
+                None if options.unknown_query == Unknown::Ignore || name.starts_with('$') => {}
                 None => return Err(InvalidRequest::Content(format!("{subject} is unknown."))),
             }
         }

@@ -18,6 +18,7 @@ pub(crate) use self::{
     violation::shorten,
 };
 use crate::{
+    Options, Unknown,
     budget::{DEPTH_MAX, Exceeded, Output, VALUE_WORK},
     types::{Field, Form, Message, Shape, Types},
     wire::{self, WireType},
@@ -44,13 +45,13 @@ type SeenFields = Vec<(usize, bool)>;
 pub(crate) struct Encoder<'e, 'b> {
     types: &'e Types,
     output: &'e mut Output<'b>,
-    has_strict_names: bool,
+    options: Options,
     depth: usize,
 }
 
 impl<'e, 'b> Encoder<'e, 'b> {
-    pub(crate) fn new(types: &'e Types, output: &'e mut Output<'b>, has_strict_names: bool) -> Self {
-        Self { types, output, has_strict_names, depth: 1 }
+    pub(crate) fn new(types: &'e Types, output: &'e mut Output<'b>, options: Options) -> Self {
+        Self { types, output, options, depth: 1 }
     }
 
     /// Appends a message. With `part`, the source is the value of the field with this index.
@@ -121,8 +122,11 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 has_type = false;
                 continue;
             }
-            let written = match message.find(&name, self.has_strict_names) {
+            let written = match message.find(&name, self.options.has_strict_names) {
                 Some(index) => self.member(message, index, token, json, parameters, &mut seen),
+                None if self.options.unknown_members == Unknown::Ignore => {
+                    Ok(self.output.spend(json.skip_value(&token) * VALUE_WORK / 2)?)
+                }
                 None => Err(Violation::new("is unknown")),
             };
             written.map_err(|error| error.in_member(&name))?;

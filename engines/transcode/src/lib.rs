@@ -20,6 +20,7 @@ mod frame;
 mod from_json;
 #[doc(hidden)]
 pub mod fuzzing;
+mod options;
 mod reply;
 mod schema;
 mod source;
@@ -32,8 +33,9 @@ mod wire;
 
 pub use binding::Address;
 pub use budget::{Budget, Exceeded};
-pub use call::{Call, Options, UnknownQuery};
+pub use call::Call;
 pub use error::{InvalidReply, InvalidRequest};
+pub use options::{Options, Style, Unknown};
 pub use reply::{Format, Reply};
 pub use schema::{Match, Schema};
 pub use status::Status;

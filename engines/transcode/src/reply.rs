@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    Call, InvalidReply,
+    Call, InvalidReply, Style,
     binding::Binding,
     budget::{Budget, Output},
     frame::Frames,
@@ -32,7 +32,7 @@ pub enum Format {
 pub struct Reply {
     binding: Arc<Binding>,
     format: Format,
-    has_defaults: bool,
+    style: Style,
     frames: Frames,
     /// The number of converted messages.
     count: u64,
@@ -44,11 +44,10 @@ impl Call {
     /// Returns the reader of the response.
     ///
     /// - `format` applies to streams.
-    /// - With `has_defaults`, members that have their default value are written.
     /// - A message may have at most `message_max` bytes.
-    pub fn reply(&self, format: Format, has_defaults: bool, message_max: usize) -> Reply {
+    pub fn reply(&self, format: Format, style: Style, message_max: usize) -> Reply {
         let (binding, frames) = (self.binding.clone(), Frames::new(message_max));
-        Reply { binding, format, has_defaults, frames, count: 0, content_type: None }
+        Reply { binding, format, style, frames, count: 0, content_type: None }
     }
 }
 
@@ -97,7 +96,7 @@ impl Reply {
         }
         output.spend(length)?;
         if self.is_raw() {
-            let mut decoder = Decoder::new(&binding.types, output, false);
+            let mut decoder = Decoder::new(&binding.types, output, self.style);
             let own = decoder.write_raw(binding.output(), binding.reply, message)?;
             self.content_type.get_or_insert(if own.is_empty() { UNKNOWN_TYPE.to_owned() } else { own });
         } else {
@@ -109,7 +108,7 @@ impl Reply {
                 Format::Events => (b"data: ", b"\n\n"),
             };
             output.push(before)?;
-            let mut decoder = Decoder::new(&binding.types, output, self.has_defaults);
+            let mut decoder = Decoder::new(&binding.types, output, self.style);
             decoder.write(binding.output(), binding.reply, message)?;
             output.push(after)?;
         }

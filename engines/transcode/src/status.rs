@@ -3,7 +3,7 @@
 use prost_reflect::{prost::Message, prost_types::Any};
 use serde_json::json;
 
-use crate::{Budget, Schema, budget::Output, to_json::Decoder, wire};
+use crate::{Budget, Schema, Style, budget::Output, to_json::Decoder, wire};
 
 /// The maximum number of details of an error.
 const DETAILS_MAX: usize = 100;
@@ -69,7 +69,7 @@ impl Schema {
     fn detail(&self, bytes: &[u8], output: &mut Output<'_>) -> Option<serde_json::Value> {
         let any = &self.types.messages[self.types.index("google.protobuf.Any")?];
         output.truncate(0);
-        Decoder::new(&self.types, output, false).write(any, None, bytes).ok()?;
+        Decoder::new(&self.types, output, Style::default()).write(any, None, bytes).ok()?;
         serde_json::from_slice(output).ok()
     }
 }

@@ -9,7 +9,7 @@ mod well_known;
 use std::collections::BTreeMap;
 
 use crate::{
-    InvalidReply,
+    InvalidReply, Style,
     budget::{DEPTH_MAX, Exceeded, Output, VALUE_WORK},
     types::{Field, Form, Message, Shape, Types},
     wire::{self, Record, WireType},
@@ -32,16 +32,15 @@ struct Run<'m> {
 pub(crate) struct Decoder<'d, 'b> {
     types: &'d Types,
     output: &'d mut Output<'b>,
-    /// True if members with their default value are written.
-    has_defaults: bool,
+    style: Style,
     depth: usize,
     /// The number of runs in memory.
     runs: usize,
 }
 
 impl<'d, 'b> Decoder<'d, 'b> {
-    pub(crate) fn new(types: &'d Types, output: &'d mut Output<'b>, has_defaults: bool) -> Self {
-        Self { types, output, has_defaults, depth: 0, runs: 0 }
+    pub(crate) fn new(types: &'d Types, output: &'d mut Output<'b>, style: Style) -> Self {
+        Self { types, output, style, depth: 0, runs: 0 }
     }
 
     /// Appends a message, or only its field with the index `part`.
@@ -204,13 +203,17 @@ impl<'d, 'b> Decoder<'d, 'b> {
             let (own, later) = runs.split_at(runs.iter().take_while(|run| run.field == index).count());
             runs = later;
             let is_extension = || field.json_name.starts_with('[');
-            if own.is_empty() && (!self.has_defaults || field.has_presence || is_extension()) {
+            if own.is_empty() && (!self.style.has_defaults || field.has_presence || is_extension()) {
                 continue;
             }
             let start = self.output.len();
-            self.output.push_json(&*field.json_name)?;
+            self.output.push_json(if self.style.has_proto_names {
+                &*field.name
+            } else {
+                &*field.json_name
+            })?;
             self.push(b":")?;
-            if self.field(field, own)? && !field.has_presence && !self.has_defaults {
+            if self.field(field, own)? && !field.has_presence && !self.style.has_defaults {
                 self.output.truncate(start);
             } else {
                 self.push(b",")?;

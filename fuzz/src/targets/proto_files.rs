@@ -3,7 +3,7 @@
 //! An input has the files `0.proto`, `1.proto` and so on, separated by form feeds. A zero byte and
 //! a response message can follow.
 
-use transcode::{Format, Match, Schema};
+use transcode::{Format, Match, Schema, Style};
 
 use super::transcode::check_message;
 
@@ -21,7 +21,7 @@ pub(super) fn fuzz(data: &[u8]) {
     match Schema::compile(&files) {
         Ok(schema) => {
             if let Match::Call(call) = schema.find("POST", "/S/M")
-                && call.reply(Format::List, false, 0).content_type() == "application/json"
+                && call.reply(Format::List, Style::default(), 0).content_type() == "application/json"
             {
                 check_message(&call, message, false);
             }

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use transcode::{Budget, Call, Format, InvalidReply, Match, Options, Schema, UnknownQuery, fuzzing};
+use transcode::{Budget, Call, Format, InvalidReply, Match, Options, Schema, Style, Unknown, fuzzing};
 
 const BYTES_MAX: usize = 1 << 20;
 const WORK_MAX: usize = 1 << 24;
@@ -89,14 +89,15 @@ fn frame(message: &[u8]) -> Vec<u8> {
 }
 
 fn to_frames(call: &Call, query: &str, body: &[u8]) -> Option<Vec<u8>> {
-    let options = Options { unknown_query: UnknownQuery::Ignore, has_strict_names: false };
+    let options = Options { unknown_query: Unknown::Ignore, ..Options::default() };
     let budget = Budget { work: WORK_MAX, bytes: BYTES_MAX, meter: &mut |_| true };
     call.request(query, "application/json", body, options, budget).ok()
 }
 
 /// Converts a response that arrives in chunks of `size` bytes.
 fn to_json(call: &Call, frames: &[u8], has_defaults: bool, size: usize) -> Result<Vec<u8>, InvalidReply> {
-    let (mut reply, mut json) = (call.reply(Format::List, has_defaults, BYTES_MAX), Vec::new());
+    let (mut reply, mut json) =
+        (call.reply(Format::List, Style { has_defaults, ..Style::default() }, BYTES_MAX), Vec::new());
     for part in frames.chunks(size) {
         reply.push(part);
         while reply.is_ready() {

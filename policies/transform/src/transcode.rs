@@ -31,7 +31,7 @@ use policy::{
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
-use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, UnknownQuery};
+use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, Style, Unknown};
 
 use self::{addresses::Addresses, budget::Limits, reply::ToJson};
 
@@ -53,11 +53,18 @@ pub(crate) struct Spec {
     grpc: bool,
     /// What happens to query parameters that the method lacks.
     #[serde(default)]
-    unknown_query: UnknownQuerySpec,
+    unknown_query: UnknownSpec,
+    /// What happens to members of the body that the message lacks.
+    #[serde(default)]
+    unknown_members: UnknownSpec,
     /// Accept only the JSON names of fields (`pageSize`), and not their names in the `.proto` file
     /// (`page_size`).
     #[serde(default)]
     strict_names: bool,
+    /// Write the names of fields as in the `.proto` file (`page_size`), and not their JSON names
+    /// (`pageSize`).
+    #[serde(default)]
+    proto_names: bool,
     /// Also write members that have their default value, such as 0.
     #[serde(default)]
     defaults: bool,
@@ -69,12 +76,21 @@ pub(crate) struct Spec {
 #[derive(Deserialize, JsonSchema, Default, Clone, Copy)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
-enum UnknownQuerySpec {
+enum UnknownSpec {
     /// The request is refused.
     #[default]
     Refuse,
-    /// The parameters are left out.
+    /// The values are left out.
     Ignore,
+}
+
+impl From<UnknownSpec> for Unknown {
+    fn from(spec: UnknownSpec) -> Self {
+        match spec {
+            UnknownSpec::Refuse => Self::Refuse,
+            UnknownSpec::Ignore => Self::Ignore,
+        }
+    }
 }
 
 fn max_default() -> u64 {
@@ -89,7 +105,7 @@ pub(crate) struct Transcode {
     addresses: Arc<Addresses>,
     allows_grpc: bool,
     options: Options,
-    has_defaults: bool,
+    style: Style,
     bytes_max: usize,
     version: ChangeVersion,
     stats: Arc<PolicyStats>,
@@ -114,7 +130,8 @@ impl PolicyType for Transcode {
                 "must begin with a slash, and not end with one".to_owned(),
             );
         }
-        let compiled = compile(&spec.schema, context).unwrap_or_else(|problems| {
+        let style = Style { has_defaults: spec.defaults, has_proto_names: spec.proto_names };
+        let compiled = compile(&spec.schema, style, context).unwrap_or_else(|problems| {
             for problem in problems {
                 violations.add(format!("policies.{name}.schema"), problem);
             }
@@ -128,13 +145,11 @@ impl PolicyType for Transcode {
             schema: Arc::new(schema),
             base: spec.base,
             options: Options {
-                unknown_query: match spec.unknown_query {
-                    UnknownQuerySpec::Refuse => UnknownQuery::Refuse,
-                    UnknownQuerySpec::Ignore => UnknownQuery::Ignore,
-                },
+                unknown_query: spec.unknown_query.into(),
+                unknown_members: spec.unknown_members.into(),
                 has_strict_names: spec.strict_names,
             },
-            has_defaults: spec.defaults,
+            style,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             version,
             stats: context.stats(),
@@ -148,13 +163,19 @@ impl PolicyType for Transcode {
 
 /// Compiles the schema with this name. Returns `None` if it is missing, which is reported
 /// elsewhere.
-fn compile(name: &Name, context: BuildContext<'_>) -> Result<Option<(Schema, ChangeVersion)>, Vec<String>> {
+fn compile(
+    name: &Name,
+    style: Style,
+    context: BuildContext<'_>,
+) -> Result<Option<(Schema, ChangeVersion)>, Vec<String>> {
     let Some(set) = context.config.and_then(|config| config.schemas.get(name)) else { return Ok(None) };
     let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{name} {problem}")])?;
     // The directory may contain other files too, such as `buf.yaml`.
     let protos = files.iter().filter(|(name, _)| name.ends_with(".proto"));
     let sources: Vec<(&str, &str)> = protos.map(|(name, source)| (name.as_str(), source.as_str())).collect();
-    let all: String = sources.iter().flat_map(|(name, source)| [*name, *source]).collect();
+    // Stored responses are valid as long as the files and the style are the same.
+    let mut all: String = sources.iter().flat_map(|(name, source)| [*name, *source]).collect();
+    all += &format!("{style:?}");
     let schema = Schema::compile(&sources).map_err(|problems| {
         problems.iter().map(|problem| format!("{name}: {problem}")).collect::<Vec<_>>()
     })?;
@@ -293,7 +314,7 @@ impl Transcode {
             () if accepts(("application", "x-ndjson")) > lists => Format::Lines,
             () => Format::List,
         };
-        let reply = call.reply(format, self.has_defaults, self.bytes_max);
+        let reply = call.reply(format, self.style, self.bytes_max);
         exchange.hooks.on_response(ToJson::new(self, &call, reply));
         exchange.new_method = Some(Method::POST);
         exchange.new_path = Some(call.path().to_owned());

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use transcode::{Budget, Call, Format, InvalidReply, Match, Options, Schema, Status, UnknownQuery};
+use transcode::{Budget, Call, Format, InvalidReply, Match, Options, Schema, Status, Style, Unknown};
 
 use crate::{frame, to_frames, to_json};
 
@@ -86,12 +86,13 @@ fn parameters_have_the_types_of_their_fields() {
         ("stars=5", Ok(b"\x62\x02\x08\x05")),
         ("price_max=x", Err("The query parameter `price_max` must be a number.")),
         ("lent=True", Ok(&b"\x32\x02\x08\x01"[..])),
+        ("%24alt=json%3Benum-encoding%3Dint", Ok(b"")),
         ("none=1", Err("The query parameter `none` is unknown.")),
     ] {
         let found = request("GET", &format!("/v1/books:watch?{query}"), "");
         assert_eq!(found, message.map(frame).map_err(str::to_owned), "{query}");
     }
-    let options = Options { unknown_query: UnknownQuery::Ignore, ..Options::default() };
+    let options = Options { unknown_query: Unknown::Ignore, ..Options::default() };
     let ignored = to_frames(&call("GET", "/v1/books"), "none=1&skip=1", "", options);
     assert_eq!(ignored.unwrap(), frame(b"\x58\x01"));
 }
@@ -172,7 +173,7 @@ fn a_stream_of_requests_is_a_list_or_lines() {
 
 /// Converts a response that arrives in parts of this size.
 fn reply(path: &str, format: Format, frames: &[u8], size: usize) -> Result<(String, String), InvalidReply> {
-    let mut reply = call("GET", path).reply(format, false, 1_000);
+    let mut reply = call("GET", path).reply(format, Style::default(), 1_000);
     let json = to_json(&mut reply, frames, size)?;
     Ok((String::from_utf8(json).unwrap(), reply.content_type().to_owned()))
 }
@@ -184,8 +185,16 @@ fn messages_become_json() {
     for size in [1, 6, 100] {
         assert_eq!(reply("/v1/books/7", Format::Lines, &frames, size).unwrap(), (json.into(), JSON.into()));
     }
-    let all =
-        to_json(&mut call("GET", "/v1/books/7").reply(Format::List, true, 100), &frame(b""), 9).unwrap();
+    let all = to_json(
+        &mut call("GET", "/v1/books/7").reply(
+            Format::List,
+            Style { has_defaults: true, ..Style::default() },
+            100,
+        ),
+        &frame(b""),
+        9,
+    )
+    .unwrap();
     assert_eq!(
         String::from_utf8(all).unwrap(),
         r#"{"id":"0","title":"","genre":"UNKNOWN","authors":[],"copies":{}}"#
@@ -211,7 +220,7 @@ fn streams_have_the_form_that_the_client_wants() {
 #[test]
 fn http_bodies_pass_unchanged() {
     let body = frame(b"\x0a\x09image/png\x12\x03\x00\xffx");
-    let mut reply = call("GET", "/v1/books/7/cover").reply(Format::List, false, 100);
+    let mut reply = call("GET", "/v1/books/7/cover").reply(Format::List, Style::default(), 100);
     let bytes = to_json(&mut reply, &body, 100).unwrap();
     assert_eq!((&*bytes, reply.content_type()), (&b"\x00\xffx"[..], "image/png"));
     let budget = Budget { work: 1_000, bytes: 1_000, meter: &mut |_| true };
@@ -329,10 +338,10 @@ fn a_query_can_not_nest_messages_without_end() {
 #[test]
 fn a_download_has_its_type_before_the_first_message_is_complete() {
     let call = call_of("(Filter) returns (stream google.api.HttpBody)");
-    let mut reply = call.reply(Format::List, false, 100);
+    let mut reply = call.reply(Format::List, Style::default(), 100);
     let message = frame(b"\x0a\x08text/csv\x12\x03a,b");
     reply.push(&message[..message.len() - 1]);
     assert_eq!(reply.content_type(), "text/csv");
     // An empty download is no list.
-    assert_eq!(call.reply(Format::List, false, 100).finish().unwrap(), b"");
+    assert_eq!(call.reply(Format::List, Style::default(), 100).finish().unwrap(), b"");
 }

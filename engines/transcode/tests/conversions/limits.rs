@@ -2,7 +2,9 @@
 
 use std::sync::LazyLock;
 
-use transcode::{Budget, Call, Exceeded, Format, InvalidReply, InvalidRequest, Match, Options, Schema};
+use transcode::{
+    Budget, Call, Exceeded, Format, InvalidReply, InvalidRequest, Match, Options, Schema, Style,
+};
 
 use crate::{frame, to_frames, to_json};
 
@@ -38,7 +40,11 @@ fn request(body: &str) -> Result<Vec<u8>, InvalidRequest> {
 }
 
 fn response(message: &[u8], has_defaults: bool) -> Result<String, InvalidReply> {
-    let json = to_json(&mut put().reply(Format::List, has_defaults, 1 << 20), &frame(message), usize::MAX)?;
+    let json = to_json(
+        &mut put().reply(Format::List, Style { has_defaults, ..Style::default() }, 1 << 20),
+        &frame(message),
+        usize::MAX,
+    )?;
     Ok(String::from_utf8(json).unwrap())
 }
 
@@ -129,7 +135,7 @@ fn work_and_memory_of_requests_are_linear() {
 
 #[test]
 fn a_response_waits_for_a_budget_that_suffices() {
-    let mut reply = put().reply(Format::List, true, 1 << 20);
+    let mut reply = put().reply(Format::List, Style { has_defaults: true, ..Style::default() }, 1 << 20);
     reply.push(&frame(&record(6, b"").repeat(5_000)));
     let mut convert =
         |work, bytes, is_wanted: bool| reply.convert(Budget { work, bytes, meter: &mut |_| is_wanted });

@@ -151,6 +151,18 @@ async fn a_grpc_service_is_a_json_api() {
 }
 
 #[tokio::test]
+async fn clients_of_another_json_mapping_keep_their_names_and_unknown_members() {
+    let body =
+        r#"{"newer": {"a": [1, {"b": null}]}, "isAdmin": true, "parts": [{"x": 1, "is_admin": true}]}"#;
+    let strict = gateway(json!({"type": "transcode", "schema": "shop"})).await;
+    assert_eq!(status(&ask(&strict, "PUT /items/7", "", body).await), "400");
+    let policy =
+        json!({"type": "transcode", "schema": "shop", "unknown_members": "ignore", "proto_names": true});
+    let response = ask(&gateway(policy).await, "PUT /items/7", "", body).await;
+    assert!(response.ends_with(r#"{"id":"7","parts":[{"is_admin":true}],"is_admin":true}"#), "{response}");
+}
+
+#[tokio::test]
 async fn a_stream_has_the_form_that_the_client_accepts() {
     let gateway = gateway(json!({"type": "transcode", "schema": "shop"})).await;
     for (accept, kind, parts) in [
