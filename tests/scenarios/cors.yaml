@@ -41,7 +41,7 @@ steps:
         access-control-allow-methods: PUT
         access-control-allow-headers: x-api-key
         access-control-max-age: "600"
-        access-control-expose-headers: null
+        access-control-expose-headers: x-total
         vary: origin
   # The header with the API key is allowed without being listed.
   - send: OPTIONS /keyed

@@ -256,13 +256,12 @@ impl ResponseHook for AddCorsHeaders {
         if settings.credentials {
             headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, TRUE);
         }
-        match preflight {
-            Some(preflight) => settings.answer_preflight(&preflight, headers),
-            None => {
-                let expose =
-                    settings.expose.clone().map(|names| (header::ACCESS_CONTROL_EXPOSE_HEADERS, names));
-                headers.extend(expose.map(|(name, names)| (Some(name), names)));
-            }
+        // Browsers ignore this header in a preflight, but the Gateway API's conformance tests expect it.
+        if let Some(names) = &settings.expose {
+            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, names.clone());
+        }
+        if let Some(preflight) = preflight {
+            settings.answer_preflight(&preflight, headers);
         }
     }
 }

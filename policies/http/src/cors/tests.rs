@@ -53,6 +53,7 @@ fn a_preflight_gets_the_permitted_methods_and_headers() {
             "access-control-allow-headers: X-Cart",
             "access-control-allow-methods: PUT, DELETE",
             "access-control-allow-origin: https://shop.example",
+            "access-control-expose-headers: X-Total",
             "access-control-max-age: 3600",
             "vary: origin"
         ]
