@@ -160,8 +160,16 @@ struct CompressResponse {
 
 impl ResponseHook for CompressResponse {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
-        if response.status() == StatusCode::NOT_MODIFIED && self.has_weak_etag {
-            return weaken_etag(response.headers_mut());
+        if response.status() == StatusCode::NOT_MODIFIED {
+            let headers = response.headers_mut();
+            // A 304 has the `Vary` of the 200 (RFC 9110, section 15.4.5), but often lacks its type.
+            if headers.get(header::CONTENT_TYPE).is_none_or(|kind| self.settings.types.matches(kind)) {
+                vary::add(headers, &header::ACCEPT_ENCODING);
+            }
+            if self.has_weak_etag {
+                weaken_etag(headers);
+            }
+            return;
         }
         if !self.settings.should_compress(response) {
             return;

@@ -223,6 +223,7 @@ fn revalidation_returns_the_etag_of_the_cached_response() {
     let asked = |tags| run(ALL, &GET, &[(header::IF_NONE_MATCH, tags)], unchanged());
     assert_eq!(header_of(&asked("\"x\", W/\"abc\""), "etag"), "W/\"abc\"");
     assert_eq!(header_of(&asked("\"abc\""), "etag"), "\"abc\"");
+    assert_eq!(header_of(&asked("\"abc\""), "vary"), "accept-encoding");
 }
 
 #[test]
