@@ -28,7 +28,8 @@ const PAGES_MAX: usize = 64;
 /// The value of `{{code}}` for errors of targets.
 const UPSTREAM_CODE: &str = "upstream";
 /// Headers that describe the replaced body.
-const BODY_HEADERS: [HeaderName; 10] = [
+const BODY_HEADERS: [HeaderName; 11] = [
+    header::CONTENT_DISPOSITION,
     header::ACCEPT_RANGES,
     header::CONTENT_ENCODING,
     header::CONTENT_LANGUAGE,

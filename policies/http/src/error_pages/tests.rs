@@ -26,6 +26,7 @@ fn replaced(doc: &str, status: u16, problem: Option<&'static str>, accept: &'sta
         (header::CONTENT_TYPE, "text/plain"),
         (header::CONTENT_LENGTH, "39"),
         (header::ETAG, "\"1\""),
+        (header::CONTENT_DISPOSITION, "attachment"),
         (header::RETRY_AFTER, "7"),
     ] {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -42,6 +43,7 @@ fn replaced(doc: &str, status: u16, problem: Option<&'static str>, accept: &'sta
     let size = http_body::Body::size_hint(response.body()).exact().unwrap();
     let is_unchanged = size == body.len() as u64;
     assert_eq!(response.headers().contains_key(header::ETAG), is_unchanged);
+    assert_eq!(response.headers().contains_key(header::CONTENT_DISPOSITION), is_unchanged);
     assert_eq!(response.headers().contains_key(header::CONTENT_LENGTH), is_unchanged);
     (kind, if is_unchanged { String::new() } else { size.to_string() })
 }
