@@ -350,43 +350,6 @@ impl Consensus {
         blocking::run(move || Backup::write(&state, &snapshots)).await?
     }
 
-    /// Transfers the leadership if this node has it, and stops. Acknowledged writes are already on
-    /// the disk, so this does not wait for a disk that hangs.
-    pub async fn shutdown(self) -> Result<(), Error> {
-        let status = self.status();
-        if status.role == Role::Leader && status.voters.len() > 1 {
-            // Otherwise the others would notice only after a timeout, and need an election.
-            let timeout = Duration::from_secs(2) + self.distance_allowance();
-            if let Err(why) = membership::transfer(&self, None, timeout).await {
-                tracing::warn!(%why, "the leadership was not transferred before the shutdown");
-            }
-        }
-        self.inner.stop.cancel();
-        let stopping = async {
-            self.inner.raft.shutdown().await.map_err(|error| Error::Fatal(error.to_string()))?;
-            let mut tasks = self.inner.tasks.lock().await;
-            while tasks.join_next().await.is_some() {}
-            Ok(())
-        };
-        let stalled = async {
-            while !self.inner.health.is_stalled() {
-                tokio::time::sleep(self.inner.settings.heartbeat).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            stopped = stopping => stopped,
-            () = stalled => Err(Error::Fatal("the disk is stalled".into())),
-        }
-    }
-
-    /// Stops like a crash, without transferring the leadership.
-    #[cfg(test)]
-    pub(crate) async fn abandon(self) {
-        self.inner.stop.cancel();
-        let _ = self.inner.raft.shutdown().await;
-    }
-
     /// The members in the applied state, with their public keys and the addresses at which this
     /// node reaches them.
     pub fn known_members(&self) -> Vec<cluster_proto::common::KnownMember> {

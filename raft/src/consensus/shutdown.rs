@@ -1,5 +1,5 @@
-//! A member announces its graceful shutdown, and waits until the quorum no longer needs it
-//! (docs/adr/0095).
+//! A member announces its graceful shutdown, waits until the quorum no longer needs it
+//! (docs/adr/0095), and stops Raft.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use model::{
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Consensus, forward::ForwardError};
+use super::{Consensus, Role, forward::ForwardError, membership};
 use crate::Error;
 
 /// The time limit for an announcement, including the handover of the vote.
@@ -38,6 +38,43 @@ impl Consensus {
             // The timeout of a change restarts during any transfer, which may take minutes.
             () = sleep(TIMEOUT) => Err(Error::TimedOut(TIMEOUT)),
         }
+    }
+
+    /// Transfers the leadership if this node has it, and stops. Acknowledged writes are already on
+    /// the disk, so this does not wait for a disk that hangs.
+    pub async fn shutdown(self) -> Result<(), Error> {
+        let status = self.status();
+        if status.role == Role::Leader && status.voters.len() > 1 {
+            // Otherwise the others would notice only after a timeout, and need an election.
+            let timeout = Duration::from_secs(2) + self.distance_allowance();
+            if let Err(why) = membership::transfer(&self, None, timeout).await {
+                tracing::warn!(%why, "the leadership was not transferred before the shutdown");
+            }
+        }
+        self.inner.stop.cancel();
+        let stopping = async {
+            self.inner.raft.shutdown().await.map_err(|error| Error::Fatal(error.to_string()))?;
+            let mut tasks = self.inner.tasks.lock().await;
+            while tasks.join_next().await.is_some() {}
+            Ok(())
+        };
+        let stalled = async {
+            while !self.inner.health.is_stalled() {
+                sleep(self.inner.settings.heartbeat).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            stopped = stopping => stopped,
+            () = stalled => Err(Error::Fatal("the disk is stalled".into())),
+        }
+    }
+
+    /// Stops like a crash, without transferring the leadership.
+    #[cfg(test)]
+    pub(crate) async fn abandon(self) {
+        self.inner.stop.cancel();
+        let _ = self.inner.raft.shutdown().await;
     }
 
     async fn until_announcing_is_useless(&self) -> Result<(), Error> {
