@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::{Consensus, Fault, Role, Settings, forward::never_connected};
+use super::{Consensus, Role, Settings, forward::never_connected};
 use crate::state::{
     types::{LogId, Types, Vote},
     wire,
@@ -208,7 +208,7 @@ impl Consensus {
         reading.await?;
         let (vote, last) = state.await.map_err(|_| Fatal::Stopped)?;
         // A node whose disk has a fault reports no log, so that it is the last choice as a candidate.
-        let last = last.filter(|_| matches!(self.fault(self.identity().node_id), None | Some(Fault::Behind)));
+        let last = last.filter(|_| !self.is_faulty(self.identity().node_id));
         let is_lost =
             self.inner.contact.borrow().is_some_and(|contact| contact.is_lost && contact.vote == vote);
         Ok(LeaderStateReply {

@@ -159,7 +159,8 @@ impl Consensus {
         !self.status().has_majority(|voter| !self.is_faulty(voter) && !is_silent(voter))
     }
 
-    fn is_faulty(&self, node: NodeId) -> bool {
+    /// True if a member has a fault of its disk. A member that is only behind has none.
+    pub(super) fn is_faulty(&self, node: NodeId) -> bool {
         self.fault(node).is_some_and(|fault| fault != Fault::Behind)
     }
 

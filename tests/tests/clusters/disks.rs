@@ -1,6 +1,6 @@
 //! A disk that hangs or is rolled back is named, and its node does not pass for healthy.
 
-use std::{process::Command, time::Duration};
+use std::{path::Path, process::Command, time::Duration};
 
 use phalanx_tests::{Cluster, Preload, http, member, until};
 use serde_json::{Value, json};
@@ -15,14 +15,20 @@ fn wait_until_whole(cluster: &Cluster, route: &str) {
     });
 }
 
-#[test]
-fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
-    let dir = tempfile::tempdir().unwrap();
-    let preload = Preload::build(dir.path());
+/// Forms a cluster of three. The returned library controls the disk of the second node.
+fn form_with_preload(folder: &Path) -> (Cluster, Preload) {
+    let preload = Preload::build(folder);
     let mut cluster = Cluster::form(3);
     cluster.nodes[1].kill();
     preload.load(&mut cluster.nodes[1], 0);
     cluster.nodes[1].start();
+    (cluster, preload)
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, preload) = form_with_preload(dir.path());
     let (hung, other) = (cluster.admin(1), cluster.admin(0).within(Duration::from_secs(60)));
     let id = until("the node is a member again", || hung.status()["node_id"].as_u64());
     until("the node leads", || {
@@ -57,11 +63,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
 #[test]
 fn a_node_whose_disk_hangs_announces_its_shutdown_and_exits() {
     let dir = tempfile::tempdir().unwrap();
-    let preload = Preload::build(dir.path());
-    let mut cluster = Cluster::form(3);
-    cluster.nodes[1].kill();
-    preload.load(&mut cluster.nodes[1], 0);
-    cluster.nodes[1].start();
+    let (mut cluster, preload) = form_with_preload(dir.path());
     // A node saves the counts of such a limit when it stops.
     let document = json!({
         "version": 1,
@@ -89,7 +91,7 @@ fn a_node_whose_data_directory_is_rolled_back_says_so_and_catches_up() {
     let leader = cluster.leader();
     let follower = cluster.others(leader)[0];
     let (data, copy) = (cluster.nodes[follower].data.clone(), dir.path().join("copy"));
-    let copy_tree = |from: &std::path::Path, to: &std::path::Path| {
+    let copy_tree = |from: &Path, to: &Path| {
         assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
     };
     cluster.nodes[follower].kill();
