@@ -14,7 +14,7 @@ use gateway_core::{
     },
     support::packed,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, DIAGNOSTIC, FieldNames, Policy, PolicyType, Reason, Refusal,
@@ -172,16 +172,10 @@ fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
     credential_source::remove_cookie_lookalikes(exchange.headers, &cookies);
 }
 
-/// Makes the target send the whole body (RFC 9110, section 14.2). Other units than bytes stay, because
-/// APIs use them for pagination.
-fn remove_byte_ranges(headers: &mut HeaderMap) {
-    let is_bytes = |range: &HeaderValue| {
-        range.as_bytes().get(..5).is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"))
-    };
-    if headers.get_all(header::RANGE).iter().any(is_bytes) {
-        headers.remove(header::RANGE);
-        headers.remove(header::IF_RANGE);
-    }
+/// True if a request has a `Range` in bytes. APIs use other units for pagination.
+fn has_byte_range(headers: &HeaderMap) -> bool {
+    let mut units = headers.get_all(header::RANGE).iter().filter_map(|range| range.as_bytes().get(..5));
+    units.any(|unit| unit.eq_ignore_ascii_case(b"bytes"))
 }
 
 impl Validate {
@@ -276,8 +270,10 @@ impl Validate {
             }
         }
         if let Some(operation) = operation.filter(|_| self.checks_responses) {
-            if !self.is_shadow && operation.needs_whole_response() {
-                remove_byte_ranges(exchange.headers);
+            if !self.is_shadow && has_byte_range(exchange.headers) && operation.needs_whole_response() {
+                // The target then sends the whole body (RFC 9110, section 14.2).
+                exchange.headers.remove(header::RANGE);
+                exchange.headers.remove(header::IF_RANGE);
             }
             exchange.hooks.on_response(CheckResponse::new(self, operation, exchange.method));
         }
