@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    InvalidRequest, Options, Unknown,
+    InvalidRequest, Options, UnknownNames,
     binding::{Binding, Body},
     budget::{Budget, Output, VALUE_WORK},
     frame,
@@ -106,7 +106,7 @@ impl Call {
                     parameters.add(&path, field.shape == Shape::List, value.into_owned(), &subject)?;
                 }
                 // Google's clients send system parameters such as `$alt`. No field has such a name.
-                None if options.unknown_query == Unknown::Ignore || name.starts_with('$') => {}
+                None if options.unknown_query == UnknownNames::Ignore || name.starts_with('$') => {}
                 None => return Err(InvalidRequest::Content(format!("{subject} is unknown."))),
             }
         }

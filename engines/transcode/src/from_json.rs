@@ -18,7 +18,7 @@ pub(crate) use self::{
     violation::shorten,
 };
 use crate::{
-    Options, Unknown,
+    Options, UnknownNames,
     budget::{DEPTH_MAX, Exceeded, Output, VALUE_WORK},
     types::{Field, Form, Message, Shape, Types},
     wire::{self, WireType},
@@ -124,7 +124,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
             }
             let written = match message.find(&name, self.options.has_strict_names) {
                 Some(index) => self.member(message, index, token, json, parameters, &mut seen),
-                None if self.options.unknown_members == Unknown::Ignore => {
+                None if self.options.unknown_members == UnknownNames::Ignore => {
                     Ok(self.output.spend(json.skip_value(&token) * VALUE_WORK / 2)?)
                 }
                 None => Err(Violation::new("is unknown")),

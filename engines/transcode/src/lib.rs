@@ -35,7 +35,7 @@ pub use binding::Address;
 pub use budget::{Budget, Exceeded};
 pub use call::Call;
 pub use error::{InvalidReply, InvalidRequest};
-pub use options::{Options, Style, Unknown};
+pub use options::{Options, Style, UnknownNames};
 pub use reply::{Format, Reply};
 pub use schema::{Match, Schema};
 pub use status::Status;

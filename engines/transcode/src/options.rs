@@ -4,16 +4,16 @@
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
     /// How unknown query parameters are handled.
-    pub unknown_query: Unknown,
+    pub unknown_query: UnknownNames,
     /// How unknown members of the body are handled.
-    pub unknown_members: Unknown,
+    pub unknown_members: UnknownNames,
     /// True if only the JSON names of fields are accepted, and not their `.proto` names.
     pub has_strict_names: bool,
 }
 
 /// How to handle names that match no field of the request message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Unknown {
+pub enum UnknownNames {
     /// The request is refused.
     #[default]
     Refuse,

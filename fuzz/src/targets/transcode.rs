@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use transcode::{Budget, Call, Format, InvalidReply, Match, Options, Schema, Style, Unknown, fuzzing};
+use transcode::{Budget, Call, Format, InvalidReply, Match, Options, Schema, Style, UnknownNames, fuzzing};
 
 const BYTES_MAX: usize = 1 << 20;
 const WORK_MAX: usize = 1 << 24;
@@ -89,7 +89,7 @@ fn frame(message: &[u8]) -> Vec<u8> {
 }
 
 fn to_frames(call: &Call, query: &str, body: &[u8]) -> Option<Vec<u8>> {
-    let options = Options { unknown_query: Unknown::Ignore, ..Options::default() };
+    let options = Options { unknown_query: UnknownNames::Ignore, ..Options::default() };
     let budget = Budget { work: WORK_MAX, bytes: BYTES_MAX, meter: &mut |_| true };
     call.request(query, "application/json", body, options, budget).ok()
 }

@@ -31,7 +31,7 @@ use policy::{
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
-use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, Style, Unknown};
+use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, Style, UnknownNames};
 
 use self::{addresses::Addresses, budget::Limits, reply::ToJson};
 
@@ -53,10 +53,10 @@ pub(crate) struct Spec {
     grpc: bool,
     /// What happens to query parameters that the method lacks.
     #[serde(default)]
-    unknown_query: UnknownSpec,
+    unknown_query: UnknownNamesSpec,
     /// What happens to members of the body that the message lacks.
     #[serde(default)]
-    unknown_members: UnknownSpec,
+    unknown_members: UnknownNamesSpec,
     /// Accept only the JSON names of fields (`pageSize`), and not their names in the `.proto` file
     /// (`page_size`).
     #[serde(default)]
@@ -76,7 +76,7 @@ pub(crate) struct Spec {
 #[derive(Deserialize, JsonSchema, Default, Clone, Copy)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
-enum UnknownSpec {
+enum UnknownNamesSpec {
     /// The request is refused.
     #[default]
     Refuse,
@@ -84,11 +84,11 @@ enum UnknownSpec {
     Ignore,
 }
 
-impl From<UnknownSpec> for Unknown {
-    fn from(spec: UnknownSpec) -> Self {
+impl From<UnknownNamesSpec> for UnknownNames {
+    fn from(spec: UnknownNamesSpec) -> Self {
         match spec {
-            UnknownSpec::Refuse => Self::Refuse,
-            UnknownSpec::Ignore => Self::Ignore,
+            UnknownNamesSpec::Refuse => Self::Refuse,
+            UnknownNamesSpec::Ignore => Self::Ignore,
         }
     }
 }

@@ -68,7 +68,7 @@ pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
             // The change can't be undone if it needs a member that has just crashed, has begun to
             // shut down, or has a disk that hangs.
             let mut is_due = || next_step(&consensus, &mut tracker).as_ref() == Some(&step);
-            let overtaken = async {
+            let obsolete = async {
                 while is_due() {
                     tokio::time::sleep(INTERVAL).await;
                 }
@@ -77,7 +77,7 @@ pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
                 biased;
                 () = stop.cancelled() => return,
                 confirmed = Box::pin(health::confirm_storing(&consensus, voters)) => confirmed,
-                () = overtaken => None,
+                () = obsolete => None,
             };
             if confirmed.is_none() || !is_due() {
                 continue;

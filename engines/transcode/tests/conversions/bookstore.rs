@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use transcode::{Budget, Call, Format, InvalidReply, Match, Options, Schema, Status, Style, Unknown};
+use transcode::{Budget, Call, Format, InvalidReply, Match, Options, Schema, Status, Style, UnknownNames};
 
 use crate::{frame, to_frames, to_json};
 
@@ -92,7 +92,7 @@ fn parameters_have_the_types_of_their_fields() {
         let found = request("GET", &format!("/v1/books:watch?{query}"), "");
         assert_eq!(found, message.map(frame).map_err(str::to_owned), "{query}");
     }
-    let options = Options { unknown_query: Unknown::Ignore, ..Options::default() };
+    let options = Options { unknown_query: UnknownNames::Ignore, ..Options::default() };
     let ignored = to_frames(&call("GET", "/v1/books"), "none=1&skip=1", "", options);
     assert_eq!(ignored.unwrap(), frame(b"\x58\x01"));
 }

@@ -91,7 +91,7 @@ pub(super) fn matched_index(metrics: &Metrics, id: u64) -> Option<u64> {
 }
 
 /// Appends a blank entry. Returns once a majority of `voters`, and all of them that have no vote
-/// yet, have stored it. A heartbeat would not do, because it needs no disk.
+/// yet, have stored it. A heartbeat is not enough, because it needs no disk.
 pub(super) async fn confirm_storing(consensus: &Consensus, voters: &BTreeSet<NodeId>) -> Option<()> {
     let index = consensus.inner.raft.write_blank().await.ok()?.log_id.index;
     wait_for(consensus, |metrics| {
