@@ -9,6 +9,7 @@ use crate::{
     exception::Exception,
     html::ScriptSearch,
     request::{Field, Request},
+    rules::signatures::{self, SignatureSearch},
     sql::SqlSearch,
     target::Variable,
     unclear::Unclear,
@@ -112,8 +113,20 @@ struct ValueSearch {
     decoded: Conversion,
     /// True once the current rule has moved on from the raw value to its decoded form.
     reads_decoded: bool,
-    sql: SqlSearch,
-    script: ScriptSearch,
+    search: FormSearch,
+}
+
+/// The search of one rule in one form of a value. It begins with the tokenizer of the rule.
+#[derive(Debug)]
+enum FormSearch {
+    Tokens(SqlSearch, ScriptSearch),
+    Signatures(SignatureSearch),
+}
+
+impl Default for FormSearch {
+    fn default() -> Self {
+        Self::Tokens(SqlSearch::tolerant(), ScriptSearch::default())
+    }
 }
 
 impl Detection {
@@ -216,8 +229,8 @@ impl Detection {
             (false, true) => &[SCRIPT],
             (false, false) => return None,
         };
-        let (sql, script) = Default::default();
-        Some(ValueSearch { rules, decoded: Conversion::default(), reads_decoded: false, sql, script })
+        let (decoded, search) = Default::default();
+        Some(ValueSearch { rules, decoded, reads_decoded: false, search })
     }
 }
 
@@ -292,11 +305,39 @@ impl ValueSearch {
                 let Some(decoded) = decode_again(bytes, &mut self.decoded, work)? else { return Ok(None) };
                 bytes = decoded;
             }
-            let found =
-                if rule == SQL { self.sql.advance(bytes, work) } else { self.script.advance(bytes, work) }?;
-            (self.sql, self.script) = Default::default();
+            let found = self.search.advance(rule, Value { bytes, ..value }, work)?;
+            self.search = FormSearch::default();
             if found.is_some() || std::mem::replace(&mut self.reads_decoded, true) {
-                return Ok(found.map(|found| finding(rule, value.variable, value.name, bytes, found)));
+                return Ok(found);
+            }
+        }
+    }
+}
+
+impl FormSearch {
+    /// Continues the search. If it yields, call it again with the same rule and value.
+    fn advance(
+        &mut self,
+        rule: Rule,
+        value: Value<'_>,
+        work: &mut WorkMeter,
+    ) -> Result<Option<Finding>, Yielded> {
+        let Value { variable, name, bytes } = value;
+        loop {
+            match self {
+                Self::Tokens(sql, script) => {
+                    let found =
+                        if rule == SQL { sql.advance(bytes, work) } else { script.advance(bytes, work) }?;
+                    if let Some(found) = found {
+                        return Ok(Some(finding(rule, variable, name, bytes, found)));
+                    }
+                    *self = Self::Signatures(SignatureSearch::default());
+                }
+                Self::Signatures(search) => {
+                    let signatures = if rule == SQL { &signatures::SQL } else { &signatures::SCRIPT };
+                    let found = search.advance(signatures, bytes, work)?;
+                    return Ok(found.map(|found| finding(rule, variable, name, search.text(), found)));
+                }
             }
         }
     }

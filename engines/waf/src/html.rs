@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use memchr::{memchr, memchr2};
 
+pub(crate) use self::names::character_reference;
 use self::{
     names::AttributeRisk,
     parts::{Context, Part, Parts, Position},

@@ -55,6 +55,7 @@ mod rule_set;
 mod run;
 mod scratch;
 mod search;
+pub(crate) mod signatures;
 mod survey;
 mod syntax;
 mod target;

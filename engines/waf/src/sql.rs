@@ -45,9 +45,16 @@ pub(crate) struct SqlSearch {
     /// The index in [`CONTEXTS`].
     context: usize,
     suspended: Option<Box<SuspendedFold>>,
+    /// True if [ordinary text](is_ordinary_text) is no attack.
+    is_tolerant: bool,
 }
 
 impl SqlSearch {
+    /// Returns a search with fewer false positives than libinjection. Use it together with signatures.
+    pub(crate) fn tolerant() -> Self {
+        Self { is_tolerant: true, ..Self::default() }
+    }
+
     /// Continues the search. If it yields, call it again with the same value.
     pub(crate) fn advance(
         &mut self,
@@ -72,7 +79,7 @@ impl SqlSearch {
             };
             fold.advance(work).inspect_err(|_| self.suspended = Some(Box::new(fold.suspend())))?;
             let folded = fold.folded();
-            if is_attack(value, &folded) {
+            if is_attack(value, &folded) && !(self.is_tolerant && is_ordinary_text(value, folded.tokens)) {
                 let tokens = folded.tokens;
                 let start = tokens.first().map_or(0, |token| token.start);
                 let end = tokens.iter().map(|token| token.end).max().unwrap_or_default();
@@ -135,6 +142,27 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
         },
         _ => false,
     }
+}
+
+/// True for a glob such as `images/*`, and for several lines of text whose tokens have nothing that is
+/// specific to SQL. In source code, `'-'` or `if (a) b` often have the fingerprint of an attack.
+fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
+    use Kind::{Comment, Evil, Function, Group, Logic, Statement, Text, Union, Word};
+    let is_path = |byte: &u8| byte.is_ascii_alphanumeric() || b"/*._-".contains(byte);
+    if let [first, second] = tokens
+        && (first.kind, second.kind) == (Word, Comment)
+    {
+        return value.iter().all(is_path);
+    }
+    let follows_quote = tokens.first().is_some_and(|first| first.kind == Text && first.opening == 0);
+    let is_specific = |token: &Token<'_>| match token.kind {
+        Comment | Evil | Group | Logic | Statement | Union => true,
+        Function => follows_quote,
+        _ => false,
+    };
+    // A value such as `'='` completes the statement with the application's closing quote.
+    let ends_with_quote = matches!(value.trim_ascii_end().last(), Some(b'\'' | b'"'));
+    !tokens.iter().any(is_specific) && !ends_with_quote && memchr(b'\n', value.trim_ascii()).is_some()
 }
 
 /// True for `INTO OUTFILE` and `INTO DUMPFILE`.

@@ -71,6 +71,23 @@ const URL_ATTRIBUTES: [&[u8]; 16] = [
 /// The prefixes of URLs that run scripts or embed a document.
 const SCHEMES: [&[u8]; 4] = [b"data", b"java", b"vbscript", b"view-source"];
 
+/// The named character references for the syntax of markup and scripts.
+const NAMED_CHARACTERS: [(&str, char); 13] = [
+    ("lt;", '<'),
+    ("gt;", '>'),
+    ("quot;", '"'),
+    ("apos;", '\''),
+    ("grave;", '`'),
+    ("lpar;", '('),
+    ("rpar;", ')'),
+    ("colon;", ':'),
+    ("equals;", '='),
+    ("sol;", '/'),
+    ("period;", '.'),
+    ("tab;", '\t'),
+    ("newline;", '\n'),
+];
+
 /// The maximum number of null-separated parts of a name that are looked up. The lookup can't yield,
 /// so a name with more parts counts as an attack.
 const NAME_PARTS_MAX: usize = 1_000;
@@ -174,8 +191,8 @@ pub(super) fn is_dangerous_url(address: &[u8]) -> bool {
     let start = address.iter().position(|byte| (33..127).contains(byte)).unwrap_or(address.len());
     let mut rest = address.get(start..).unwrap_or_default();
     let characters = std::iter::from_fn(|| {
-        let (character, len) = character(rest)?;
-        rest = rest.get(len..)?;
+        let (character, after) = character(rest)?;
+        rest = after;
         Some(character)
     });
     // Browsers ignore tabs and line breaks in URLs, and leading spaces.
@@ -191,28 +208,31 @@ pub(super) fn is_dangerous_comment(comment: &[u8]) -> bool {
         || [&b"[if"[..], b"xml", b"import", b"entity"].iter().any(|start| letters.get().starts_with(start))
 }
 
-/// Returns the first character in lower case, and its length. Decodes references such as `&#x6a;`.
-fn character(text: &[u8]) -> Option<(u32, usize)> {
-    let first = u32::from(text.first()?.to_ascii_lowercase());
-    for space in [&b"&tab;"[..], b"&newline;"] {
-        if text.get(..space.len()).is_some_and(|start| start.eq_ignore_ascii_case(space)) {
-            return Some((9, space.len()));
+/// Returns the first character in lower case, and the text after it.
+fn character(text: &[u8]) -> Option<(u32, &[u8])> {
+    let (first, after) = text.split_first()?;
+    let reference = if *first == b'&' { character_reference(after) } else { None };
+    let (code, after) = reference.unwrap_or((u32::from(*first), after));
+    Some((char::from_u32(code).map_or(code, |character| u32::from(character.to_ascii_lowercase())), after))
+}
+
+/// Decodes a character reference after its `&`, such as `#x6a;` or `lt;`. Also returns the text after it.
+pub(crate) fn character_reference(text: &[u8]) -> Option<(u32, &[u8])> {
+    let (radix, digits) = match text {
+        [b'#', b'x' | b'X', digits @ ..] => (16, digits),
+        [b'#', digits @ ..] => (10, digits),
+        _ => {
+            return NAMED_CHARACTERS.iter().find_map(|(name, character)| {
+                let (start, after) = text.split_at_checked(name.len())?;
+                start.eq_ignore_ascii_case(name.as_bytes()).then_some((u32::from(*character), after))
+            });
         }
-    }
-    let Some(number) = text.strip_prefix(b"&#") else { return Some((first, 1)) };
-    let (radix, digits, before) = match number {
-        [b'x' | b'X', digits @ ..] => (16, digits, 3),
-        digits => (10, digits, 2),
     };
     let (mut code, mut len) = (0u32, 0);
     for digit in digits.iter().map_while(|byte| char::from(*byte).to_digit(radix)) {
         code = code.saturating_mul(radix).saturating_add(digit);
         len += 1;
     }
-    if len == 0 {
-        return Some((first, 1));
-    }
-    let semicolon = usize::from(digits.get(len) == Some(&b';'));
-    let lower = char::from_u32(code).map_or(code, |character| u32::from(character.to_ascii_lowercase()));
-    Some((lower, before + len + semicolon))
+    let after = digits.get(len..).filter(|_| len > 0)?;
+    Some((code, after.strip_prefix(b";").unwrap_or(after)))
 }
