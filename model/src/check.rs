@@ -12,6 +12,7 @@ mod health;
 mod overlap;
 mod path;
 mod references;
+mod requirement;
 mod route;
 mod tcp_route;
 mod text;
@@ -25,7 +26,7 @@ pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, NamedSecret, Op, PolicyCatalog, Revocation, Violation, file_set,
-    named_secret, revocation, sink,
+    named_secret, requirement::REQUIREMENTS_MAX, revocation, sink,
 };
 
 /// The maximum number of objects of most kinds.
@@ -38,6 +39,7 @@ fn count_max(kind: Kind) -> usize {
         Kind::Revocation => revocation::REVOCATIONS_MAX,
         Kind::Schema | Kind::RuleSet => file_set::SETS_MAX,
         Kind::Sink => sink::SINKS_MAX,
+        Kind::Requirement => REQUIREMENTS_MAX,
         _ => OBJECTS_MAX,
     }
 }
@@ -146,6 +148,7 @@ fn check_object(config: &Config, kind: Kind, name: &Name, violations: &mut Viola
         Kind::Route => route::check(&config.routes.get(name)?.spec, violations),
         Kind::Certificate => certificate::check(&config.certificates.get(name)?.spec, violations),
         Kind::TcpRoute => tcp_route::check(&config.tcp_routes.get(name)?.spec, violations),
+        Kind::Requirement => requirement::check(&config.requirements.get(name)?.spec, violations),
         Kind::Secret => check_secret(&config.secrets.get(name)?.spec, violations),
         Kind::Revocation => check_revocation(&config.revocations.get(name)?.spec, violations),
         Kind::Policy | Kind::Group | Kind::Consumer | Kind::Key | Kind::RotatingKey | Kind::Sink => {}

@@ -10,10 +10,11 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::StoredObject;
 use crate::{
-    Certificate, Consumer, Entry, FileSet, Group, Key, Kind, Name, NamedSecret, Objects, Policy, Revision,
-    Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
+    Certificate, Consumer, Entry, FileSet, Group, Key, Kind, Name, NamedSecret, Objects, Policy, Requirement,
+    Revision, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
     claims::{self, Claims},
     key::{Keys, StoredKey},
+    requirement::RoutePolicies,
 };
 
 /// An object whose document this version cannot parse. The document is kept unchanged.
@@ -88,6 +89,8 @@ pub struct Config {
     pub rule_sets: Objects<FileSet>,
     /// Receivers of traces and log lines.
     pub sinks: Objects<Sink>,
+    /// Policies that requests need, whichever route takes them.
+    pub requirements: Objects<Requirement>,
     /// Objects from a newer version that this version cannot parse. A node that has any continues
     /// to serve its last Plan.
     pub unreadable: OrdMap<(Kind, Name), UnreadableObject>,
@@ -122,6 +125,7 @@ macro_rules! with_objects {
             Kind::Schema => { let $map = $($config)+.schemas; $use }
             Kind::RuleSet => { let $map = $($config)+.rule_sets; $use }
             Kind::Sink => { let $map = $($config)+.sinks; $use }
+            Kind::Requirement => { let $map = $($config)+.requirements; $use }
         }
     };
 }
@@ -207,6 +211,12 @@ impl Config {
             cluster_secrets: newer.cluster_secrets.clone(),
             ..self.clone()
         }
+    }
+
+    /// Returns the effective policies of a route. Use this instead of [`Route::policies`], which
+    /// lacks the required policies.
+    pub fn policies_of<'c>(&'c self, route: &'c Route) -> RoutePolicies<'c> {
+        RoutePolicies::new(route, &self.requirements)
     }
 
     /// Returns the number of objects of this kind, without unreadable ones.

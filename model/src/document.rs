@@ -22,8 +22,8 @@ pub use self::{
 pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{
     Certificate, Change, Config, Consumer, FileSet, Group, Key, Kind, Name, NamedSecret, Op, Policy,
-    Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream, Violation, credential, kind::DOCUMENT_KINDS,
-    violation::VIOLATIONS_MAX,
+    Requirement, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream, Violation, credential,
+    kind::DOCUMENT_KINDS, violation::VIOLATIONS_MAX,
 };
 
 /// The version of the document format.
@@ -86,6 +86,7 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         Kind::RotatingKey => reader::read::<RotatingKey>(path, value).map(drop),
         Kind::Schema | Kind::RuleSet => reader::read::<FileSet>(path, value).map(drop),
         Kind::Sink => reader::read::<Sink>(path, value).map(drop),
+        Kind::Requirement => reader::read::<Requirement>(path, value).map(drop),
     };
     read.map_err(|(violations, rest)| InvalidObject { violations, rest: canonical(&rest) })?;
     // The placeholder needs no JSON escapes, so a substring search rules out most objects.

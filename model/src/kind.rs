@@ -9,8 +9,16 @@ use crate::file_set;
 pub const OBJECT_BYTES_MAX: usize = 64 << 10;
 /// The kinds of objects in a document. The others contain secrets or are generated, so they have
 /// their own commands.
-pub(crate) const DOCUMENT_KINDS: [Kind; 7] =
-    [Kind::Upstream, Kind::Policy, Kind::Group, Kind::Consumer, Kind::Route, Kind::TcpRoute, Kind::Sink];
+pub(crate) const DOCUMENT_KINDS: [Kind; 8] = [
+    Kind::Upstream,
+    Kind::Policy,
+    Kind::Group,
+    Kind::Consumer,
+    Kind::Route,
+    Kind::TcpRoute,
+    Kind::Sink,
+    Kind::Requirement,
+];
 
 /// The kinds of objects in a [`Config`](crate::Config).
 #[derive(
@@ -59,13 +67,15 @@ pub enum Kind {
     RuleSet,
     /// [`Sink`](crate::Sink).
     Sink,
+    /// [`Requirement`](crate::Requirement).
+    Requirement,
 }
 
 impl Kind {
     /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
     /// refer to certificates, upstreams and policies to secrets, and policies to groups, consumers and
     /// file sets.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Upstream,
         Self::Policy,
         Self::Group,
@@ -80,6 +90,7 @@ impl Kind {
         Self::Schema,
         Self::RuleSet,
         Self::Sink,
+        Self::Requirement,
     ];
 
     /// Returns the singular, for messages and commands.
@@ -104,6 +115,7 @@ impl Kind {
             Self::Schema => "schemas",
             Self::RuleSet => "rule_sets",
             Self::Sink => "sinks",
+            Self::Requirement => "requirements",
         }
     }
 

@@ -15,8 +15,8 @@ use schemars::{
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Certificate, Consumer, FileSet, Group, Key, Kind, Name, NamedSecret, Revocation, RotatingKey, Route,
-    Sink, TcpRoute, Upstream, document, kind::DOCUMENT_KINDS,
+    Certificate, Consumer, FileSet, Group, Key, Kind, Name, NamedSecret, Requirement, Revocation,
+    RotatingKey, Route, Sink, TcpRoute, Upstream, document, kind::DOCUMENT_KINDS,
 };
 
 /// The location of named schemas in an OpenAPI document.
@@ -72,6 +72,7 @@ pub fn component(kind: Kind) -> &'static str {
         Kind::RotatingKey => "RotatingKey",
         Kind::Schema | Kind::RuleSet => "FileSet",
         Kind::Sink => "Sink",
+        Kind::Requirement => "Requirement",
     }
 }
 
@@ -118,6 +119,7 @@ fn description(kind: Kind) -> &'static str {
         Kind::Schema => "Descriptions of APIs, by name.",
         Kind::RuleSet => "Rules of the firewall, by name.",
         Kind::Sink => "Receivers of traces and log lines, by name.",
+        Kind::Requirement => "Policies that requests need, whichever route takes them, by name.",
     }
 }
 
@@ -164,6 +166,7 @@ fn object(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) 
         Kind::RotatingKey => generator.subschema_for::<RotatingKey>(),
         Kind::Schema | Kind::RuleSet => generator.subschema_for::<FileSet>(),
         Kind::Sink => generator.subschema_for::<Sink>(),
+        Kind::Requirement => generator.subschema_for::<Requirement>(),
     }
 }
 

@@ -94,6 +94,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
         Kind::Schema => 12,
         Kind::RuleSet => 13,
         Kind::Sink => 14,
+        Kind::Requirement => 15,
     }
 }
 

@@ -153,7 +153,10 @@ fn format_policies(policies: &[ExplainedPolicy]) -> String {
         join(policy.caller.iter().map(format_caller).chain(policy.why.clone()), "; ")
     };
     let table = Columns::new(policies)
-        .column("POLICY", |policy| &policy.name)
+        .column("POLICY", |policy| match &policy.required_by {
+            Some(requirement) => format!("{} (required by {requirement})", policy.name),
+            None => policy.name.to_string(),
+        })
         .column("TYPE", |policy| &policy.kind)
         .column("RESULT", |policy| policy.result.to_string().replace('_', " "))
         .column("WHY", why);
@@ -225,6 +228,7 @@ mod tests {
         let policy = |name: &str, result| ExplainedPolicy {
             name: Name::new(name).unwrap(),
             kind: "jwt".into(),
+            required_by: Name::new("baseline").ok(),
             result,
             status: Some(401),
             reason: Some("token_expired".into()),
@@ -241,6 +245,7 @@ mod tests {
         let text = format_explanation(&explanation);
         assert!(text.contains("r -> refused by the policy staff with 401 (token_expired)"), "{text}");
         assert!(text.contains("the token has expired 5 min ago"), "{text}");
+        assert!(text.contains("staff (required by baseline)"), "{text}");
     }
 
     #[test]

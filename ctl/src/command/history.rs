@@ -87,6 +87,9 @@ struct ObjectName {
     /// Only changes of this sink.
     #[arg(long, value_name = "NAME")]
     sink: Option<Name>,
+    /// Only changes of this requirement.
+    #[arg(long, value_name = "NAME")]
+    requirement: Option<Name>,
 }
 
 impl History {
@@ -97,7 +100,8 @@ impl History {
             let change = client.call(&GetChange { revision: Revision(revision) }).await?;
             return output::print(global.output, &change, describe_change);
         }
-        let ObjectName { route, upstream, policy, consumer, group, tcp_route, sink } = self.object;
+        let ObjectName { route, upstream, policy, consumer, group, tcp_route, sink, requirement } =
+            self.object;
         let list = ListChanges {
             filter: self.range.filter(),
             route,
@@ -107,6 +111,7 @@ impl History {
             group,
             tcp_route,
             sink,
+            requirement,
         };
         let report = client.call(&list).await?;
         output::print(global.output, &report, |report| {

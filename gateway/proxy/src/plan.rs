@@ -9,6 +9,7 @@ pub(crate) mod metrics;
 pub(crate) mod new_path;
 mod own_routes;
 pub(crate) mod paths;
+pub(crate) mod required;
 mod reroutes;
 pub(crate) mod route;
 pub(crate) mod router;
@@ -48,7 +49,7 @@ use upstream::{
     names::Names,
 };
 
-use crate::plan::{metrics::RouteCounts, own_routes::OwnRoutes, router::Router};
+use crate::plan::{metrics::RouteCounts, own_routes::OwnRoutes, required::RequirementSet, router::Router};
 pub(crate) use route::{Action, CompiledRoute};
 
 /// A config compiled for the data plane. [`Plan::install`] creates the next Plan from it.
@@ -111,6 +112,8 @@ pub struct Matched<'p> {
     pub route: &'p Arc<CompiledRoute>,
     /// The index of the route's match.
     pub index: usize,
+    /// The partial requirements of the route that do not hold for the request.
+    pub(crate) exempt: RequirementSet,
 }
 
 impl Plan {
@@ -198,7 +201,7 @@ impl Plan {
         let own =
             if self.catalog.has_path(head.path) { self.own_routes.all.route(head, reading) } else { None };
         let (route, index) = own.or_else(|| self.router.route(head, reading))?;
-        Some(Matched { route, index })
+        Some(Matched { route, index, exempt: 0 })
     }
 
     /// Returns the upstream with this name.
@@ -228,8 +231,8 @@ impl Plan {
         keys.filter_map(|key| self.keys.last_used_s(key).map(|at_s| (key.name(), at_s))).collect()
     }
 
-    /// Returns the policies of a route in the order in which they run. A missing policy is `None`,
-    /// and the request must then be rejected. [`Plan::install`] ensures that this never happens.
+    /// Returns the policies that run for any request of a route, in their order. A missing policy
+    /// is `None`. [`Plan::install`] ensures that this never happens.
     pub fn policies<'p>(
         &'p self,
         route: &'p CompiledRoute,

@@ -223,7 +223,7 @@ impl<'a> Flow<'a> {
         let target = Target { authority, host, path, query };
         let route = matched.route;
         if found.has_punctuation {
-            self.drop_punctuated(route, &mut head);
+            self.drop_punctuated(matched, &mut head);
         }
         if route.https_redirect && self.connection.arrival().scheme(&head.headers) == Scheme::Http {
             let to_https = &CompiledRedirect::TO_HTTPS;
@@ -447,7 +447,7 @@ impl<'a> Flow<'a> {
     fn render_path(
         &self,
         text: &NewPathTemplate,
-        Matched { route, index }: Matched<'_>,
+        Matched { route, index, .. }: Matched<'_>,
         target: &Target<'_>,
     ) -> Result<(String, Option<String>), Rejection> {
         let pattern = &route.matches[index].path;

@@ -84,6 +84,10 @@ pub struct ExplainedPolicy {
     /// The type of the policy.
     #[serde(rename = "type")]
     pub kind: String,
+    /// The requirement that needs this policy for the request. If there are several, the first by
+    /// name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub required_by: Option<Name>,
     /// The decision of the policy.
     pub result: PolicyResult,
     /// The status of the response, if the policy refuses or answers the request.

@@ -33,6 +33,8 @@ crate::operations! {
         pub tcp_route: Option<Name>,
         /// Only changes of this sink.
         pub sink: Option<Name>,
+        /// Only changes of this requirement.
+        pub requirement: Option<Name>,
     }: GET "/v1/history", Viewer => 200 HistoryReport, common = CONFIG_READ;
 
     /// Show the author and the objects of a change.

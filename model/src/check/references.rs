@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::Violations;
 use crate::{
-    Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog, Route,
-    Sink, TcpRoute, Upstream, key::StoredKey, policy::Reference, sink::SinkHeader,
+    Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
+    Requirement, Route, Sink, TcpRoute, Upstream, key::StoredKey, policy::Reference, sink::SinkHeader,
 };
 
 fn route_references(route: &Route) -> Vec<Reference> {
@@ -53,6 +53,10 @@ fn group_references(group: &Group) -> Vec<Reference> {
     group.policies.keys().map(|name| Reference::new(format!("policies.{name}"), Kind::Policy, name)).collect()
 }
 
+fn requirement_references(requirement: &Requirement) -> Vec<Reference> {
+    Reference::list("policies", Kind::Policy, &requirement.policies)
+}
+
 fn sink_references(sink: &Sink) -> Vec<Reference> {
     let secrets = sink.headers.iter().filter_map(|(header, value)| {
         let SinkHeader::Secret { secret } = value else { return None };
@@ -80,13 +84,19 @@ fn policy_references(
 fn referring_kinds(kind: Kind) -> &'static [Kind] {
     match kind {
         Kind::Upstream => &[Kind::Route, Kind::TcpRoute, Kind::Policy, Kind::Sink],
-        Kind::Policy => &[Kind::Route, Kind::Group, Kind::Policy],
+        Kind::Policy => &[Kind::Route, Kind::Group, Kind::Policy, Kind::Requirement],
         Kind::Group => &[Kind::Consumer, Kind::Policy],
         Kind::Consumer => &[Kind::Key, Kind::Policy],
         Kind::Certificate => &[Kind::Upstream],
         Kind::Secret => &[Kind::Policy, Kind::Upstream, Kind::Sink, Kind::Certificate],
         Kind::Schema | Kind::RuleSet => &[Kind::Policy],
-        Kind::Route | Kind::Key | Kind::TcpRoute | Kind::Revocation | Kind::RotatingKey | Kind::Sink => &[],
+        Kind::Route
+        | Kind::Key
+        | Kind::TcpRoute
+        | Kind::Revocation
+        | Kind::RotatingKey
+        | Kind::Sink
+        | Kind::Requirement => &[],
     }
 }
 
@@ -126,6 +136,7 @@ fn for_each_reference(
         Kind::Upstream => of(&config.upstreams, name, upstream_references, &mut each),
         Kind::Policy => of(&config.policies, name, of_policy, &mut each),
         Kind::Sink => of(&config.sinks, name, sink_references, &mut each),
+        Kind::Requirement => of(&config.requirements, name, requirement_references, &mut each),
         Kind::Certificate => of(&config.certificates, name, certificate_references, &mut each),
         Kind::Secret | Kind::Revocation | Kind::RotatingKey | Kind::Schema | Kind::RuleSet => {}
     }

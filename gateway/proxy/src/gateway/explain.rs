@@ -53,7 +53,7 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
     {
         let path = path.into_owned();
         if !settings.limits.underscores_in_headers {
-            let dropped = plan.drop_punctuated(matched.route, &parsed.method, &mut parsed.headers);
+            let dropped = plan.drop_punctuated(matched, &parsed.method, &mut parsed.headers);
             explanation.dropped_headers = dropped.iter().map(ToString::to_string).collect();
         }
         if !explanation.policies.is_empty() {

@@ -261,6 +261,8 @@ fn relay_header_value(secret: &str, upstream: &Name) -> String {
 /// The config of the relay gateway: a route for each upstream, which a header selects.
 fn relay_config(config: &Config, route: &Route, secret: &str) -> Result<Config, TrialError> {
     let mut relay = config_with_only_route(config, None);
+    // The required policies have already run in the first gateway.
+    relay.requirements = Objects::default();
     for (_, upstream) in route.calls() {
         let spec = json!({
             "match": [{"headers": {RELAY_HEADER.as_str(): {"exact": relay_header_value(secret, upstream)}}}],

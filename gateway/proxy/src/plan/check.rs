@@ -14,7 +14,7 @@ use upstream::{
     connection::transport,
 };
 
-use crate::plan::{install, own_routes::OwnRoutes, sinks::Sinks};
+use crate::plan::{install, own_routes::OwnRoutes, required, route::PolicyKinds, sinks::Sinks};
 
 /// Returns all violations that `change` would add to `config` and that only the data plane can
 /// detect: in policies and their overrides by groups, patterns, rewrites, header names and
@@ -76,6 +76,8 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
                     violations.add(format!("schemas.{name}"), reason);
                 }
             }
+            // Checked below, with the routes that they concern.
+            Kind::Requirement => {}
             Kind::Sink | Kind::Secret => has_changed_sinks = true,
             Kind::Consumer | Kind::Key | Kind::Revocation | Kind::RotatingKey | Kind::RuleSet => {}
         }
@@ -129,8 +131,9 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
     }
 }
 
-/// Checks everything else that is recompiled when policies change: the routes that the gateway adds
-/// for policies, and the routes and steps that use a policy whose type changed.
+/// Checks everything else that is recompiled when policies or requirements change: the routes that
+/// the gateway adds for policies, the routes and steps that use a policy whose type changed, and the
+/// routes that a changed requirement concerns.
 fn check_routes_of_policies(
     catalog: &Catalog,
     before: &Config,
@@ -140,9 +143,11 @@ fn check_routes_of_policies(
 ) {
     let put = change.ops.iter().filter(|op| matches!(op, Op::Put { kind: Kind::Policy, .. }));
     let put: BTreeSet<&Name> = put.map(|op| op.target().1).collect();
-    if put.is_empty() {
+    let requirements = required::changed(before, after);
+    if put.is_empty() && requirements.is_empty() {
         return;
     }
+    required::check(&PolicyKinds { catalog, config: after }, violations);
     if let Err(more) = OwnRoutes::compile(catalog, after) {
         violations.extend(more);
     }
@@ -150,7 +155,8 @@ fn check_routes_of_policies(
     let is_retyped = |name: &Name| put.contains(name) && kind(before, name) != kind(after, name);
     for (name, entry) in &after.routes {
         let mut steps = entry.spec.compose.iter().flat_map(|compose| compose.steps.values());
-        let is_affected = entry.spec.policies.iter().any(is_retyped)
+        let is_affected = after.policies_of(&entry.spec).names().into_iter().any(is_retyped)
+            || requirements.iter().any(|one| one.concerns(&entry.spec))
             || steps.any(|step| step.policies.iter().any(is_retyped));
         if is_affected && let Err(more) = install::compile_route(catalog, name, entry, after) {
             violations.extend(more);

@@ -21,7 +21,7 @@ use model::{
     route::{Listener, Scheme},
 };
 
-use crate::plan::{CompiledRoute, Plan, paths::Unrouted, router};
+use crate::plan::{CompiledRoute, Matched, Plan, paths::Unrouted, router};
 
 /// The maximum number of candidates in an explanation.
 const CANDIDATES_MAX: usize = 100;
@@ -89,7 +89,7 @@ impl Plan {
             if matched.route.https_redirect && arrival.scheme(headers) == Scheme::Http {
                 explanation.action = Some("redirect to https with 308".to_owned());
             } else {
-                explanation.policies = self.unchecked_policies(matched.route);
+                explanation.policies = self.unchecked_policies(matched, host, &path);
                 explanation.action = Some(matched.route.action.describe());
                 explanation.steps = matched.route.explain_steps(role);
             }
@@ -106,18 +106,19 @@ impl Plan {
         explanation
     }
 
-    fn unchecked_policies(&self, route: &CompiledRoute) -> Vec<ExplainedPolicy> {
+    fn unchecked_policies(&self, matched: Matched<'_>, host: &str, path: &str) -> Vec<ExplainedPolicy> {
         let kind = |name: &Name| self.config.policies.get(name).map(|entry| entry.spec.kind.clone());
         let unchecked = |name: &Name| ExplainedPolicy {
             name: name.clone(),
             kind: kind(name).unwrap_or_default(),
+            required_by: self.required_by(matched, name, host, path),
             result: PolicyResult::NotChecked,
             status: None,
             reason: None,
             why: None,
             caller: None,
         };
-        route.policies.iter().map(unchecked).collect()
+        matched.policies().map(unchecked).collect()
     }
 
     /// Returns the closest candidates in order of precedence, and the number of omitted ones.

@@ -13,7 +13,7 @@ use upstream::compiled::CompiledUpstream;
 
 use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
 use crate::plan::{
-    Action, CompiledRoute, Plan, own_routes::OwnRoutes, route::PolicyKinds, tcp::CompiledTcpRoute,
+    Action, CompiledRoute, Plan, own_routes::OwnRoutes, required, route::PolicyKinds, tcp::CompiledTcpRoute,
 };
 
 /// A config can't be compiled. The current Plan stays in use.
@@ -38,8 +38,8 @@ fn summary(violations: &[Violation]) -> String {
 impl Plan {
     /// Creates the Plan of `config`, and reuses everything that has not changed. The time is
     /// proportional to the changes, with two exceptions: all routes are examined if a policy or
-    /// upstream was deleted or a policy has a new type or stage, and all upstreams are examined if
-    /// a certificate has changed.
+    /// upstream was deleted, a policy has a new type or stage, or a requirement has changed. All
+    /// upstreams are examined if a certificate has changed.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
         let mut violations = Violations::default();
@@ -256,11 +256,23 @@ impl Plan {
                 Diff::Put(name, _, entry) => self.put_route(name, entry, config, violations),
             }
         }
+        let changed = required::changed(&self.config, config);
+        if changed.is_empty() {
+            return;
+        }
+        required::check(&PolicyKinds { catalog: &self.catalog, config }, violations);
+        for (name, entry) in &config.routes {
+            // New routes were just compiled.
+            if old.contains_key(name) && changed.iter().any(|one| one.concerns(&entry.spec)) {
+                self.put_route(name, entry, config, violations);
+            }
+        }
     }
 
     /// Compiles routes again after an upstream or policy that they refer to was deleted, or after a
     /// policy got a new type or stage.
     fn install_dependents(&mut self, config: &Config, violations: &mut Violations) {
+        required::check(&PolicyKinds { catalog: &self.catalog, config }, violations);
         for (name, entry) in &config.routes {
             let Some(route) = self.routes.get(name) else { continue };
             if route.upstreams().any(|upstream| !config.upstreams.contains_key(upstream))
@@ -378,15 +390,10 @@ pub(crate) fn compile_route(
     config: &Config,
 ) -> Result<CompiledRoute, Vec<Violation>> {
     let kinds = PolicyKinds { catalog, config };
-    let mut route = CompiledRoute::compile(name, entry, &kinds)?;
-    for (index, policy) in entry.spec.policies.iter().enumerate() {
-        if let Some(kind) = kinds.get(policy)
-            && let Some(advice) = kind.needs_no_route
-        {
-            let message = format!("is of the type {}, which needs no route: {advice}", kind.name);
-            return Err(vec![Violation { path: format!("routes.{name}.policies[{index}]"), message }]);
-        }
-    }
+    let mut route = CompiledRoute::compile(name, entry, &config.requirements, &kinds)?;
+    let mut violations = Violations::default();
+    kinds.check_need_routes(&entry.spec.policies, &format!("routes.{name}.policies"), &mut violations);
+    violations.into_result()?;
     let missing = route.upstreams().filter(|upstream| !config.upstreams.contains_key(*upstream));
     let missing: Vec<Violation> = missing
         .map(|upstream| Violation {

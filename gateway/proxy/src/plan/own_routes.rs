@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use ahash::RandomState;
 use gateway_core::message::{matcher::Head, reading::Reading};
-use model::{Config, Entry, Violation};
+use model::{Config, Entry, Objects, Violation};
 use policy::{Catalog, PolicyRoute};
 
-use crate::plan::{CompiledRoute, Plan, route::PolicyKinds, router::Router};
+use crate::plan::{CompiledRoute, Matched, Plan, route::PolicyKinds, router::Router};
 
 /// The routes of all policies.
 #[derive(Clone)]
@@ -32,7 +32,9 @@ impl OwnRoutes {
             for PolicyRoute { route, is_limited } in (kind.routes)(name, &policy.spec, config) {
                 let (created, changed) = (policy.created, policy.changed);
                 let entry = Entry { created, changed, doc: Arc::from([]), spec: Arc::new(route) };
-                let route = CompiledRoute::compile(name, &entry, &PolicyKinds { catalog, config });
+                // These routes are exempt from requirements. Otherwise nobody could log in.
+                let kinds = PolicyKinds { catalog, config };
+                let route = CompiledRoute::compile(name, &entry, &Objects::default(), &kinds);
                 // Report violations at the policy, because the user never sees the generated route.
                 let at_policy = |one| Violation { path: format!("policies.{name}"), ..one };
                 let route =
@@ -50,11 +52,13 @@ impl OwnRoutes {
 impl Plan {
     /// Returns the configured route whose early limits also apply to this request, because a
     /// policy's [limited](PolicyRoute::is_limited) route has intercepted it.
-    pub(crate) fn limiting_route(&self, head: &Head<'_>) -> Option<&CompiledRoute> {
+    pub(crate) fn limiting_route(&self, head: &Head<'_>) -> Option<Matched<'_>> {
         if !self.catalog.has_path(head.path) {
             return None;
         }
         self.own_routes.limited.route(head, &Reading::default())?;
-        self.router.route(head, &Reading::default()).map(|(route, _)| &**route)
+        let (route, index) = self.router.route(head, &Reading::default())?;
+        let matched = Matched { route, index, exempt: 0 };
+        Some(matched.with_exemptions(head.host, head.path).unwrap_or(matched))
     }
 }

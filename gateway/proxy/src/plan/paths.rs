@@ -33,6 +33,9 @@ pub(crate) enum Unrouted {
     /// The normalised path belongs to a route with `raw_path`, but the unchanged path does not.
     #[error("the path has dot segments or double slashes that its target could read differently")]
     Changed,
+    /// The readings of the path fit requirements whose policies can't be combined.
+    #[error("the path is ambiguous: a target could read it as a path that needs other policies")]
+    Requirements,
     /// The method contains a lowercase letter.
     #[error("the method is not in upper case")]
     MethodCase,
@@ -78,6 +81,7 @@ impl Plan {
         if reading.count() > 1 {
             self.check_readings(&Head { path: &path::equivalent(&path), ..*head }, matched, reading)?;
         }
+        let matched = matched.with_exemptions(head.host, &path)?;
         Ok((matched, path))
     }
 
@@ -181,7 +185,7 @@ impl Plan {
             let is_refused = if matches!(matched.route.action, Action::Respond(_) | Action::Redirect(_)) {
                 // The request reaches no target, so only policies matter.
                 self.route_in(&other, reading)
-                    .is_some_and(|other| has_more_policies(other.route, matched.route))
+                    .is_some_and(|other| other.route.has_more_policies_than(matched.route))
             } else if path == head.path {
                 self.route_in(&other, reading).is_none() || self.bypasses_route(&other, matched, reading)
             } else {
@@ -221,7 +225,7 @@ impl Plan {
                     // `/docs` often redirects to `/docs/`.
                     Action::Redirect(_) => false,
                     Action::Respond(fixed) if fixed.status.as_u16() >= 400 => true,
-                    _ => has_more_policies(other.route, matched.route),
+                    _ => other.route.has_more_policies_than(matched.route),
                 })
         };
         path::is_loose(head.path)
@@ -239,12 +243,7 @@ fn is_exempt(pattern: &PathPattern, path: &str) -> bool {
 /// because the gateway itself answers them.
 fn guards(other: &Arc<CompiledRoute>, route: &Arc<CompiledRoute>) -> bool {
     !Arc::ptr_eq(other, route)
-        && (!matches!(other.action, Action::Forward(_)) || has_more_policies(other, route))
-}
-
-/// True if the route `other` has a policy that `route` lacks.
-fn has_more_policies(other: &CompiledRoute, route: &CompiledRoute) -> bool {
-    other.policies.iter().any(|policy| !route.policies.contains(policy))
+        && (!matches!(other.action, Action::Forward(_)) || other.has_more_policies_than(route))
 }
 
 #[cfg(test)]

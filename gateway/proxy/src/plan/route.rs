@@ -1,5 +1,6 @@
 //! A compiled route.
 
+mod kinds;
 mod rare;
 mod weighted;
 
@@ -18,13 +19,14 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderName, StatusCode};
 use model::{
-    Config, Entry, Name, Rare, Revision, Route, Violation,
+    Entry, Name, Objects, Rare, Requirement, Revision, Route, Violation,
     api::ExplainedStep,
     cluster::Role,
+    requirement::RoutePolicies,
     route::{Mirror, RouteTimeout},
 };
 use policy::{
-    Catalog, Registration, Stage,
+    Stage,
     facts::{self, FactSet},
 };
 use siphasher::sip::SipHasher13;
@@ -34,7 +36,9 @@ use crate::plan::{
     compose::{Composition, PlannedStep},
     metrics::CounterIndex,
     new_path::NewPathTemplate,
+    required::{PartialRequirements, RequirementSet},
 };
+pub(crate) use kinds::PolicyKinds;
 use rare::RareParts;
 pub(crate) use rare::{NewPath, NewTarget, SplitChanges};
 pub(crate) use weighted::Weighted;
@@ -58,6 +62,8 @@ pub struct CompiledRoute {
     /// Which requests appear in the access log.
     pub(crate) access_log: LogRule,
     pub(crate) created: Revision,
+    /// The policies that run for any request, also the required ones. For one request, see
+    /// [`Matched::policies`](super::Matched::policies).
     pub(crate) policies: Box<[Name]>,
     // Among 100,000 routes, a route is usually not in the CPU cache. So the data that most requests
     // need is stored inline and not behind pointers, and rare data is boxed. The whole route fits
@@ -106,10 +112,11 @@ pub struct CompiledResponse {
 }
 
 impl CompiledRoute {
-    /// Compiles a route. `kind` returns the type of a policy.
+    /// Compiles a route, with the policies of those `requirements` that concern it.
     pub(crate) fn compile(
         name: &Name,
         entry: &Entry<Route>,
+        requirements: &Objects<Requirement>,
         kinds: &PolicyKinds<'_>,
     ) -> Result<Self, Vec<Violation>> {
         let spec = &entry.spec;
@@ -144,18 +151,16 @@ impl CompiledRoute {
             kinds.catalog.log_fields(),
             &mut violations,
         );
-        if spec.policies.iter().filter_map(|name| kinds.get(name)).any(|kind| kind.stage == Stage::Cache) {
-            rare.get_or_insert_default().version = version(spec);
+        let effective = RoutePolicies::new(spec, requirements);
+        kinds.check_list(&spec.policies, &format!("{path}.policies"), &mut violations);
+        let policies = kinds.sort(effective.names());
+        let partial = PartialRequirements::compile(&effective, &path, kinds, &mut violations);
+        if policies.iter().filter_map(|name| kinds.get(name)).any(|kind| kind.stage == Stage::Cache) {
+            rare.get_or_insert_default().version = version(spec, &effective);
         }
-        for kind in kinds.catalog.iter().filter(|kind| kind.is_one_per_route) {
-            if spec.policies.iter().filter(|name| kinds.name(name) == Some(kind.name)).count() > 1 {
-                violations.add(
-                    format!("{path}.policies"),
-                    format!("has more than one policy of type {}", kind.name),
-                );
-            }
+        if partial.is_some() {
+            rare.get_or_insert_default().partial = partial;
         }
-        let policies = policies(&spec.policies, &format!("{path}.policies"), kinds, &mut violations);
         let action = Action::compile(spec, &path, kinds, &mut violations);
         match action {
             Some(action) if violations.is_empty() => Ok(Self {
@@ -222,6 +227,27 @@ impl CompiledRoute {
     /// response. It is 0 if the route has no policy in [`Stage::Cache`].
     pub(crate) fn version(&self) -> u64 {
         self.rare.as_ref().map_or(0, |rare| rare.version)
+    }
+
+    /// Returns the requirements that hold for only some requests of the route.
+    #[inline]
+    pub(crate) fn partial_requirements(&self) -> Option<&PartialRequirements> {
+        self.rare.as_ref()?.partial.as_ref()
+    }
+
+    /// Returns the partial requirements on which it depends whether a policy of the route
+    /// runs, or `None` if it always runs.
+    pub(crate) fn requiring(&self, policy: &Name) -> Option<RequirementSet> {
+        self.partial_requirements()?.requiring(policy)
+    }
+
+    /// True if this route names a policy that does not run for all requests of `other`. Required
+    /// policies don't count, because they follow every reading of a request to any route.
+    pub(crate) fn has_more_policies_than(&self, other: &Self) -> bool {
+        self.spec
+            .policies
+            .iter()
+            .any(|name| !other.policies.contains(name) || other.requiring(name).is_some())
     }
 
     /// Returns the condition that a request must fulfil to appear in the access log.
@@ -294,51 +320,15 @@ impl CompiledRoute {
 }
 
 /// Returns the version of everything in a route that can change its responses.
-fn version(spec: &Route) -> u64 {
+fn version(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
+    let required: Vec<_> =
+        policies.requirements.iter().map(|one| (&one.spec.policies, one.is_partial)).collect();
     let upstreams =
         spec.upstreams.iter().map(|choice| (&choice.upstream, &*choice.request, &*choice.response));
     let upstreams: Vec<_> = upstreams.collect();
     let action = (&spec.upstream, upstreams, &spec.redirect, &spec.respond, &spec.compose);
-    let text = serde_json::to_vec(&(&*spec.request, &*spec.response, action)).unwrap_or_default();
+    let text = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required)).unwrap_or_default();
     SipHasher13::new().hash(&text)
-}
-
-/// Finds the types of the policies in a config.
-pub(crate) struct PolicyKinds<'k> {
-    pub(crate) catalog: &'k Catalog,
-    pub(crate) config: &'k Config,
-}
-
-impl<'k> PolicyKinds<'k> {
-    /// Returns the name of a policy's type, or `None` if there is no such policy.
-    pub(crate) fn name(&self, policy: &Name) -> Option<&'k str> {
-        self.config.policies.get(policy).map(|entry| entry.spec.kind.as_str())
-    }
-
-    /// Returns the type of a policy, or `None` if the policy or its type is unknown.
-    pub(crate) fn get(&self, policy: &Name) -> Option<&'k Registration> {
-        self.catalog.get(self.name(policy)?)
-    }
-}
-
-/// Returns these policies in the order of the catalog. Policies of the same type keep their order.
-/// `path` is the path of the list in the config.
-pub(super) fn policies(
-    names: &[Name],
-    path: &str,
-    kinds: &PolicyKinds<'_>,
-    violations: &mut Violations,
-) -> Box<[Name]> {
-    let mut ranked = Vec::with_capacity(names.len());
-    for (index, name) in names.iter().enumerate() {
-        match kinds.name(name) {
-            // An unknown type is reported as a violation of the policy.
-            Some(kind) => ranked.push((kinds.catalog.position(kind), name.clone())),
-            None => violations.add(format!("{path}[{index}]"), format!("there is no policy {name}")),
-        }
-    }
-    ranked.sort_by_key(|(rank, _)| *rank);
-    ranked.into_iter().map(|(_, name)| name).collect()
 }
 
 impl Action {
@@ -412,7 +402,7 @@ mod tests {
         });
         let config = testkit::config(&policies.collect::<Vec<_>>());
         let kinds = PolicyKinds { catalog: &policies::standard(), config: &config };
-        CompiledRoute::compile(&Name::new("r").unwrap(), &entry, &kinds)
+        CompiledRoute::compile(&Name::new("r").unwrap(), &entry, &config.requirements, &kinds)
     }
 
     #[test]

@@ -4,9 +4,8 @@
 use gateway_core::message::{grpc::Call, headers};
 use http::{HeaderMap, HeaderName, Method};
 use model::upstream::Protocol;
-use policy::directory::Directory;
 
-use crate::plan::{Action, CompiledRoute, Plan};
+use crate::plan::{Action, CompiledRoute, Matched, Plan};
 
 impl Plan {
     /// Drops the headers with punctuation in their names, and returns these names. Keeps headers
@@ -14,14 +13,16 @@ impl Plan {
     #[cold]
     pub(crate) fn drop_punctuated(
         &self,
-        route: &CompiledRoute,
+        matched: Matched<'_>,
         method: &Method,
         headers: &mut HeaderMap,
     ) -> Vec<HeaderName> {
+        let route = matched.route;
         if Call::from_request(method, headers).is_some() && self.can_forward_grpc(route) {
             return Vec::new();
         }
-        let read = self.read_headers(&route.name);
+        let policies = matched.policies().filter_map(|name| self.policies.get(name));
+        let read: Vec<HeaderName> = policies.flat_map(|policy| policy.reads()).cloned().collect();
         let is_dropped = |name: &&HeaderName| {
             headers::has_punctuation(name.as_str()) && !read.contains(name) && !route.names_header(name)
         };

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{Config, Kind, Name, Op, PolicyCatalog};
 use policy::{BuildContext, Policy};
 
-use crate::plan::{CompiledRoute, Plan, route::PolicyKinds};
+use crate::plan::{Matched, Plan, route::PolicyKinds};
 
 /// At most this many routes are examined for each policy.
 const ROUTES_MAX: usize = 100;
@@ -19,8 +19,10 @@ impl Plan {
     /// Returns warning messages for a valid change. `after` is the config with the change applied.
     pub fn warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
         let put = ops.iter().filter(|op| matches!(op, Op::Put { .. })).map(Op::target);
-        let put: BTreeSet<(Kind, &Name)> =
-            put.filter(|(kind, _)| matches!(kind, Kind::Route | Kind::Policy | Kind::Schema)).collect();
+        let put: BTreeSet<(Kind, &Name)> = put
+            .filter(|(kind, _)| matches!(kind, Kind::Route | Kind::Policy | Kind::Schema | Kind::Requirement))
+            .collect();
+        let has_new_requirement = put.iter().any(|(kind, _)| *kind == Kind::Requirement);
         let mut warnings = BTreeSet::new();
         let routed = LazyCell::new(|| self.with_routes_of(after));
         let policies = after.policies.iter().take_while(|_| !put.is_empty());
@@ -33,10 +35,12 @@ impl Plan {
             let compiled = (!is_changed).then_some(&self.policies);
             let context = BuildContext { compiled, ..BuildContext::check(&self.catalog, after) };
             let Some(policy) = context.policy(name) else { continue };
-            let is_new = |route: &Name| is_changed || put.contains(&(Kind::Route, route));
-            let routes = after.routes.iter().filter(|(_, route)| route.spec.policies.contains(name));
+            let is_new =
+                |route: &Name| is_changed || has_new_requirement || put.contains(&(Kind::Route, route));
+            let routes =
+                after.routes.iter().filter(|(_, route)| after.policies_of(&route.spec).contains(name));
             for (route, entry) in routes.take(ROUTES_MAX) {
-                let others = entry.spec.policies.iter();
+                let others = after.policies_of(&entry.spec).names().into_iter();
                 for other in others.filter(|other| is_new(route) || put.contains(&(Kind::Policy, *other))) {
                     let found = after.policies.get(other).and_then(|own| {
                         let kind = self.catalog.get(&own.spec.kind)?;
@@ -66,19 +70,22 @@ impl Plan {
         is_new: &dyn Fn(&Name) -> bool,
     ) -> Option<String> {
         let headers = HeaderMap::new();
-        let mut routes: Vec<(&Address, &Arc<CompiledRoute>)> = Vec::new();
+        let mut routes: Vec<(&Address, Matched<'_>)> = Vec::new();
         for address in addresses {
             let method = address.method.as_ref().unwrap_or(&Method::POST);
-            if let Some(route) = self.route_for(host, method, &address.paths, &headers)
-                && routes.iter().all(|(_, known)| !Arc::ptr_eq(known, route))
+            if let Some(new) = self.route_for(host, method, &address.paths, &headers)
+                && routes
+                    .iter()
+                    .all(|(_, old)| !Arc::ptr_eq(old.route, new.route) || old.exempt != new.exempt)
             {
-                routes.push((address, route));
+                routes.push((address, new));
             }
         }
-        let offering = routes.iter().filter(|(_, route)| route.policies.contains(policy.name()));
+        let offering = routes.iter().filter(|(_, matched)| runs(*matched, policy.name()));
         let mut pairs = offering.flat_map(|weak| routes.iter().map(move |strong| (weak, strong)));
         pairs.find_map(|((weak_at, weak), (strong_at, strong))| {
-            let missing = strong.policies.iter().find(|name| !weak.policies.contains(name))?;
+            let missing = strong.policies().find(|name| !runs(*weak, name))?;
+            let (weak, strong) = (weak.route, strong.route);
             (is_new(&weak.name) || is_new(&strong.name)).then(|| {
                 format!(
                     "has policy {missing} at {} (route {}), but not at {} (route {}): clients can choose the path",
@@ -99,20 +106,22 @@ impl Plan {
         is_new: &dyn Fn(&Name) -> bool,
     ) -> Option<String> {
         let json = &self.config.routes.get(name)?.spec;
+        let of_json = self.config.policies_of(json);
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))]);
         let is_offered = |address: &Address| {
             let method = address.method.as_ref().unwrap_or(&Method::POST);
             self.route_for(host, method, &address.paths, &HeaderMap::new())
-                .is_some_and(|route| route.name == *name)
+                .is_some_and(|matched| matched.route.name == *name)
         };
         policy.operations().find_map(|(operation, addresses)| {
-            let other = &self.route_for(host, &Method::POST, operation, &headers)?.name;
+            let called = self.route_for(host, &Method::POST, operation, &headers)?;
+            let other = &called.route.name;
             let grpc = &self.config.routes.get(other)?.spec;
             let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
-            let mut missing = grpc.policies.iter().filter(|own| !json.policies.contains(own));
+            let mut missing = called.policies().filter(|own| !of_json.always_runs(own));
             let missing =
                 missing.find(|own| kinds.get(own).is_some_and(|kind| kind.stage.controls_access()))?;
-            let is_bypassed = !grpc.policies.contains(policy.name())
+            let is_bypassed = !runs(called, policy.name())
                 && grpc.calls().any(|call| json.calls().any(|own| own == call))
                 && addresses.iter().any(is_offered);
             (is_bypassed && (is_new(name) || is_new(other))).then(|| {
@@ -125,14 +134,13 @@ impl Plan {
     }
 
     /// Returns the route for a request without a query and without TLS.
-    fn route_for(
-        &self,
-        host: &str,
-        method: &Method,
-        path: &str,
-        headers: &HeaderMap,
-    ) -> Option<&Arc<CompiledRoute>> {
+    fn route_for(&self, host: &str, method: &Method, path: &str, headers: &HeaderMap) -> Option<Matched<'_>> {
         let head = Head { method, host, path, query: None, headers, arrival: Arrival::PLAIN };
-        self.route(&head).map(|matched| matched.route)
+        self.route(&head)?.with_exemptions(host, path).ok()
     }
+}
+
+/// True if the policy runs for the request.
+fn runs(matched: Matched<'_>, policy: &Name) -> bool {
+    matched.policies().any(|name| name == policy)
 }

@@ -15,7 +15,7 @@ use policy::{
 };
 
 use super::{Flow, Rejection, Start, Target, background::RouteChain, client_address, services::Services};
-use crate::plan::{Action, CompiledRoute, Matched, Plan};
+use crate::plan::{Action, Matched, Plan};
 
 /// How long one policy may wait.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -72,7 +72,7 @@ impl Flow<'_> {
         };
         let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut self.hooks);
         (exchange.remaining, exchange.caller) = (&remaining, start.caller);
-        let policies = policies_to_run(self.plan, route, start.after.as_ref(), &exchange);
+        let policies = policies_to_run(self.plan, matched, start.after.as_ref(), &exchange);
         let outcome = self.services.run_policies(policies, &mut exchange).await;
         if let Err(Refused { policy: Some(policy), .. }) = &outcome {
             self.ending.record.rejected_by(policy);
@@ -104,7 +104,7 @@ impl Flow<'_> {
 /// gateway itself can inherit the early limits of another route.
 fn policies_to_run<'p>(
     plan: &'p Plan,
-    route: &'p CompiledRoute,
+    matched: Matched<'p>,
     after: Option<&Name>,
     exchange: &Exchange<'_>,
 ) -> impl Iterator<Item = Option<&'p GroupedPolicy>> + use<'p> {
@@ -116,12 +116,12 @@ fn policies_to_run<'p>(
         headers: &*exchange.headers,
         arrival: exchange.arrival,
     });
-    let names = limiting.map_or(&[][..], |limiting| &limiting.policies[..]);
-    let limits = names.iter().filter_map(move |name| plan.policies.get(name));
+    let names = limiting.into_iter().flat_map(Matched::policies);
+    let limits = names.filter_map(move |name| plan.policies.get(name));
     let limits = limits.filter(|policy| policy.stage == Stage::EarlyLimit).map(|policy| Some(&**policy));
-    let skipped =
-        after.map_or(0, |after| route.policies.iter().take_while(|name| *name != after).count() + 1);
-    limits.chain(plan.policies(route).skip(skipped))
+    let skipped = after.map_or(0, |after| matched.policies().take_while(|name| *name != after).count() + 1);
+    let names = matched.policies().skip(skipped);
+    limits.chain(names.map(move |name| plan.policies.get(name).map(|policy| &**policy)))
 }
 
 /// Returns the query if policies have changed it. The inner value is `None` if they have removed it.

@@ -17,7 +17,7 @@ use super::{
     forward::origin_form,
     services::{PinnedPlan, Services},
 };
-use crate::plan::{CompiledRoute, Matched};
+use crate::plan::{CompiledRoute, Matched, required::RequirementSet};
 
 /// The remaining policies and the action of the matched route.
 pub(super) struct RouteChain<'f> {
@@ -32,20 +32,17 @@ pub(super) struct RouteChain<'f> {
 
 impl RemainingChain for RouteChain<'_> {
     fn effect(&self, after: &Name) -> Effect {
-        let Matched { route, index } = self.matched;
-        let later = route.policies.iter().skip_while(|name| *name != after).skip(1);
+        let route = self.matched.route;
+        let later = self.matched.policies().skip_while(|name| *name != after).skip(1);
         let later = later.chain(route.steps().iter().flat_map(|step| &step.policies));
         let later = later.filter_map(|name| self.plan.policies.get(name)).map(|policy| policy.effect());
-        let of_route = Effect {
-            // The match decides which prefix of the path is replaced.
-            version: route.version().wrapping_add(index as u64),
-            is_personal: route.has_personal_requests(),
-        };
+        let of_route = Effect { version: self.matched.version(), is_personal: route.has_personal_requests() };
         later.fold(of_route, Effect::and)
     }
 
     fn owns(&self, address: &Address, head: &Head<'_>) -> bool {
         self.plan.router.is_owner(self.matched.route, address, head)
+            && !self.matched.evades_requirement(head.host, &address.paths)
     }
 
     fn has_login(&self) -> bool {
@@ -53,13 +50,14 @@ impl RemainingChain for RouteChain<'_> {
     }
 
     fn run(&self, request: BackgroundRequest) -> Pin<Box<dyn Future<Output = ()>>> {
-        let Matched { route, index } = self.matched;
+        let Matched { route, index, exempt } = self.matched;
         let detached = Detached {
             services: self.services.clone(),
             connection: self.connection.clone(),
             plan: self.plan.clone(),
             route: route.clone(),
             index,
+            exempt,
             target: Target {
                 authority: self.target.authority.clone(),
                 host: self.target.host.clone(),
@@ -80,13 +78,14 @@ struct Detached {
     plan: Rc<PinnedPlan>,
     route: Arc<CompiledRoute>,
     index: usize,
+    exempt: RequirementSet,
     target: Target<'static>,
     version: Version,
 }
 
 impl Detached {
     async fn run(self, request: BackgroundRequest) {
-        let Self { services, connection, plan, route, index, target, version } = self;
+        let Self { services, connection, plan, route, index, exempt, target, version } = self;
         let BackgroundRequest { after, headers, query, caller, hook } = request;
         let target = Target { query: query.as_deref(), ..target };
         let Ok(uri) = origin_form(&target.path, target.query) else { return };
@@ -97,7 +96,8 @@ impl Detached {
         flow.hooks.share_response();
         flow.hooks.on_boxed_response(hook);
         let start = Start { after: Some(after), caller, ..Start::default() };
-        let outcome = flow.serve(Box::new(head), Matched { route: &route, index }, &target, start).await;
+        let outcome =
+            flow.serve(Box::new(head), Matched { route: &route, index, exempt }, &target, start).await;
         let form = ResponseForm { is_websocket: false, is_http2_head: false };
         let response = flow.run_hooks(outcome, &form).await;
         let mut body = flow.finish(response, &form).into_body();

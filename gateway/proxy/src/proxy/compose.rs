@@ -82,7 +82,7 @@ impl Flow<'_> {
         composition: &Composition,
         request: ComposedRequest<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let ComposedRequest { matched: Matched { route, index }, target, query, caller } = request;
+        let ComposedRequest { matched: Matched { route, index, .. }, target, query, caller } = request;
         let client = client_address(self.services, self.connection, &head.headers);
         let memory = || self.services.body_memory.reserve(client.single());
         let budget = Budget::reserve(memory(), composition.bytes_max)

@@ -17,7 +17,7 @@ use crate::plan::{Matched, new_path::join_queries};
 /// request.
 pub(super) fn build_redirect(
     connection: &Connection,
-    Matched { route, index }: Matched<'_>,
+    Matched { route, index, .. }: Matched<'_>,
     redirect: &CompiledRedirect,
     head: &Parts,
     target: &Target<'_>,

@@ -7,7 +7,7 @@ use gateway_core::support::DIAGNOSTIC;
 use http::request::Parts;
 
 use super::Flow;
-use crate::plan::CompiledRoute;
+use crate::plan::Matched;
 
 const ADVICE: &str =
     "its name has `_` or other punctuation. Use `-`, or turn on the setting `underscores_in_headers`";
@@ -17,16 +17,16 @@ static REPORTS: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 impl Flow<'_> {
     /// Drops the headers with punctuation in their names, unless the settings allow them.
     #[cold]
-    pub(super) fn drop_punctuated(&self, route: &CompiledRoute, head: &mut Parts) {
+    pub(super) fn drop_punctuated(&self, matched: Matched<'_>, head: &mut Parts) {
         let settings = &self.services.settings;
         if settings.limits.underscores_in_headers {
             return;
         }
-        for name in self.plan.drop_punctuated(route, &head.method, &mut head.headers) {
+        for name in self.plan.drop_punctuated(matched, &head.method, &mut head.headers) {
             // Truncate the name, because its length is client-controlled.
             let header = name.as_str().get(..64).unwrap_or(name.as_str());
             if !settings.is_trial && REPORTS.admit() {
-                tracing::info!(route = %route.name, header, reason = ADVICE, "a request header was dropped");
+                tracing::info!(route = %matched.route.name, header, reason = ADVICE, "a request header was dropped");
             } else {
                 tracing::debug!(target: DIAGNOSTIC, header, reason = ADVICE, "a request header was dropped");
             }

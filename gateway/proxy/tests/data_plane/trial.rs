@@ -157,3 +157,22 @@ async fn a_step_that_is_called_safe_sends_no_unsafe_method_without_write() {
         assert_eq!((trial.calls.len(), origin.count()), (1, sent));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trial_runs_required_policies_once() {
+    let origin = Origin::with_response(|_| ok("{\"a\": 1}")).await;
+    let count = json!({"type": "transform", "response": {"edit": {"set": {"a": "body.a + 1"}}}});
+    let gateway = start(
+        settings(),
+        &[
+            (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+            (Kind::Policy, "count", count),
+            (Kind::Requirement, "all", json!({"policies": ["count"]})),
+            (Kind::Route, "r", json!({"upstream": "u"})),
+        ],
+    );
+    let config = gateway.config.borrow().as_ref().clone();
+    let trial = trial::run(settings(), policies::standard(), config, &request("GET")).await.unwrap();
+    assert_eq!(trial.calls[0].received.as_ref().unwrap().body, "{\"a\": 1}");
+    assert_eq!(trial.response.body.parse::<serde_json::Value>().unwrap(), json!({"a": 2}));
+}

@@ -60,6 +60,8 @@ examples:
   tcp_routes:
     - {listeners: [a1], upstream: a1}
     - {listeners: [a1], upstreams: [{upstream: a1}]}
+  requirements:
+    - {policies: [limited], for: [a1/a], except: [a1/a/b]}
   sinks:
     - {type: otlp, upstream: a1, logs: {omit: [path]}, traces: {percent: 100}}
   policies:

@@ -66,7 +66,8 @@ impl<'a> Filter<'a> {
 
 /// Returns the object that the query filters by, for example `route=orders`.
 fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
-    let ListChanges { filter: _, upstream, policy, group, consumer, route, tcp_route, sink } = query;
+    let ListChanges { filter: _, upstream, policy, group, consumer, route, tcp_route, sink, requirement } =
+        query;
     let names = [
         (Kind::Upstream, upstream),
         (Kind::Policy, policy),
@@ -75,6 +76,7 @@ fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
         (Kind::Route, route),
         (Kind::TcpRoute, tcp_route),
         (Kind::Sink, sink),
+        (Kind::Requirement, requirement),
     ];
     names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)))
 }

@@ -166,7 +166,8 @@ fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
             declared => accepting.extend(declared.map(|_| name)),
         }
     }
-    if config.routes.values().flat_map(|route| &route.spec.policies).any(|name| accepting.contains(name)) {
+    let mut used = config.routes.values().flat_map(|route| config.policies_of(&route.spec).names());
+    if used.any(|name| accepting.contains(name)) {
         return Vec::new();
     }
     let text =

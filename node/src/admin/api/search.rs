@@ -24,6 +24,7 @@ fn text_fields(kind: Kind) -> &'static [&'static str] {
         Kind::Upstream => &["name", "target"],
         Kind::Key => &["name", "consumer", "label"],
         Kind::Policy => &["name", "type"],
+        Kind::Requirement => &["name", "policy"],
         _ => &["name"],
     }
 }
@@ -44,7 +45,8 @@ fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'st
             }));
             let upstreams = route.upstream.iter().chain(route.upstreams.iter().map(|split| &split.upstream));
             texts.extend(upstreams.map(|upstream| ("upstream", upstream.as_str())));
-            texts.extend(route.policies.iter().map(|policy| ("policy", policy.as_str())));
+            let policies = config.policies_of(route).names();
+            texts.extend(policies.into_iter().map(|policy| ("policy", policy.as_str())));
             texts.extend(route.labels.values().map(|value| ("label", &**value)));
         }
         Kind::Consumer => {
@@ -59,6 +61,10 @@ fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'st
         Kind::Key => {
             let key = config.keys.get(name.as_str())?;
             texts.extend([("consumer", key.consumer.as_str()), ("label", key.label())]);
+        }
+        Kind::Requirement => {
+            let policies = &config.requirements.get(name)?.spec.policies;
+            texts.extend(policies.iter().map(|policy| ("policy", policy.as_str())));
         }
         Kind::Policy => texts.push(("type", config.policies.get(name)?.spec.kind.as_str())),
         _ => {}

@@ -11,7 +11,8 @@ const WARNINGS_MAX: usize = 10;
 
 /// Returns the operations of a change that can cause warnings about bypasses.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
-    let is_routing = |op: &&Op| matches!(op.target().0, Kind::Route | Kind::Policy | Kind::Schema);
+    let is_routing =
+        |op: &&Op| matches!(op.target().0, Kind::Route | Kind::Policy | Kind::Schema | Kind::Requirement);
     ops.iter().filter(is_routing).cloned().collect()
 }
 

@@ -102,7 +102,9 @@ fn find_obstacle(config: &Config, found: Explanation) -> (String, Option<NotStor
             found.refused.is_none().then(|| NotStored { reason: "no-route".into(), why }),
         );
     };
-    let mut policies = route.spec.policies.iter().filter_map(|name| config.policies.get(name));
+    // The explanation also has the required policies, but none if the route redirects to HTTPS.
+    let names = route.spec.policies.iter().chain(found.policies.iter().map(|policy| &policy.name));
+    let mut policies = names.filter_map(|name| config.policies.get(name));
     let has_cache = policies.any(|policy| policy.spec.kind == TYPE_NAME);
     let why = format!("a GET request without headers takes the route {name}, which has no `cache` policy");
     (name.to_string(), (!has_cache).then(|| NotStored { reason: "no-policy".into(), why }))

@@ -14,7 +14,7 @@ use super::{
     graph::StepSet,
     names::{Names, Source, Variables, are_client_controlled, source},
 };
-use crate::plan::route::{self, PolicyKinds};
+use crate::plan::route::PolicyKinds;
 
 /// Compiles expressions, and collects their errors and the variables that they read.
 pub(super) struct Reader<'r, 'k> {
@@ -143,7 +143,8 @@ impl<'r, 'k> Reader<'r, 'k> {
                 self.add(format!("{path}[{at}]"), message);
             }
         }
-        route::policies(names, path, self.kinds, self.violations)
+        self.kinds.check_list(names, path, self.violations);
+        self.kinds.sort(names.iter().collect())
     }
 
     fn compile(&mut self, path: &str, text: &str) -> Option<Program> {

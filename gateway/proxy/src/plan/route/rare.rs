@@ -18,7 +18,7 @@ use model::{
 };
 use policy::facts::{self, FactSet};
 
-use crate::plan::new_path::NewPathTemplate;
+use crate::plan::{new_path::NewPathTemplate, required::PartialRequirements};
 
 /// The rarely used parts of a route, boxed to keep the route small.
 #[derive(Debug, Default)]
@@ -37,6 +37,8 @@ pub(super) struct RareParts {
     pub(super) splits: Box<[SplitChanges]>,
     /// See [`CompiledRoute::version`](super::CompiledRoute::version). 0 if the route has no cache.
     pub(super) version: u64,
+    /// The requirements that hold for only some requests.
+    pub(super) partial: Option<PartialRequirements>,
 }
 
 /// The rewritten path and host for the upstream request.

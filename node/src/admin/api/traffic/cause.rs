@@ -29,13 +29,16 @@ pub(super) fn find(
     starts.find(|start| start.cause.is_some()).or_else(|| trace.start(installs))
 }
 
-/// Returns the route, its upstreams, its policies and the objects that these policies reference.
+/// Returns the route, its upstreams, requirements and policies, and the objects that these policies
+/// reference.
 fn objects_of(catalog: &Catalog, past: &Past, route: &str) -> Vec<(Kind, Name)> {
     let Ok(name) = Name::new(route) else { return Vec::new() };
     let mut objects = Vec::new();
     if let Some(route) = past.config.routes.get(&name) {
         objects.extend(route.spec.calls().map(|(_, upstream)| (Kind::Upstream, upstream.clone())));
-        for policy in &route.spec.policies {
+        let policies = past.config.policies_of(&route.spec);
+        objects.extend(policies.requirements.iter().map(|one| (Kind::Requirement, one.name.clone())));
+        for policy in policies.names() {
             objects.push((Kind::Policy, policy.clone()));
             let named = past.config.policies.get(policy).and_then(|policy| catalog.references(&policy.spec));
             objects.extend(named.into_iter().flatten().map(|named| (named.kind, named.name)));

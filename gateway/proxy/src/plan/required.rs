@@ -1,0 +1,188 @@
+//! The required policies of routes. See ADR 0103.
+//!
+//! A compiled route lists all policies that run for any of its requests. If the route lies only
+//! partly inside a requirement, routing tests the request, and [`Matched::policies`] leaves out the
+//! policies from which the request is exempt.
+
+use std::sync::Arc;
+
+use gateway_core::{
+    message::path::{self, RawPath},
+    support::violations::Violations,
+};
+use model::{
+    Config, Name, Requirement,
+    objects::Diff,
+    requirement::{REQUIREMENTS_MAX, RoutePolicies},
+};
+use siphasher::sip::SipHasher13;
+
+use crate::plan::{Matched, Plan, paths::Unrouted, route::PolicyKinds};
+
+/// A set of a route's partial requirements, with one bit for each.
+pub(crate) type RequirementSet = u128;
+const _: () = assert!(REQUIREMENTS_MAX <= RequirementSet::BITS as usize);
+
+/// The requirements that hold for only some requests of a route.
+#[derive(Debug)]
+pub(crate) struct PartialRequirements {
+    /// The requirements, each with its bit.
+    requirements: Vec<(Arc<Requirement>, RequirementSet)>,
+    /// The policies that run only if one of their requirements holds.
+    policies: Vec<(Name, RequirementSet)>,
+    /// The requirements of two policies that must not run together.
+    conflicts: Vec<[RequirementSet; 2]>,
+}
+
+impl PartialRequirements {
+    /// Returns `None` if all requests of the route have the same policies. Reports the policies
+    /// that can't be combined. `path` is the path of the route in the config.
+    pub(super) fn compile(
+        policies: &RoutePolicies<'_>,
+        path: &str,
+        kinds: &PolicyKinds<'_>,
+        violations: &mut Violations,
+    ) -> Option<Self> {
+        let mut compiled = Self { requirements: Vec::new(), policies: Vec::new(), conflicts: Vec::new() };
+        let partial = policies.requirements.iter().filter(|one| one.is_partial);
+        for (one, position) in partial.zip(0..RequirementSet::BITS) {
+            compiled.requirements.push((Arc::clone(one.spec), 1 << position));
+        }
+        let names = policies.names();
+        for name in names.iter().copied().filter(|name| !policies.always_runs(name)) {
+            let requiring = compiled.requirements.iter().filter(|(spec, _)| spec.policies.contains(name));
+            let set: RequirementSet = requiring.map(|(_, bit)| *bit).sum();
+            compiled.policies.push((name.clone(), set));
+        }
+        for (kind, one, other) in kinds.conflicts(&names) {
+            if policies.can_meet(one, other) {
+                let message = describe_conflict(kind, &policies.describe(one), &policies.describe(other));
+                violations.add(format!("{path}.policies"), message);
+            } else if let (Some(one), Some(other)) = (compiled.requiring(one), compiled.requiring(other)) {
+                compiled.conflicts.push([one, other]);
+            }
+        }
+        (!compiled.policies.is_empty()).then_some(compiled)
+    }
+
+    /// Returns the requirements on which it depends whether a policy runs, or `None` if it always
+    /// runs.
+    pub(super) fn requiring(&self, policy: &Name) -> Option<RequirementSet> {
+        self.policies.iter().find(|(name, _)| name == policy).map(|(_, set)| *set)
+    }
+
+    /// Returns the requirements that do not hold for a request.
+    fn find_exemptions(&self, host: &str, path: &str) -> Result<RequirementSet, Unrouted> {
+        let exempt: RequirementSet = with_readings(path, |readings| {
+            let exempting = self.requirements.iter().filter(|(spec, _)| !spec.holds(host, readings));
+            exempting.map(|(_, bit)| *bit).sum::<RequirementSet>()
+        })?;
+        if self.conflicts.iter().any(|pair| pair.iter().all(|set| (*set & !exempt) != 0)) {
+            return Err(Unrouted::Requirements);
+        }
+        Ok(exempt)
+    }
+}
+
+/// Calls `decide` with all readings of a path. Allocates nothing if the path has only one.
+fn with_readings<T>(path: &str, decide: impl FnOnce(&[&str]) -> T) -> Result<T, Unrouted> {
+    if !path::has_readings(path) {
+        return Ok(decide(&[path]));
+    }
+    let raw = RawPath::read(path)?;
+    let readings: Vec<&str> = raw.readings().collect();
+    Ok(decide(&readings))
+}
+
+fn describe_conflict(kind: &str, one: &str, other: &str) -> String {
+    format!("has more than one policy of type {kind}: {one} and {other}. A request can have only one")
+}
+
+/// Returns the old and the new version of each requirement that differs between two configs.
+pub(super) fn changed(old: &Config, new: &Config) -> Vec<Arc<Requirement>> {
+    let versions = old.requirements.diff(&new.requirements).flat_map(|item| match item {
+        Diff::Removed(_, before) => [Some(before), None],
+        Diff::Put(_, before, after) => [before, Some(after)],
+    });
+    versions.flatten().map(|entry| entry.spec.clone()).collect()
+}
+
+/// Reports the errors in all requirements that depend on the types of their policies.
+pub(super) fn check(kinds: &PolicyKinds<'_>, violations: &mut Violations) {
+    for (name, entry) in &kinds.config.requirements {
+        let path = format!("requirements.{name}.policies");
+        kinds.check_list(&entry.spec.policies, &path, violations);
+        kinds.check_need_routes(&entry.spec.policies, &path, violations);
+        let names: Vec<&Name> = entry.spec.policies.iter().collect();
+        for (kind, one, other) in kinds.conflicts(&names) {
+            violations.add(path.clone(), describe_conflict(kind, one.as_str(), other.as_str()));
+        }
+    }
+}
+
+impl<'p> Matched<'p> {
+    /// Tests a request against the partial requirements of its route. `path` is the path that the
+    /// target gets.
+    #[inline]
+    pub(super) fn with_exemptions(self, host: &str, path: &str) -> Result<Self, Unrouted> {
+        match self.route.partial_requirements() {
+            Some(partial) => Ok(Self { exempt: partial.find_exemptions(host, path)?, ..self }),
+            None => Ok(self),
+        }
+    }
+
+    /// Returns the names of the policies that run for the request, in their order.
+    #[inline]
+    pub(crate) fn policies(self) -> impl Iterator<Item = &'p Name> {
+        let Self { route, exempt, .. } = self;
+        route
+            .policies
+            .iter()
+            .filter(move |name| exempt == 0 || route.requiring(name).is_none_or(|set| (set & !exempt) != 0))
+    }
+
+    /// Returns a version that differs between requests whose responses the config changes in
+    /// different ways.
+    pub(crate) fn version(self) -> u64 {
+        // The match decides which prefix of the path is replaced.
+        let version = self.route.version().wrapping_add(self.index as u64);
+        match self.exempt {
+            0 => version,
+            exempt => version ^ SipHasher13::new().hash(&exempt.to_le_bytes()),
+        }
+    }
+
+    /// True if the request is exempt from a requirement that may hold for these other paths of the
+    /// route. `*` stands for any text.
+    pub(crate) fn evades_requirement(self, host: &str, paths: &str) -> bool {
+        self.route.partial_requirements().is_some_and(|partial| {
+            let mut requirements = partial.requirements.iter();
+            requirements.any(|(spec, bit)| (*bit & self.exempt) != 0 && spec.may_hold(host, paths))
+        })
+    }
+}
+
+impl Plan {
+    /// Returns the first requirement that needs this policy for a request.
+    pub(super) fn required_by(
+        &self,
+        matched: Matched<'_>,
+        policy: &Name,
+        host: &str,
+        path: &str,
+    ) -> Option<Name> {
+        // The routes that the gateway adds itself are exempt.
+        if !self.routes.get(&matched.route.name).is_some_and(|route| Arc::ptr_eq(route, matched.route)) {
+            return None;
+        }
+        let found = with_readings(path, |readings| {
+            let mut all = self.config.requirements.iter();
+            all.find(|(_, one)| one.spec.policies.contains(policy) && one.spec.holds(host, readings))
+                .map(|(name, _)| name.clone())
+        });
+        found.ok().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,60 @@
+//! Checks and sorts lists of policies by their types.
+
+use gateway_core::support::violations::Violations;
+use model::{Config, Name};
+use policy::{Catalog, Registration};
+
+/// Finds the types of the policies in a config.
+pub(crate) struct PolicyKinds<'k> {
+    pub(crate) catalog: &'k Catalog,
+    pub(crate) config: &'k Config,
+}
+
+impl<'k> PolicyKinds<'k> {
+    /// Returns the name of a policy's type, or `None` if there is no such policy.
+    pub(crate) fn name(&self, policy: &Name) -> Option<&'k str> {
+        self.config.policies.get(policy).map(|entry| entry.spec.kind.as_str())
+    }
+
+    /// Returns the type of a policy, or `None` if the policy or its type is unknown.
+    pub(crate) fn get(&self, policy: &Name) -> Option<&'k Registration> {
+        self.catalog.get(self.name(policy)?)
+    }
+
+    /// Reports the policies that do not exist. `path` is the path of the list in the config.
+    pub(crate) fn check_list(&self, names: &[Name], path: &str, violations: &mut Violations) {
+        // An unknown type is reported as a violation of the policy.
+        for (index, name) in names.iter().enumerate().filter(|(_, name)| self.name(name).is_none()) {
+            violations.add(format!("{path}[{index}]"), format!("there is no policy {name}"));
+        }
+    }
+
+    /// Reports the policies whose type needs no route. `path` is the path of the list in the config.
+    pub(crate) fn check_need_routes(&self, names: &[Name], path: &str, violations: &mut Violations) {
+        for (index, name) in names.iter().enumerate() {
+            if let Some(kind) = self.get(name)
+                && let Some(advice) = kind.needs_no_route
+            {
+                let message = format!("is of the type {}, which needs no route: {advice}", kind.name);
+                violations.add(format!("{path}[{index}]"), message);
+            }
+        }
+    }
+
+    /// Returns these policies in the order of the catalog. Policies of the same type keep their order.
+    pub(crate) fn sort(&self, mut names: Vec<&Name>) -> Box<[Name]> {
+        names.sort_by_cached_key(|name| self.name(name).and_then(|kind| self.catalog.position(kind)));
+        names.into_iter().cloned().collect()
+    }
+
+    /// Returns the pairs of policies that must not run for the same request, each with their type.
+    pub(crate) fn conflicts<'n>(&self, names: &[&'n Name]) -> Vec<(&'k str, &'n Name, &'n Name)> {
+        let mut pairs = Vec::new();
+        for (at, &one) in names.iter().enumerate() {
+            let Some(kind) = self.get(one).filter(|kind| kind.is_one_per_route) else { continue };
+            let others = names[at + 1..].iter().copied().filter(|other| self.name(other) == Some(kind.name));
+            pairs.extend(others.map(|other| (kind.name, one, other)));
+        }
+        pairs
+    }
+}

@@ -1,0 +1,69 @@
+//! Validates requirements.
+
+use super::{Violations, path, route::check_policies, text};
+use crate::{
+    Requirement,
+    requirement::{SHARES_MAX, Share},
+};
+
+pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
+    if requirement.policies.is_empty() {
+        violations.add("policies", "needs at least one policy");
+    }
+    check_policies("policies", &requirement.policies, violations);
+    for (field, shares) in [("for", &requirement.shares), ("except", &requirement.except)] {
+        violations.check_length(field, shares.len(), SHARES_MAX);
+        for (at, share) in shares.iter().enumerate().take(SHARES_MAX) {
+            violations.report(format!("{field}[{at}]"), check_share(share));
+            if shares[..at].contains(share) {
+                violations.add(format!("{field}[{at}]"), format!("{share:?} occurs twice"));
+            }
+        }
+    }
+}
+
+/// Accepts `HOST` or `HOST/PREFIX`. The prefix must have its plainest spelling, because only this
+/// spelling is among the readings of all others.
+fn check_share(share: &str) -> Result<(), String> {
+    let Share { host, prefix } = Share::parse(share);
+    if host.is_empty() || host == "*" || share.contains("://") {
+        return Err(format!("{share:?} must be HOST or HOST/PREFIX, as api.example/admin"));
+    }
+    text::check_host_pattern(host)?;
+    if prefix.contains(['*', '{', '}', ';']) || share.contains("//") {
+        return Err(format!(
+            "{share:?} must have a plain prefix, without wildcards, `;` and `//`: it includes all paths \
+             below it"
+        ));
+    }
+    let is_needed = |escape: &str| {
+        let digits = escape.get(..2).filter(|digits| !digits.contains(char::is_lowercase));
+        let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        byte.is_some_and(|byte| byte == b' ' || !byte.is_ascii())
+    };
+    if !prefix.split('%').skip(1).all(is_needed) {
+        return Err(format!(
+            "{share:?} may have escapes only for spaces and characters outside ASCII, in upper case, as \
+             %20 and %C3%BC"
+        ));
+    }
+    if prefix.is_empty() { Ok(()) } else { path::check_path(prefix, false) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_that_would_miss_requests_are_refused() {
+        let pattern = regex::Regex::new(crate::pattern::SHARE).unwrap();
+        for share in ["a.example", "*.example/", "[::1]/a", "a/Admin/@b/", "a/caf%C3%A9%20b"] {
+            assert!(check_share(share).is_ok() && pattern.is_match(share), "{share}");
+        }
+        let bad = "/admin * */admin A.example a:443/b https://a/b a. a/b/* a/{id} a/b;c a//b a// a/b/.. \
+                   a/%61 a/b%2Fc a/%c3%a9 a/% a/b?c a/\u{e9}";
+        for share in bad.split(' ').chain([""]) {
+            assert!(check_share(share).is_err(), "{share}");
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Requirements: policies that run for all requests of some hosts and paths, whichever route takes
+//! them. See ADR 0103.
+
+mod share;
+
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::share::Share;
+use self::share::{Case, Region};
+use crate::{Name, Objects, Route, pattern, policy::POLICIES_MAX};
+
+/// The maximum number of requirements in a cluster.
+pub const REQUIREMENTS_MAX: usize = 128;
+/// The maximum number of shares in `for`, and in `except`.
+pub(crate) const SHARES_MAX: usize = 256;
+
+/// Policies that run for each request that fits `for` and not `except`, whichever route takes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Requirement {
+    /// Names of policies. They run in the usual order, and only once if the route names them too.
+    #[schemars(length(min = 1, max = POLICIES_MAX))]
+    pub policies: Vec<Name>,
+    /// The requests that need the policies, as `HOST` or `HOST/PREFIX`: `*.corp.example`,
+    /// `api.example/admin`. By default, all requests need them.
+    #[serde(default, rename = "for", skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)))]
+    pub shares: Vec<String>,
+    /// The requests that are exempt, as `HOST` or `HOST/PREFIX`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)))]
+    pub except: Vec<String>,
+}
+
+/// For how many of some requests a requirement holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    None,
+    /// Only a test of each request can tell.
+    Part,
+    All,
+}
+
+impl Requirement {
+    /// True if any reading of a request's path fits `for`, unless all readings fit `except`. `host`
+    /// has no port and no final dot.
+    ///
+    /// Some targets ignore the case of a path and others don't. So `for` ignores case, and `except`
+    /// does not.
+    pub fn holds(&self, host: &str, readings: &[&str]) -> bool {
+        let regions = || readings.iter().map(|path| Region::exact(host, path));
+        regions().any(|region| self.includes(region)) && !regions().all(|region| self.exempts(region))
+    }
+
+    /// True if the requirement may hold for one of these paths, in which `*` stands for any text.
+    pub fn may_hold(&self, host: &str, paths: &str) -> bool {
+        self.coverage(Region::from_pattern(host, paths, true)) != Coverage::None
+    }
+
+    /// True if the requirement may hold for a request of this route.
+    pub fn concerns(&self, route: &Route) -> bool {
+        self.route_coverage(route) != Coverage::None
+    }
+
+    /// True if both requirements may hold for a request whose path has only one reading.
+    fn overlaps(&self, other: &Self) -> bool {
+        let reaches = |one: &Self, other: &Self| {
+            one.for_shares().any(|share| other.coverage(share.region()) != Coverage::None)
+        };
+        reaches(self, other) && reaches(other, self)
+    }
+
+    fn route_coverage(&self, route: &Route) -> Coverage {
+        let mut parts = Region::of_route(route).map(|region| self.coverage(region));
+        let first = parts.next().unwrap_or(Coverage::Part);
+        if parts.all(|part| part == first) { first } else { Coverage::Part }
+    }
+
+    fn coverage(&self, region: Region<'_>) -> Coverage {
+        if self.exempts(region) || !self.for_shares().any(|share| share.overlaps(region)) {
+            Coverage::None
+        } else if self.includes(region) && !self.except_shares().any(|share| share.overlaps(region)) {
+            Coverage::All
+        } else {
+            Coverage::Part
+        }
+    }
+
+    fn includes(&self, region: Region<'_>) -> bool {
+        self.for_shares().any(|share| share.contains(region, Case::Ignored))
+    }
+
+    fn exempts(&self, region: Region<'_>) -> bool {
+        self.except_shares().any(|share| share.contains(region, Case::Exact))
+    }
+
+    fn for_shares(&self) -> impl Iterator<Item = Share<'_>> {
+        let all = self.shares.is_empty().then_some(Share::ALL);
+        self.shares.iter().map(|text| Share::parse(text)).chain(all)
+    }
+
+    fn except_shares(&self) -> impl Iterator<Item = Share<'_>> {
+        self.except.iter().map(|text| Share::parse(text))
+    }
+}
+
+/// The effective policies of a route: its own policies, and the required ones.
+#[derive(Debug, Clone)]
+pub struct RoutePolicies<'c> {
+    own: &'c [Name],
+    /// The requirements that may hold for requests of the route, sorted by name.
+    pub requirements: Vec<RouteRequirement<'c>>,
+}
+
+/// A requirement that may hold for requests of a route.
+#[derive(Debug, Clone, Copy)]
+pub struct RouteRequirement<'c> {
+    /// The name of the requirement.
+    pub name: &'c Name,
+    /// The requirement.
+    pub spec: &'c Arc<Requirement>,
+    /// True if the route lies only partly inside, so that each request needs a test.
+    pub is_partial: bool,
+}
+
+impl<'c> RoutePolicies<'c> {
+    /// Finds the requirements that concern a route.
+    pub fn new(route: &'c Route, requirements: &'c Objects<Requirement>) -> Self {
+        let requirements = requirements.iter().filter_map(|(name, entry)| {
+            let coverage = entry.spec.route_coverage(route);
+            let is_partial = coverage == Coverage::Part;
+            (coverage != Coverage::None).then_some(RouteRequirement { name, spec: &entry.spec, is_partial })
+        });
+        Self { own: &route.policies, requirements: requirements.collect() }
+    }
+
+    /// Returns each policy that runs for some request of the route, once. The policies that only
+    /// requirements name come first.
+    pub fn names(&self) -> Vec<&'c Name> {
+        let mut names: Vec<&'c Name> = Vec::new();
+        for &RouteRequirement { spec, .. } in &self.requirements {
+            for name in &spec.policies {
+                if !self.own.contains(name) && !names.contains(&name) {
+                    names.push(name);
+                }
+            }
+        }
+        names.extend(self.own);
+        names
+    }
+
+    /// True if the policy runs for some request of the route.
+    pub fn contains(&self, policy: &Name) -> bool {
+        self.own.contains(policy) || self.required_by(policy).next().is_some()
+    }
+
+    /// True if the policy runs for every request of the route.
+    pub fn always_runs(&self, policy: &Name) -> bool {
+        self.own.contains(policy) || self.required_by(policy).any(|one| !one.is_partial)
+    }
+
+    /// True if two of these policies may run for the same request. False if they come from
+    /// requirements for different hosts or paths.
+    pub fn can_meet(&self, one: &Name, other: &Name) -> bool {
+        self.always_runs(one)
+            || self.always_runs(other)
+            || self.required_by(one).any(|a| self.required_by(other).any(|b| a.spec.overlaps(b.spec)))
+    }
+
+    /// Formats a policy for messages about the route, such as `shield (required by baseline)`.
+    pub fn describe(&self, policy: &Name) -> String {
+        match self.required_by(policy).next() {
+            Some(requirement) => format!("{policy} (required by {})", requirement.name),
+            None => policy.to_string(),
+        }
+    }
+
+    fn required_by(&self, policy: &Name) -> impl Iterator<Item = RouteRequirement<'c>> {
+        self.requirements.iter().copied().filter(move |one| one.spec.policies.contains(policy))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,109 @@
+//! Shares (`HOST` or `HOST/PREFIX`), and how they relate to routes and requests.
+
+use crate::{Route, route::PathMatch};
+
+/// The requests for a host pattern whose path begins with some segments.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Share<'t> {
+    /// An exact name or a wildcard. Empty stands for all hosts.
+    pub(crate) host: &'t str,
+    /// The prefix, without a trailing slash.
+    pub(crate) prefix: &'t str,
+}
+
+/// A set of requests that is compared with shares.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Region<'t> {
+    /// An exact name or a wildcard. Empty stands for all hosts.
+    host: &'t str,
+    /// The segments with which all paths begin, in all their readings.
+    start: &'t str,
+    /// True if no further segments follow.
+    is_exact: bool,
+}
+
+/// Whether upper and lower case matter in a comparison of paths.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Case {
+    Exact,
+    Ignored,
+}
+
+impl<'t> Share<'t> {
+    /// The share with all requests.
+    pub(super) const ALL: Self = Self { host: "", prefix: "" };
+
+    /// Splits the text of a share. It does not validate the parts.
+    pub(crate) fn parse(text: &'t str) -> Self {
+        let (host, prefix) = text.split_at(text.find('/').unwrap_or(text.len()));
+        Self { host, prefix: prefix.strip_suffix('/').unwrap_or(prefix) }
+    }
+
+    pub(super) fn region(self) -> Region<'t> {
+        Region { host: self.host, start: self.prefix, is_exact: false }
+    }
+
+    /// True if all requests of the region fit the share.
+    pub(super) fn contains(self, region: Region<'_>, case: Case) -> bool {
+        contains_host(self.host, region.host) && has_prefix(region.start, self.prefix, case)
+    }
+
+    /// True if some request of the region may fit the share.
+    pub(super) fn overlaps(self, region: Region<'_>) -> bool {
+        (contains_host(self.host, region.host) || contains_host(region.host, self.host))
+            && (has_prefix(region.start, self.prefix, Case::Ignored)
+                || (!region.is_exact && has_prefix(self.prefix, region.start, Case::Ignored)))
+    }
+}
+
+impl<'t> Region<'t> {
+    /// Returns the region with only this path.
+    pub(super) fn exact(host: &'t str, path: &'t str) -> Self {
+        Self { host, start: path, is_exact: true }
+    }
+
+    /// Returns a region with all paths of a pattern. Its fixed start ends before the first segment
+    /// that has a wildcard or several readings.
+    pub(super) fn from_pattern(host: &'t str, pattern: &'t str, is_exact: bool) -> Self {
+        let unfixed = pattern.find(['{', '*', '%', ';']).into_iter().chain(pattern.find("//")).min();
+        match unfixed {
+            None => Self { host, start: pattern.strip_suffix('/').unwrap_or(pattern), is_exact },
+            Some(at) => {
+                let start = pattern[..at].rsplit_once('/').map_or("", |(start, _)| start);
+                Self { host, start, is_exact: false }
+            }
+        }
+    }
+
+    /// Returns a region for each host and match of a route.
+    pub(super) fn of_route(route: &'t Route) -> impl Iterator<Item = Self> {
+        let hosts = route.hosts.iter().map(String::as_str).chain(route.hosts.is_empty().then_some(""));
+        hosts.flat_map(move |host| {
+            route.matches_or_any().map(move |one| match &one.path {
+                Some(PathMatch::Exact(path) | PathMatch::Template(path)) => {
+                    Self::from_pattern(host, path, true)
+                }
+                Some(PathMatch::Prefix(path)) => Self::from_pattern(host, path, false),
+                Some(PathMatch::Regex(_)) | None => Self::from_pattern(host, "", false),
+            })
+        })
+    }
+}
+
+/// True if the pattern matches this host, or all hosts of this other pattern.
+fn contains_host(pattern: &str, host: &str) -> bool {
+    match pattern.strip_prefix('*') {
+        Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
+        None => pattern.is_empty() || pattern.eq_ignore_ascii_case(host),
+    }
+}
+
+/// True if the path begins with the whole segments of the prefix.
+fn has_prefix(path: &str, prefix: &str, case: Case) -> bool {
+    let Some((start, rest)) = path.split_at_checked(prefix.len()) else { return false };
+    let is_equal = match case {
+        Case::Exact => start == prefix,
+        Case::Ignored => start.eq_ignore_ascii_case(prefix),
+    };
+    is_equal && (rest.is_empty() || rest.starts_with('/'))
+}
