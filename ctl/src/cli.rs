@@ -15,6 +15,7 @@ use crate::{
         history, import, issuer, key, limits,
         object::{Verbs, edit::Edit},
         policy::PolicySpec,
+        requirement::RequirementSpec,
         revocation, route, rule_set, schema, secret,
         sink::SinkSpec,
         tap, targets, tcp_route, token, top, traffic, undo,
@@ -67,6 +68,9 @@ enum Command {
     /// Groups of consumers, with their own limits.
     #[command(subcommand)]
     Group(Verbs<GroupSpec>),
+    /// Requirements: policies that requests need, whichever route takes them.
+    #[command(subcommand)]
+    Requirement(Verbs<RequirementSpec>),
     /// Sinks: destinations for traces, access logs and the audit log.
     #[command(subcommand)]
     Sink(Verbs<SinkSpec>),
@@ -200,6 +204,7 @@ impl Cli {
             Command::Consumer(verb) => verb.run(global).await,
             Command::Policy(verb) => verb.run(global).await,
             Command::Group(verb) => verb.run(global).await,
+            Command::Requirement(verb) => verb.run(global).await,
             Command::Sink(verb) => verb.run(global).await,
             Command::Key(command) => command.run(global).await,
             Command::Certificate(command) => command.run(global).await,

@@ -21,4 +21,5 @@ export interface Specs {
   groups: object;
   tcp_routes: object;
   sinks: object;
+  requirements: object;
 }

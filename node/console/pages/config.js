@@ -8,7 +8,13 @@ import { search, table } from "../parts/table.js";
 import { parameter } from "../state.js";
 
 /** @type {Record<string, string>} */
-const KINDS = { policy: "Policies", group: "Groups", tcp_route: "TCP routes", sink: "Sinks" };
+const KINDS = {
+  policy: "Policies",
+  requirement: "Requirements",
+  group: "Groups",
+  tcp_route: "TCP routes",
+  sink: "Sinks",
+};
 
 const kind = () => Object.hasOwn(KINDS, parameter("kind")) ? parameter("kind") : "policy";
 

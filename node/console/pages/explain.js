@@ -100,7 +100,17 @@ function answer(explanation) {
         key: (policy) => policy.name,
         empty: "",
         columns: [
-          { name: "Policy", style: "short", cell: (policy) => named("policy", policy.name) },
+          {
+            name: "Policy",
+            style: "short",
+            cell: ({ name, required_by }) =>
+              h(
+                "span",
+                {},
+                named("policy", name),
+                !!required_by && [" (required by ", named("requirement", required_by), ")"],
+              ),
+          },
           { name: "Type", style: "short", value: (policy) => policy.type },
           { name: "Result", cell: ({ result }) => badge(TONES[result] ?? "plain", result.replace("_", " ")) },
           { name: "Why", value: (policy) => policy.why },

@@ -1,4 +1,4 @@
-// One upstream, policy, group, TCP route or sink.
+// One upstream, policy, requirement, group, TCP route or sink.
 
 import * as api from "../api.js";
 import { card, heading, joined, named, PLURALS } from "../parts/blocks.js";

@@ -115,6 +115,7 @@ export const PLURALS = {
   group: "groups",
   tcp_route: "tcp_routes",
   sink: "sinks",
+  requirement: "requirements",
 };
 
 /** The address of the page of an object. @param {string} kind @param {string} name */

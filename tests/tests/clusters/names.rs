@@ -90,7 +90,7 @@ fn check_fields(parent: &str, schema: &Value, errors: &mut Vec<String>) -> usize
 /// Returns the rule that a flag breaks. `value` is its placeholder in the help text.
 fn broken_flag_rule(command: &str, flag: &str, value: &str) -> Option<String> {
     let rule = match flag {
-        "--for" if command != "tap" => "an expiry is --ttl, and a deadline is --within",
+        "--for" if command != "tap" && value != "<SHARE>" => "an expiry is --ttl, and a deadline is --within",
         _ if is_duration(flag) && value != "<DURATION>" => "its value must be a <DURATION>",
         _ if is_size(flag) && value != "<SIZE>" => "its value must be a <SIZE>",
         _ => return chosen_name(flag).map(|chosen| format!("write {chosen}")),

@@ -67,6 +67,7 @@ fn the_examples_in_help_texts_work() {
         ("policy", String::new()),
         ("group", format!("policies: {{per-client: {limit}}}")),
         ("consumer", "groups: {gold: {}, beta: {}}".to_owned()),
+        ("requirement", format!("policies: {{shield: {limit}, staff: {limit}}}")),
     ] {
         let applied = gwctl.feed("apply --prune -f -", &format!("version: 1\n{others}\n"));
         assert_eq!(applied.code, 0, "{}", applied.err);

@@ -1,0 +1,48 @@
+//! `gwctl requirement`: options for requirements, and the columns of the list.
+
+use clap::Args;
+use model::Kind;
+use serde_json::Value;
+
+use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_strings};
+
+/// The options for a requirement.
+#[derive(Debug, Args)]
+pub(crate) struct RequirementSpec {
+    /// Policy that the requests need. Repeat it for several.
+    #[arg(long)]
+    policy: Vec<String>,
+    /// Requests that need the policies, as HOST or HOST/PREFIX. Repeat it for several. By default,
+    /// all requests need them.
+    #[arg(long = "for", value_name = "SHARE")]
+    shares: Vec<String>,
+    /// Requests that are exempt, as HOST or HOST/PREFIX. Repeat it for several.
+    #[arg(long, value_name = "SHARE")]
+    except: Vec<String>,
+}
+
+impl Spec for RequirementSpec {
+    const KIND: Kind = Kind::Requirement;
+    const ADD: &'static str = "\
+Examples:
+  gwctl requirement add baseline --policy shield
+  gwctl requirement add internal --policy staff --for '*.corp.example' --for api.example/admin";
+    const SET: &'static str = "\
+Examples:
+  gwctl requirement set internal --except status.corp.example
+  gwctl requirement set internal --add for=shop.example/admin";
+    const COLUMNS: &'static [&'static str] = &["POLICIES", "FOR", "EXCEPT"];
+
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+        field::put_option(spec, &["policies"], &self.policy);
+        field::put_option(spec, &["for"], &self.shares);
+        field::put_option(spec, &["except"], &self.except);
+        Ok(())
+    }
+
+    fn cells(spec: &Value) -> Vec<String> {
+        let is_for_all = spec["for"].as_array().is_none_or(Vec::is_empty);
+        let shares = if is_for_all { "all requests".to_owned() } else { join_strings(&spec["for"]) };
+        vec![join_strings(&spec["policies"]), shares, join_strings(&spec["except"])]
+    }
+}
