@@ -12,6 +12,9 @@
 //! production, `node` sends the records as encrypted datagrams; `tests` sends them over a simulated
 //! network.
 //!
+//! Small limits are exact: a log has the time of each request that still counts. See
+//! [`Rule::is_small`].
+//!
 //! Limits with windows shorter than 100 ms are enforced, but not precisely: a push takes too long.
 //!
 //! [`Limiter::acquire`] is the hot path: one table lookup and one atomic update. The module `share`
@@ -20,6 +23,7 @@
 mod gauge;
 mod gradient;
 mod limiter;
+mod log;
 mod record;
 mod rule;
 mod share;

@@ -1,6 +1,7 @@
 //! Decides whether a request is admitted. Holds the counters of all keys of this node.
 
 pub(crate) mod pusher;
+mod small;
 
 use std::{
     collections::HashMap,
@@ -50,6 +51,8 @@ pub enum Decision {
     Admit {
         /// How much more this node can admit right now.
         remaining: u32,
+        /// For a small limit: the time in microseconds until `remaining` grows again.
+        refill_us: Option<u64>,
         /// True for the first request that this node admits in the window.
         is_first: bool,
     },
@@ -204,8 +207,11 @@ impl Limiter {
         let Some(index) = index else {
             return self.acquire_without_slot(key, rule, cost, now_us);
         };
+        self.refresh_epoch(index, rule, now_us);
+        if rule.is_small() {
+            return self.acquire_small(index, rule, cost, now_us, wake_pusher);
+        }
         let slot = table.slot(index);
-        self.refresh_epoch(slot, rule, now_us);
         let ceiling = slot.ceiling(now);
         let Some(before) = slot.reserve(cost, ceiling) else {
             slot.refused.fetch_add(cost, Relaxed);
@@ -216,18 +222,18 @@ impl Limiter {
         };
         let admitted = before.admitted + cost;
         if before.admitted == slot.pushed.load(Relaxed) {
-            slot.first_unpushed_at.store(now.0, Relaxed);
+            slot.admitted_at.store(now.0, Relaxed);
         }
         *wake_pusher |= self.queue_push_if_due(index, slot, admitted);
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
         let remaining = (ceiling - f64::from(admitted)).max(0.0) as u32;
-        Decision::Admit { remaining, is_first: before.admitted == 0 }
+        Decision::Admit { remaining, refill_us: None, is_first: before.admitted == 0 }
     }
 
     /// Decides by this node's equal share of the limit, because the table has no room for the key.
     fn acquire_without_slot(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) -> Decision {
         if self.counters().sketch.acquire(key.get(), rule, self.equal_share(rule), cost, now_us) {
-            return Decision::Admit { remaining: 0, is_first: false };
+            return Decision::Admit { remaining: 0, refill_us: None, is_first: false };
         }
         Decision::Refuse { retry_after_us: rule.remaining_us(now_us) }
     }
@@ -240,19 +246,24 @@ impl Limiter {
         let table = &self.counters().table;
         let Some(index) = table.find(key) else { return };
         let slot = table.slot(index);
-        self.refresh_epoch(slot, rule, now_us);
+        self.refresh_epoch(index, rule, now_us);
+        if rule.is_small() {
+            (0..cost.min(Rule::SMALL_LIMIT_MAX)).for_each(|_| table.log(index).add(now_us, now_us));
+        }
         let before = slot.add(cost);
-        if before.admitted == slot.pushed.load(Relaxed) {
-            slot.first_unpushed_at.store(Tick::at(now_us).0, Relaxed);
+        if rule.is_small() || before.admitted == slot.pushed.load(Relaxed) {
+            slot.admitted_at.store(Tick::at(now_us).0, Relaxed);
         }
         *wake_pusher |= self.queue_push_if_due(index, slot, before.admitted.saturating_add(cost));
     }
 
-    /// Removes a request from the count of the current window, because another limit refused it.
-    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
+    /// Takes back `cost` of a request. `acquired_us` is the time that [`Self::acquire`] got.
+    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, acquired_us: u64) {
         let table = &self.counters().table;
-        if let Some(index) = table.find(key) {
-            table.slot(index).refund(rule.window(now_us).0, cost);
+        let Some(index) = table.find(key) else { return };
+        table.slot(index).refund(rule.window(acquired_us).0, cost);
+        if rule.is_small() {
+            table.log(index).remove(cost, acquired_us);
         }
     }
 
@@ -271,11 +282,15 @@ impl Limiter {
     }
 
     /// Applies `rule` to the slot, and starts a new epoch if the rule changed or the epoch is over.
-    fn refresh_epoch(&self, slot: &Slot, rule: Rule, now_us: u64) {
+    fn refresh_epoch(&self, index: u32, rule: Rule, now_us: u64) {
+        let slot = self.counters().table.slot(index);
         let previous_rule = slot.rule();
         if previous_rule != Some(rule) {
             if rule.period().is_some() && previous_rule.is_none_or(|previous| previous.period().is_none()) {
                 self.counters().add_period();
+            }
+            if rule.is_small() && previous_rule.is_some_and(|previous| !previous.is_small()) {
+                self.start_log(index, rule, now_us);
             }
             slot.set_rule(rule);
             self.begin_epoch(slot, rule, now_us);

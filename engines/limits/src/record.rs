@@ -19,8 +19,14 @@ pub struct Record {
     pub admitted_rate: f32,
     /// Requests that the sender receives per second.
     pub request_rate: f32,
-    /// The limit, if it has a long window. With it, a node that gets no requests for the key knows
-    /// how long to keep the counts.
+    /// For a small limit: when the sender admitted its last request, in units of 128 µs since the
+    /// Unix epoch. Wraps around. 0 if unknown.
+    pub last_at: u32,
+    /// For a small limit: how many requests the sender admitted at about `last_at`, from 1 to
+    /// [`Rule::SMALL_LIMIT_MAX`].
+    pub last_count: u32,
+    /// The limit, if it is small or has a long window. With it, a node that gets no requests for
+    /// the key knows how long to keep the counts.
     pub rule: Option<Rule>,
     /// How often the key was reset before these requests were counted.
     pub resets: u32,
@@ -36,6 +42,8 @@ impl Record {
             previous: 0,
             admitted_rate: 0.0,
             request_rate: 0.0,
+            last_at: 0,
+            last_count: 1,
             rule: None,
             resets: 0,
         }

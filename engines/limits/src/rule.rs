@@ -44,6 +44,8 @@ impl Rule {
     /// The shortest window whose counts are kept through a restart, in milliseconds. A shorter
     /// window is over by the time a node is back.
     pub const LONG_WINDOW_MS_MIN: u32 = 10_000;
+    /// The maximum of a [small](Self::is_small) limit, in requests.
+    pub const SMALL_LIMIT_MAX: u32 = 16;
     /// The bits that [`Self::pack`] leaves unused in the second word.
     pub(crate) const FREE_BITS: u32 = !((SCOPE_BIT_OF_WINDOW << 1) - 1);
 
@@ -96,6 +98,18 @@ impl Rule {
     /// True for a time window of at least [`Self::LONG_WINDOW_MS_MIN`].
     pub fn has_long_window(self) -> bool {
         self.window_ms() >= Self::LONG_WINDOW_MS_MIN
+    }
+
+    /// True for a time window with a limit of at most [`Self::SMALL_LIMIT_MAX`]. Each request then
+    /// counts for exactly one window from its own time. Larger limits estimate how many requests of
+    /// the previous window still count.
+    pub fn is_small(self) -> bool {
+        self.limit <= Self::SMALL_LIMIT_MAX && self.period().is_none()
+    }
+
+    /// True if records carry the rule, because nodes without requests for the key need it too.
+    pub(crate) fn is_in_records(self) -> bool {
+        self.has_long_window() || self.is_small()
     }
 
     /// Returns which nodes share the limit.

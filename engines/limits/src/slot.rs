@@ -59,8 +59,8 @@ pub(crate) struct Slot {
     pub(crate) pushed: AtomicU32,
     /// The count at which the next push is due.
     pub(crate) push_threshold: AtomicU32,
-    /// When the oldest unpushed request was admitted.
-    pub(crate) first_unpushed_at: AtomicU32,
+    /// When the oldest unpushed request was admitted. For a small limit: the last request.
+    pub(crate) admitted_at: AtomicU32,
     /// The index of the sync block with the reports of the peers, or 0 if the key has none.
     pub(crate) block: AtomicU32,
     /// The first word of the packed rule.
@@ -91,6 +91,18 @@ impl Slot {
     /// Returns the current count.
     pub(crate) fn count(&self) -> Count {
         Count::from_state(self.state.load(Relaxed))
+    }
+
+    /// Returns the requests that this node admitted in this window and in the previous one.
+    pub(crate) fn counts(&self, window: u32) -> (u32, u32) {
+        let (count, previous) = (self.count(), self.previous.load(Relaxed));
+        match window.wrapping_sub(count.window) {
+            0 => (count.admitted, previous),
+            1 => (0, count.admitted),
+            // Another thread has just begun the next window.
+            u32::MAX => (previous, 0),
+            _ => (0, 0),
+        }
     }
 
     /// Adds `cost` if the result does not exceed the ceiling, and returns the previous count. A
@@ -198,6 +210,11 @@ impl Slot {
         Rule::unpack([self.limit.load(Relaxed), self.window_and_flags.load(Relaxed)])
     }
 
+    /// Returns the value for [`Record::last_at`](crate::Record::last_at).
+    pub(crate) fn last_at(&self, rule: Rule) -> u32 {
+        if rule.is_small() { self.admitted_at.load(Relaxed) } else { 0 }
+    }
+
     /// Sets the rule and keeps the flags.
     pub(crate) fn set_rule(&self, rule: Rule) {
         let [limit, window] = rule.pack();
@@ -258,6 +275,7 @@ impl Slot {
             &self.refused,
             &self.pushed,
             &self.push_threshold,
+            &self.admitted_at,
             &self.limit,
             &self.window_and_flags,
         ];

@@ -70,6 +70,8 @@ pub(crate) struct StoredReport {
     request_rate: AtomicU32,
     /// When the report was received, or 0 if there is none.
     received_at: AtomicU32,
+    /// The value of [`Record::last_at`] for the count.
+    pub(crate) last_at: AtomicU32,
     /// How much of the count of a calendar period is already replicated.
     replicated: AtomicU32,
 }
@@ -201,7 +203,8 @@ impl StoredReport {
     pub(crate) fn clear(&self) {
         self.received_at.store(0, Relaxed);
         self.count.store(0, Relaxed);
-        for word in [&self.previous, &self.admitted_rate, &self.request_rate, &self.replicated] {
+        for word in [&self.previous, &self.admitted_rate, &self.request_rate, &self.last_at, &self.replicated]
+        {
             word.store(0, Relaxed);
         }
     }
@@ -212,6 +215,7 @@ impl StoredReport {
             self.count.fetch_max(other.count.load(Relaxed), Relaxed);
             self.previous.store(other.previous.load(Relaxed), Relaxed);
             self.received_at.store(other.received_at.load(Relaxed), Relaxed);
+            self.last_at.store(other.last_at.load(Relaxed), Relaxed);
             other.clear();
         }
     }
@@ -256,12 +260,28 @@ impl StoredReport {
                 self.previous.store(record.previous, Relaxed);
             }
         }
+        if self.count.load(Relaxed) != before {
+            self.last_at.store(record.last_at, Relaxed);
+        }
         // Peers may send any bits: treat an invalid rate as 0.
         let valid = |rate: f32| if rate.is_finite() { rate.clamp(0.0, RATE_MAX) } else { 0.0 };
         self.admitted_rate.store(valid(record.admitted_rate).to_bits(), Relaxed);
         self.request_rate.store(valid(record.request_rate).to_bits(), Relaxed);
         self.received_at.store(now.0.max(1), Relaxed);
         true
+    }
+
+    /// Returns the requests that the peer has reported for this window and for the previous one.
+    pub(crate) fn counts(&self, window: u32) -> (u32, u32) {
+        let Count { window: reported_window, admitted } = Count::from_state(self.count.load(Relaxed));
+        let previous = self.previous.load(Relaxed);
+        match reported_window.wrapping_sub(window) {
+            0 => (admitted, previous),
+            // The peer's last report is from the previous window, or its clock is slightly ahead.
+            u32::MAX => (0, admitted),
+            1 => (previous, 0),
+            _ => (0, 0),
+        }
     }
 
     /// Converts the report to the window that is current on this node. Returns `None` if the peer
@@ -271,15 +291,7 @@ impl StoredReport {
         if at == 0 {
             return None;
         }
-        let Count { window: reported_window, admitted } = Count::from_state(self.count.load(Relaxed));
-        let previous = self.previous.load(Relaxed);
-        let (current, previous) = match reported_window.wrapping_sub(window) {
-            0 => (admitted, previous),
-            // The peer's last report is from the previous window, or its clock is slightly ahead.
-            u32::MAX => (0, admitted),
-            1 => (previous, 0),
-            _ => (0, 0),
-        };
+        let (current, previous) = self.counts(window);
         let age_us = now.since_us(Tick(at));
         let rate = |bits: &AtomicU32| {
             let per_second = f64::from(f32::from_bits(bits.load(Relaxed)));

@@ -6,10 +6,14 @@
 
 use std::{
     num::NonZeroU64,
-    sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release},
+    sync::{
+        OnceLock,
+        atomic::Ordering::{AcqRel, Acquire, Relaxed, Release},
+    },
 };
 
 use crate::{
+    log::Log,
     slot::{CLAIMED, Slot},
     time::Tick,
 };
@@ -31,17 +35,25 @@ enum ClaimResult {
     Retry,
 }
 
+/// A log for each slot of a bucket.
+type BucketLogs = Box<[Log; BUCKET_SLOTS]>;
+
 /// All slots. The index of a slot never changes.
 #[derive(Debug)]
 pub(crate) struct Table {
     slots: Box<[Slot]>,
+    /// The logs of each bucket. They are allocated when the bucket gets its first small limit.
+    logs: Box<[OnceLock<BucketLogs>]>,
 }
 
 impl Table {
     /// Creates a table with 25 % more slots than keys, because buckets do not fill evenly.
     pub(crate) fn new(keys: usize) -> Self {
         let buckets = (keys + keys / 4).div_ceil(BUCKET_SLOTS).max(2);
-        Self { slots: (0..buckets * BUCKET_SLOTS).map(|_| Slot::default()).collect() }
+        Self {
+            slots: (0..buckets * BUCKET_SLOTS).map(|_| Slot::default()).collect(),
+            logs: (0..buckets).map(|_| OnceLock::new()).collect(),
+        }
     }
 
     /// Returns all slots in the order of their indexes.
@@ -51,6 +63,19 @@ impl Table {
 
     pub(crate) fn slot(&self, index: u32) -> &Slot {
         &self.slots[index as usize]
+    }
+
+    /// Returns the log of the slot with this index. Only small limits use it.
+    pub(crate) fn log(&self, index: u32) -> &Log {
+        let index = index as usize;
+        &self.logs[index / BUCKET_SLOTS].get_or_init(Box::default)[index % BUCKET_SLOTS]
+    }
+
+    /// Clears the log of the slot with this index, if it has one.
+    pub(crate) fn clear_log(&self, index: usize) {
+        if let Some(logs) = self.logs[index / BUCKET_SLOTS].get() {
+            logs[index % BUCKET_SLOTS].clear();
+        }
     }
 
     /// Returns the index of the slot that belongs to `key`.
@@ -105,6 +130,7 @@ impl Table {
         }
         // Reset the slot before other threads can count in it.
         slot.reset(now);
+        self.clear_log(index);
         let existing = [first, second].into_iter().find_map(|bucket| self.find_in(bucket, key));
         slot.key.store(if existing.is_some() { 0 } else { key }, Release);
         existing.or(u32::try_from(index).ok()).map_or(ClaimResult::Full, ClaimResult::Claimed)

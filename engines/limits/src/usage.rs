@@ -109,7 +109,7 @@ impl Limiter {
     /// table, but does not block other threads.
     pub fn usage(&self, now_us: u64) -> impl Iterator<Item = Usage> + '_ {
         let slots = self.counters_if_any().map(|counters| counters.table.slots()).unwrap_or_default();
-        slots.iter().filter_map(move |slot| self.usage_of(slot, now_us))
+        (0..).zip(slots).filter_map(move |(index, slot)| self.usage_of(index, slot, now_us))
     }
 
     /// Returns the counts of all keys with long windows, in no particular order. Reads the whole
@@ -122,8 +122,9 @@ impl Limiter {
             let (key, rule) = (slot.current_key()?, slot.rule().filter(|rule| rule.has_long_window())?);
             let (window, _) = rule.window(now_us);
             let resets = resets.get(&key).copied().unwrap_or_default();
-            let record = |(current, previous): (u32, u32)| Record {
+            let record = |(current, previous): (u32, u32), last_at: u32| Record {
                 previous,
+                last_at,
                 rule: Some(rule),
                 resets,
                 ..Record::new(key, window, current)
@@ -131,24 +132,25 @@ impl Limiter {
             let blocks = &self.counters_if_any()?.blocks;
             let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
             let reports = blocks.numbered_peer_reports(block, window, Tick::at(now_us));
-            #[expect(clippy::cast_possible_truncation, reason = "the counts are u32")]
-            let peers = reports
-                .map(|(number, report)| (number, record((report.current as u32, report.previous as u32))));
+            let peers = reports.map(|(number, _)| {
+                let report = &blocks.reports(block)[number];
+                (number, record(report.counts(window), report.last_at.load(Relaxed)))
+            });
             Some(LongWindow {
-                own: record(own_counts(slot, window)),
+                own: record(slot.counts(window), slot.last_at(rule)),
                 peers: (block != 0).then(|| peers.collect()),
             })
         })
     }
 
-    fn usage_of(&self, slot: &Slot, now_us: u64) -> Option<Usage> {
+    fn usage_of(&self, index: u32, slot: &Slot, now_us: u64) -> Option<Usage> {
         let (key, rule) = (slot.current_key()?, slot.rule()?);
         if rule.period().is_some() {
             return None;
         }
         let blocks = &self.counters_if_any()?.blocks;
         let (window, elapsed) = rule.window(now_us);
-        let (admitted, previous) = own_counts(slot, window);
+        let (admitted, previous) = slot.counts(window);
         let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
         let reports = blocks.numbered_peer_reports(block, window, Tick::at(now_us));
         let (mut current_total, mut previous_total) = (f64::from(admitted), f64::from(previous));
@@ -159,22 +161,15 @@ impl Limiter {
             #[expect(clippy::cast_possible_truncation, reason = "the counts are u32")]
             peers.push(PeerCount { number, admitted: report.current as u32 });
         }
-        let used = current_total + previous_total * (1.0 - elapsed);
+        let used = if rule.is_small() {
+            let entries = self.counters().table.log(index).read(now_us);
+            f64::from(entries.count_after(now_us.saturating_sub(rule.window_us())))
+        } else {
+            current_total + previous_total * (1.0 - elapsed)
+        };
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
         let remaining = (f64::from(rule.limit()) - used).max(0.0) as u32;
         let refused = slot.refused.load(Relaxed);
         (used > 0.0 || refused > 0).then_some(Usage { key, rule, admitted, refused, remaining, peers })
-    }
-}
-
-/// Returns the requests that this node admitted in this window and in the previous one.
-fn own_counts(slot: &Slot, window: u32) -> (u32, u32) {
-    let (count, previous) = (slot.count(), slot.previous.load(Relaxed));
-    match window.wrapping_sub(count.window) {
-        0 => (count.admitted, previous),
-        1 => (0, count.admitted),
-        // Another thread has just begun the next window.
-        u32::MAX => (previous, 0),
-        _ => (0, 0),
     }
 }

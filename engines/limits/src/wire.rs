@@ -18,13 +18,16 @@
 //! | 8 | digest of the key, not 0 |
 //! | 4 | requests in flight; the highest bit is set if the node needs more |
 //!
-//! Type 3 contains counters of long windows, or of keys that were reset. Each has the 24 bytes of
-//! type 1, and 12 more:
+//! Type 3 contains counters of long windows, of small limits, or of keys that were reset. Each has
+//! the 24 bytes of type 1, and 12 more:
 //!
 //! | bytes | content |
 //! |---|---|
 //! | 8 | the packed rule, or 0 |
 //! | 4 | number of resets |
+//!
+//! Small limits need no rates. In these 4 bytes, their counters have the upper 28 bits of
+//! [`Record::last_at`], and [`Record::last_count`] minus 1.
 
 use std::num::NonZeroU64;
 
@@ -41,6 +44,7 @@ const FULL_RECORD_TYPE: u8 = 3;
 const RECORD_BYTES: usize = 24;
 const FULL_RECORD_BYTES: usize = 36;
 const GAUGE_BYTES: usize = 12;
+const LAST_COUNT_BITS: u32 = 0xF;
 const NEEDS_MORE_BIT: u32 = 1 << 31;
 
 /// The content of a datagram.
@@ -100,10 +104,15 @@ fn write_record(record: &Record, is_full: bool, bytes: &mut Vec<u8>) {
     for number in [record.window, record.current, record.previous] {
         bytes.extend(number.to_be_bytes());
     }
-    for rate in [record.admitted_rate, record.request_rate] {
-        // Round to the nearest number that fits into 16 bits.
-        let bits = rate.to_bits().saturating_add(1 << 15);
-        bytes.extend(&bits.to_be_bytes()[..2]);
+    if record.rule.is_some_and(Rule::is_small) {
+        let count = record.last_count.saturating_sub(1).min(LAST_COUNT_BITS);
+        bytes.extend(((record.last_at & !LAST_COUNT_BITS) | count).to_be_bytes());
+    } else {
+        for rate in [record.admitted_rate, record.request_rate] {
+            // Round to the nearest number that fits into 16 bits.
+            let bits = rate.to_bits().saturating_add(1 << 15);
+            bytes.extend(&bits.to_be_bytes()[..2]);
+        }
     }
     if is_full {
         let [limit, window] = record.rule.map(Rule::pack).unwrap_or_default();
@@ -171,6 +180,8 @@ fn decode_record(bytes: &[u8; RECORD_BYTES]) -> Result<Record, Malformed> {
         previous: number(8),
         admitted_rate: rate(12),
         request_rate: rate(14),
+        last_at: 0,
+        last_count: 1,
         rule: None,
         resets: 0,
     })
@@ -179,10 +190,22 @@ fn decode_record(bytes: &[u8; RECORD_BYTES]) -> Result<Record, Malformed> {
 fn decode_full_record(bytes: &[u8; FULL_RECORD_BYTES]) -> Result<Record, Malformed> {
     let [counters @ .., l0, l1, l2, l3, w0, w1, w2, w3, r0, r1, r2, r3] = *bytes;
     let rule = Rule::unpack([[l0, l1, l2, l3], [w0, w1, w2, w3]].map(u32::from_be_bytes));
-    Ok(Record {
-        rule: rule.filter(|rule| rule.has_long_window()),
+    let record = Record {
+        rule: rule.filter(|rule| rule.is_in_records()),
         resets: u32::from_be_bytes([r0, r1, r2, r3]),
         ..decode_record(&counters)?
+    };
+    if !rule.is_some_and(Rule::is_small) {
+        return Ok(record);
+    }
+    let [.., t0, t1, t2, t3] = counters;
+    let last = u32::from_be_bytes([t0, t1, t2, t3]);
+    Ok(Record {
+        admitted_rate: 0.0,
+        request_rate: 0.0,
+        last_at: last & !LAST_COUNT_BITS,
+        last_count: (last & LAST_COUNT_BITS) + 1,
+        ..record
     })
 }
 
@@ -202,6 +225,8 @@ mod tests {
                 previous,
                 admitted_rate,
                 request_rate,
+                last_at: 0,
+                last_count: 1,
                 rule: None,
                 resets: 0,
             },
@@ -236,10 +261,14 @@ mod tests {
     }
 
     #[test]
-    fn rules_and_resets_survive_encoding() {
+    fn rules_times_and_resets_survive_encoding() {
         let plain = Record::new(NonZeroU64::MIN, 1, 2);
-        let records =
-            vec![plain, Record { rule: Rule::new(100, 60_000), ..plain }, Record { resets: 7, ..plain }];
+        let records = vec![
+            plain,
+            Record { rule: Rule::new(100, 60_000), ..plain },
+            Record { resets: 7, ..plain },
+            Record { rule: Rule::new(5, 1_000), last_at: 0xFFFF_FFF0, last_count: 16, ..plain },
+        ];
         assert_eq!(decode(&encode(&records)), Ok(Body::Records(records.clone())));
         assert_eq!(decode_list(&encode_list(records.clone())), Ok(records));
         assert_eq!(decode_list(&[1; FULL_RECORD_BYTES + 1]), Err(Malformed::Length));
@@ -254,6 +283,8 @@ mod tests {
             previous: 3,
             admitted_rate: 4.0,
             request_rate: 5.0,
+            last_at: 0,
+            last_count: 1,
             rule: None,
             resets: 0,
         };

@@ -76,7 +76,7 @@ pub fn refuse_by_limit(
     is_shadow: bool,
     refusal: impl FnOnce() -> Refusal,
 ) -> Result<Verdict, Refusal> {
-    refuse(stats, is_shadow, refusal).inspect_err(|_| exchange.hooks.refund(exchange.rates, exchange.now_us))
+    refuse(stats, is_shadow, refusal).inspect_err(|_| exchange.hooks.refund(exchange.rates))
 }
 
 impl CustomRefusal {

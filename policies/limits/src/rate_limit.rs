@@ -198,15 +198,16 @@ impl Policy for RateLimit {
             Err(ambiguous) => return self.refuse(exchange, || ambiguous.refusal()),
         };
         let cost = self.cost.of_request(exchange);
-        let mut counted = Charges { charges: SmallVec::new(), header: self.cost.response_header() };
+        let mut counted =
+            Charges { charges: SmallVec::new(), at_us: exchange.now_us, header: self.cost.response_header() };
         let mut limit_header = fields::LimitHeader::new(self.policy_header.is_some() && !self.shadow);
         for (at, limit) in self.limits.iter().enumerate() {
             let current = limit.at(&partition, exchange.now_us);
             let CurrentLimit { key, rule, left_us, .. } = current;
             match exchange.rates.acquire(key, rule, cost, exchange.now_us) {
-                Decision::Admit { remaining, is_first } => {
+                Decision::Admit { remaining, refill_us, is_first } => {
                     counted.charges.push(Charge { key, rule, cost });
-                    limit_header.admitted(limit, remaining, left_us);
+                    limit_header.admitted(limit, remaining, refill_us.unwrap_or(left_us));
                     let one_of =
                         if current.ends_at_s.is_some() { QUOTA_NAME_INTERVAL } else { NAME_INTERVAL };
                     let is_lasting =
@@ -216,7 +217,7 @@ impl Policy for RateLimit {
                     }
                 }
                 Decision::Refuse { retry_after_us } => {
-                    counted.refund(exchange.rates, exchange.now_us);
+                    counted.refund(exchange.rates);
                     if counted.header.is_some() {
                         exchange.hooks.on_response(counted);
                     }

@@ -29,10 +29,17 @@ pub enum Scenario {
     Below,
     /// Three times the limit, alternating with no requests every fifth of a window.
     OnOff,
+    /// A client that keeps to the limit: the whole limit every 1.1 windows, at equal intervals, at
+    /// any nodes.
+    Steady,
+    /// Like [`Self::Steady`], but the whole limit at once.
+    Batches,
+    /// One request per millisecond at each node.
+    Flood,
 }
 
 impl Scenario {
-    /// All scenarios.
+    /// The scenarios for limits of any size. The others are for small limits.
     pub const ALL: [Self; 7] =
         [Self::Uniform, Self::Zipf, Self::Moving, Self::Edges, Self::Cold, Self::Below, Self::OnOff];
 
@@ -46,6 +53,9 @@ impl Scenario {
             Self::Cold => "cold bursts of 5 L in 50 ms",
             Self::Below => "0.8 of the limit",
             Self::OnOff => "on and off",
+            Self::Steady => "10 % below the limit, at equal intervals",
+            Self::Batches => "10 % below the limit, in batches",
+            Self::Flood => "a flood at all nodes",
         }
     }
 
@@ -106,6 +116,21 @@ impl Scenario {
                         all.push(Arrival { at_us, node: any(rng) });
                     });
                 }
+            }
+            Self::Steady | Self::Batches => {
+                let (cycle_us, limit) = (window_us * 11 / 10, u64::from(limit));
+                let gap_us = if self == Self::Steady { cycle_us / limit } else { 500 };
+                let first_us = rng.below(window_us);
+                let times =
+                    (0..).map(|number: u64| first_us + number / limit * cycle_us + number % limit * gap_us);
+                all.extend(
+                    times.take_while(|at_us| *at_us < end).map(|at_us| Arrival { at_us, node: any(rng) }),
+                );
+            }
+            Self::Flood => {
+                poisson(0, end, nodes as f64 / 1_000.0, rng, |at_us, rng| {
+                    all.push(Arrival { at_us, node: any(rng) })
+                });
             }
             Self::OnOff => {
                 let span = window_us / 5;

@@ -1,6 +1,11 @@
 //! The simulated nodes, their network and faults, and the central limiter.
 
-use std::{collections::BTreeMap, num::NonZeroU64, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    num::NonZeroU64,
+    ops::Range,
+    sync::Arc,
+};
 
 use limits::{Decision, Limiter, Pusher, Record, Rule, Settings};
 
@@ -77,11 +82,19 @@ struct ReferenceLimiter {
     window: u64,
     current: f64,
     previous: f64,
+    /// For a small limit: the times of the requests that still count.
+    times_us: VecDeque<u64>,
 }
 
 impl ReferenceLimiter {
     fn admits(&mut self, at_us: u64) -> bool {
         let window_us = u64::from(self.rule.window_ms()) * 1_000;
+        if self.rule.is_small() {
+            self.times_us.retain(|time_us| time_us + window_us > at_us);
+            let fits = self.times_us.len() < self.rule.limit() as usize;
+            self.times_us.extend(fits.then_some(at_us));
+            return fits;
+        }
         let (window, elapsed) = (at_us / window_us, (at_us % window_us) as f64 / window_us as f64);
         if window != self.window {
             self.previous = if window == self.window + 1 { self.current } else { 0.0 };
@@ -139,7 +152,8 @@ impl World {
             }
         };
         let nodes: Vec<Node> = (0..nodes).map(node).collect();
-        let central = ReferenceLimiter { rule, window: 0, current: 0.0, previous: 0.0 };
+        let central =
+            ReferenceLimiter { rule, window: 0, current: 0.0, previous: 0.0, times_us: VecDeque::new() };
         Self {
             nodes,
             central,

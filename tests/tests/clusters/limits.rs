@@ -40,6 +40,33 @@ fn a_cluster_admits_as_many_requests_as_one_limiter() {
     }
 }
 
+/// Returns how many requests a cluster and a central limiter admit in five runs of 32 seconds.
+fn admitted_per_second_limit(scenario: Scenario, nodes: usize, limit: u32) -> (u64, u64) {
+    let rule = Rule::new(limit, 1_000).unwrap();
+    (1..=5).fold((0, 0), |(cluster, central), seed| {
+        let windows = run(scenario, nodes, rule, 32, Net::default(), Vec::new(), seed).windows;
+        (cluster + windows.cluster.iter().sum::<u64>(), central + windows.central.iter().sum::<u64>())
+    })
+}
+
+#[test]
+fn a_client_that_keeps_to_a_small_limit_is_never_refused() {
+    for scenario in [Scenario::Steady, Scenario::Batches] {
+        for (nodes, limit) in [1, 3].into_iter().flat_map(|nodes| (1..=10).map(move |limit| (nodes, limit))) {
+            let (cluster, central) = admitted_per_second_limit(scenario, nodes, limit);
+            assert_eq!(cluster, central, "{scenario:?}, {nodes} nodes, {limit} per second");
+        }
+    }
+}
+
+#[test]
+fn a_flood_at_all_nodes_gets_little_more_than_a_small_limit() {
+    for limit in [1, 5] {
+        let (cluster, central) = admitted_per_second_limit(Scenario::Flood, 3, limit);
+        assert!((central * 9 / 10..=central * 3 / 2).contains(&cluster), "{limit}: {cluster} of {central}");
+    }
+}
+
 #[test]
 fn a_slow_network_reduces_the_accuracy() {
     // With a hundred times the delay, nodes admit more requests before they learn of those at other

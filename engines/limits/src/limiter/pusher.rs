@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     Limiter, PUSH_INTERVAL_US, RATE_INTERVAL_US, RESEND_INTERVAL_US, Record, Rule, Scope,
-    limiter::{Counters, EPOCH_MIN_US},
+    limiter::{Counters, EPOCH_MIN_US, small::log_record},
     share::PUSH_DIVISOR,
     slot::{EPOCH_STALE, PUSH_PENDING, Slot, TRACKED, UNSHARED},
     sync_block::{LocalState, StoredReport},
@@ -123,12 +123,16 @@ impl Pusher {
         {
             return;
         }
-        let report = counters.blocks.reports(slot.block.load(Relaxed)).get(peer);
-        if !report.is_some_and(|report| report.update(record, now)) {
+        let Some(report) = counters.blocks.reports(slot.block.load(Relaxed)).get(peer) else { return };
+        let known_counts = report.counts(record.window);
+        if !report.update(record, now) {
             return;
         }
         let known_rule = slot.rule();
         let Some(rule) = known_rule.or(record.rule) else { return };
+        if rule.is_small() && rule.scope() != Scope::Node {
+            log_record(counters.table.log(index), rule, record, known_counts, now_us);
+        }
         if known_rule.is_none() {
             slot.set_rule(rule);
         } else if now.after_us(Tick(slot.epoch_start.load(Relaxed))).unsigned_abs() < EPOCH_MIN_US {
@@ -320,7 +324,7 @@ impl Pusher {
         let count = slot.count();
         let unpushed = count.admitted.saturating_sub(slot.pushed.load(Relaxed));
         if unpushed >= RATE_REQUESTS_MIN {
-            let elapsed_us = now.since_us(Tick(slot.first_unpushed_at.load(Relaxed))).max(RATE_TIME_MIN_US);
+            let elapsed_us = now.since_us(Tick(slot.admitted_at.load(Relaxed))).max(RATE_TIME_MIN_US);
             let rate = f64::from(unpushed) * 1e6 / elapsed_us as f64;
             #[expect(clippy::cast_possible_truncation, reason = "seven digits are enough")]
             let request_rate = local.request_rate().max(rate as f32);
@@ -339,7 +343,9 @@ impl Pusher {
             previous: if rule.period().is_some() { 0 } else { slot.previous.load(Relaxed) },
             admitted_rate: local.admitted_rate(),
             request_rate: local.request_rate(),
-            rule: rule.has_long_window().then_some(rule),
+            last_at: slot.last_at(rule),
+            last_count: if rule.is_small() { unpushed.clamp(1, Rule::SMALL_LIMIT_MAX) } else { 1 },
+            rule: rule.is_in_records().then_some(rule),
             resets: self.limiter.resets(key),
         });
         self.limiter.begin_epoch(slot, rule, now_us);

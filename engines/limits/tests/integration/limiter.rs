@@ -40,10 +40,10 @@ fn the_previous_window_counts_until_it_is_out_of_range() {
 
 #[test]
 fn a_refused_request_passes_after_the_returned_delay_and_not_before() {
-    let rule = Rule::new(10, 1_000).unwrap();
+    let rule = Rule::new(20, 1_000).unwrap();
     for elapsed_us in [0, 400_000, 1_000_000, 1_030_000] {
         let (limiter, _pusher) = limiter(1);
-        assert_eq!(admitted(&limiter, rule, NOW_US, 10), 10);
+        assert_eq!(admitted(&limiter, rule, NOW_US, 20), 20);
         let now_us = NOW_US + elapsed_us;
         let Decision::Refuse { retry_after_us } = limiter.acquire(KEY, rule, 1, now_us, &mut false) else {
             panic!("the limit is used up");
@@ -59,10 +59,10 @@ fn a_request_counts_with_its_cost_until_it_is_refunded() {
     let (limiter, _pusher) = limiter(1);
     let rule = Rule::new(100, 1_000).unwrap();
     let acquire = |cost| limiter.acquire(KEY, rule, cost, NOW_US, &mut false);
-    assert_eq!(acquire(60), Decision::Admit { remaining: 40, is_first: true });
+    assert_eq!(acquire(60), Decision::Admit { remaining: 40, refill_us: None, is_first: true });
     assert!(matches!(acquire(41), Decision::Refuse { .. }));
     limiter.refund(KEY, rule, 60, NOW_US);
-    assert_eq!(acquire(100), Decision::Admit { remaining: 0, is_first: true });
+    assert_eq!(acquire(100), Decision::Admit { remaining: 0, refill_us: None, is_first: true });
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_charge_is_counted_even_above_the_limit() {
     limiter.charge(KEY, rule, 5, NOW_US, &mut false);
     assert_eq!(
         limiter.acquire(KEY, rule, 1, NOW_US, &mut false),
-        Decision::Admit { remaining: 99, is_first: true }
+        Decision::Admit { remaining: 99, refill_us: None, is_first: true }
     );
     limiter.charge(KEY, rule, 149, NOW_US, &mut false);
     assert!(!is_admitted(&limiter, KEY, rule, NOW_US));
@@ -340,7 +340,7 @@ fn threads_with_different_clocks_stay_within_the_limit_between_windows() {
 proptest! {
     /// A node without peers never exceeds the limit of a sliding window.
     #[test]
-    fn a_single_node_never_exceeds_the_limit(limit in 1_u32..500, window_ms in 1_u32..2_000, steps in prop::collection::vec((0_u64..300_000, 1_u32..40), 1..200)) {
+    fn a_single_node_never_exceeds_the_limit(limit in Rule::SMALL_LIMIT_MAX + 1..500, window_ms in 1_u32..2_000, steps in prop::collection::vec((0_u64..300_000, 1_u32..40), 1..200)) {
         let (limiter, _pusher) = limiter(1);
         let (rule, mut now_us) = (Rule::new(limit, window_ms).unwrap(), NOW_US);
         let window_us = u64::from(window_ms) * 1_000;

@@ -4,3 +4,4 @@ mod gauges;
 mod limiter;
 mod periods;
 mod restarts;
+mod small;

@@ -128,9 +128,9 @@ impl RateLimits {
         self.notify_if_due(|is_due| self.gauges.acquire(key, limit, is_due))
     }
 
-    /// Refunds a cost that was counted before.
-    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
-        self.limiter.refund(key, rule, cost, now_us);
+    /// Refunds a cost that was counted before. `acquired_us` is the time that [`Self::acquire`] got.
+    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, acquired_us: u64) {
+        self.limiter.refund(key, rule, cost, acquired_us);
     }
 
     /// Runs `count`, and wakes the task that owns the [`Pushers`] if `count` sets the flag.

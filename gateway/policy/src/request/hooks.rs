@@ -67,9 +67,8 @@ pub trait ResponseHook: std::fmt::Debug {
         None
     }
 
-    /// Refunds a limit's charge for the request. The time is in microseconds since the Unix epoch.
-    /// Called if a later limit refuses the request.
-    fn refund(&mut self, _rates: &RateLimits, _now_us: u64) {}
+    /// Refunds a limit's charge for the request. Called if a later limit refuses the request.
+    fn refund(&mut self, _rates: &RateLimits) {}
 
     /// Returns the error that the client gets in place of the response. Called after
     /// [`prepare`](Self::prepare).
@@ -169,10 +168,10 @@ impl Hooks {
 
     /// Refunds the charges of earlier limits that are not settled. Only a limit that refuses the
     /// request calls this. Its response describes no other limit.
-    pub(crate) fn refund(&mut self, rates: &RateLimits, now_us: u64) {
+    pub(crate) fn refund(&mut self, rates: &RateLimits) {
         self.headers.clear();
         self.guards.clear();
-        self.responses.iter_mut().skip(self.settled).for_each(|hook| hook.refund(rates, now_us));
+        self.responses.iter_mut().skip(self.settled).for_each(|hook| hook.refund(rates));
     }
 
     /// Tells the guards that the target has responded, or has taken too long.

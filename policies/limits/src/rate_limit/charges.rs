@@ -44,14 +44,16 @@ impl CostHeader {
 #[derive(Debug)]
 pub(super) struct Charges {
     pub(super) charges: SmallVec<[Charge; 2]>,
+    /// When the request was charged, in microseconds since the Unix epoch.
+    pub(super) at_us: u64,
     /// The header with the cost, if the upstream decides it. Clients don't get the header.
     pub(super) header: Option<Arc<CostHeader>>,
 }
 
 impl ResponseHook for Charges {
-    fn refund(&mut self, rates: &RateLimits, now_us: u64) {
+    fn refund(&mut self, rates: &RateLimits) {
         for charge in self.charges.drain(..) {
-            rates.refund(charge.key, charge.rule, charge.cost, now_us);
+            rates.refund(charge.key, charge.rule, charge.cost, self.at_us);
         }
     }
 
@@ -63,7 +65,7 @@ impl ResponseHook for Charges {
             if cost > charge.cost {
                 facts.rates.charge(charge.key, charge.rule, cost - charge.cost, now_us);
             } else if cost < charge.cost {
-                facts.rates.refund(charge.key, charge.rule, charge.cost - cost, now_us);
+                facts.rates.refund(charge.key, charge.rule, charge.cost - cost, self.at_us);
             }
         }
         response.headers_mut().remove(&header.name);

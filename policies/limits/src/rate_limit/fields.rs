@@ -102,7 +102,7 @@ thread_local! {
 }
 
 /// Builds `RateLimit` for an admitted request: the remaining requests of each limit, and the
-/// seconds until its window ends.
+/// seconds until more are available.
 pub(super) struct LimitHeader {
     text: Vec<u8>,
     is_wanted: bool,

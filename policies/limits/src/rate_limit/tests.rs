@@ -111,10 +111,8 @@ fn requests_above_the_limit_are_refused_with_headers() {
     let last = node.run(&*built, |_| ());
     let refusal = last.refused.as_ref().unwrap();
     assert_eq!((refusal.code, refusal.reason), (Code::Exhausted, Reason::RateLimited));
-    // In the window after the next, a third of its time must pass before one request leaves the
-    // sliding window.
-    assert_eq!(last.header("retry-after"), "80");
-    assert_eq!(last.header("ratelimit"), r#""p";r=0;t=80"#);
+    assert_eq!(last.header("retry-after"), "60");
+    assert_eq!(last.header("ratelimit"), r#""p";r=0;t=60"#);
     assert_eq!(last.header("ratelimit-policy"), r#""p";q=3;w=60"#);
     let form = refusal.form.as_ref().unwrap();
     assert_eq!(form.members["violated-policies"], serde_json::json!(["p"]));
@@ -291,7 +289,7 @@ fn refusals_can_be_customized() {
     assert!(node.run(&*built, |_| ()).hooks.headers().is_empty());
     let outcome = node.run(&*built, |_| ());
     assert_eq!(outcome.header("x-docs"), "https://docs.example");
-    assert_eq!((outcome.header("retry-after"), outcome.header("ratelimit")), ("120", ""));
+    assert_eq!((outcome.header("retry-after"), outcome.header("ratelimit")), ("60", ""));
     let form = outcome.refused.unwrap().form.unwrap();
     assert_eq!(form.status.unwrap(), 503);
     assert_eq!(form.body.unwrap().1, "slow down");
@@ -432,9 +430,14 @@ fn the_limit_recovers_with_time() {
         KIT.policy(r#"{"type":"rate-limit","scope":"node","limit":{"requests":4,"per":"1m"}}"#).unwrap();
     assert_eq!(node.admits(&*built, 9, |_| ()), 4);
     node.now_us += MINUTE_US + MINUTE_US / 2;
+    assert_eq!(node.admits(&*built, 1, |_| ()), 1);
+    // The headers describe the oldest request, and not the end of the minute.
+    node.now_us += MINUTE_US / 4;
+    assert_eq!(node.run(&*built, |_| ()).header("ratelimit"), r#""p";r=2;t=45"#);
     assert_eq!(node.admits(&*built, 9, |_| ()), 2);
-    node.now_us += 2 * MINUTE_US;
-    assert_eq!(node.admits(&*built, 9, |_| ()), 4);
+    assert_eq!(node.run(&*built, |_| ()).header("retry-after"), "45");
+    node.now_us += 45_000_000;
+    assert_eq!(node.admits(&*built, 9, |_| ()), 1);
 }
 
 #[test]

@@ -7,7 +7,10 @@
 use std::{num::NonZeroU64, sync::atomic::Ordering::Relaxed};
 
 use super::{Pusher, save_measurement};
-use crate::{Record, Rule, Scope, share::PUSH_DIVISOR, slot::UNSHARED, sync_block::StoredReport, time::Tick};
+use crate::{
+    Record, Rule, Scope, limiter::small::log_record, share::PUSH_DIVISOR, slot::UNSHARED,
+    sync_block::StoredReport, time::Tick,
+};
 
 impl Pusher {
     /// Raises this node's counts of a long window to those in `record`, which a former process of
@@ -35,6 +38,13 @@ impl Pusher {
         }
         slot.set_rule(rule);
         slot.advance_window(rule, now_us);
+        if rule.is_small() {
+            let (restored, known) = (Record { window, current, previous, ..*record }, slot.counts(window));
+            log_record(limiter.counters().table.log(index), rule, &restored, known, now_us);
+            if current > known.0 || known == (0, 0) {
+                slot.admitted_at.store(record.last_at, Relaxed);
+            }
+        }
         slot.raise(window, current);
         if record.window == window && record.current > 0 {
             // The previous window had ended, so its count is final. The slot has more if the clock
@@ -102,6 +112,7 @@ impl Pusher {
             let slot = counters.table.slot(index);
             let block = counters.blocks.owned_by(key.get(), slot.block.load(Relaxed));
             slot.clear_counts();
+            counters.table.clear_log(index as usize);
             counters.blocks.reports(block).iter().for_each(StoredReport::clear);
             if let Some(rule) = slot.rule() {
                 self.limiter.begin_epoch(slot, rule, now_us);
