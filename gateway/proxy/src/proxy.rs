@@ -77,6 +77,18 @@ enum Rejection {
     Refusal(Refusal),
 }
 
+impl Rejection {
+    /// True if the action of the route has failed with a 5xx. Refusals of policies are no failures.
+    fn is_failure(&self) -> bool {
+        let status = match self {
+            Self::Error(error) => Some(error.status),
+            Self::Refusal(Refusal { reason: Reason::StepFailed, form: Some(form), .. }) => form.status,
+            Self::Refusal(_) => None,
+        };
+        status.is_some_and(|status| status.is_server_error())
+    }
+}
+
 impl From<ErrorResponse> for Rejection {
     fn from(error: ErrorResponse) -> Self {
         Self::Error(error)
@@ -483,11 +495,13 @@ impl<'a> Flow<'a> {
         outcome: Result<Response<ResponseBody>, Rejection>,
         form: &ResponseForm,
     ) -> Response<ResponseBody> {
+        let mut is_failure = outcome.as_ref().is_err_and(Rejection::is_failure);
         let (mut response, mut reason, mut problem) = self.outcome_to_response(outcome, form);
         self.ending.guards = self.hooks.take_guards();
         while let Some(hook) = self.hooks.next(&mut response) {
             let facts = ResponseFacts {
                 is_from_policy: self.is_from_policy,
+                is_failure,
                 ..self.services.facts(self.id, problem)
             };
             let name = hook.type_name();
@@ -502,6 +516,7 @@ impl<'a> Flow<'a> {
                 self.hooks.add_headers_again(&mut response);
             } else if facts.has_recovered.get() {
                 (reason, problem) = (None, None);
+                (self.is_from_policy, is_failure) = (true, false);
             }
             self.hooks.log_fields.take_from(&mut facts.log_fields.borrow_mut());
         }

@@ -229,6 +229,7 @@ pub fn respond_to(
         problem,
         id: &ID,
         is_from_policy: false,
+        is_failure: false,
         rates: &RateLimits::standalone(),
         now_us: &clock::unix_us,
         memory: &MEMORY,

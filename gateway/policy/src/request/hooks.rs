@@ -93,8 +93,12 @@ pub struct ResponseFacts<'a> {
     pub id: &'a HeaderValue,
     /// The counters of rate limits.
     pub rates: &'a RateLimits,
-    /// True if a policy has answered the request, and not the action of the route.
+    /// True if a policy has answered the request, and not the action of the route. This includes
+    /// a response with which a hook has replaced an error.
     pub is_from_policy: bool,
+    /// True if the action of the route has failed, and the response is the gateway's own 5xx. False
+    /// if a policy has refused the request or the target's response.
+    pub is_failure: bool,
     /// Reads the clock, in microseconds since the Unix epoch.
     pub now_us: &'a dyn Fn() -> u64,
     /// The memory budget for response bodies, and for trees that are built from them.

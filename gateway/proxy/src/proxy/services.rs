@@ -183,6 +183,7 @@ impl Services {
             problem,
             id,
             is_from_policy: false,
+            is_failure: false,
             rates: &self.settings.rate_limits,
             now_us: &clock::unix_us,
             memory: &self.response_memory,

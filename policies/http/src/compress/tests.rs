@@ -150,7 +150,7 @@ fn the_headers_match_the_compressed_body() {
     for (name, value) in [
         ("content-encoding", "gzip"),
         ("content-length", ""),
-        ("etag", "W/\"abc\""),
+        ("etag", "W/\"abc;compressed\""),
         ("accept-ranges", ""),
         ("content-digest", ""),
         ("vary", "accept-encoding"),
@@ -171,7 +171,7 @@ fn the_headers_match_the_compressed_body() {
         assert_eq!(header_of(&plain, name), value, "{name}");
     }
     let head = run(ALL, &HEAD, &[(header::ACCEPT_ENCODING, "gzip")], full());
-    assert_eq!((header_of(&head, "content-encoding"), header_of(&head, "vary")), ("", "accept-encoding"));
+    assert_eq!((header_of(&head, "content-encoding"), header_of(&head, "vary")), ("gzip", "accept-encoding"));
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn revalidation_returns_the_etag_of_the_cached_response() {
         response
     };
     let asked = |tags| run(ALL, &GET, &[(header::IF_NONE_MATCH, tags)], unchanged());
-    assert_eq!(header_of(&asked("\"x\", W/\"abc\""), "etag"), "W/\"abc\"");
+    assert_eq!(header_of(&asked("\"x\", W/\"abc;compressed\""), "etag"), "W/\"abc;compressed\"");
     assert_eq!(header_of(&asked("\"abc\""), "etag"), "\"abc\"");
     assert_eq!(header_of(&asked("\"abc\""), "vary"), "accept-encoding");
 }
@@ -311,7 +311,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
             settings: settings.clone(),
             accepted,
             is_head: false,
-            has_weak_etag: false,
+            has_compressed_copy: false,
         })
     };
     let facts = ResponseFacts {
@@ -322,6 +322,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
         memory: &testkit::MEMORY,
         worker: 0,
         is_from_policy: false,
+        is_failure: false,
         has_recovered: Default::default(),
         log_fields: Default::default(),
     };

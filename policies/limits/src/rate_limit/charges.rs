@@ -58,16 +58,21 @@ impl ResponseHook for Charges {
     }
 
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
-        let Some(header) = &self.header else { return };
-        let cost = header.read(response.headers());
-        let now_us = (facts.now_us)();
-        for charge in &self.charges {
-            if cost > charge.cost {
-                facts.rates.charge(charge.key, charge.rule, cost - charge.cost, now_us);
-            } else if cost < charge.cost {
-                facts.rates.refund(charge.key, charge.rule, charge.cost - cost, self.at_us);
+        let mut reported = None;
+        if let Some(header) = &self.header {
+            // The header of a stored response has the cost of an earlier request.
+            reported = (!facts.is_from_policy).then(|| header.read(response.headers()));
+            response.headers_mut().remove(&header.name);
+        }
+        for Charge { key, rule, cost: charged } in self.charges {
+            // A quota is what a client may get. A rate limit also protects a target that is failing.
+            let is_free = facts.is_failure && rule.period().is_some();
+            let cost = if is_free { 0 } else { reported.unwrap_or(charged) };
+            if cost > charged {
+                facts.rates.charge(key, rule, cost - charged, (facts.now_us)());
+            } else if cost < charged {
+                facts.rates.refund(key, rule, charged - cost, self.at_us);
             }
         }
-        response.headers_mut().remove(&header.name);
     }
 }

@@ -74,6 +74,7 @@ impl Node {
             memory: &testkit::MEMORY,
             worker: 0,
             is_from_policy: false,
+            is_failure: false,
             has_recovered: Default::default(),
             log_fields: Default::default(),
         };

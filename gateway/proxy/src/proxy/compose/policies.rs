@@ -161,12 +161,15 @@ impl Upstreams<'_> {
 
     /// Lets the policies of a step change a response. They see a failure as a response with the status
     /// that the client would get, which a cache can replace by a stale one.
-    async fn change_response(&self, outcome: Outcome, mut hooks: Hooks, is_from_policy: bool) -> Outcome {
+    async fn change_response(&self, outcome: Outcome, mut hooks: Hooks, mut is_from_policy: bool) -> Outcome {
         let (mut response, mut failure, mut problem) = as_response(outcome);
         while let Some(hook) = hooks.next(&mut response) {
-            let facts = ResponseFacts { is_from_policy, ..self.services.facts(self.id, problem) };
+            let is_failure = matches!(failure, Some(StepFailure { cause: Cause::Gateway(_), .. }));
+            let facts = ResponseFacts { is_from_policy, is_failure, ..self.services.facts(self.id, problem) };
             match self.services.change_response(hook, &mut response, &facts, self.client.single()).await {
-                Ok(()) if facts.has_recovered.get() => (failure, problem) = (None, None),
+                Ok(()) if facts.has_recovered.get() => {
+                    (failure, problem, is_from_policy) = (None, None, true)
+                }
                 Ok(()) => {}
                 // The service itself reports an error, which counts as a response with this status.
                 Err(error) if matches!(error.reason, Reason::GrpcError | Reason::SoapFault) => {

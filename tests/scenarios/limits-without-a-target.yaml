@@ -1,0 +1,33 @@
+about: The gateway's own failures use up no quota, and a stored response does not repeat its cost.
+origins:
+  dead: {is: dead}
+  failing: {status: 502}
+  dear: {headers: {x-cost: "4", cache-control: "public, max-age=600"}}
+config:
+  version: 1
+  upstreams:
+    dead: {targets: [{address: <origin.dead>}]}
+    failing: {targets: [{address: <origin.failing>}]}
+    dear: {targets: [{address: <origin.dear>}]}
+  policies:
+    once: {type: quota, limit: {requests: 1, per: month}}
+    guard: {type: rate-limit, limit: {requests: 1, per: 1h}}
+    priced: {type: quota, cost: {response_header: {name: x-cost, max: 4}}, limit: {requests: 7, per: month}}
+    stored: {type: cache}
+  routes:
+    dead: {match: [{path: {exact: /dead}}], policies: [once], upstream: dead}
+    failing: {match: [{path: {exact: /failing}}], policies: [once], upstream: failing}
+    guarded: {match: [{path: {exact: /guarded}}], policies: [guard], upstream: dead}
+    priced: {match: [{path: {exact: /priced}}], policies: [priced, stored], upstream: dear}
+steps:
+  - {send: GET /dead, times: 2, expect: {status: 502}}
+  # An error of the target counts.
+  - {send: GET /failing, expect: {status: 502, body: failing}}
+  - {send: GET /failing, expect: {status: 429}}
+  # A rate limit also counts failures.
+  - {send: GET /guarded, expect: {headers: {ratelimit: '"guard";r=0;t=3600'}}}
+  - {send: GET /guarded, expect: {status: 429}}
+  # The first request costs 4, and each hit 1.
+  - {send: GET /priced, expect: {status: 200, seen: [{origin: dear}]}}
+  - {send: GET /priced, times: 3, expect: {status: 200, headers: {x-cost: null}, seen: []}}
+  - {send: GET /priced, expect: {status: 429}}
