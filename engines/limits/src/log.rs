@@ -2,7 +2,7 @@
 //!
 //! A request counts for exactly one window from its own time. Each unit of its cost is one entry.
 //! Threads always replace the oldest entry, with a compare-and-swap. So two threads that want the
-//! last free request of a limit compete for the same entry, and only one of them gets it.
+//! last free request of a limit compete for the same entry, and only one thread gets it.
 
 use std::sync::atomic::{
     AtomicU64,
