@@ -6,8 +6,8 @@ origins:
 config:
   version: 1
   upstreams:
-    dead: {targets: [{address: <origin.dead>}]}
-    failing: {targets: [{address: <origin.failing>}]}
+    dead: {targets: [{address: <origin.dead>}], health: {passive: {failures: 0}}}
+    failing: {targets: [{address: <origin.failing>}], health: {passive: {failures: 0}}}
     dear: {targets: [{address: <origin.dear>}]}
   policies:
     once: {type: quota, limit: {requests: 1, per: month}}

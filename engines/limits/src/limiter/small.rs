@@ -50,8 +50,8 @@ impl Limiter {
         Decision::Admit { remaining, refill_us, is_first: before.admitted == 0 }
     }
 
-    /// Returns how much longer requests count on this node. If a client floods several nodes, all of
-    /// them would admit a request at the moment when an old one expires. So a node that has just
+    /// Returns how much longer requests count on this node. If a client floods several nodes, each
+    /// would admit a request at the moment when an old one expires. So a node that has just
     /// refused a request waits for a random time, in which it can hear from a faster node.
     fn jitter_us(&self, index: u32, rule: Rule, now_us: u64) -> u64 {
         let table = &self.counters().table;
@@ -85,9 +85,9 @@ impl Limiter {
 /// Adds the requests of a record to the log. `known` are the counts of its window and of the
 /// previous window that the log already has.
 ///
-/// A record has only the time of its last requests. After a lost datagram or a restart, the log also
-/// lacks earlier ones. They are spread evenly from the start of their window, so that they rather
-/// expire too early than too late.
+/// A record has only the time of its last requests. After a lost datagram or a restart, the log
+/// also lacks earlier ones. They are spread evenly from the start of their window, because a time
+/// that is too late would refuse a client that keeps to the limit.
 pub(super) fn log_record(log: &Log, rule: Rule, record: &Record, known: (u32, u32), now_us: u64) {
     let age_us = if record.last_at == 0 { 0 } else { Tick::at(now_us).since_us(Tick(record.last_at)) };
     let (last_us, window_us) = (now_us.saturating_sub(age_us), rule.window_us());

@@ -128,7 +128,7 @@ impl RateLimits {
         self.notify_if_due(|is_due| self.gauges.acquire(key, limit, is_due))
     }
 
-    /// Refunds a cost that was counted before. `acquired_us` is the time that [`Self::acquire`] got.
+    /// Refunds a cost. `acquired_us` is the time that [`Self::acquire`] got.
     pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, acquired_us: u64) {
         self.limiter.refund(key, rule, cost, acquired_us);
     }

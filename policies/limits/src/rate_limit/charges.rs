@@ -65,7 +65,7 @@ impl ResponseHook for Charges {
             response.headers_mut().remove(&header.name);
         }
         for Charge { key, rule, cost: charged } in self.charges {
-            // A quota is what a client may get. A rate limit also protects a target that is failing.
+            // A quota is what a client may get. A rate limit also protects a failing target.
             let is_free = facts.is_failure && rule.period().is_some();
             let cost = if is_free { 0 } else { reported.unwrap_or(charged) };
             if cost > charged {
