@@ -281,7 +281,9 @@ async fn send_on_http2(
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 return Err(FailedAttempt::invalid_response());
             }
-            return response_on_stream(upstream, slot, response.map(RawBody::Http2), head);
+            let mut answer = response_on_stream(upstream, slot, response.map(RawBody::Http2), head)?;
+            answer.lease.upload = upload;
+            return Ok(answer);
         }
         Err(error) => error,
     };
@@ -346,8 +348,11 @@ fn body_failure(client: &Client, caller: &Caller<'_>, upload: Option<&Progress>)
         client.metrics.count_limit(Limit::BodyBytes);
     }
     let is_badly_framed = caller.connection.watch.parse_error().is_some();
-    let detail =
-        if is_badly_framed { "The framing of the body is invalid" } else { "The body is incomplete" };
-    let error = exceeded.map_or_else(|| ErrorResponse::bad_request(detail), ErrorResponse::body_too_large);
+    let error = if is_badly_framed && exceeded.is_none() {
+        ErrorResponse::bad_request("The framing of the body is invalid")
+    } else {
+        let error = upload.and_then(Progress::error);
+        error.unwrap_or_else(|| ErrorResponse::bad_request("The body is incomplete"))
+    };
     FailedAttempt::final_failure(error, FailureKind::Client)
 }

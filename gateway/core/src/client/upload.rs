@@ -25,6 +25,7 @@ use crate::{
         body::{BodyError, FramePoll},
         body_copy::BodyCopy,
         buffered::{self, Buffered, Missing},
+        error::ErrorResponse,
         headers,
     },
     support::timer,
@@ -50,6 +51,8 @@ pub struct Progress {
     unread_since_ms: Cell<u64>,
     /// True if the client did not send the body completely, or sent an invalid one.
     is_broken: Cell<bool>,
+    /// Why a filter has rejected the body.
+    rejection: OnceCell<Box<str>>,
     /// The HTTP/2 stream, which needs to know about progress for its timeouts.
     stream: OnceCell<Rc<Stream>>,
     /// The part of an HTTP/1.1 body that has not arrived.
@@ -92,6 +95,15 @@ impl Progress {
     /// True if the client did not send the body completely, or sent an invalid one.
     pub fn is_broken(&self) -> bool {
         self.is_broken.get()
+    }
+
+    /// Returns the error for the client if the body is too large, invalid or incomplete.
+    pub fn error(&self) -> Option<ErrorResponse> {
+        match (self.exceeded(), self.rejection.get()) {
+            (Some(bytes_max), _) => Some(ErrorResponse::body_too_large(bytes_max)),
+            (None, Some(why)) => Some(ErrorResponse::bad_request(format!("The request is refused: {why}."))),
+            (None, None) => self.is_broken().then(|| ErrorResponse::bad_request("The body is incomplete")),
+        }
     }
 
     /// Reports progress to this stream.
@@ -384,8 +396,11 @@ impl Body for RequestBody {
             Self::Replayable(reading) => Pin::new(reading).poll_frame(cx),
             Self::Changed(body) => {
                 let frame = ready!(Pin::new(&mut **body).poll_frame(cx));
-                if let (Some(Err(_)), Some(progress)) = (&frame, body.source().progress()) {
-                    progress.is_broken.set(true);
+                // If the source has failed, it has already marked the body as broken.
+                if let (Some(Err(error)), Some(progress)) = (&frame, body.source().progress())
+                    && !progress.is_broken.replace(true)
+                {
+                    progress.rejection.get_or_init(|| error.to_string().into());
                 }
                 Poll::Ready(frame)
             }

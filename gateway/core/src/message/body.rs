@@ -15,6 +15,7 @@ use http_body::{Body, Frame, SizeHint};
 use crate::message::{
     buffered::{self, Buffered, Missing},
     encoded::EncodedBodies,
+    error::ErrorResponse,
     h1,
 };
 
@@ -51,6 +52,9 @@ pub enum BodyError {
     /// The body has more bytes than allowed.
     #[error("the body is too large")]
     TooLarge,
+    /// The gateway itself has ended the exchange after the response began.
+    #[error("{}", .0.text())]
+    Gateway(Box<ErrorResponse>),
     /// The body could not be compressed.
     #[error("can't compress the body: {0}")]
     Encode(std::io::Error),

@@ -18,6 +18,7 @@ use crate::message::{
     body::{BodyError, BodyStream, FramePoll, ResponseBody},
     error::ErrorResponse,
     header_map,
+    reason::Reason,
 };
 
 /// The header or trailer with the status of a call, as a number.
@@ -58,11 +59,19 @@ impl Call {
         *response.status_mut() = StatusCode::OK;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, self.kind.clone());
-        let status = if *error == ErrorResponse::NO_ROUTE { UNIMPLEMENTED } else { error.code.grpc_status() };
-        headers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status)));
+        headers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status_for_refusal(error))));
         headers.insert(GRPC_MESSAGE, message(error.text()));
         error.mark(headers, request_id);
         response
+    }
+}
+
+/// Returns the gRPC status for an error of the gateway (grpc/doc/statuscodes.md).
+fn status_for_refusal(error: &ErrorResponse) -> u8 {
+    match error.reason {
+        Reason::BodyTooLarge => Code::Exhausted.grpc_status(),
+        _ if *error == ErrorResponse::NO_ROUTE => UNIMPLEMENTED,
+        _ => error.code.grpc_status(),
     }
 }
 
@@ -119,7 +128,7 @@ where
         let (status, text) = status_for_error(&error);
         let mut trailers = header_map::with_capacity(2);
         trailers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status)));
-        trailers.insert(GRPC_MESSAGE, HeaderValue::from_static(text));
+        trailers.insert(GRPC_MESSAGE, message(text));
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
 
@@ -140,9 +149,10 @@ impl BodyStream for WithStatus<ResponseBody> {
 
 /// Returns the gRPC status for an incomplete response (grpc/doc/PROTOCOL-HTTP2.md, "HTTP2 Transport
 /// Mapping").
-fn status_for_error(error: &BodyError) -> (u8, &'static str) {
+fn status_for_error(error: &BodyError) -> (u8, &str) {
     let cause = match error {
         BodyError::Timeout => return (Code::Timeout.grpc_status(), TIMED_OUT),
+        BodyError::Gateway(error) => return (status_for_refusal(error), error.text()),
         BodyError::Http(error) => error.source(),
         _ => None,
     };
@@ -179,7 +189,6 @@ pub fn decode_message(encoded: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::reason::Reason;
 
     #[test]
     fn calls_are_recognised_by_their_content_type() {
@@ -238,6 +247,7 @@ mod tests {
             (ErrorResponse::from_target(Reason::TargetClosed), "14"),
             (ErrorResponse::from_target(Reason::ResponseTimeout), "4"),
             (ErrorResponse::bad_request("x"), "3"),
+            (ErrorResponse::body_too_large(1), "8"),
             (ErrorResponse::refusal(Code::Exhausted, Reason::RateLimited, "", None), "8"),
             (ErrorResponse::refusal(Code::Unauthenticated, Reason::KeyMissing, "", None), "16"),
             (ErrorResponse::refusal(Code::Denied, Reason::AddressDenied, "", None), "7"),

@@ -215,7 +215,13 @@ impl Body for ClientBody {
         };
         match &frame {
             Some(Ok(frame)) => match frame.trailers_ref() {
-                Some(trailers) => exchange.labels.read_grpc_status(trailers),
+                Some(trailers) => {
+                    exchange.labels.read_grpc_status(trailers);
+                    // A gRPC response reports an error of the request body in its trailers.
+                    if let Some(error) = exchange.upload.as_deref().and_then(Progress::error) {
+                        exchange.reason.get_or_insert(error.reason);
+                    }
+                }
                 None => {
                     let data = frame.data_ref().map_or(&[][..], |data| &data[..]);
                     exchange.bytes_out += data.len() as u64;
@@ -223,6 +229,7 @@ impl Body for ClientBody {
                 }
             },
             Some(Err(BodyError::Timeout)) => exchange.reason = Some(Reason::ResponseTimeout),
+            Some(Err(BodyError::Gateway(error))) => exchange.reason = Some(error.reason),
             Some(Err(_)) => exchange.reason = Some(Reason::ResponseIncomplete),
             None => {}
         }

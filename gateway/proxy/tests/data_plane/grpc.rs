@@ -379,6 +379,23 @@ async fn the_deadline_ends_a_call_in_any_state() {
 }
 
 #[tokio::test]
+async fn a_stream_that_exceeds_its_body_limit_ends_with_that_reason() {
+    let (gateway, mut sender) = gateway_and_client(&Server::default()).await;
+    let limit = (Kind::Policy, "small", json!({"type": "body-limit", "max": "1KiB"}));
+    gateway.put(&[limit, (Kind::Route, "r", json!({"policies": ["small"], "upstream": "u"}))]).await;
+    let (parts, request) = call("/t.Test/Lengths", &[]);
+    parts.send(message(&length(3))).unwrap();
+    let response = with_timeout(sender.send_request(request)).await.unwrap();
+    let mut messages = Messages::of(response.into_body());
+    assert!(messages.next().await.is_some());
+    parts.send(zeros(2_000)).unwrap();
+    assert_eq!(messages.next().await, None);
+    let trailers = messages.trailers.unwrap();
+    assert_eq!(trailers["grpc-status"], "8");
+    assert_eq!(trailers["grpc-message"], "The request body may have at most 1KiB.");
+}
+
+#[tokio::test]
 async fn grpc_web_clients_can_call_grpc_services() {
     let server = Server::default();
     let address = server.start().await.to_string();

@@ -1,8 +1,11 @@
 //! The response of a target, and how to discard it before a retry.
 
-use std::time::Duration;
+use std::{rc::Rc, time::Duration};
 
-use gateway_core::{client::upload::RequestBody, support::task};
+use gateway_core::{
+    client::upload::{Progress, RequestBody},
+    support::task,
+};
 use http::{Request, Response};
 use http_body::Body;
 use http_body_util::BodyExt;
@@ -25,6 +28,8 @@ pub struct Lease {
     pub(crate) stream: Option<StreamSlot>,
     /// The request's part of the target's load.
     pub(crate) load: Load,
+    /// The client's body, if an error in it also ends the response, as it does in HTTP/2.
+    pub(crate) upload: Option<Rc<Progress>>,
 }
 
 /// The response of a target.

@@ -20,14 +20,15 @@ use crate::{attempt::response::Lease, compiled::state::InFlight, connection::raw
 pub struct TargetBody {
     body: RawBody,
     timeout: BodyTimeout,
-    /// Counts the request at its target, and at the upstream if that limits requests.
-    _in_flight: (Lease, Option<InFlight>),
+    lease: Lease,
+    /// Counts the request at the upstream, if that limits requests.
+    _in_flight: Option<InFlight>,
 }
 
 impl TargetBody {
-    /// Wraps a body. `in_flight` is released when the body is dropped.
-    pub fn new(body: RawBody, timeout: BodyTimeout, in_flight: (Lease, Option<InFlight>)) -> Self {
-        Self { body, timeout, _in_flight: in_flight }
+    /// Wraps a body. The lease and `in_flight` are released when the body is dropped.
+    pub fn new(body: RawBody, timeout: BodyTimeout, (lease, in_flight): (Lease, Option<InFlight>)) -> Self {
+        Self { body, timeout, lease, _in_flight: in_flight }
     }
 }
 
@@ -49,16 +50,25 @@ impl Body for TargetBody {
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        let Self { body, timeout, .. } = self.get_mut();
+        let Self { body, timeout, lease, .. } = self.get_mut();
         let frame = Pin::new(body).poll_frame(cx);
         if timeout.has_expired(frame.is_pending(), cx) {
             return Poll::Ready(Some(Err(BodyError::Timeout)));
         }
         let mut frame = ready!(frame);
-        if let Some(Ok(frame)) = &mut frame
-            && let Some(trailers) = frame.trailers_mut()
-        {
-            headers::clean_response_trailers(trailers);
+        match &mut frame {
+            Some(Ok(frame)) => {
+                if let Some(trailers) = frame.trailers_mut() {
+                    headers::clean_response_trailers(trailers);
+                }
+            }
+            Some(Err(error)) => {
+                // The gateway itself has reset the stream, so the target is not to blame.
+                if let Some(cause) = lease.upload.as_ref().and_then(|upload| upload.error()) {
+                    *error = BodyError::Gateway(Box::new(cause));
+                }
+            }
+            None => {}
         }
         Poll::Ready(frame)
     }
