@@ -1,6 +1,8 @@
 //! One attempt: sends a request to one target and waits for the head of the response.
 
 mod extended_connect;
+pub(crate) mod first_message;
+pub(crate) mod outcome;
 pub mod response;
 pub(crate) mod timeouts;
 
@@ -35,7 +37,6 @@ use crate::{
         connect::{self, ConnectError},
         obtain,
     },
-    compiled::CompiledUpstream,
     connection::{
         http1::{Exchange, ExchangeError, ResponseBytes},
         http2::{self, NotProcessed},
@@ -49,7 +50,7 @@ use crate::{
 
 /// How many bytes of a request body are saved in case an HTTP/2 target refuses the request without
 /// processing it.
-const SAVED_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const SAVED_BYTES_MAX: usize = 64 * 1024;
 
 /// A failed attempt.
 pub(crate) struct FailedAttempt {
@@ -58,6 +59,8 @@ pub(crate) struct FailedAttempt {
     pub(crate) request: Option<Box<Request<RequestBody>>>,
     /// True if nothing of the request was sent, so that the request is complete.
     pub(crate) unsent: bool,
+    /// True if the target guarantees that it has not processed the request.
+    pub(crate) unprocessed: bool,
     /// The kind of failure.
     pub(crate) why: FailureKind,
     /// True if the attempt failed on a pooled connection, which the target may have just closed.
@@ -69,7 +72,15 @@ pub(crate) struct FailedAttempt {
 impl FailedAttempt {
     /// A failure after which the request must not be sent again.
     pub(crate) fn final_failure(error: ErrorResponse, why: FailureKind) -> Self {
-        Self { error, request: None, unsent: false, why, reused: false, needs_http1: false }
+        Self {
+            error,
+            request: None,
+            unsent: false,
+            unprocessed: false,
+            why,
+            reused: false,
+            needs_http1: false,
+        }
     }
 
     /// The target's response is invalid and can't be forwarded.
@@ -221,10 +232,11 @@ async fn send_on_http1(
             if connection_auth::is_requested(&parts.headers) {
                 exchange.reserve_for(caller.begin_login(target.state.id));
             }
-            let request = upstream.retry.allows_status(parts.status).then(|| exchange.take_head());
+            let status = parts.status;
+            let request = upstream.retry.may_allow(status, &parts.headers).then(|| exchange.take_head());
             let body = ResponseBytes::new(exchange, decoder, keep_alive, pool);
             let response = Response::from_parts(parts, RawBody::Http1(body));
-            Ok(TargetResponse { response, lease: Lease::default(), target: 0, request })
+            Ok(TargetResponse { response, status, lease: Lease::default(), target: 0, request })
         }
         Err(ExchangeError::RequestBody(_)) => Err(body_failure(client, caller, upload.as_deref())),
         Err(error) => {
@@ -281,7 +293,7 @@ async fn send_on_http2(
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 return Err(FailedAttempt::invalid_response());
             }
-            let mut answer = response_on_stream(upstream, slot, response.map(RawBody::Http2), head)?;
+            let mut answer = response_on_stream(slot, response.map(RawBody::Http2), head)?;
             answer.lease.upload = upload;
             return Ok(answer);
         }
@@ -301,12 +313,12 @@ async fn send_on_http2(
     tracing::debug!(upstream = %upstream.name, target = %target.label, %error, "an attempt at a target failed");
     let is_unsent = unsent.is_some();
     let failed = FailedAttempt::reset(unsent.unwrap_or(head), is_unsent);
-    Err(FailedAttempt { needs_http1: not_processed == Some(NotProcessed::NeedsHttp1), ..failed })
+    let needs_http1 = not_processed == Some(NotProcessed::NeedsHttp1);
+    Err(FailedAttempt { needs_http1, unprocessed: not_processed.is_some(), ..failed })
 }
 
 /// Wraps the response on this stream. Fails if its framing is invalid.
 pub(crate) fn response_on_stream(
-    upstream: &CompiledUpstream,
     slot: StreamSlot,
     mut response: Response<RawBody>,
     head: Box<Request<RequestBody>>,
@@ -317,9 +329,8 @@ pub(crate) fn response_on_stream(
     }
     headers::remove_invalid_names(response.headers_mut());
     let lease = Lease { stream: Some(slot), ..Lease::default() };
-    let request = upstream.retry.allows_status(response.status()).then_some(head);
     // The caller sets the target.
-    Ok(TargetResponse { response, lease, target: 0, request })
+    Ok(TargetResponse { status: response.status(), response, lease, target: 0, request: Some(head) })
 }
 
 /// Saves the beginning of the body in case the target refuses the request without processing it,

@@ -2,8 +2,10 @@
 //! retries if that is safe.
 
 pub mod body_timeout;
+mod evaluate;
 mod hedge;
 pub mod mirror;
+mod repeat;
 pub mod response_body;
 pub mod stream;
 
@@ -11,31 +13,28 @@ use std::{
     cell::Cell,
     pin::pin,
     rc::Rc,
-    time::{Duration, Instant, SystemTime},
+    sync::Arc,
+    time::{Duration, SystemTime},
 };
 
 use gateway_core::{
-    client::{
-        replay::Replay,
-        upload::{Progress, RequestBody},
-    },
-    message::{body::ResponseBody, error::ErrorResponse, reason::Reason},
+    client::upload::{Progress, RequestBody},
+    message::{body::ResponseBody, error::ErrorResponse, grpc::Call, reason::Reason},
     observe::access::ExchangeRecord,
     support::timer,
 };
 use http::{Request, Response, StatusCode};
-use http_body::Body;
 use model::route::RouteTimeout;
 use smallvec::SmallVec;
 
-use self::{body_timeout::BodyTimeout, response_body::TargetBody};
+use self::{body_timeout::BodyTimeout, repeat::Repeat, response_body::TargetBody};
 use crate::{
-    attempt::{FailedAttempt, attempt, response::TargetResponse, timeouts::Timeouts},
-    balance::{Choice, Load},
+    attempt::{FailedAttempt, outcome::count_failure, response::TargetResponse, timeouts::Timeouts},
+    balance::Choice,
     client::{Client, Destination, caller::Caller},
     compiled::{CompiledUpstream, state::InFlight, stats::UpstreamStats, token},
-    endpoint::{Endpoint, health},
-    retry::{self, FailureKind, SavedBody},
+    endpoint::Endpoint,
+    retry::{self, ClientMethod, FailureKind, SavedBody},
 };
 
 /// Counts the request as in flight until the returned guard is dropped. Fails if the upstream
@@ -57,7 +56,7 @@ impl Client {
     /// settings of that upstream.
     pub async fn send(
         self: &Rc<Self>,
-        upstream: &CompiledUpstream,
+        upstream: &Arc<CompiledUpstream>,
         request: Request<RequestBody>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let times = Timeouts::new(upstream, &RouteTimeout::default());
@@ -71,7 +70,7 @@ impl Client {
     /// `record` gets the target and its time.
     pub async fn request(
         self: &Rc<Self>,
-        upstream: &CompiledUpstream,
+        upstream: &Arc<CompiledUpstream>,
         times: Timeouts,
         caller: &Caller<'_>,
         request: Box<Request<RequestBody>>,
@@ -90,7 +89,7 @@ impl Client {
 /// body was saved.
 pub async fn forward(
     client: &Rc<Client>,
-    upstream: &CompiledUpstream,
+    upstream: &Arc<CompiledUpstream>,
     times: Timeouts,
     caller: &Caller<'_>,
     mut request: Box<Request<RequestBody>>,
@@ -102,7 +101,9 @@ pub async fn forward(
         token::add(token, &mut request).await?;
     }
     let upload = request.body().progress();
-    let saved_body = save_body(client, upstream, &mut request);
+    let call = Call::from_request(request.method(), request.headers());
+    let is_grpc_client = call.is_some() && request.extensions().get::<ClientMethod>().is_none();
+    let (repeat, saved_body) = repeat::prepare(client, upstream, &mut request, is_grpc_client);
     let start = timer::last();
     let forwarding = Forwarding {
         client,
@@ -111,6 +112,9 @@ pub async fn forward(
         times,
         caller,
         upload,
+        call,
+        is_grpc_client,
+        repeat,
         saved_body,
         current_target: Cell::new(None),
         retries: Cell::new(0),
@@ -122,43 +126,24 @@ pub async fn forward(
             Err(ErrorResponse::from_target(Reason::RequestTimeout))
         }
     };
-    let status = answer.as_ref().map_or_else(|error| error.status, |answer| answer.response.status());
+    let status = answer.as_ref().map_or_else(|error| error.status, |answer| answer.status);
     stats.responses.add(status, timer::refresh().saturating_duration_since(start));
     answer
-}
-
-/// Starts saving the request's body for retries. Returns `None` if the request must not be sent
-/// twice or its body is too large.
-fn save_body(
-    client: &Client,
-    upstream: &CompiledUpstream,
-    request: &mut Request<RequestBody>,
-) -> Option<SavedBody> {
-    let retry = &upstream.spec.retry;
-    if retry.attempts == 0 || !upstream.retry.allows_method(request.method()) {
-        return None;
-    }
-    if matches!(request.body(), RequestBody::Empty) {
-        return Some(SavedBody::Empty);
-    }
-    let bytes_max = retry.body_bytes_max;
-    if bytes_max == 0 || request.body().size_hint().lower() > bytes_max {
-        return None;
-    }
-    let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
-    let replay = Replay::new(body, usize::try_from(bytes_max).unwrap_or(0), &client.replay_memory);
-    *request.body_mut() = replay.clone().restart()?;
-    Some(SavedBody::Body(replay))
 }
 
 /// The state of forwarding one request to an upstream, across all its attempts.
 struct Forwarding<'a> {
     client: &'a Rc<Client>,
-    upstream: &'a CompiledUpstream,
+    upstream: &'a Arc<CompiledUpstream>,
     stats: &'a UpstreamStats,
     times: Timeouts,
     caller: &'a Caller<'a>,
     upload: Option<Rc<Progress>>,
+    /// Set if the target gets a gRPC call.
+    call: Option<Call>,
+    /// True if the client has made that call, and not a policy.
+    is_grpc_client: bool,
+    repeat: Repeat,
     saved_body: Option<SavedBody>,
     /// The target of the current attempt; with hedging, of the oldest attempt in progress.
     current_target: Cell<Option<&'a Endpoint>>,
@@ -186,7 +171,7 @@ impl<'a> NextTarget<'a> {
 
 /// Returns the status of an attempt's response, or the reason why there is none.
 fn attempt_status(attempted: &Result<TargetResponse, FailedAttempt>) -> Result<StatusCode, Reason> {
-    attempted.as_ref().map(|answer| answer.response.status()).map_err(|failed| failed.error.reason)
+    attempted.as_ref().map(|answer| answer.status).map_err(|failed| failed.error.reason)
 }
 
 impl<'a> Forwarding<'a> {
@@ -263,47 +248,6 @@ impl<'a> Forwarding<'a> {
         }
     }
 
-    /// Makes one attempt at this target, and records its success or failure in the target's health
-    /// and load.
-    async fn attempt(
-        &self,
-        caller: &Caller<'_>,
-        NextTarget { endpoint: target, fresh }: NextTarget<'a>,
-        request: Box<Request<RequestBody>>,
-    ) -> Result<TargetResponse, FailedAttempt> {
-        let Self { client, upstream, .. } = self;
-        self.stats.attempts.add(1);
-        let mut load = Load::begin(&upstream.spec.balance, target);
-        let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
-        let sent = timer::last();
-        let attempted = attempt(self.destination(target), caller, self.times, request, fresh).await;
-        let status = attempted.as_ref().ok().map(|answer| answer.response.status());
-        client.traffic.count_attempt(&target.label, status, sent);
-        match attempted {
-            Ok(mut answer) => {
-                match self.failure_reason(&answer, began) {
-                    Some(why) => {
-                        load.record_failure();
-                        record_failure(self.destination(target), Some(&why));
-                    }
-                    None => {
-                        load.record_response();
-                        health::record_success(&target.state, &upstream.spec.health.passive);
-                    }
-                }
-                (answer.lease.load, answer.target) = (load, target.state.id);
-                Ok(answer)
-            }
-            Err(failed) => {
-                if failed.why.is_target_fault() && !(failed.reused && self.can_resend(&failed)) {
-                    load.record_failure();
-                    count_failure(self.destination(target), failed.why);
-                }
-                Err(failed)
-            }
-        }
-    }
-
     fn destination(&self, target: &'a Endpoint) -> Destination<'a> {
         Destination { client: self.client, upstream: self.upstream, target }
     }
@@ -325,8 +269,8 @@ impl<'a> Forwarding<'a> {
 
     /// True if the request can be sent again after this failure.
     fn can_resend(&self, failed: &FailedAttempt) -> bool {
-        failed.request.is_some()
-            && (failed.unsent || self.saved_body.as_ref().is_some_and(SavedBody::is_complete))
+        let is_saved = self.saved_body.as_ref().is_some_and(SavedBody::is_complete);
+        failed.request.is_some() && (failed.unsent || self.repeat == Repeat::Always && is_saved)
     }
 
     fn take_request(&self, failed: &mut FailedAttempt) -> Option<Box<Request<RequestBody>>> {
@@ -405,37 +349,5 @@ impl<'a> Forwarding<'a> {
             self.current_target.set(None);
             tokio::time::sleep(wait).await;
         }
-    }
-
-    /// Returns a description of the failure if this response counts as one, by its status or its
-    /// delay.
-    fn failure_reason(&self, answer: &TargetResponse, began: Option<Instant>) -> Option<String> {
-        let status = answer.response.status();
-        if self.upstream.failures.has_status(status) {
-            return Some(format!("the response has status {}", status.as_u16()));
-        }
-        let took = began?.elapsed();
-        let is_slow = self.upload.is_none() && took > self.upstream.spec.health.passive.slow;
-        is_slow.then(|| format!("the response took {} ms", took.as_millis()))
-    }
-}
-
-/// Counts a failed attempt. It also counts against the target if the upstream's rule says so.
-fn count_failure(to: Destination<'_>, why: FailureKind) {
-    let is_counted = why.is_target_fault() && to.upstream.failures.has_failure(why);
-    record_failure(to, is_counted.then(|| why.description()));
-}
-
-/// Counts a failed attempt. With a `reason`, it counts against the target, which may eject it.
-fn record_failure(Destination { client, upstream, target }: Destination<'_>, reason: Option<&str>) {
-    client.counts.failures.add(1);
-    client.stats(upstream).failures.add(1);
-    let Some(reason) = reason else { return };
-    let rule = &upstream.spec.health.passive;
-    let may_eject = || health::may_eject(upstream.endpoints.all(), rule);
-    if health::record_failure(&target.state, rule, reason, may_eject) {
-        client.counts.ejections.add(1);
-        client.stats(upstream).ejections.add(1);
-        tracing::warn!(upstream = %upstream.name, target = %target.label, reason, "ejected a target, because its requests failed");
     }
 }

@@ -10,12 +10,18 @@ use std::{
 };
 
 use base::random;
+use bytes::Bytes;
 use gateway_core::{
     client::{replay::Replay, upload::RequestBody},
-    message::reason::Reason,
+    message::{grpc::GRPC_STATUS, reason::Reason},
 };
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use model::upstream::{Backoff, Condition, Retry};
+
+/// A request extension with the original method, if a policy has set the method for the target. The
+/// original decides whether the request may be sent twice.
+#[derive(Debug, Clone)]
+pub struct ClientMethod(pub Method);
 
 /// The failure kinds that a list of conditions in the config selects.
 #[derive(Debug)]
@@ -89,6 +95,17 @@ impl RetryRule {
     pub(crate) fn allows_status(&self, status: StatusCode) -> bool {
         self.on.has_status(status)
     }
+
+    /// True if a response with this head may cause a retry, by its HTTP status or its gRPC status.
+    pub(crate) fn may_allow(&self, status: StatusCode, headers: &HeaderMap) -> bool {
+        self.allows_status(status) || !self.on.statuses.is_empty() && headers.contains_key(GRPC_STATUS)
+    }
+
+    /// True if gRPC calls are retried after `UNAVAILABLE`, although their method is POST. A list of
+    /// methods in the config takes precedence.
+    pub(crate) fn allows_unavailable_calls(&self) -> bool {
+        self.methods.is_empty() && self.allows_status(StatusCode::SERVICE_UNAVAILABLE)
+    }
 }
 
 /// The kinds of failed attempts.
@@ -145,6 +162,8 @@ impl FailureKind {
 pub(crate) enum SavedBody {
     /// The request has no body.
     Empty,
+    /// A body that the gateway has made.
+    Own(Bytes),
     /// The part of the body that was received so far.
     Body(Rc<Replay>),
 }
@@ -158,6 +177,7 @@ impl SavedBody {
     ) -> Option<Box<Request<RequestBody>>> {
         *request.body_mut() = match self {
             Self::Empty => RequestBody::Empty,
+            Self::Own(bytes) => RequestBody::Full(Some(bytes.clone())),
             Self::Body(replay) => replay.clone().restart()?,
         };
         Some(request)
@@ -171,6 +191,7 @@ impl SavedBody {
     ) -> Option<Box<Request<RequestBody>>> {
         *request.body_mut() = match self {
             Self::Empty => RequestBody::Empty,
+            Self::Own(bytes) => RequestBody::Full(Some(bytes.clone())),
             Self::Body(replay) => replay.clone().additional_reader()?,
         };
         Some(request)
@@ -179,7 +200,7 @@ impl SavedBody {
     /// True if the body is saved from its beginning.
     pub(crate) fn is_complete(&self) -> bool {
         match self {
-            Self::Empty => true,
+            Self::Empty | Self::Own(_) => true,
             Self::Body(replay) => replay.is_kept(),
         }
     }
@@ -191,6 +212,9 @@ pub(crate) fn without_body(request: &Request<RequestBody>) -> Box<Request<Reques
     copy.method_mut().clone_from(request.method());
     copy.uri_mut().clone_from(request.uri());
     copy.headers_mut().clone_from(request.headers());
+    if let Some(method) = request.extensions().get::<ClientMethod>() {
+        copy.extensions_mut().insert(method.clone());
+    }
     copy
 }
 

@@ -23,12 +23,14 @@ pub struct Retry {
     #[schemars(length(max = LIST_MAX))]
     pub on: Vec<Condition>,
     /// The methods that can be retried after the request was sent. The default is the idempotent
-    /// methods (RFC 9110, section 9.2.2).
+    /// methods (RFC 9110, section 9.2.2), and gRPC calls after `UNAVAILABLE`. The client's method
+    /// counts, also if a policy changes it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_MAX), inner(pattern(pattern::METHOD)))]
     pub methods: Vec<String>,
     /// The maximum size of a request body that is buffered for retries, at most 1MiB. With 0, the
-    /// default, bodies are not buffered.
+    /// default, only gRPC calls are buffered, up to 64KiB. A body that the gateway has made is always
+    /// kept.
     #[serde(with = "crate::size::Text", skip_serializing_if = "is_default")]
     #[schemars(range(max = BODY_BYTES_MAX))]
     pub body_bytes_max: u64,

@@ -162,6 +162,11 @@ impl ReplayReader {
         (Rc::strong_count(&self.replay) == 1).then(|| self.replay.clone())
     }
 
+    /// See [`RequestBody::own_bytes`].
+    pub(crate) fn own_bytes(&self) -> Option<Bytes> {
+        self.replay.source.borrow().body.own_bytes()
+    }
+
     /// Returns how much of the body has been forwarded.
     pub(crate) fn progress(&self) -> Option<Rc<crate::client::upload::Progress>> {
         self.replay.source.borrow().body.progress()

@@ -375,6 +375,15 @@ impl RequestBody {
         }
     }
 
+    /// Returns a body that the gateway itself has made, until it is sent.
+    pub fn own_bytes(&self) -> Option<Bytes> {
+        match self {
+            Self::Full(bytes) => bytes.clone(),
+            Self::Replayable(reading) => reading.own_bytes(),
+            Self::Empty | Self::Incoming(..) | Self::Changed(_) => None,
+        }
+    }
+
     /// Returns the progress of the client's body, if there is one.
     pub fn progress(&self) -> Option<Rc<Progress>> {
         match self {

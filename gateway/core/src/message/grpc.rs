@@ -35,7 +35,7 @@ const INCOMPLETE: &str = "The upstream ended the response early";
 const CANCELLED: u8 = 1;
 
 /// A gRPC or gRPC-Web request. Its errors are sent as gRPC statuses.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Call {
     /// The content type.
     kind: HeaderValue,
@@ -51,6 +51,28 @@ impl Call {
         }
         let kind = headers.get(header::CONTENT_TYPE).filter(|kind| is_grpc(kind))?;
         Some(Self { kind: kind.clone(), timeout: timeout(headers) })
+    }
+
+    /// Returns the HTTP status that the `grpc-status` in these headers or trailers counts as
+    /// (google/rpc/code.proto), or `None` if they have none.
+    pub fn http_status(&self, headers: &HeaderMap) -> Option<StatusCode> {
+        let status = match headers.get(GRPC_STATUS)?.as_bytes() {
+            b"0" => 200,
+            b"1" => 499,
+            b"3" | b"9" | b"11" => 400,
+            // The client has chosen the deadline, so the target may not be at fault.
+            b"4" if self.timeout.is_some() => 408,
+            b"4" => 504,
+            b"5" => 404,
+            b"6" | b"10" => 409,
+            b"7" => 403,
+            b"8" => 429,
+            b"12" => 501,
+            b"14" => 503,
+            b"16" => 401,
+            _ => 500,
+        };
+        StatusCode::from_u16(status).ok()
     }
 
     /// Returns an error response, which has only headers ("Trailers-Only").
@@ -231,6 +253,14 @@ mod tests {
             let headers = HeaderMap::from_iter([(GRPC_TIMEOUT, HeaderValue::from_static(text))]);
             assert_eq!(timeout(&headers), want, "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_deadline_of_the_client_is_no_failure_of_the_target() {
+        let headers = HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("4"))]);
+        let call = |timeout| Call { kind: HeaderValue::from_static("application/grpc"), timeout };
+        assert_eq!(call(None).http_status(&headers), Some(StatusCode::GATEWAY_TIMEOUT));
+        assert_eq!(call(Some(Duration::ZERO)).http_status(&headers), Some(StatusCode::REQUEST_TIMEOUT));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use policy::{
     exchange::{Exchange, RoutedRequest, Verdict},
     facts::RequestCopy,
 };
+use upstream::retry::ClientMethod;
 
 use super::{Flow, Rejection, Start, Target, background::RouteChain, client_address, services::Services};
 use crate::plan::{Action, Matched, Plan};
@@ -91,7 +92,7 @@ impl Flow<'_> {
         let changed_query = changed_query(exchange.query.take(), target.query);
         let (new_method, new_path) = (exchange.new_method.take(), exchange.new_path.take());
         if let Some(method) = new_method {
-            head.method = method;
+            head.extensions.insert(ClientMethod(std::mem::replace(&mut head.method, method)));
         }
         match outcome {
             Ok(response) => Ok(Authorized { response, changed_query, new_path, caller }),

@@ -17,6 +17,7 @@ use gateway_core::{
         reason::Reason,
         refusal::Refusal,
     },
+    support::timer,
 };
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts};
 use http_body::Body;
@@ -47,6 +48,8 @@ const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 const TE: HeaderValue = HeaderValue::from_static("te");
 /// Bodies up to this size are not aborted when their caller loses access.
 const SHORT_BODY_BYTES_MAX: u64 = 1024 * 1024;
+/// A gRPC call whose messages take longer to forward is an upload, like any other request with a body.
+const CALL_UPLOAD_MS_MAX: u64 = 20;
 
 /// Where a request is forwarded, and for whom.
 pub(super) struct Forwarding<'f> {
@@ -168,7 +171,7 @@ impl Flow<'_> {
         if let Some(in_flight) = upstream::admit(client, upstream)? {
             self.hooks.hold(in_flight);
         }
-        let has_body = self.upload.is_some();
+        let began_ms = timer::now_ms();
         let body = self.upload.as_mut().map_or(RequestBody::Empty, Upload::take);
         // A target may answer only at the end of an upload, which can take hours.
         let uploader = self.caller.as_ref().filter(|_| is_long(&body));
@@ -198,7 +201,7 @@ impl Flow<'_> {
         if let Some(copies) = copies {
             copies.send(client, self.connection);
         }
-        if is_latency_sample(&forwarded, has_body) {
+        if is_latency_sample(&forwarded, self.is_upload(began_ms)) {
             self.hooks.responded(clock::unix_us);
         }
         let TargetResponse { response, lease, target: answered_by, .. } = forwarded?;
@@ -227,6 +230,15 @@ impl Flow<'_> {
             self.change_response_headers(&split.response, &mut response);
         }
         Ok(self.finish_route_response(route, response))
+    }
+
+    /// True if the client's body may have delayed the response to a request that was forwarded at
+    /// `began_ms`.
+    fn is_upload(&self, began_ms: u64) -> bool {
+        self.ending.upload.as_ref().is_some_and(|upload| {
+            self.call.is_none()
+                || upload.ended_at_ms().is_none_or(|at_ms| at_ms > began_ms + CALL_UPLOAD_MS_MAX)
+        })
     }
 
     /// Opens the tunnel after a target has answered with 101, if the client has requested this upgrade.
@@ -323,9 +335,9 @@ fn requested_upgrade(
 
 /// True if the response time is a valid latency sample for the target. Uploads, 5xx responses and
 /// failures don't count, except for timeouts.
-fn is_latency_sample(forwarded: &Result<TargetResponse, ErrorResponse>, has_body: bool) -> bool {
+fn is_latency_sample(forwarded: &Result<TargetResponse, ErrorResponse>, is_upload: bool) -> bool {
     match forwarded {
-        Ok(answer) => !has_body && !answer.response.status().is_server_error(),
+        Ok(answer) => !is_upload && !answer.status.is_server_error(),
         Err(error) => error.code == Code::Timeout,
     }
 }

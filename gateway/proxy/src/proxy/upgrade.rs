@@ -146,7 +146,7 @@ pub(super) fn open(
         RawBody::WebSocket(stream) => {
             (WithFirstBytes::new(BytesMut::new(), Io::Layered(Box::new(stream))), None)
         }
-        RawBody::Http2(_) => return None,
+        RawBody::Http2(_) | RawBody::Peeked(_) => return None,
     };
     let tunnel = Tunnel { id: upgrade.id, target, permit, guards, lease, owned };
     headers::clean_response(&mut head.headers, true);

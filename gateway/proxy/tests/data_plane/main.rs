@@ -23,6 +23,7 @@ mod formats;
 mod forwarding;
 mod framing;
 mod grpc;
+mod grpc_targets;
 mod h2_rules;
 mod health;
 mod hedges;

@@ -58,13 +58,13 @@ pub(crate) async fn open_websocket(
             let (mut parts, _) = response.into_parts();
             websocket::to_switching_protocols(&mut parts, accept);
             let response = Response::from_parts(parts, RawBody::WebSocket(TokioIo::new(opened)));
-            response_on_stream(upstream, slot, response, head)
+            response_on_stream(slot, response, head)
         }
         // hyper gives access to the stream only after a 200.
         Ok(response) if response.status().is_success() || response.status().is_informational() => {
             Err(FailedAttempt::invalid_response())
         }
-        Ok(response) => response_on_stream(upstream, slot, response.map(RawBody::Http2), head),
+        Ok(response) => response_on_stream(slot, response.map(RawBody::Http2), head),
         Err(mut error) => {
             let unsent = error.take_message().is_some();
             let error = error.into_error();

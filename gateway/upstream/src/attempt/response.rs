@@ -6,11 +6,12 @@ use gateway_core::{
     client::upload::{Progress, RequestBody},
     support::task,
 };
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::BodyExt;
 use panics::Operation;
 
+use super::outcome::OpenCall;
 use crate::{
     balance::Load,
     connection::{http2_pool::StreamSlot, raw_body::RawBody},
@@ -30,17 +31,21 @@ pub struct Lease {
     pub(crate) load: Load,
     /// The client's body, if an error in it also ends the response, as it does in HTTP/2.
     pub(crate) upload: Option<Rc<Progress>>,
+    /// Set if the outcome for the target's health depends on the trailers.
+    pub(crate) open_call: Option<Box<OpenCall>>,
 }
 
 /// The response of a target.
 pub struct TargetResponse {
     /// The head, with the body that is still to be read.
     pub response: Response<RawBody>,
+    /// The status that the response counts as. For a gRPC call, it follows from `grpc-status`.
+    pub status: StatusCode,
     /// Must be kept until the body has ended.
     pub lease: Lease,
     /// The id of the target.
     pub target: u64,
-    /// The request, if the upstream retries requests with the response's status.
+    /// The request, if it may be retried after this response.
     pub(crate) request: Option<Box<Request<RequestBody>>>,
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use gateway_core::message::body::{BodyError, FramePoll};
-use http_body::{Body, SizeHint};
+use http_body::{Body, Frame, SizeHint};
 use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 
@@ -20,6 +20,8 @@ pub enum RawBody {
     Http1(ResponseBytes),
     /// HTTP/2.
     Http2(Incoming),
+    /// The first frame of an HTTP/2 body, which was read ahead, and the rest.
+    Peeked(Box<(Option<Frame<Bytes>>, RawBody)>),
     /// A WebSocket over HTTP/2: the response has no body, and the stream has become a tunnel.
     WebSocket(TokioIo<Upgraded>),
 }
@@ -34,6 +36,10 @@ impl Body for RawBody {
             Self::Http2(body) => {
                 Pin::new(body).poll_frame(cx).map(|frame| Some(frame?.map_err(BodyError::from)))
             }
+            Self::Peeked(body) => match body.0.take() {
+                Some(first) => Poll::Ready(Some(Ok(first))),
+                None => Pin::new(&mut body.1).poll_frame(cx),
+            },
             Self::WebSocket(_) => Poll::Ready(None),
         }
     }
@@ -42,6 +48,7 @@ impl Body for RawBody {
         match self {
             Self::Http1(body) => body.is_end_stream(),
             Self::Http2(body) => body.is_end_stream(),
+            Self::Peeked(body) => body.0.is_none() && body.1.is_end_stream(),
             Self::WebSocket(_) => true,
         }
     }
@@ -50,6 +57,11 @@ impl Body for RawBody {
         match self {
             Self::Http1(body) => body.size_hint(),
             Self::Http2(body) => body.size_hint(),
+            Self::Peeked(body) => {
+                let first = body.0.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len) as u64;
+                let length = body.1.size_hint().exact().map(|rest| rest.saturating_add(first));
+                length.map_or_else(SizeHint::default, SizeHint::with_exact)
+            }
             Self::WebSocket(_) => SizeHint::with_exact(0),
         }
     }

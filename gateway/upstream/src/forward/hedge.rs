@@ -22,7 +22,7 @@ use http::{Request, header};
 use model::upstream::{After, Hedge};
 use smallvec::SmallVec;
 
-use super::{Forwarding, NextTarget};
+use super::{Forwarding, NextTarget, repeat::Repeat};
 use crate::{
     attempt::{FailedAttempt, response::TargetResponse},
     balance::Choice,
@@ -43,7 +43,7 @@ pub(super) fn rule_for<'a>(
     let headers = request.headers();
     let is_bound =
         choice.is_bound() || headers.contains_key(header::UPGRADE) || connection_auth::is_sent(headers);
-    (forwarding.saved_body.is_some() && !is_bound).then_some(hedge)
+    (forwarding.repeat == Repeat::Always && !is_bound).then_some(hedge)
 }
 
 /// Sends the request to this target, and to others if the response takes too long. Returns the

@@ -59,6 +59,9 @@ impl Body for TargetBody {
         match &mut frame {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_mut() {
+                    if let Some(mut call) = lease.open_call.take() {
+                        call.read_status(trailers);
+                    }
                     headers::clean_response_trailers(trailers);
                 }
             }

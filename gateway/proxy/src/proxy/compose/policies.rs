@@ -1,7 +1,7 @@
 //! The policies of a step: they see each of its requests before the target gets it, and each response
 //! before expressions read it.
 
-use std::{borrow::Cow, pin::pin};
+use std::{borrow::Cow, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use gateway_core::{
@@ -19,7 +19,7 @@ use policy::{
     exchange::{Exchange, RoutedRequest},
     hooks::{Hooks, ResponseFacts},
 };
-use upstream::compiled::CompiledUpstream;
+use upstream::{compiled::CompiledUpstream, retry::ClientMethod};
 
 use super::{
     background::StepChain,
@@ -52,7 +52,7 @@ impl Upstreams<'_> {
     /// Sends a request through its step's policies, and returns the response after their hooks.
     pub(super) async fn pass_policies(
         &self,
-        upstream: &CompiledUpstream,
+        upstream: &Arc<CompiledUpstream>,
         request: Box<Request<RequestBody>>,
         mut start: Start,
         sending: &mut StepRequestState,
@@ -95,7 +95,7 @@ impl Upstreams<'_> {
     /// a truncated one.
     async fn receive(
         &self,
-        upstream: &CompiledUpstream,
+        upstream: &Arc<CompiledUpstream>,
         request: Box<Request<RequestBody>>,
         sending: &mut StepRequestState,
     ) -> Result<Response<Bytes>, StepFailure> {
@@ -149,7 +149,7 @@ impl Upstreams<'_> {
         let changed_query = changed_query(exchange.query.take(), head.uri.query());
         let (new_method, new_path) = (exchange.new_method.take(), exchange.new_path.take());
         if let Some(method) = new_method {
-            head.method = method;
+            head.extensions.insert(ClientMethod(std::mem::replace(&mut head.method, method)));
         }
         if changed_query.is_some() || new_path.is_some() {
             let query = changed_query.unwrap_or_else(|| head.uri.query().map(str::to_owned));

@@ -135,7 +135,7 @@ impl Upstreams<'_> {
     /// Sends a request to a target, and returns as soon as the head of its response has arrived.
     pub(super) async fn forward(
         &self,
-        upstream: &CompiledUpstream,
+        upstream: &Arc<CompiledUpstream>,
         mut request: Box<Request<upload::RequestBody>>,
         sending: &mut StepRequestState,
     ) -> Result<Response<TargetBody>, StepFailure> {

@@ -1,0 +1,78 @@
+//! Records the outcome of an attempt in the health of its target.
+
+use std::{fmt, rc::Rc, sync::Arc};
+
+use gateway_core::message::grpc::Call;
+use http::{HeaderMap, StatusCode};
+
+use crate::{
+    client::{Client, Destination},
+    compiled::CompiledUpstream,
+    endpoint::{health, state::TargetState},
+    retry::FailureKind,
+};
+
+/// A gRPC call whose status is still to come, in the trailers. The outcome is recorded on drop. A
+/// call that ends without a status counts as a success, like any response that has begun.
+pub(crate) struct OpenCall {
+    pub(crate) client: Rc<Client>,
+    pub(crate) upstream: Arc<CompiledUpstream>,
+    pub(crate) target: Arc<TargetState>,
+    pub(crate) call: Call,
+    /// The HTTP status that the call counts as so far.
+    pub(crate) status: StatusCode,
+}
+
+impl OpenCall {
+    /// Takes the status from the trailers.
+    pub(crate) fn read_status(&mut self, trailers: &HeaderMap) {
+        self.status = self.call.http_status(trailers).unwrap_or(self.status);
+    }
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        let (client, upstream) = (&self.client, &*self.upstream);
+        let Some(reason) = status_failure(upstream, self.status) else {
+            health::record_success(&self.target, &upstream.spec.health.passive);
+            return;
+        };
+        if let Some(target) = upstream.endpoints.all().iter().find(|own| own.state.id == self.target.id) {
+            record_failure(Destination { client, upstream, target }, Some(&reason));
+        }
+    }
+}
+
+impl fmt::Debug for OpenCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OpenCall").field("status", &self.status).finish_non_exhaustive()
+    }
+}
+
+/// Returns a description of the failure if this status counts as one.
+pub(crate) fn status_failure(upstream: &CompiledUpstream, status: StatusCode) -> Option<String> {
+    upstream.failures.has_status(status).then(|| format!("the response has status {}", status.as_u16()))
+}
+
+/// Counts a failed attempt. It also counts against the target if the upstream's rule says so.
+pub(crate) fn count_failure(to: Destination<'_>, why: FailureKind) {
+    let is_counted = why.is_target_fault() && to.upstream.failures.has_failure(why);
+    record_failure(to, is_counted.then(|| why.description()));
+}
+
+/// Counts a failed attempt. With a `reason`, it counts against the target, which may eject it.
+pub(crate) fn record_failure(
+    Destination { client, upstream, target }: Destination<'_>,
+    reason: Option<&str>,
+) {
+    client.counts.failures.add(1);
+    client.stats(upstream).failures.add(1);
+    let Some(reason) = reason else { return };
+    let rule = &upstream.spec.health.passive;
+    let may_eject = || health::may_eject(upstream.endpoints.all(), rule);
+    if health::record_failure(&target.state, rule, reason, may_eject) {
+        client.counts.ejections.add(1);
+        client.stats(upstream).ejections.add(1);
+        tracing::warn!(upstream = %upstream.name, target = %target.label, reason, "ejected a target, because its requests failed");
+    }
+}

@@ -1,0 +1,133 @@
+//! Makes one attempt of a request, and evaluates it: its status, its effect on the target's health and
+//! load, and whether the request may be retried.
+
+use std::time::{Duration, Instant};
+
+use gateway_core::{client::upload::RequestBody, support::timer};
+use http::{Request, StatusCode};
+use http_body::Body;
+
+use super::{Forwarding, NextTarget, repeat::Repeat};
+use crate::{
+    attempt::{
+        FailedAttempt, attempt, first_message,
+        outcome::{self, OpenCall},
+        response::TargetResponse,
+    },
+    balance::Load,
+    client::caller::Caller,
+    connection::raw_body::RawBody,
+    endpoint::{Endpoint, health},
+};
+
+/// How long the head of a response to a gRPC client waits for the first message. A stream may have
+/// no message for a long time, and its client may need the head.
+const FIRST_MESSAGE_WAIT: Duration = Duration::from_millis(500);
+/// The same while the client still sends, because it may be waiting for the head.
+const FIRST_MESSAGE_WAIT_IN_UPLOAD: Duration = Duration::from_millis(50);
+
+impl<'a> Forwarding<'a> {
+    /// Makes one attempt at this target, and records its success or failure in the target's health
+    /// and load.
+    pub(super) async fn attempt(
+        &self,
+        caller: &Caller<'_>,
+        NextTarget { endpoint: target, fresh }: NextTarget<'a>,
+        request: Box<Request<RequestBody>>,
+    ) -> Result<TargetResponse, FailedAttempt> {
+        let Self { client, upstream, .. } = self;
+        self.stats.attempts.add(1);
+        let mut load = Load::begin(&upstream.spec.balance, target);
+        let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
+        let sent = timer::last();
+        let mut attempted = attempt(self.destination(target), caller, self.times, request, fresh).await;
+        let took = began.map(|began| began.elapsed());
+        if self.call.is_some() {
+            attempted = Box::pin(self.read_call_status(attempted)).await;
+        }
+        let status = attempted.as_ref().ok().map(|answer| answer.status);
+        client.traffic.count_attempt(&target.label, status, sent);
+        match attempted {
+            Ok(mut answer) => {
+                match self.failure_reason(answer.status, took) {
+                    Some(why) => {
+                        load.record_failure();
+                        outcome::record_failure(self.destination(target), Some(&why));
+                    }
+                    None => {
+                        load.record_response();
+                        self.record_success(target, &mut answer);
+                    }
+                }
+                if !(upstream.retry.allows_status(answer.status) && self.repeat.allows(answer.status)) {
+                    answer.request = None;
+                }
+                (answer.lease.load, answer.target) = (load, target.state.id);
+                Ok(answer)
+            }
+            Err(mut failed) => {
+                if failed.unprocessed && !failed.unsent && self.repeat == Repeat::IfUnavailable {
+                    // Any request may be sent again if it was not processed (RFC 9113, section 8.7).
+                    failed.request = self.take_request(&mut failed);
+                    failed.unsent = failed.request.is_some();
+                }
+                if failed.why.is_target_fault() && !(failed.reused && self.can_resend(&failed)) {
+                    load.record_failure();
+                    outcome::count_failure(self.destination(target), failed.why);
+                }
+                Err(failed)
+            }
+        }
+    }
+
+    /// Gives the response to a gRPC call the HTTP status that its `grpc-status` counts as.
+    async fn read_call_status(
+        &self,
+        attempted: Result<TargetResponse, FailedAttempt>,
+    ) -> Result<TargetResponse, FailedAttempt> {
+        let mut answer = attempted?;
+        let Some(call) = self.call.as_ref().filter(|_| answer.status == StatusCode::OK) else {
+            return Ok(answer);
+        };
+        if let Some(status) = call.http_status(answer.response.headers()) {
+            answer.status = status;
+            return Ok(answer);
+        }
+        if self.repeat == Repeat::Never || !matches!(answer.response.body(), RawBody::Http2(_)) {
+            return Ok(answer);
+        }
+        let wait = match (self.is_grpc_client, self.is_fully_sent()) {
+            // Other clients get no head before the first message anyway.
+            (false, _) => self.upstream.spec.timeout.response,
+            (true, true) => FIRST_MESSAGE_WAIT,
+            (true, false) => FIRST_MESSAGE_WAIT_IN_UPLOAD,
+        };
+        first_message::wait_for(answer, call, &self.client.deadlines, wait).await
+    }
+
+    /// Records a success, unless the trailers of a gRPC response may still report a failure.
+    fn record_success(&self, target: &Endpoint, answer: &mut TargetResponse) {
+        match &self.call {
+            Some(call) if !answer.response.body().is_end_stream() => {
+                answer.lease.open_call = Some(Box::new(OpenCall {
+                    client: self.client.clone(),
+                    upstream: self.upstream.clone(),
+                    target: target.state.clone(),
+                    call: call.clone(),
+                    status: answer.status,
+                }));
+            }
+            _ => health::record_success(&target.state, &self.upstream.spec.health.passive),
+        }
+    }
+
+    /// Returns a description of the failure if a response counts as one, by its status or by the time
+    /// that its head `took`.
+    fn failure_reason(&self, status: StatusCode, took: Option<Duration>) -> Option<String> {
+        outcome::status_failure(self.upstream, status).or_else(|| {
+            let took = took?;
+            let is_slow = self.upload.is_none() && took > self.upstream.spec.health.passive.slow;
+            is_slow.then(|| format!("the response took {} ms", took.as_millis()))
+        })
+    }
+}

@@ -1,0 +1,71 @@
+//! Decides whether a request may be sent again after a target has received it, and saves its body.
+
+use gateway_core::client::{replay::Replay, upload::RequestBody};
+use http::{Request, StatusCode};
+use http_body::Body;
+
+use crate::{
+    attempt::SAVED_BYTES_MAX,
+    client::Client,
+    compiled::CompiledUpstream,
+    retry::{ClientMethod, SavedBody},
+};
+
+/// When a request that a target has received may be sent again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repeat {
+    Never,
+    /// Only after `UNAVAILABLE`, by which a gRPC service asks for another attempt.
+    IfUnavailable,
+    /// After any failure, and as a hedge.
+    Always,
+}
+
+impl Repeat {
+    /// True if the request may be sent again after a response with this status.
+    pub(super) fn allows(self, status: StatusCode) -> bool {
+        self == Self::Always || self == Self::IfUnavailable && status == StatusCode::SERVICE_UNAVAILABLE
+    }
+}
+
+/// Decides when the request may be sent again, and starts saving its body for that. `is_grpc_client`
+/// is true if the client itself has made a gRPC call.
+pub(super) fn prepare(
+    client: &Client,
+    upstream: &CompiledUpstream,
+    request: &mut Request<RequestBody>,
+    is_grpc_client: bool,
+) -> (Repeat, Option<SavedBody>) {
+    let retry = &upstream.spec.retry;
+    let method = request.extensions().get::<ClientMethod>().map_or(request.method(), |method| &method.0);
+    let repeat = match () {
+        () if retry.attempts == 0 => return (Repeat::Never, None),
+        () if upstream.retry.allows_method(method) => Repeat::Always,
+        () if is_grpc_client && upstream.retry.allows_unavailable_calls() => Repeat::IfUnavailable,
+        () => return (Repeat::Never, None),
+    };
+    let bytes_max = match retry.body_bytes_max {
+        // Every call has a body, and each HTTP/2 attempt saves this much anyway.
+        0 if is_grpc_client => SAVED_BYTES_MAX,
+        bytes_max => usize::try_from(bytes_max).unwrap_or(0),
+    };
+    let saved_body = save_body(client, request.body_mut(), bytes_max);
+    (if saved_body.is_some() { repeat } else { Repeat::Never }, saved_body)
+}
+
+/// Starts saving a body. Returns `None` if it is known to have more than `bytes_max` bytes. The limit
+/// does not apply to a body that the gateway has made, which is in memory already.
+fn save_body(client: &Client, body: &mut RequestBody, bytes_max: usize) -> Option<SavedBody> {
+    if matches!(body, RequestBody::Empty) {
+        return Some(SavedBody::Empty);
+    }
+    if let Some(bytes) = body.own_bytes() {
+        return Some(SavedBody::Own(bytes));
+    }
+    if bytes_max == 0 || body.size_hint().lower() > bytes_max as u64 {
+        return None;
+    }
+    let replay = Replay::new(std::mem::replace(body, RequestBody::Empty), bytes_max, &client.replay_memory);
+    *body = replay.clone().restart()?;
+    Some(SavedBody::Body(replay))
+}
