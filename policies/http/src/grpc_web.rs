@@ -5,7 +5,10 @@ mod body;
 
 use std::sync::Arc;
 
-use gateway_core::message::grpc::{self, GRPC_STATUS};
+use gateway_core::message::grpc::{
+    self, GRPC_STATUS,
+    compression::{self, GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use http_body::Body;
 use model::Name;
@@ -22,13 +25,17 @@ use self::body::{Base64Decoder, GrpcWebBody};
 const GRPC: &str = "application/grpc";
 const WEB: &str = "application/grpc-web";
 const TEXT: &str = "application/grpc-web-text";
+/// The maximum size of a response message that the gateway decompresses.
+const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The request headers that gRPC-Web libraries send.
-static REQUEST_HEADERS: [HeaderName; 4] = [
+static REQUEST_HEADERS: [HeaderName; 6] = [
     header::CONTENT_TYPE,
     HeaderName::from_static("x-grpc-web"),
     HeaderName::from_static("x-user-agent"),
     HeaderName::from_static("grpc-timeout"),
+    GRPC_ENCODING,
+    GRPC_ACCEPT_ENCODING,
 ];
 
 /// Translates between gRPC-Web, which browsers use, and gRPC.
@@ -96,7 +103,8 @@ impl Policy for GrpcWeb {
         }
         // gRPC servers require this header.
         exchange.headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        exchange.hooks.on_response(ToGrpcWeb { is_text });
+        let encodings = exchange.headers.get(GRPC_ACCEPT_ENCODING).cloned();
+        exchange.hooks.on_response(ToGrpcWeb { is_text, encodings });
         Ok(Verdict::Pass)
     }
 
@@ -122,10 +130,21 @@ fn accepts_text(headers: &HeaderMap) -> Option<bool> {
 #[derive(Debug)]
 struct ToGrpcWeb {
     is_text: bool,
+    /// The compressions that the client can read. The usual client for browsers names none.
+    encodings: Option<HeaderValue>,
+}
+
+impl ToGrpcWeb {
+    /// True if the client can read the compressed messages of a response with these headers.
+    fn reads_compressed(&self, headers: &HeaderMap) -> bool {
+        self.encodings.as_ref().zip(headers.get(GRPC_ENCODING)).is_some_and(|(accepted, used)| {
+            accepted.as_bytes().split(|byte| *byte == b',').any(|name| name.trim_ascii() == used.as_bytes())
+        })
+    }
 }
 
 impl ResponseHook for ToGrpcWeb {
-    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
+    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         let kind = response.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         // Gateway errors and non-gRPC responses stay unchanged.
         let Some(rest) = kind.and_then(|kind| kind.strip_prefix(GRPC)) else { return };
@@ -139,6 +158,9 @@ impl ResponseHook for ToGrpcWeb {
         }
         let is_trailers_only = headers.contains_key(GRPC_STATUS) && response.body().is_end_stream();
         if !is_trailers_only {
+            if !self.reads_compressed(response.headers()) {
+                compression::decompress(response, MESSAGE_BYTES_MAX, facts.memory);
+            }
             response.headers_mut().remove(header::CONTENT_LENGTH);
             response.body_mut().wrap(|body| GrpcWebBody::new(grpc::WithStatus::new(body), self.is_text));
         }

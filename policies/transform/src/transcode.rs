@@ -12,7 +12,10 @@ use gateway_core::{
         accept,
         changed_body::{self, ChangeVersion},
         decoding::{BodyEncoding, DecodeError},
-        grpc,
+        grpc::{
+            self,
+            compression::{GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
+        },
         pattern::Address,
     },
     support::{
@@ -33,7 +36,11 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, Style, UnknownNames};
 
-use self::{addresses::Addresses, budget::Limits, reply::ToJson};
+use self::{
+    addresses::Addresses,
+    budget::Limits,
+    reply::{Decompress, ToJson},
+};
 
 /// The upper bound for `max`.
 const BYTES_MAX: u64 = 16 << 20;
@@ -316,15 +323,16 @@ impl Transcode {
         };
         let reply = call.reply(format, self.style, self.bytes_max);
         exchange.hooks.on_response(ToJson::new(self, &call, reply));
+        exchange.hooks.on_response(Decompress { bytes_max: self.bytes_max });
         exchange.new_method = Some(Method::POST);
         exchange.new_path = Some(call.path().to_owned());
         exchange.query = None;
         changed_body::correct_request(exchange.headers, messages.len());
         exchange.headers.remove(header::ACCEPT);
         exchange.headers.remove(header::ACCEPT_ENCODING);
-        // The gateway neither sends nor reads compressed messages.
-        exchange.headers.remove("grpc-encoding");
-        exchange.headers.remove("grpc-accept-encoding");
+        // The gateway sends no compressed messages, and asks for none.
+        exchange.headers.remove(GRPC_ENCODING);
+        exchange.headers.remove(GRPC_ACCEPT_ENCODING);
         exchange.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         // gRPC servers require this header.
         exchange.headers.insert(header::TE, HeaderValue::from_static("trailers"));

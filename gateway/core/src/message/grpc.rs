@@ -1,6 +1,8 @@
 //! gRPC (grpc/doc/PROTOCOL-HTTP2.md): recognises calls, reads their timeouts, and creates error
 //! responses for them.
 
+pub mod compression;
+
 use std::{
     error::Error,
     pin::Pin,

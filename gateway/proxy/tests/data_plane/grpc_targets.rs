@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    io::Write,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
@@ -51,6 +52,15 @@ enum Answer {
     Headers(&'static str),
     /// Headers, and trailers with this status.
     Trailers(&'static str),
+    /// The message of the request, compressed.
+    Gzip,
+}
+
+fn gzip(message: &[u8]) -> Bytes {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(&message[5..]).unwrap();
+    let bytes = encoder.finish().unwrap();
+    [&[1, 0, 0, 0, u8::try_from(bytes.len()).unwrap()][..], &bytes[..]].concat().into()
 }
 
 fn fields(name: &'static str, value: &'static str) -> HeaderMap {
@@ -71,6 +81,9 @@ async fn target(answer: Answer) -> (Value, Arc<AtomicUsize>) {
                 Answer::Echo(status) => (HeaderMap::new(), vec![Frame::data(message), end(status)]),
                 Answer::Headers(status) => (fields("grpc-status", status), Vec::new()),
                 Answer::Trailers(status) => (HeaderMap::new(), vec![end(status)]),
+                Answer::Gzip => {
+                    (fields("grpc-encoding", "gzip"), vec![Frame::data(gzip(&message)), end("0")])
+                }
             };
             let mut response = Response::new(if frames.is_empty() {
                 Empty::<Bytes>::new().boxed()
@@ -178,5 +191,18 @@ async fn a_status_in_the_headers_or_the_trailers_ejects_a_target() {
             send(&gateway, call, HeaderMap::new()).await;
         }
         assert_eq!(calls.load(SeqCst) == 2, is_ejected, "{answer:?} {call:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_clients_that_can_read_compressed_messages_get_them() {
+    let (compressing, _) = target(Answer::Gzip).await;
+    let gateway = gateway(json!({"targets": [compressing]}));
+    for call in [WEB, GET, POST, LIST] {
+        assert!(succeeds(&gateway, call).await, "{call:?}");
+    }
+    for call in [GRPC, WEB] {
+        let body = send(&gateway, call, fields("grpc-accept-encoding", "identity, gzip")).await;
+        assert!(body.starts_with(&gzip(ITEM)), "{call:?}");
     }
 }

@@ -15,7 +15,7 @@ use gateway_core::{
     message::{
         body::{BodyError, BodyStream},
         buffered::Missing,
-        grpc::{GRPC_MESSAGE, GRPC_STATUS, decode_message},
+        grpc::{GRPC_MESSAGE, GRPC_STATUS, compression, decode_message},
         vary,
     },
     support::{helper, memory::Memory},
@@ -33,15 +33,28 @@ use super::{Transcode, budget::Limits};
 
 const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
 /// The headers that describe the gRPC response.
-const GRPC_HEADERS: [HeaderName; 7] = [
+const GRPC_HEADERS: [HeaderName; 6] = [
     GRPC_STATUS,
     GRPC_MESSAGE,
     DETAILS,
-    HeaderName::from_static("grpc-encoding"),
-    HeaderName::from_static("grpc-accept-encoding"),
+    compression::GRPC_ACCEPT_ENCODING,
     header::CONTENT_LENGTH,
     header::TRAILER,
 ];
+
+/// Decompresses the messages of a response, before [`ToJson`] reads them.
+#[derive(Debug)]
+pub(super) struct Decompress {
+    pub(super) bytes_max: usize,
+}
+
+impl ResponseHook for Decompress {
+    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+        if is_grpc(response) {
+            compression::decompress(response, self.bytes_max, facts.memory);
+        }
+    }
+}
 
 /// Turns the response to one call into JSON.
 #[derive(Debug)]

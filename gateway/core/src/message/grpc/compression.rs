@@ -1,0 +1,294 @@
+//! Decompresses the messages of gRPC responses (grpc/doc/compression.md). Some services compress
+//! even if the request allows only `identity`.
+
+use std::{
+    mem::take,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use base::budget::Permit;
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Response, header};
+use http_body::{Body, Frame};
+use model::Code;
+
+use super::GRPC_STATUS;
+use crate::{
+    message::{
+        body::{BodyError, BodyStream, FramePoll, ResponseBody},
+        decoding::{self, DecodeError},
+        error::ErrorResponse,
+        reason::Reason,
+    },
+    support::{helper, memory::Memory},
+};
+
+/// The header with the compression of a call's compressed messages.
+pub const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+/// The header with the compressions that its sender can read.
+pub const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
+
+/// The size of the prefix of a message: a flag, and the length.
+const PREFIX_BYTES: usize = 5;
+/// The flag of a compressed message.
+const COMPRESSED: u8 = 1;
+/// The maximum size of a compressed message that a worker thread tries to decompress itself.
+const WORKER_BYTES_MAX: usize = 8 << 10;
+
+/// Makes a gRPC response carry only uncompressed messages. A compressed message may have at most
+/// `bytes_max` bytes, before and after decompression, and counts towards `memory`. Otherwise the body
+/// ends with an error. Other messages pass without being buffered.
+pub fn decompress(response: &mut Response<ResponseBody>, bytes_max: usize, memory: &Arc<Memory>) {
+    let Some(encoding) = response.headers_mut().remove(GRPC_ENCODING) else { return };
+    if encoding == "identity" || response.body().is_end_stream() {
+        return;
+    }
+    response.headers_mut().remove(header::CONTENT_LENGTH);
+    response.body_mut().wrap(|inner| Decompressed {
+        inner,
+        encoding,
+        bytes_max,
+        input: Bytes::new(),
+        passing: 0,
+        partial: Vec::new(),
+        running: None,
+        reserved: memory.reserve(None),
+        memory: memory.clone(),
+    });
+}
+
+/// A decompression on a helper thread. Its output is `None` if the worker stops.
+type Running = Pin<Box<dyn Future<Output = Option<Result<Bytes, DecodeError>>>>>;
+
+/// A body whose compressed messages are decompressed, one at a time.
+struct Decompressed {
+    inner: ResponseBody,
+    encoding: HeaderValue,
+    bytes_max: usize,
+    /// The unread rest of the last chunk.
+    input: Bytes,
+    /// The number of bytes that are left of an uncompressed message.
+    passing: usize,
+    /// An incomplete prefix, or an incomplete compressed message with its prefix.
+    partial: Vec<u8>,
+    running: Option<Running>,
+    /// The memory for the current message, until the next poll after it.
+    reserved: Permit,
+    memory: Arc<Memory>,
+}
+
+/// Reads the prefix of a message. Returns whether the message is compressed, and its length.
+fn read_prefix(bytes: &[u8]) -> Option<(bool, usize)> {
+    let [flag, length @ ..] = *bytes.first_chunk::<PREFIX_BYTES>()?;
+    Some((flag == COMPRESSED, usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX)))
+}
+
+fn error(code: Code, reason: Reason, text: String) -> BodyError {
+    BodyError::Gateway(Box::new(ErrorResponse::refusal(code, reason, text, None)))
+}
+
+impl Decompressed {
+    /// Takes at most `length` bytes of the input.
+    fn take_input(&mut self, length: usize) -> Bytes {
+        self.input.split_to(length.min(self.input.len()))
+    }
+
+    /// Reads some of the input. Returns the next part of the output, if there is one.
+    fn advance(&mut self) -> Result<Option<Bytes>, BodyError> {
+        if self.passing == 0
+            && self.partial.is_empty()
+            && let Some((false, length)) = read_prefix(&self.input)
+        {
+            self.passing = length.saturating_add(PREFIX_BYTES);
+        }
+        if self.passing > 0 {
+            let part = self.take_input(self.passing);
+            self.passing -= part.len();
+            return Ok(Some(part));
+        }
+        let wanted = PREFIX_BYTES + read_prefix(&self.partial).map_or(0, |(_, length)| length);
+        let part = self.take_input(wanted - self.partial.len());
+        self.reserve(part.len())?;
+        self.partial.extend_from_slice(&part);
+        match read_prefix(&self.partial) {
+            Some((false, length)) => {
+                self.passing = length;
+                Ok(Some(take(&mut self.partial).into()))
+            }
+            Some((true, length)) if length > self.bytes_max => Err(self.undecodable(DecodeError::Larger)),
+            Some((true, length)) if self.partial.len() == PREFIX_BYTES + length => self.start(),
+            _ => Ok(None),
+        }
+    }
+
+    /// Decompresses the complete message in `partial`, or passes it to a helper thread.
+    fn start(&mut self) -> Result<Option<Bytes>, BodyError> {
+        let message = Bytes::from(take(&mut self.partial)).slice(PREFIX_BYTES..);
+        // In other formats, a few bytes can cause much work.
+        if message.len() <= WORKER_BYTES_MAX && (self.encoding == "gzip" || self.encoding == "deflate") {
+            let bytes_max = self.bytes_max.min(helper::DOCUMENT_BYTES_MAX);
+            let decoded = decoding::decompress(Some(&self.encoding), message.clone(), bytes_max);
+            if decoded != Err(DecodeError::Larger) {
+                return self.finish(decoded).map(Some);
+            }
+        }
+        let (encoding, bytes_max) = (self.encoding.clone(), self.bytes_max);
+        self.running =
+            Some(Box::pin(helper::run(move || decoding::decompress(Some(&encoding), message, bytes_max))));
+        Ok(None)
+    }
+
+    /// Returns a decompressed message with its prefix.
+    fn finish(&mut self, decoded: Result<Bytes, DecodeError>) -> Result<Bytes, BodyError> {
+        let message = decoded.map_err(|why| self.undecodable(why))?;
+        let length = u32::try_from(message.len()).map_err(|_| self.undecodable(DecodeError::Larger))?;
+        self.reserve(message.len())?;
+        let parts: [&[u8]; 3] = [&[0], &length.to_be_bytes(), &message];
+        Ok(parts.concat().into())
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), BodyError> {
+        let text = "The gateway has no memory left to decompress the response. Try again later.";
+        let no_memory = || error(Code::Unavailable, Reason::Overloaded, text.to_owned());
+        if self.reserved.grow(bytes) { Ok(()) } else { Err(no_memory()) }
+    }
+
+    fn undecodable(&self, why: DecodeError) -> BodyError {
+        let (code, text) = match why {
+            DecodeError::Larger => {
+                let size = model::size::format(self.bytes_max as u64);
+                (Code::Exhausted, format!("A compressed message of the response may have at most {size}."))
+            }
+            DecodeError::Invalid => {
+                (Code::Internal, "A message of the response can't be decompressed.".to_owned())
+            }
+        };
+        error(code, Reason::InvalidResponse, text)
+    }
+}
+
+impl Body for Decompressed {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
+        let this = self.get_mut();
+        if this.partial.is_empty() && this.running.is_none() {
+            // The client has taken the last message.
+            this.reserved = this.memory.reserve(None);
+        }
+        loop {
+            if let Some(running) = &mut this.running {
+                let decoded = ready!(running.as_mut().poll(cx));
+                this.running = None;
+                let message = decoded.ok_or(BodyError::Short).and_then(|decoded| this.finish(decoded));
+                return Poll::Ready(Some(message.map(Frame::data)));
+            }
+            if !this.input.is_empty() {
+                if let Some(output) = this.advance().transpose() {
+                    return Poll::Ready(Some(output.map(Frame::data)));
+                }
+                continue;
+            }
+            let last = match ready!(Pin::new(&mut this.inner).poll_frame(cx)) {
+                Some(Ok(frame)) if frame.is_data() => {
+                    this.input = frame.into_data().unwrap_or_default();
+                    continue;
+                }
+                Some(Err(broken)) => return Poll::Ready(Some(Err(broken))),
+                Some(Ok(trailers)) => Some(trailers),
+                None => None,
+            };
+            let status = last.as_ref().and_then(|last| last.trailers_ref()?.get(GRPC_STATUS));
+            // A call that has lost a message must not look successful.
+            if !take(&mut this.partial).is_empty() && status.is_none_or(|status| status == "0") {
+                return Poll::Ready(Some(Err(BodyError::Short)));
+            }
+            return Poll::Ready(last.map(Ok));
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.input.is_empty()
+            && self.partial.is_empty()
+            && self.running.is_none()
+            && self.inner.is_end_stream()
+    }
+}
+
+impl BodyStream for Decompressed {
+    fn inner(&mut self) -> Option<&mut ResponseBody> {
+        Some(&mut self.inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use http_body_util::BodyExt;
+
+    use super::*;
+
+    /// A body that arrives in chunks of this size.
+    struct Chunks(Bytes, usize);
+
+    impl BodyStream for Chunks {}
+
+    impl Body for Chunks {
+        type Data = Bytes;
+        type Error = BodyError;
+
+        fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> FramePoll {
+            let Self(rest, size) = self.get_mut();
+            let chunk = rest.split_to(rest.len().min(*size));
+            Poll::Ready((!chunk.is_empty()).then(|| Ok(Frame::data(chunk))))
+        }
+    }
+
+    fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
+        let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+        [&[flag][..], &length[..], message].concat()
+    }
+
+    fn deflated(message: &[u8]) -> Vec<u8> {
+        let mut encoder = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(message).unwrap();
+        framed(COMPRESSED, &encoder.finish().unwrap())
+    }
+
+    async fn read(body: &[u8], chunk_bytes: usize, memory: usize) -> Result<Vec<u8>, String> {
+        let body = Chunks(Bytes::copy_from_slice(body), chunk_bytes);
+        let mut response = Response::new(ResponseBody::stream(body));
+        response.headers_mut().insert(GRPC_ENCODING, HeaderValue::from_static("deflate"));
+        decompress(&mut response, 128 << 10, &Memory::new(memory));
+        let body = response.into_body().collect().await;
+        body.map(|body| body.to_bytes().to_vec()).map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn messages_can_be_split_anywhere() {
+        let long = vec![7; 100_000];
+        let body = [deflated(b"a"), framed(0, b""), framed(0, b"bc"), deflated(&long), deflated(b"")];
+        let plain = [&b"a"[..], &b""[..], &b"bc"[..], &long[..], &b""[..]].map(|message| framed(0, message));
+        for chunk_bytes in [1, 2, 3, 7, 10_000] {
+            assert_eq!(read(&body.concat(), chunk_bytes, 1 << 20).await, Ok(plain.concat()), "{chunk_bytes}");
+        }
+    }
+
+    #[tokio::test]
+    async fn large_and_invalid_messages_end_the_body() {
+        for (body, memory, text) in [
+            (deflated(&vec![0; 1 << 20]), 1 << 20, "at most 128KiB"),
+            (b"\x01\xff\xff\xff\xff".to_vec(), 1 << 20, "at most 128KiB"),
+            (deflated(&[0; 2_000]), 1_000, "no memory"),
+            (framed(COMPRESSED, b"\xff\xff\xff"), 1_000, "can't be decompressed"),
+            (deflated(b"abc")[..8].to_vec(), 1_000, "ends too early"),
+        ] {
+            let error = read(&body, 100, memory).await.unwrap_err();
+            assert!(error.contains(text), "{error}");
+        }
+    }
+}
