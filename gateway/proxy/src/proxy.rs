@@ -5,6 +5,7 @@ mod authorize;
 mod background;
 pub(crate) mod client_body;
 mod compose;
+mod decoded_size;
 mod forward;
 mod outbound;
 pub(crate) mod owned_streams;

@@ -251,6 +251,11 @@ impl Upload {
         }
     }
 
+    /// Returns the lowest limit so far for the size of the body.
+    pub fn bytes_max(&self) -> Option<u64> {
+        self.progress.bytes_max.get()
+    }
+
     /// Prevents trailers with these names from being forwarded.
     pub fn withhold_trailers(&self, names: &[HeaderName]) {
         self.progress.withheld.borrow_mut().extend_from_slice(names);

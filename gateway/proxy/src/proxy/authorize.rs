@@ -15,7 +15,9 @@ use policy::{
 };
 use upstream::retry::ClientMethod;
 
-use super::{Flow, Rejection, Start, Target, background::RouteChain, client_address, services::Services};
+use super::{
+    Flow, Rejection, Start, Target, background::RouteChain, client_address, decoded_size, services::Services,
+};
 use crate::plan::{Action, Matched, Plan};
 
 /// How long one policy may wait.
@@ -210,7 +212,8 @@ impl Services {
         // Unauthenticated clients may send their bodies slowly.
         let memory = self.body_memory.reserve(exchange.client.single());
         let read = body.read(bytes_max, memory).await;
-        read.map_err(|missing| unreadable(missing, body.progress().exceeded()))
+        read.map_err(|missing| unreadable(missing, body.progress().exceeded()))?;
+        decoded_size::check(body, exchange.headers, bytes_max).await
     }
 }
 

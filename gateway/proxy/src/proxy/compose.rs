@@ -90,6 +90,10 @@ impl Flow<'_> {
         let client_body = self.client_body(composition, &budget, memory()).await?;
         let body = match &client_body {
             Some(body) if composition.client_body.is_json => {
+                if let Some(upload) = &self.upload {
+                    let checking = super::decoded_size::check(upload, &head.headers, composition.bytes_max);
+                    checking.await.map_err(Rejection::Refusal)?;
+                }
                 Some(read_json(&head.headers, body, composition.bytes_max, &budget).await?)
             }
             _ => None,

@@ -184,3 +184,32 @@ async fn the_firewall_charges_the_values_of_a_body() {
         assert_eq!(client.response().await.status, status, "{memory}");
     }
 }
+
+#[tokio::test]
+async fn the_limit_holds_for_a_body_that_a_policy_decompresses() {
+    let origin = Origin::with_body("hello").await;
+    let edit = json!({"type": "transform", "request": {"edit": {"remove": ["b"]}}});
+    for reader in [edit, json!({"type": "waf"})] {
+        let gateway = start(
+            settings(),
+            &[
+                (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+                (Kind::Policy, "small", json!({"type": "body-limit", "max": "10KiB"})),
+                (Kind::Policy, "reader", reader),
+                (Kind::Route, "r", json!({"policies": ["small", "reader"], "upstream": "u"})),
+            ],
+        );
+        for (length, status) in [(9_000, 200), (90_000, 413)] {
+            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+            serde_json::to_writer(&mut encoder, &json!({"a": "x".repeat(length), "b": 1})).unwrap();
+            let body = encoder.finish().unwrap();
+            let head =
+                "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/json\r\nContent-Encoding: gzip";
+            let mut client = gateway.client().await;
+            client.write(format!("{head}\r\nContent-Length: {}\r\n\r\n", body.len())).await;
+            client.write(body).await;
+            let response = client.response().await;
+            assert_eq!((response.status, response.body.contains("10KiB")), (status, status == 413));
+        }
+    }
+}
