@@ -7,7 +7,7 @@ use crate::{
     binding::{Binding, Body},
     budget::{Budget, Output, VALUE_WORK},
     frame,
-    from_json::{Encoder, NONE, Parameters, Source, Tokens, shorten},
+    from_json::{Encoder, NONE, Parameters, Source, Token, Tokens, shorten},
     types::Shape,
 };
 
@@ -57,7 +57,16 @@ impl Call {
         let mut write = |source: Source<'_, '_>, parameters: &Parameters| -> Result<(), InvalidRequest> {
             let start = output.len();
             let mut encoder = Encoder::new(&binding.types, &mut output, options);
+            let patch = match &source {
+                Source::Json(Token::Object, json) if binding.http_method == "PATCH" => {
+                    Some(Tokens::clone(json))
+                }
+                _ => None,
+            };
             encoder.write(binding.input(), part, source, parameters)?;
+            if let Some((part, patch)) = part.zip(patch) {
+                encoder.update_mask(binding.input(), part, patch, parameters)?;
+            }
             Ok(frame::insert_header(&mut output, start)?)
         };
         let is_stream = binding.method.is_client_streaming();

@@ -6,6 +6,7 @@
 mod parameters;
 mod scalar;
 mod tokens;
+mod update_mask;
 mod violation;
 mod well_known;
 

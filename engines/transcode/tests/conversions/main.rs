@@ -5,6 +5,7 @@
 mod bookstore;
 mod files;
 mod limits;
+mod update_mask;
 
 use transcode::{Budget, Call, InvalidReply, InvalidRequest, Options, Reply};
 
