@@ -189,7 +189,7 @@ async fn the_firewall_charges_the_values_of_a_body() {
 async fn the_limit_holds_for_a_body_that_a_policy_decompresses() {
     let origin = Origin::with_body("hello").await;
     let edit = json!({"type": "transform", "request": {"edit": {"remove": ["b"]}}});
-    for reader in [edit, json!({"type": "waf"})] {
+    for reader in [edit, json!({"type": "waf", "shadow": false})] {
         let gateway = start(
             settings(),
             &[
