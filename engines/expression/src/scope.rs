@@ -63,11 +63,21 @@ impl Scope {
         self.with(name, true)
     }
 
-    /// Adds `request.method`, `scheme`, `host` and `path`, and lookups for `request.query`,
+    /// Adds the values of `request`, such as `request.method`, and lookups for `request.query`,
     /// `headers` and `params`.
     #[must_use]
     pub fn request(self) -> Self {
-        let values = ["request.method", "request.scheme", "request.host", "request.path"];
+        let values = [
+            "request.method",
+            "request.scheme",
+            "request.host",
+            "request.port",
+            "request.authority",
+            "request.path",
+            "request.query_string",
+            "request.address",
+            "request.id",
+        ];
         let lookups = ["request.query", "request.headers", "request.params"];
         lookups.into_iter().fold(values.into_iter().fold(self, Self::value), Self::lookup)
     }

@@ -22,8 +22,18 @@ pub enum Fact {
     Scheme,
     /// `request.host`
     Host,
+    /// `request.port`
+    Port,
+    /// `request.authority`
+    Authority,
     /// `request.path`
     Path,
+    /// `request.query_string`
+    QueryString,
+    /// `request.address`
+    Address,
+    /// `request.id`
+    Id,
     /// `request.query`
     Query,
     /// `request.headers`
@@ -43,11 +53,16 @@ pub enum Fact {
 }
 
 /// The variables, in the order in which the scopes declare them.
-const FACTS: [(&str, Fact); 19] = [
+const FACTS: [(&str, Fact); 24] = [
     ("request.method", Fact::Method),
     ("request.scheme", Fact::Scheme),
     ("request.host", Fact::Host),
+    ("request.port", Fact::Port),
+    ("request.authority", Fact::Authority),
     ("request.path", Fact::Path),
+    ("request.query_string", Fact::QueryString),
+    ("request.address", Fact::Address),
+    ("request.id", Fact::Id),
     ("request.query", Fact::Query),
     ("request.headers", Fact::Headers),
     ("request.params", Fact::Params),

@@ -255,10 +255,12 @@ impl<'a> Flow<'a> {
         start: Start,
     ) -> Result<Response<ResponseBody>, Rejection> {
         let (route, found) = (matched.route, start.hop);
+        // Read the address before policies can change `X-Forwarded-For`.
+        let client = client_address(self.services, self.connection, &head.headers);
         let mut query = target.query.map(Cow::Borrowed);
         let (mut caller, mut new_path) = (None, None);
         if !route.policies.is_empty() || route.expression_facts().is_some() {
-            let authorized = self.authorize(&mut head, matched, target, start).await?;
+            let authorized = self.authorize(&mut head, matched, target, client, start).await?;
             (caller, new_path) = (authorized.caller, authorized.new_path);
             if let Some(changed) = authorized.changed_query {
                 query = changed.map(Cow::Owned);
@@ -289,7 +291,7 @@ impl<'a> Flow<'a> {
                 return Ok(self.finish_route_response(route, response));
             }
             Action::Compose(composition) => {
-                let request = ComposedRequest { matched, target, query: query.as_deref(), caller };
+                let request = ComposedRequest { matched, target, query: query.as_deref(), client, caller };
                 return Box::pin(self.compose(&head, composition, request)).await;
             }
         };
@@ -297,12 +299,11 @@ impl<'a> Flow<'a> {
             return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
         }
         let (upstream, split) = self.upstream(route, weighted).await?;
+        let client = client.nearest();
         if let Some(rules) = &upstream.affinity {
-            let nearest = || client_address(self.services, self.connection, &head.headers).nearest();
-            let affinity = rules.read(&head.headers, query.as_deref(), nearest);
+            let affinity = rules.read(&head.headers, query.as_deref(), || client);
             head.extensions.insert(affinity);
         }
-        let client = client_address(self.services, self.connection, &head.headers).nearest();
         let scheme = self.connection.arrival().scheme(&head.headers);
         let forwarding = Forwarding { matched, upstream: &upstream, split, new_path, client, scheme, found };
         self.forward(head, target, query.as_deref(), forwarding).await

@@ -167,9 +167,9 @@ pub fn render_limited(template: &Template, facts: &dyn Facts, cost_max: u64) -> 
     Ok(values)
 }
 
-/// True if this variable depends on the caller, directly or through request headers.
+/// True if this variable can differ between clients that request the same URL.
 pub fn is_personal(name: &Name) -> bool {
-    name.root() == "caller" || name.as_str() == "request.headers"
+    name.root() == "caller" || matches!(name.as_str(), "request.headers" | "request.address" | "request.id")
 }
 
 impl RenderedHeaders {

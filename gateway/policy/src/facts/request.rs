@@ -1,10 +1,10 @@
 //! The view of a request that expressions get, and owned copies of it.
 
-use std::str;
+use std::{net::IpAddr, str};
 
 use expression::{Failure, Name, Value};
 use gateway_core::message::{pattern::PathPattern, reading::Reading};
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderValue, Method, header::HOST};
 
 use super::{Fact, fact};
 use crate::{caller::Caller, exchange::Exchange};
@@ -26,6 +26,10 @@ pub struct RequestView<'r> {
     pub headers: &'r HeaderMap,
     /// The variables of the path template.
     pub params: Params<'r>,
+    /// The client's address. `None` if a trusted proxy reports something that is not an address.
+    pub address: Option<IpAddr>,
+    /// The id of the request.
+    pub id: Option<&'r HeaderValue>,
     /// Who sends the request.
     pub caller: Option<&'r Caller<'r>>,
     /// The present time, in seconds since the Unix epoch.
@@ -48,11 +52,27 @@ impl RequestView<'_> {
             Fact::Method => Some(self.method.as_str().into()),
             Fact::Scheme => Some(self.scheme.into()),
             Fact::Host => Some(self.host.into()),
+            Fact::Port => Some(i64::from(self.port()).into()),
+            Fact::Authority => Some(self.authority().to_ascii_lowercase().into()),
             Fact::Path => Some(self.path.into()),
+            Fact::QueryString => Some(self.query.unwrap_or_default().into()),
+            Fact::Address => Some(self.address?.to_string().into()),
+            Fact::Id => Some(self.id?.to_str().ok()?.into()),
             Fact::Caller(fact) => self.caller?.fact(fact),
             Fact::Now => i64::try_from(self.now_s).ok().map(Value::from),
             _ => None,
         }
+    }
+
+    /// Returns the `Host` header, or an empty string.
+    fn authority(&self) -> &str {
+        self.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
+    }
+
+    /// Returns the port of the URL that the client requested.
+    fn port(&self) -> u16 {
+        let named = self.authority().rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        named.unwrap_or(if self.scheme == "https" { 443 } else { 80 })
     }
 
     /// Returns a header, a query parameter or a variable of the path, in the first reading of the
@@ -115,10 +135,12 @@ impl RequestView<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FactSet {
     host: bool,
+    authority: bool,
     path: bool,
     query: bool,
     headers: bool,
     params: bool,
+    id: bool,
     caller: bool,
 }
 
@@ -132,7 +154,9 @@ impl FactSet {
                 Some(Fact::Method) => (facts.query, facts.headers) = (true, true),
                 Some(Fact::Host) => facts.host = true,
                 Some(Fact::Path) => facts.path = true,
-                Some(Fact::Query) => facts.query = true,
+                Some(Fact::Port | Fact::Authority) => facts.authority = true,
+                Some(Fact::Query | Fact::QueryString) => facts.query = true,
+                Some(Fact::Id) => facts.id = true,
                 Some(Fact::Headers) => facts.headers = true,
                 Some(Fact::Params) => facts.params = true,
                 Some(Fact::Caller(_)) => facts.caller = true,
@@ -153,6 +177,8 @@ pub struct RequestCopy {
     query: Option<Box<str>>,
     headers: HeaderMap,
     params: Vec<(Box<str>, String)>,
+    address: Option<IpAddr>,
+    id: Option<HeaderValue>,
     caller: Option<Caller<'static>>,
     now_s: u64,
 }
@@ -170,14 +196,23 @@ impl RequestCopy {
                 .collect(),
             Params::Values(values) => values.to_vec(),
         };
+        let headers = if facts.headers {
+            request.headers.clone()
+        } else if facts.authority {
+            request.headers.get(HOST).map(|host| (HOST, host.clone())).into_iter().collect()
+        } else {
+            HeaderMap::new()
+        };
         Self {
             method: request.method.clone(),
             scheme: request.scheme,
             host: text(facts.host, request.host),
             path: text(facts.path, request.path),
             query: request.query.filter(|_| facts.query).map(Box::from),
-            headers: if facts.headers { request.headers.clone() } else { HeaderMap::new() },
+            headers,
             params,
+            address: request.address,
+            id: request.id.filter(|_| facts.id).cloned(),
             caller: request.caller.filter(|_| facts.caller).map(Caller::detached),
             now_s: request.now_s,
         }
@@ -193,6 +228,8 @@ impl RequestCopy {
             query: self.query.as_deref(),
             headers: &self.headers,
             params: Params::Values(&self.params),
+            address: self.address,
+            id: self.id.as_ref(),
             caller: self.caller.as_ref(),
             now_s: self.now_s,
         }
@@ -210,6 +247,8 @@ impl Exchange<'_> {
             query: self.query.as_deref(),
             headers: self.headers,
             params: Params::Pattern(self.pattern),
+            address: self.client.exact(),
+            id: Some(self.id),
             caller: self.caller.as_ref(),
             now_s: self.now_s(),
         }
@@ -229,7 +268,11 @@ mod tests {
     fn a_copy_has_what_the_expressions_read() {
         let spec = serde_json::from_str(r#"{"template":"/a/{id}"}"#).unwrap();
         let pattern = PathPattern::compile(Some(&spec), false, "p", &mut Violations::default()).unwrap();
-        let headers = HeaderMap::from_iter([(http::header::ACCEPT, "x".parse().unwrap())]);
+        let headers = HeaderMap::from_iter([
+            (http::header::ACCEPT, "x".parse().unwrap()),
+            (HOST, "h:8443".parse().unwrap()),
+        ]);
+        let id = HeaderValue::from_static("id");
         let name = |text: &str| ObjectName::new(text).unwrap();
         let caller =
             Caller { consumer: Some(name("c")), groups: vec![name("g")].into(), ..Caller::default() };
@@ -241,13 +284,20 @@ mod tests {
             query: Some("q=1"),
             headers: &headers,
             params: Params::Pattern(&pattern),
+            address: Some([192, 0, 2, 1].into()),
+            id: Some(&id),
             caller: Some(&caller),
             now_s: 3,
         };
         for text in [
             "request.method + request.scheme",
             "request.host",
+            "request.port",
+            "request.authority",
             "request.path",
+            "request.query_string",
+            "request.address",
+            "request.id",
             "request.query.q",
             "request.headers.accept",
             "request.params.id",
@@ -279,6 +329,8 @@ mod tests {
                 query: Some(query),
                 headers: &HeaderMap::new(),
                 params: Params::Values(&[]),
+                address: None,
+                id: None,
                 caller: None,
                 now_s: 0,
             };

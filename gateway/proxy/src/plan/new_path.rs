@@ -123,6 +123,8 @@ mod tests {
             query: None,
             headers: &HeaderMap::new(),
             params: Params::Pattern(&pattern),
+            address: None,
+            id: None,
             caller: None,
             now_s: 0,
         };

@@ -2,8 +2,9 @@
 
 use std::{borrow::Cow, future::poll_fn, time::Duration};
 
-use gateway_core::message::{
-    body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal,
+use gateway_core::{
+    client::client_address::ClientAddress,
+    message::{body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal},
 };
 use http::{Response, request::Parts};
 use model::{Code, Name};
@@ -15,9 +16,7 @@ use policy::{
 };
 use upstream::retry::ClientMethod;
 
-use super::{
-    Flow, Rejection, Start, Target, background::RouteChain, client_address, decoded_size, services::Services,
-};
+use super::{Flow, Rejection, Start, Target, background::RouteChain, decoded_size, services::Services};
 use crate::plan::{Action, Matched, Plan};
 
 /// How long one policy may wait.
@@ -46,10 +45,10 @@ impl Flow<'_> {
         head: &mut Parts,
         matched: Matched<'_>,
         target: &Target<'_>,
+        client: ClientAddress,
         start: Start,
     ) -> Result<Authorized, Rejection> {
         let route = matched.route;
-        let client = client_address(self.services, self.connection, &head.headers);
         self.client = client.single();
         let remaining = RouteChain {
             services: self.services,

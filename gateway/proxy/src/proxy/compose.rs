@@ -27,7 +27,7 @@ use base::{budget::Permit, clock};
 use bytes::Bytes;
 use expression::Value;
 use gateway_core::{
-    client::upload::Content,
+    client::{client_address::ClientAddress, upload::Content},
     message::{
         body::ResponseBody,
         changed_body::{ContentKind, NotShared},
@@ -56,7 +56,7 @@ use self::{
     run::{Composed, FailedStep, StepReport, end_ms, run},
     send::Upstreams,
 };
-use super::{Flow, Rejection, Target, authorize::unreadable, client_address};
+use super::{Flow, Rejection, Target, authorize::unreadable};
 use crate::plan::{
     Matched,
     compose::{
@@ -71,6 +71,7 @@ pub(super) struct ComposedRequest<'a> {
     pub(super) target: &'a Target<'a>,
     /// The query after the policies.
     pub(super) query: Option<&'a str>,
+    pub(super) client: ClientAddress,
     pub(super) caller: Option<Caller<'static>>,
 }
 
@@ -82,8 +83,8 @@ impl Flow<'_> {
         composition: &Composition,
         request: ComposedRequest<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let ComposedRequest { matched: Matched { route, index, .. }, target, query, caller } = request;
-        let client = client_address(self.services, self.connection, &head.headers);
+        let ComposedRequest { matched: Matched { route, index, .. }, target, query, client, caller } =
+            request;
         let memory = || self.services.body_memory.reserve(client.single());
         let budget = Budget::reserve(memory(), composition.bytes_max)
             .ok_or_else(|| Rejection::Refusal(no_memory()))?;
@@ -106,6 +107,8 @@ impl Flow<'_> {
             query,
             headers: &head.headers,
             params: Params::Pattern(&route.matches[index].path),
+            address: client.exact(),
+            id: Some(self.id),
             caller: caller.as_ref(),
             now_s: clock::unix_s(),
         };

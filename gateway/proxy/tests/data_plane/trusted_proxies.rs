@@ -121,3 +121,18 @@ async fn only_some_trusted_proxies_can_set_the_identity() {
         assert_eq!(header(&got, "x-forwarded-proto") == Some("https"), reports_address, "{from}: {got}");
     }
 }
+
+#[tokio::test]
+async fn expressions_get_the_address_that_trusted_proxies_report() {
+    let origin = Origin::with_body("").await;
+    let changes = json!({"set": {"x-real-ip": "{request.address}"}});
+    let gateway = behind_proxies(&origin, json!({"type": "transform", "request": {"headers": changes}}));
+    for (from, reported, want) in [
+        (PROXY, "203.0.113.7", Some("203.0.113.7")),
+        (PROXY, "unknown", None),
+        ("127.0.0.1", "203.0.113.7", Some("127.0.0.1")),
+    ] {
+        ask(&gateway, from, &format!("X-Forwarded-For: {reported}\r\nX-Real-IP: 6.6.6.6\r\n")).await;
+        assert_eq!(header(&origin.last().head, "x-real-ip"), want, "{from}: {reported}");
+    }
+}

@@ -36,6 +36,8 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
         query: Some("q=1&q=2"),
         headers: &headers,
         params: Params::Pattern(&PathPattern::ANY),
+        address: None,
+        id: None,
         caller: None,
         now_s: 5,
     };

@@ -189,7 +189,9 @@ impl<'r, 'k> Reader<'r, 'k> {
                     self.needs.insert(step);
                 }
                 Source::Request(Fact::Body) => self.uses.client_body.is_json = true,
-                Source::Request(Fact::Headers | Fact::Caller(_)) => self.uses.reads_client = true,
+                Source::Request(Fact::Headers | Fact::Address | Fact::Id | Fact::Caller(_)) => {
+                    self.uses.reads_client = true
+                }
                 _ => {}
             }
         }
