@@ -215,7 +215,8 @@ fn forwarded(mut headers: HeaderMap, trusted: bool) {
     let mut before =
         headers.get_all("x-forwarded-for").iter().map(|value| value.as_bytes().to_vec()).collect::<Vec<_>>();
     let entries = headers.get_all(header::VIA).iter().count();
-    let _ = forwarded::add(&mut headers, &peer, trusted, None, Version::HTTP_11, false);
+    let _ =
+        forwarded::add(&mut headers, &peer, forwarded::Overrides::default(), None, Version::HTTP_11, false);
     assert!(trusted || before.is_empty(), "the X-Forwarded-For header of an untrusted client was forwarded");
     before.push(peer.as_bytes().to_vec());
     let chain: Vec<_> = headers.get_all("x-forwarded-for").iter().collect();

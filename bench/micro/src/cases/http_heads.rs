@@ -56,7 +56,7 @@ pub(super) fn run(bench: &Bench) {
             || request.clone(),
             |request| {
                 headers::clean_request(request, Trust::default());
-                forwarded::add(request, &peer, false, None, Version::HTTP_11, false)
+                forwarded::add(request, &peer, forwarded::Overrides::default(), None, Version::HTTP_11, false)
             },
         );
     }

@@ -2,7 +2,10 @@
 
 use std::cell::Cell;
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{
+    HeaderMap, HeaderName, HeaderValue,
+    header::{self, Entry},
+};
 use model::route::Scheme;
 
 use crate::message::{
@@ -28,41 +31,79 @@ const PSEUDONYM: &str = "phalanx";
 const HOPS_MAX: usize = 8;
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
-/// Adds the headers that inform a target about the client. Existing ones come from a trusted proxy,
-/// and are extended. Returns `false` if the request is in a loop.
+/// The forwarding headers that are lists, or that keep the value of a trusted proxy.
+const EXTENDED: [&str; 4] = ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "via"];
+/// The forwarding headers whose values the gateway replaces.
+pub(crate) const REPLACED: [&str; 4] =
+    ["x-request-id", "x-client-cert-subject", "x-client-cert-names", "x-client-cert-fingerprint"];
+
+/// The forwarding headers that a route or a policy sets or removes. The gateway does not add them.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Overrides(u8);
+
+impl Overrides {
+    /// Includes the forwarding headers among these names.
+    #[inline]
+    pub fn include(&mut self, names: &[HeaderName]) {
+        for name in names {
+            self.0 |= Self::bit(name);
+        }
+    }
+
+    /// True if the gateway must not add this header.
+    #[inline]
+    pub fn contains(self, name: &HeaderName) -> bool {
+        self.0 != 0 && self.0 & Self::bit(name) != 0
+    }
+
+    fn bit(name: &HeaderName) -> u8 {
+        EXTENDED.iter().chain(&REPLACED).position(|known| *known == name.as_str()).map_or(0, |at| 1 << at)
+    }
+}
+
+/// Adds the headers that inform a target about the client. Existing ones come from a trusted proxy
+/// or from the config, because `clean_request` has removed all others. Lists are extended, and
+/// other values stay. Returns `false` if the request is in a loop.
 #[must_use]
 pub fn add(
     headers: &mut HeaderMap,
     peer: &HeaderValue,
-    trusted: bool,
+    overrides: Overrides,
     host: Option<&HeaderValue>,
     version: http::Version,
     secure: bool,
 ) -> bool {
-    let before = if trusted { headers.get(X_FORWARDED_FOR) } else { None };
-    let forwarded_for = match before {
-        Some(before) => {
-            let mut chain = before.as_bytes().to_vec();
-            for value in headers.get_all(X_FORWARDED_FOR).iter().skip(1) {
-                chain.extend_from_slice(b", ");
-                chain.extend_from_slice(value.as_bytes());
-            }
-            chain.extend_from_slice(b", ");
-            chain.extend_from_slice(peer.as_bytes());
-            HeaderValue::from_maybe_shared(bytes::Bytes::from(chain)).unwrap_or_else(|_| peer.clone())
-        }
-        None => peer.clone(),
-    };
-    headers.insert(X_FORWARDED_FOR, forwarded_for);
-    if !(trusted && headers.contains_key(X_FORWARDED_PROTO)) {
-        headers.insert(X_FORWARDED_PROTO, if secure { HTTPS } else { HTTP });
+    if !overrides.contains(&X_FORWARDED_FOR) {
+        add_peer(headers, peer);
+    }
+    if !overrides.contains(&X_FORWARDED_PROTO) {
+        headers.entry(X_FORWARDED_PROTO).or_insert(if secure { HTTPS } else { HTTP });
     }
     if let Some(host) = host
-        && !(trusted && headers.contains_key(X_FORWARDED_HOST))
+        && !overrides.contains(&X_FORWARDED_HOST)
     {
-        headers.insert(X_FORWARDED_HOST, host.clone());
+        headers.entry(X_FORWARDED_HOST).or_insert_with(|| host.clone());
     }
-    add_via(headers, version)
+    overrides.contains(&header::VIA) || add_via(headers, version)
+}
+
+/// Appends the peer to `X-Forwarded-For`, and joins all lines of this header.
+fn add_peer(headers: &mut HeaderMap, peer: &HeaderValue) {
+    match headers.entry(X_FORWARDED_FOR) {
+        Entry::Vacant(entry) => {
+            entry.insert(peer.clone());
+        }
+        Entry::Occupied(mut entry) => {
+            let mut chain = Vec::new();
+            for value in entry.iter() {
+                chain.extend_from_slice(value.as_bytes());
+                chain.extend_from_slice(b", ");
+            }
+            chain.extend_from_slice(peer.as_bytes());
+            let chain = HeaderValue::from_maybe_shared(bytes::Bytes::from(chain));
+            entry.insert(chain.unwrap_or_else(|_| peer.clone()));
+        }
+    }
 }
 
 /// Adds this gateway to `Via`, with the version of the request that it has received. Returns `false`
@@ -193,10 +234,8 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.try_append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.1")).unwrap();
         headers.try_append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.2")).unwrap();
-        assert!(add(&mut headers, &peer, true, None, http::Version::HTTP_11, false));
+        assert!(add(&mut headers, &peer, Overrides::default(), None, http::Version::HTTP_11, false));
         assert_eq!(headers[X_FORWARDED_FOR], "192.0.2.1, 192.0.2.2, 192.0.2.9");
-        assert!(add(&mut headers, &peer, false, None, http::Version::HTTP_11, false));
-        assert_eq!(headers[X_FORWARDED_FOR], "192.0.2.9");
         assert_eq!(headers[X_FORWARDED_PROTO], "http");
     }
 
@@ -229,8 +268,8 @@ mod tests {
             )
             .unwrap();
         for _ in 0..HOPS_MAX - 1 {
-            assert!(add(&mut headers, &peer, false, None, http::Version::HTTP_11, false));
+            assert!(add(&mut headers, &peer, Overrides::default(), None, http::Version::HTTP_11, false));
         }
-        assert!(!add(&mut headers, &peer, false, None, http::Version::HTTP_11, false));
+        assert!(!add(&mut headers, &peer, Overrides::default(), None, http::Version::HTTP_11, false));
     }
 }

@@ -68,7 +68,7 @@ impl Trace {
     }
 
     /// Sets this span as the parent of a target's spans.
-    pub(crate) fn set_parent(&self, span: SpanId, headers: &mut HeaderMap) {
+    fn set_parent(&self, span: SpanId, headers: &mut HeaderMap) {
         let mut value = *b"00-00000000000000000000000000000000-0000000000000000-00";
         value[3..35].copy_from_slice(&hex::<32>(&self.id));
         value[36..52].copy_from_slice(&hex::<16>(&span));
@@ -78,9 +78,11 @@ impl Trace {
         }
     }
 
-    /// Like [`set_parent`](Self::set_parent), unless the route has removed the header.
+    /// Like [`set_parent`](Self::set_parent), unless the route has removed the header, or has
+    /// set it to another trace.
     pub(crate) fn replace_parent(&self, span: SpanId, headers: &mut HeaderMap) {
-        if headers.contains_key(TRACEPARENT) {
+        let id = headers.get(TRACEPARENT).and_then(|value| value.as_bytes().get(3..35));
+        if id.is_some_and(|id| *id == hex::<32>(&self.id)) {
             self.set_parent(span, headers);
         }
     }
@@ -174,6 +176,14 @@ mod tests {
         assert_eq!(trace.link.unwrap().span, 0x00f0_67aa_0ba9_02b7_u64.to_be_bytes());
         assert!(!sent.contains_key(TRACESTATE) && sent[TRACEPARENT].to_str().unwrap().ends_with("-00"));
         assert!(!sent[TRACEPARENT].to_str().unwrap().contains("4bf92f"));
+    }
+
+    #[test]
+    fn the_traceparent_of_a_route_stays() {
+        let trace = Trace::begin(&mut HeaderMap::new(), false, 100.0);
+        let mut sent = headers(SENT);
+        trace.replace_parent(trace.span_of_attempt(1), &mut sent);
+        assert_eq!(sent[TRACEPARENT], SENT);
     }
 
     #[test]

@@ -132,8 +132,8 @@ impl ClientCertificate {
 
     /// Adds headers that inform the target about the certificate. Replaces existing headers with
     /// the same names.
-    pub fn add_headers(&self, headers: &mut HeaderMap) {
-        for (name, value) in &self.headers {
+    pub fn add_headers(&self, headers: &mut HeaderMap, is_wanted: impl Fn(&HeaderName) -> bool) {
+        for (name, value) in self.headers.iter().filter(|(name, _)| is_wanted(name)) {
             headers.insert(name, value.clone());
         }
     }

@@ -169,7 +169,9 @@ impl<'a> Exchange<'a> {
 
     /// Removes these headers in every spelling, and trailers with these names. A policy calls this
     /// for each header that it may set, so that the target never gets a client-supplied value.
+    /// The gateway then adds no value of its own to these headers.
     pub fn remove_headers(&mut self, names: &[HeaderName]) {
+        self.hooks.overrides.include(names);
         forged::remove(self.headers, self.body.as_ref(), names);
     }
 

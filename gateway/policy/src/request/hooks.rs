@@ -8,7 +8,7 @@ use std::{
 };
 
 use gateway_core::{
-    message::{body::ResponseBody, error::ErrorResponse, headers},
+    message::{body::ResponseBody, error::ErrorResponse, forwarded::Overrides, headers},
     observe::access::PolicyFields,
     support::{guard::Guard, memory::Memory, rate_limits::RateLimits},
 };
@@ -29,6 +29,8 @@ pub struct Hooks {
     per_caller_hooks: Option<usize>,
     /// The fields that policies add to the log line.
     pub log_fields: PolicyFields,
+    /// The forwarding headers that policies have set or removed.
+    pub overrides: Overrides,
     guards: Vec<Box<dyn Guard>>,
     is_compressed: bool,
     origin_access: OriginAccess,

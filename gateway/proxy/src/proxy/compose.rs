@@ -151,7 +151,7 @@ impl Flow<'_> {
         for (name, value) in head.headers.iter().filter(|(name, _)| headers::is_for_every_target(name)) {
             headers.append_line(name, value.clone());
         }
-        self.describe_client(&mut headers, target, head.version)?;
+        self.describe_client(&mut headers, self.hooks.overrides, target, head.version)?;
         Ok(headers)
     }
 

@@ -13,7 +13,8 @@ use gateway_core::{
         body::ResponseBody,
         changes::CompiledHeaders,
         error::{ErrorResponse, X_REQUEST_ID},
-        forwarded, grpc, headers,
+        forwarded::{self, Overrides},
+        grpc, headers,
         reason::Reason,
         refusal::Refusal,
     },
@@ -37,7 +38,7 @@ use super::{
 };
 use crate::{
     plan::{
-        Matched,
+        CompiledRoute, Matched,
         new_path::join_queries,
         route::{NewPath, SplitChanges},
     },
@@ -104,11 +105,12 @@ impl Flow<'_> {
             head.uri = origin_form(&path, query.filter(|query| !query.is_empty()))?;
         }
         let version = std::mem::replace(&mut head.version, Version::HTTP_11);
-        self.change_headers(&route.request, &mut head.headers);
+        let mut overrides = self.hooks.overrides;
+        self.change_headers(&route.request, &mut head.headers, &mut overrides);
         if let Some(split) = split {
-            self.change_headers(&split.request, &mut head.headers);
+            self.change_headers(&split.request, &mut head.headers, &mut overrides);
         }
-        self.describe_client(&mut head.headers, target, version)?;
+        self.describe_client(&mut head.headers, overrides, target, version)?;
         if let Some(host) = to.new_host() {
             head.headers.insert(header::HOST, host.clone());
         }
@@ -122,7 +124,8 @@ impl Flow<'_> {
 
     /// Applies the route's changes to the request headers.
     #[inline]
-    fn change_headers(&self, changes: &CompiledHeaders, headers: &mut HeaderMap) {
+    fn change_headers(&self, changes: &CompiledHeaders, headers: &mut HeaderMap, overrides: &mut Overrides) {
+        overrides.include(changes.removed());
         forged::remove(headers, self.upload.as_ref(), changes.removed());
         changes.apply(headers, |changes, _| self.render(changes, None));
     }
@@ -132,6 +135,7 @@ impl Flow<'_> {
     pub(super) fn describe_client(
         &self,
         headers: &mut HeaderMap,
+        overrides: Overrides,
         target: &Target<'_>,
         version: Version,
     ) -> Result<(), ErrorResponse> {
@@ -139,7 +143,7 @@ impl Flow<'_> {
         let is_added = forwarded::add(
             headers,
             &connection.peer_value,
-            connection.trusted,
+            overrides,
             target.authority.as_ref(),
             version,
             connection.secure,
@@ -148,9 +152,11 @@ impl Flow<'_> {
             return Err(ErrorResponse::LOOP);
         }
         if let Some(certificate) = connection.certificate() {
-            certificate.add_headers(headers);
+            certificate.add_headers(headers, |name| !overrides.contains(name));
         }
-        headers.insert(X_REQUEST_ID, self.id.clone());
+        if !overrides.contains(&X_REQUEST_ID) {
+            headers.insert(X_REQUEST_ID, self.id.clone());
+        }
         Ok(())
     }
 
@@ -162,10 +168,10 @@ impl Flow<'_> {
         query: Option<&str>,
         to: Forwarding<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let version = self.prepare(&mut head, target, query, &to)?;
         // A trusted proxy reports the host that the client has requested.
         let reported_host =
             self.connection.trusted.then(|| head.headers.get(forwarded::X_FORWARDED_HOST).cloned()).flatten();
+        let version = self.prepare(&mut head, target, query, &to)?;
         let Forwarding { matched: Matched { route, .. }, upstream, split, client: address, found, .. } = to;
         let client = &self.services.client;
         if let Some(in_flight) = upstream::admit(client, upstream)? {
@@ -207,7 +213,8 @@ impl Flow<'_> {
         let TargetResponse { response, lease, target: answered_by, .. } = forwarded?;
         self.upload = None;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return self.switch_protocols(response, lease, upgrade, times.end_ms).await;
+            let response = self.switch_protocols(response, lease, upgrade, times.end_ms).await?;
+            return Ok(self.finish_target_response(route, split, response));
         }
         let (mut head, body) = response.into_parts();
         clean_head(&mut head, version);
@@ -225,11 +232,21 @@ impl Flow<'_> {
         if self.call.is_some() && version == Version::HTTP_2 {
             body.wrap(grpc::WithStatus::new);
         }
-        let mut response = Response::from_parts(head, body);
+        Ok(self.finish_target_response(route, split, Response::from_parts(head, body)))
+    }
+
+    /// Applies the changes of the split and of the route to the response of a target.
+    #[inline]
+    fn finish_target_response(
+        &self,
+        route: &CompiledRoute,
+        split: Option<&SplitChanges>,
+        mut response: Response<ResponseBody>,
+    ) -> Response<ResponseBody> {
         if let Some(split) = split {
             self.change_response_headers(&split.response, &mut response);
         }
-        Ok(self.finish_route_response(route, response))
+        self.finish_route_response(route, response)
     }
 
     /// True if the client's body may have delayed the response to a request that was forwarded at

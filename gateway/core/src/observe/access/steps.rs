@@ -104,7 +104,7 @@ impl ExchangeRecord {
         let count = requests.iter().filter(|request| request.step == step).count();
         let has_span = count < SPANS_MAX;
         let span = trace.span_of_step(step, has_span.then_some(count));
-        trace.set_parent(span, headers);
+        trace.replace_parent(span, headers);
         has_span.then(|| {
             let (method, began) = (method.clone(), Instant::now());
             requests.push(StepRequest { span, step, method, began, end: None });

@@ -88,7 +88,9 @@ impl Detached {
             return;
         };
         let (id, no_headers, record) = (services.ids.create(), HeaderMap::new(), ExchangeRecord::default());
-        headers.insert(X_REQUEST_ID, id.clone());
+        if !composition.steps[step].headers.iter().any(|(name, _)| *name == X_REQUEST_ID) {
+            headers.insert(X_REQUEST_ID, id.clone());
+        }
         let mut request = Box::new(Request::new(RequestBody::Empty));
         *request.uri_mut() = uri;
         *request.headers_mut() = headers;

@@ -93,10 +93,11 @@ mod tests {
     /// Sends 25 requests of a step. Returns the number of spans, their bytes as hexadecimal digits, and
     /// the span in the `traceparent` of each request.
     fn traced(steps: Vec<StepLine>) -> (usize, String, Vec<String>) {
-        let trace = Some(Trace::begin(&mut HeaderMap::new(), false, 100.0));
+        let mut of_client = HeaderMap::new();
+        let trace = Some(Trace::begin(&mut of_client, false, 100.0));
         let mut record = ExchangeRecord::from(Box::new(Entry { trace, ..Entry::example() }));
         let send = |_| {
-            let mut headers = HeaderMap::new();
+            let mut headers = of_client.clone();
             if let Some(span) = record.begin_step_request(0, &Method::GET, &mut headers) {
                 record.end_step_request(span, &ExchangeRecord::default(), Ok(500));
             }
