@@ -16,6 +16,7 @@ mod requirement;
 mod route;
 mod tcp_route;
 mod text;
+mod token;
 mod transport;
 mod upstream;
 
@@ -110,9 +111,10 @@ impl Violations {
 /// Returns all violations that `change` would introduce, except those in the settings of policies,
 /// which only the data plane knows. `catalog` says which objects policies name.
 ///
-/// The cost is proportional to the size of the change, with three exceptions: if an object is
+/// The cost is proportional to the size of the change, with these exceptions: if an object is
 /// deleted, all possible references to it are checked; a new route is compared with the routes that
-/// may take the same requests; and if an upstream uses TLS, all TCP routes are checked.
+/// may take the same requests; if an upstream uses TLS, all TCP routes are checked; and if it has a
+/// token, all routes.
 pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
     let mut after = config.clone();
     after.apply(&Change { base: config.revision, ops: change.ops.clone() });
@@ -127,6 +129,7 @@ pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> V
         check_object(&after, *kind, name, &mut violations);
     }
     references::check(&after, change, catalog, &mut violations);
+    token::check(&after, change, &mut violations);
     tcp_route::check_upstreams(&after, change, &mut violations);
     overlap::check(&after, change, &mut violations);
     alias::check(&after, change, &mut violations);

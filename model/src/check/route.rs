@@ -162,6 +162,10 @@ fn check_action(route: &Route, violations: &mut Violations) {
     if let Some(respond) = &route.respond {
         check_respond(respond, violations);
     }
+    if (route.redirect.is_some() || route.respond.is_some()) && route.request != Default::default() {
+        violations
+            .add("request", "has no effect, because redirect and respond forward no request: delete it");
+    }
     if let Some(compose) = &route.compose {
         compose::check(compose, route, violations);
     }

@@ -18,6 +18,15 @@ fn change(config: &Config, ops: Vec<Op>) -> Change {
     Change { base: config.revision, ops }
 }
 
+#[test]
+fn an_authorization_header_that_a_token_would_replace_is_refused() {
+    let token = json!({"issuer": "https://idp.example", "client": {"id": "a", "secret": "s"}});
+    let upstream = json!({"targets": [{"address": "10.0.0.1:80"}], "token": token});
+    let route = json!({"upstream": "t", "request": {"headers": {"set": {"Authorization": "a"}}}});
+    let paths = violation_paths(vec![put(Kind::Upstream, "t", &upstream), put(Kind::Route, "x", &route)]);
+    assert!(paths.iter().any(|path| path == "routes.x.request.headers"), "{paths:?}");
+}
+
 /// Returns the paths of all violations when these operations are applied to a small valid
 /// configuration.
 fn violation_paths(ops: Vec<Op>) -> Vec<String> {
@@ -228,6 +237,7 @@ fn errors_in_routes_are_reported() {
             "routes.x.request.path.prefix",
         ),
         (json!({"redirect": {"status": 200, "scheme": "https"}}), "routes.x.redirect.status"),
+        (json!({"respond": {"status": 200}, "request": {"host": "b"}}), "routes.x.request"),
         (json!({"redirect": {}}), "routes.x.redirect"),
         (json!({"redirect": {"status": 303}}), "routes.x.redirect"),
         (json!({"match": [{"methods": ["POST", "GET"]}], "redirect": {"status": 303}}), "routes.x.redirect"),

@@ -50,7 +50,7 @@ fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
     let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
     let (node, file) = (&cluster.nodes[0], dir.path().join("backup"));
     let route =
-        json!({"respond": {"status": 200}, "request": {"headers": {"set": {"authorization": "hush"}}}});
+        json!({"respond": {"status": 200}, "response": {"headers": {"set": {"authorization": "hush"}}}});
     cluster.admin(0).must("PUT", "/v1/routes/orders", &route);
 
     let (done, text) = backup(node, &file, &[]);

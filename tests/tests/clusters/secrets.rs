@@ -99,7 +99,7 @@ fn secrets_can_be_replaced_during_a_freeze() {
     let issuer = json!({"type": "token-issuer", "host": "api.example", "audience": ["shop"]});
     admin.must("PUT", "/v1/policies/tokens", &issuer);
     let route =
-        json!({"request": {"headers": {"set": {"authorization": "hush"}}}, "respond": {"status": 200}});
+        json!({"response": {"headers": {"set": {"authorization": "hush"}}}, "respond": {"status": 200}});
     admin.must("PUT", "/v1/routes/orders", &route);
     admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
     let replaced = admin.must("POST", "/v1/cluster/rotate-secrets", &Value::Null);

@@ -204,7 +204,7 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
     let admin = cluster.admin(0).clone();
     let spec = json!({
         "match": [{"path": {"prefix": "/"}, "headers": {"x-api-key": {"exact": "hush"}}}],
-        "request": {"headers": {"set": {"authorization": "Basic hush", "x-team": "blue"}}},
+        "response": {"headers": {"set": {"authorization": "Basic hush", "x-team": "blue"}}},
         "respond": {"status": 200},
     });
     admin.must("PUT", "/v1/routes/r?wait=all", &spec);

@@ -1,5 +1,7 @@
 //! Compiled changes to headers, whose values may have expressions.
 
+mod ineffective;
+
 use std::collections::BTreeMap;
 
 use expression::{Facts, Failure, Name, Scope, Template};
@@ -52,6 +54,7 @@ impl CompiledHeaders {
         if *spec == HeaderChanges::default() {
             return Self(None);
         }
+        ineffective::check(spec, scope, path, violations);
         let count = spec.set.len() + spec.add.len();
         header_map::check_count(count, header_map::CONFIGURED_MAX, path, violations);
         let mut remove = Vec::with_capacity(spec.remove.len());
