@@ -10,10 +10,12 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::{Poll, Waker},
+    time::Duration,
 };
 
 use http::HeaderValue;
 use model::route::Listener;
+use tokio::time::Instant;
 
 use crate::{
     client::{connection_auth::Logins, streams::Streams},
@@ -37,6 +39,9 @@ const LINGER_MS: u64 = 1_000;
 /// may be on the way.
 const NEW_CONNECTION_GRACE_MS: u64 = 500;
 
+/// How long it may take until the reset of a client that has left is noticed.
+const RESET_WAIT: Duration = Duration::from_millis(250);
+
 /// Tracks a connection's activity to detect timeouts. Only the connection's worker thread uses it;
 /// the fields are atomic because the socket type below TLS must be `Send`. Times come from
 /// [`timer::now_ms`]; 0 means that the gateway is not waiting.
@@ -46,6 +51,8 @@ pub struct Watch {
     /// True for a lingering close: the gateway briefly keeps reading after it shuts down writing.
     may_linger: AtomicBool,
     parse_error: OnceLock<h1::ParseError>,
+    /// When the client closed its sending side while it waited for a response.
+    half_closed_at: OnceLock<Instant>,
     head_since_ms: AtomicU64,
     /// How far the client is behind with sending request bodies.
     sending: ClientLag,
@@ -84,6 +91,11 @@ impl Watch {
     /// Returns the framing error that ends the connection, if there is one.
     pub fn parse_error(&self) -> Option<h1::ParseError> {
         self.parse_error.get().copied()
+    }
+
+    /// Records that the client has closed its sending side, or has left.
+    pub(crate) fn record_half_close(&self) {
+        self.half_closed_at.get_or_init(Instant::now);
     }
 
     /// Records that the gateway is waiting for the client. `in_message` is true if part of a
@@ -230,6 +242,14 @@ impl Connection {
     pub fn arrival(&self) -> Arrival {
         let listener = if self.secure { Listener::ProxyTls } else { Listener::Proxy };
         Arrival { listener, port: self.port, is_trusted: self.trusted }
+    }
+
+    /// Waits while it is unknown whether the client has left or has only closed its sending side.
+    /// If the client has left, the server drops the request during this wait.
+    pub async fn wait_if_half_closed(&self) {
+        if let Some(closed_at) = self.watch.half_closed_at.get() {
+            Box::pin(tokio::time::sleep_until(*closed_at + RESET_WAIT)).await;
+        }
     }
 
     /// Counts a new exchange.

@@ -217,6 +217,7 @@ impl Wire {
                 return Poll::Ready(());
             }
             incoming.half_closed = Some(HalfClosed::new());
+            self.watch.record_half_close();
             if incoming.unsent_100.is_none() {
                 incoming.interims.get_or_insert_default().extend_from_slice(STATUS_LINE_PREFIX);
                 incoming.has_begun_response = true;

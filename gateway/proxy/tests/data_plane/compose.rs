@@ -90,6 +90,38 @@ async fn a_client_that_leaves_takes_all_requests_with_it() {
 }
 
 #[tokio::test]
+async fn a_write_starts_only_if_the_client_is_still_there() {
+    let reader = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let writer = Origin::with_response(|_| json_response("2")).await;
+    let upstream = |address: std::net::SocketAddr| json!({"targets": [{"address": address.to_string()}]});
+    let steps =
+        json!({"a": {"upstream": "reader"}, "b": {"upstream": "writer", "method": "POST", "body": "a"}});
+    let objects = [
+        (Kind::Upstream, "reader", upstream(reader.local_addr().unwrap())),
+        (Kind::Upstream, "writer", upstream(writer.address)),
+        (Kind::Route, "r", json!({"match": [{"methods": ["POST"]}], "compose": {"steps": steps}})),
+    ];
+    let gateway = start(settings(), &objects);
+    let value = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 1\r\n\r\n1";
+    for has_left in [true, false] {
+        let mut client = gateway.client().await;
+        client.write("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").await;
+        let (mut read, _) = with_timeout(reader.accept()).await.unwrap();
+        assert!(with_timeout(read.read(&mut [0; 4096])).await.unwrap() > 0);
+        client.0.get_mut().shutdown().await.unwrap();
+        let client = (!has_left).then_some(client);
+        read.write_all(value).await.unwrap();
+        if let Some(mut client) = client {
+            assert_eq!(status(&client.rest().await), "200");
+        } else {
+            let gone = "phalanx_refusals_total{reason=\"client_gone\",code=\"client_gone\"}";
+            wait_until(|| gateway.metric(gone) == Some(1.0)).await;
+        }
+        assert_eq!(writer.count(), usize::from(!has_left));
+    }
+}
+
+#[tokio::test]
 async fn a_required_step_that_fails_ends_the_other_requests() {
     let (slow, open) = target_that_sends(b"").await;
     let gateway = compose(

@@ -74,6 +74,11 @@ pub(super) struct StepRequestState {
 
 impl Targets for Upstreams<'_> {
     async fn send(&self, step: usize, call: Call, end_ms: Option<u64>) -> Received {
+        if self.composition.steps[step].writes {
+            // Let the server read the connection first: the client may have left just now.
+            tokio::task::yield_now().await;
+        }
+        self.connection.wait_if_half_closed().await;
         let mut sending = StepRequestState { step, end_ms, record: self.record.for_step(), span: None };
         let response = Box::pin(self.exchange(call, &mut sending)).await;
         let StepRequestState { record, span, .. } = sending;
