@@ -22,6 +22,10 @@ pub enum ParseError {
     /// The request target contains `#`. This is invalid (RFC 9112, section 3.2), and some parsers
     /// ignore the rest.
     Fragment,
+    /// The request target contains a space.
+    TargetSpace,
+    /// The request target contains a tab or another control character.
+    TargetControl,
     /// The first line is invalid, or a header line has no name or an invalid character.
     Syntax,
     /// The version is neither HTTP/1.0 nor HTTP/1.1.
@@ -66,6 +70,8 @@ impl ParseError {
             Self::LengthAndEncoding => "The message has both Content-Length and Transfer-Encoding",
             Self::Chunk => "The framing of the body is not valid",
             Self::Fragment => "The request target contains a #",
+            Self::TargetSpace => "The request target contains a space. Write it as %20",
+            Self::TargetControl => "The request target contains a tab or another control character",
             Self::Syntax => "The head is not valid HTTP/1.1",
             Self::Version => "The gateway does not support this version of HTTP",
             Self::NotAscii => "The request line contains a character that is not ASCII",

@@ -102,7 +102,7 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
     let method = Method::from_bytes(&line[..method_end]).map_err(|_| ParseError::Syntax)?;
     let uri = match Uri::from_maybe_shared(head.slice(target.clone())) {
         Ok(uri) => uri,
-        Err(_) => encode_target(&line[target]).ok_or(ParseError::Syntax)?,
+        Err(_) => encode_target(&line[target])?,
     };
     let (headers, framing) = fields::read(head, lines, 1, ADDED_LINES)?;
     let decoder = match (framing.chunked, framing.length) {
@@ -119,17 +119,19 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
 
 /// Percent-encodes quotes and similar characters, which are not valid in a URL, but which scripts
 /// send and which other proxies accept. Browsers encode them in the same way (WHATWG URL standard,
-/// section 1.3). Returns `None` if the target stays invalid.
+/// section 1.3). Fails if the target stays invalid.
 #[cold]
-fn encode_target(target: &[u8]) -> Option<Uri> {
+fn encode_target(target: &[u8]) -> Result<Uri, ParseError> {
     let mut encoded = Vec::with_capacity(target.len() + 32);
     for &byte in target {
         match byte {
             b'"' | b'<' | b'>' | b'`' => encoded.extend_from_slice(percent_encode_byte(byte).as_bytes()),
+            b' ' => return Err(ParseError::TargetSpace),
+            byte if byte.is_ascii_control() => return Err(ParseError::TargetControl),
             byte => encoded.push(byte),
         }
     }
-    Uri::from_maybe_shared(Bytes::from(encoded)).ok()
+    Uri::from_maybe_shared(Bytes::from(encoded)).map_err(|_| ParseError::Syntax)
 }
 
 fn version(text: &[u8]) -> Result<Version, ParseError> {
@@ -191,11 +193,22 @@ mod tests {
     }
 
     #[test]
+    fn each_character_in_a_target_passes_or_is_named() {
+        for char in (0..128).map(char::from).filter(|char| !matches!(char, '\r' | '\n')) {
+            for start in ["/a", "/a?b"] {
+                let outcome = read(format!("GET {start}{char}c HTTP/1.1\r\n\r\n").as_bytes()).map(drop);
+                assert_ne!(outcome, Err(ParseError::Syntax), "{start}{char:?}");
+            }
+        }
+    }
+
+    #[test]
     fn invalid_request_lines_are_rejected() {
         for (bad, error) in [
             ("GET /\r\n\r\n", ParseError::Syntax),
-            ("GET  / HTTP/1.1\r\n\r\n", ParseError::Syntax),
-            ("GET / /b HTTP/1.1\r\n\r\n", ParseError::Syntax),
+            ("GET  / HTTP/1.1\r\n\r\n", ParseError::TargetSpace),
+            ("GET / /b HTTP/1.1\r\n\r\n", ParseError::TargetSpace),
+            ("GET /?a\tb HTTP/1.1\r\n\r\n", ParseError::TargetControl),
             ("GET / HTTP/1.1 \r\n\r\n", ParseError::Syntax),
             (" GET / HTTP/1.1\r\n\r\n", ParseError::Syntax),
             ("GET\t/ HTTP/1.1\r\n\r\n", ParseError::Syntax),
