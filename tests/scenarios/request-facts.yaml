@@ -1,6 +1,6 @@
 about: Expressions know the client's address and the parts of the URL, and a cache shares neither address nor id.
 origins:
-  blue: {headers: {cache-control: "public, max-age=60"}}
+  blue: {headers: {cache-control: "public, max-age=60", content-type: application/json}, body: "1"}
 config:
   version: 1
   upstreams: {blue: {targets: [{address: <origin.blue>}]}}

@@ -204,9 +204,10 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
     let admin = cluster.admin(0).clone();
     let spec = json!({
         "match": [{"path": {"prefix": "/"}, "headers": {"x-api-key": {"exact": "hush"}}}],
-        "response": {"headers": {"set": {"authorization": "Basic hush", "x-team": "blue"}}},
-        "respond": {"status": 200},
+        "request": {"headers": {"set": {"authorization": "Basic hush", "x-team": "blue"}}},
+        "upstream": "u",
     });
+    admin.must("PUT", "/v1/upstreams/u", &json!({"targets": [{"address": "127.0.0.1:1"}]}));
     admin.must("PUT", "/v1/routes/r?wait=all", &spec);
     let made = admin.must("POST", "/v1/tokens", &json!({"role": "viewer", "label": "prometheus"}));
     let token = made["token"].as_str().unwrap();

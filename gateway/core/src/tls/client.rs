@@ -130,8 +130,8 @@ impl ClientCertificate {
         Some(Self { common_name: common_name.map(str::to_owned), names, info, headers })
     }
 
-    /// Adds headers that inform the target about the certificate. Replaces existing headers with
-    /// the same names.
+    /// Adds the wanted headers that inform the target about the certificate. Replaces existing
+    /// headers with the same names.
     pub fn add_headers(&self, headers: &mut HeaderMap, is_wanted: impl Fn(&HeaderName) -> bool) {
         for (name, value) in self.headers.iter().filter(|(name, _)| is_wanted(name)) {
             headers.insert(name, value.clone());

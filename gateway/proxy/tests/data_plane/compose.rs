@@ -102,7 +102,7 @@ async fn a_write_starts_only_if_the_client_is_still_there() {
         (Kind::Route, "r", json!({"match": [{"methods": ["POST"]}], "compose": {"steps": steps}})),
     ];
     let gateway = start(settings(), &objects);
-    let value = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 1\r\n\r\n1";
+    let value = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: 1\r\n\r\n1";
     for has_left in [true, false] {
         let mut client = gateway.client().await;
         client.write("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").await;
