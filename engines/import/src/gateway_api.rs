@@ -142,6 +142,7 @@ impl<'m> Manifests<'m> {
                 }
                 rules.push(rule);
             }
+            self.output.report_unread("the rule", node, &["group", "kind"]);
         }
         rules
     }

@@ -73,6 +73,7 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
     kong.output.add_rules(rules);
     kong.apply_consumer_plugins();
     kong.certificates();
+    kong.report_unread();
     Ok(kong.output.finish())
 }
 
@@ -94,6 +95,28 @@ fn identity(node: &Node) -> usize {
 }
 
 impl Kong<'_> {
+    /// Reports the options of services, routes, upstreams and plugins that were not translated.
+    fn report_unread(&mut self) {
+        // These don't affect requests, or are objects with a report of their own.
+        const IGNORED: [&str; 9] =
+            ["id", "name", "tags", "created_at", "updated_at", "ws_id", "service", "routes", "plugins"];
+        let root = self.root;
+        let services = root.list("services");
+        let routes = services.iter().flat_map(|service| service.list("routes")).chain(root.list("routes"));
+        let objects = services.iter().map(|service| ("the service", service));
+        let objects = objects.chain(routes.map(|route| ("the route", route)));
+        let objects = objects.chain(root.list("upstreams").iter().map(|upstream| ("the upstream", upstream)));
+        for (what, object) in objects {
+            self.output.report_unread(what, object, &IGNORED);
+        }
+        for plugin in &self.plugins {
+            // Plugins without a translation are reported as a whole.
+            if let Some(config) = plugin.node.get("config").filter(|config| config.is_searched()) {
+                self.output.report_unread(&format!("the plugin `{}`", plugin.name), config, &[]);
+            }
+        }
+    }
+
     /// True if regex paths must begin with `~`, as in Kong 3 and later.
     fn expects_tilde(&self) -> bool {
         self.root.text("_format_version").is_none_or(|version| !version.starts_with(['1', '2']))

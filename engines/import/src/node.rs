@@ -1,6 +1,6 @@
 //! Parses YAML and JSON, recording the line number of each value.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{cell::Cell, collections::HashMap, rc::Rc, sync::Arc};
 
 use granit_parser::{Event, Parser, ScalarStyle};
 
@@ -18,6 +18,17 @@ const VALUE_BYTES: usize = 64;
 pub(crate) struct Node {
     pub(crate) position: SourcePosition,
     content: Content,
+    /// Shared with all copies of the node.
+    usage: Rc<Usage>,
+}
+
+/// How an importer has used a node.
+#[derive(Debug, Default)]
+struct Usage {
+    /// True if the node was found by its key.
+    is_read: Cell<bool>,
+    /// True if a key was looked up in the node. Then its keys are options, and not the user's names.
+    is_searched: Cell<bool>,
 }
 
 #[derive(Debug, Clone)]
@@ -48,13 +59,47 @@ impl Node {
 
     /// A node without content, for missing values.
     pub(crate) fn null(position: &SourcePosition) -> Self {
-        Self { position: position.clone(), content: Content::Null }
+        Self { position: position.clone(), content: Content::Null, usage: Rc::default() }
     }
 
     /// Returns a field of a map. Returns `None` if it is missing or null.
     pub(crate) fn get(&self, key: &str) -> Option<&Self> {
-        let found = self.fields().find(|(name, _)| *name == key).map(|(_, value)| value);
-        found.filter(|value| !matches!(value.content, Content::Null))
+        self.usage.is_searched.set(true);
+        let (_, value) = self.fields().find(|(name, _)| *name == key)?;
+        value.usage.is_read.set(true);
+        (!matches!(value.content, Content::Null)).then_some(value)
+    }
+
+    /// True if the importer has looked for an option in this node.
+    pub(crate) fn is_searched(&self) -> bool {
+        self.usage.is_searched.get()
+    }
+
+    /// Returns the options in this node, also nested ones, that have a value and were never read.
+    /// Each has its path, such as `healthcheck.port`. Options named in `ignored` don't count.
+    pub(crate) fn unread(&self, ignored: &[&str]) -> Vec<(String, &Self)> {
+        let mut unread = Vec::new();
+        for (name, value) in self.fields().filter(|(name, _)| !ignored.contains(name)) {
+            if !value.usage.is_read.get() {
+                unread.extend(value.has_value().then(|| (name.to_owned(), value)));
+                continue;
+            }
+            for nested in self.list(name).iter().filter(|nested| nested.is_searched()) {
+                let found = nested.unread(ignored).into_iter();
+                unread.extend(found.map(|(path, node)| (format!("{name}.{path}"), node)));
+            }
+        }
+        unread
+    }
+
+    /// True if the node is or contains a scalar that is not empty.
+    fn has_value(&self) -> bool {
+        match &self.content {
+            Content::Null => false,
+            Content::Scalar(text) => !text.is_empty(),
+            Content::List(items) => items.iter().any(Self::has_value),
+            Content::Map(fields) => fields.iter().any(|(_, value)| value.has_value()),
+        }
     }
 
     /// Returns the value at a path of keys.
@@ -109,7 +154,7 @@ impl Node {
 
     /// Creates a scalar node.
     pub(crate) fn scalar(position: &SourcePosition, text: &str) -> Self {
-        Self { position: position.clone(), content: Content::Scalar(text.to_owned()) }
+        Self { position: position.clone(), content: Content::Scalar(text.to_owned()), usage: Rc::default() }
     }
 
     /// Sets the value at a path of keys, creating missing maps.
@@ -181,7 +226,7 @@ struct Builder {
 
 impl Builder {
     fn add(&mut self, event: Event<'_>, position: &SourcePosition) -> Result<(), String> {
-        let node = |content| Node { position: position.clone(), content };
+        let node = |content| Node { position: position.clone(), content, usage: Rc::default() };
         let open = |content, anchor| OpenCollection { node: node(content), key: None, anchor };
         match event {
             Event::Scalar { value: text, style, anchor_id: anchor, .. } => {

@@ -1,6 +1,7 @@
 //! Builds the document.
 
 mod route;
+mod skipped;
 mod users;
 
 use std::collections::BTreeMap;

@@ -244,19 +244,21 @@ impl Condition {
 }
 
 impl Headers {
-    pub(crate) fn to_json(&self) -> Option<Value> {
-        // The gateway sets hop-by-hop headers itself, including those for WebSockets.
-        let is_changeable = |name: &&String| {
-            !["connection", "upgrade", "keep-alive", "transfer-encoding"]
-                .iter()
-                .any(|own| own.eq_ignore_ascii_case(name))
-        };
-        let mut fields = json!({});
-        put(&mut fields, "remove", self.remove.iter().filter(is_changeable).cloned().collect::<Value>());
-        for (field, values) in [("set", &self.set), ("add", &self.add)] {
-            let values: BTreeMap<_, _> = values.iter().filter(|(name, _)| is_changeable(name)).collect();
-            put(&mut fields, field, json!(values));
+    /// Sets the headers with the client's address and port that Kong and Traefik add by themselves,
+    /// unless the config changes them.
+    pub(crate) fn describe_client(&mut self) {
+        for (name, value) in [("x-real-ip", "{request.address}"), ("x-forwarded-port", "{request.port}")] {
+            if !self.remove.iter().any(|removed| removed == name) {
+                self.set.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+            }
         }
+    }
+
+    pub(crate) fn to_json(&self) -> Option<Value> {
+        let mut fields = json!({});
+        put(&mut fields, "remove", json!(self.remove));
+        put(&mut fields, "set", json!(self.set));
+        put(&mut fields, "add", json!(self.add));
         (fields != json!({})).then_some(fields)
     }
 }

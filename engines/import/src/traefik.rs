@@ -164,8 +164,14 @@ impl Traefik<'_> {
             if rule.treatment.action.is_empty() && rule.problems.is_empty() {
                 rule.close(&router.position, "the router has no service");
             }
+            if !rule.treatment.responds_directly() {
+                rule.treatment.request.describe_client();
+                let text = "targets no longer get `X-Forwarded-Server`, the host name of Traefik";
+                self.output.report_change(&router.position, text);
+            }
             rules.push(rule);
         }
+        self.output.report_unread("the router", router, &[]);
         rules
     }
 
@@ -289,6 +295,8 @@ impl Traefik<'_> {
                 "`preservePath` has no equivalent. Use `request.path` of the route",
             );
         }
+        // The labels in `server` have become `servers`.
+        self.output.report_unread("the service", service, &["server"]);
         Some(self.output.share(Kind::Upstream, name, Value::Object(upstream), &service.position))
     }
 }

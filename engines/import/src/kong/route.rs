@@ -87,6 +87,12 @@ impl<'k> Kong<'k> {
             None => rule.treatment.action.clear(),
         }
         self.apply_plugins(route, service, &mut rule);
+        if !rule.treatment.responds_directly() {
+            rule.treatment.request.describe_client();
+            let text = "targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and `X-Kong-Request-Id`. \
+                        If they need them, set them in `request.headers`, with `request.path` or `request.id`";
+            self.output.report_change(&route.position, text);
+        }
         if rule.treatment.action.is_empty() {
             rule.close(&route.position, "the route has no service in this file");
         }

@@ -227,7 +227,7 @@ impl<'n> Nginx<'n> {
         for (position, values) in [(&mut headers.set, set), (&mut headers.add, added.collect())] {
             for (name, value) in values {
                 let name = name.trim().to_ascii_lowercase();
-                let Some(value) = super::value::translate(value).filter(|_| name != "content-length") else {
+                let Some(value) = super::value::translate(value) else {
                     let text = format!(
                         "the response header `{name}` is left out: its value `{value}` has no equivalent"
                     );

@@ -15,6 +15,24 @@ const OTHER_PROTOCOLS: [&str; 4] = ["fastcgi_pass", "uwsgi_pass", "scgi_pass", "
 const WEB_SERVER_ADVICE: &str =
     "Run a web server for it as an upstream, or import again with `--old-gateway URL`";
 
+/// The headers that the gateway adds to each request.
+const FORWARDING_HEADERS: [&str; 4] =
+    ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-request-id"];
+
+/// True if the gateway gives a request header this value without any config.
+fn is_default(name: &str, value: &str) -> bool {
+    match name {
+        "x-forwarded-for" => value == "$proxy_add_x_forwarded_for",
+        "x-forwarded-proto" => value == "$scheme",
+        "x-forwarded-host" => value == "$http_host",
+        "x-request-id" => value == "$request_id",
+        "upgrade" => value == "$http_upgrade",
+        // Its values only serve keep-alive and WebSockets, which need no config.
+        "connection" => true,
+        _ => false,
+    }
+}
+
 /// Returns the location with a name such as `@app`.
 fn find_named_location<'n>(name: &str, scope: &Scope<'n>) -> Option<&'n Directive> {
     let mut all = scope.blocks().flatten().filter(|directive| directive.name == "location");
@@ -136,17 +154,6 @@ impl<'n> Nginx<'n> {
 
     /// Translates the upstream request headers.
     fn request_headers(&mut self, address: &crate::address::Address, rule: &mut Rule, scope: &Scope<'_>) {
-        const OWN: [&str; 9] = [
-            "x-forwarded-for",
-            "x-forwarded-proto",
-            "x-forwarded-host",
-            "x-request-id",
-            "connection",
-            "upgrade",
-            "accept-encoding",
-            "te",
-            "content-length",
-        ];
         rule.treatment.host = Some(address.authority());
         for header in scope.all("proxy_set_header").into_iter().chain(scope.all("grpc_set_header")) {
             let name = header.first().to_ascii_lowercase();
@@ -167,11 +174,7 @@ impl<'n> Nginx<'n> {
                 };
                 continue;
             }
-            if OWN.contains(&name.as_str()) {
-                if name.starts_with("x-forwarded") && !value.contains('$') {
-                    let text = format!("targets get the real value in `{name}`, and not `{value}`");
-                    self.output.report_change(&header.position, text);
-                }
+            if is_default(&name, &value) {
                 continue;
             }
             // The policy `forward-auth` sets this header.
@@ -183,16 +186,22 @@ impl<'n> Nginx<'n> {
             {
                 continue;
             }
+            // The gateway removes a client's forwarding headers, and keeps those of trusted proxies.
+            let is_copy = value.strip_prefix("$http_").is_some_and(|from| from.replace('_', "-") == name);
+            if is_copy && FORWARDING_HEADERS.contains(&name.as_str()) {
+                let text = format!("`{name}` is passed on only for `trusted_proxies`: set them on each node");
+                self.output.report_step(&header.position, text);
+                continue;
+            }
             match super::value::translate(&value) {
                 Some(text) if text.is_empty() => rule.treatment.request.remove.push(name),
                 Some(text) => drop(rule.treatment.request.set.insert(name, text)),
+                None if FORWARDING_HEADERS.contains(&name.as_str()) => {
+                    let text = format!("targets get the gateway's own value in `{name}`, and not `{value}`");
+                    self.output.report_change(&header.position, text);
+                }
                 None => {
-                    let text = match value.as_str() {
-                        "$remote_addr" => "targets find the client's address in `X-Forwarded-For`, not in `X-Real-IP` and the \
-                                           like"
-                            .to_owned(),
-                        _ => format!("the header `{name}` has the value `{value}`, and is left out"),
-                    };
+                    let text = format!("the header `{name}` has the value `{value}`, and is left out");
                     self.output.report_change(&header.position, text);
                     rule.treatment.request.remove.push(name);
                 }

@@ -107,7 +107,6 @@ impl Nginx<'_> {
             let [name, text, ..] = &header.arguments[..] else { continue };
             let name = name.to_ascii_lowercase();
             match value::translate(&scope.expand_constants(text)) {
-                _ if name == "content-length" => {}
                 Some(text) => drop(rule.treatment.response.set.insert(name, text)),
                 None => {
                     let text = format!(

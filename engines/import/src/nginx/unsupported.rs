@@ -30,6 +30,57 @@ const CLOSING_DIRECTIVES: [(&str, &str); 7] = [
     ("ssl_crl", "Name the accepted clients in the policy `client-certificate`"),
 ];
 
+/// The families of directives that change requests or responses.
+const FAMILIES: [&str; 10] =
+    ["proxy_", "grpc_", "add_", "more_", "limit_", "auth_", "set_", "real_ip", "charset", "js_"];
+/// The beginnings of the directives in these families that are translated, that have a report of
+/// their own, or that only tune buffers and connections.
+const HANDLED: [&str; 35] = [
+    "add_header",
+    "auth_basic",
+    "auth_request",
+    "grpc_buffer",
+    "grpc_pass",
+    "grpc_set_header",
+    "limit_conn",
+    "limit_except",
+    "limit_rate",
+    "limit_req",
+    "more_clear_headers",
+    "more_set_headers",
+    "proxy_buffer",
+    "proxy_busy_buffers",
+    "proxy_cache",
+    "proxy_connect_timeout",
+    "proxy_headers_hash",
+    "proxy_hide_header",
+    "proxy_http_version",
+    "proxy_max_temp",
+    "proxy_next_upstream",
+    "proxy_no_cache",
+    "proxy_pass_request",
+    "proxy_read_timeout",
+    "proxy_request_buffering",
+    "proxy_send_timeout",
+    "proxy_set_header",
+    "proxy_socket_keepalive",
+    "proxy_ssl_certificate_key",
+    "proxy_ssl_name",
+    "proxy_ssl_server_name",
+    "proxy_ssl_session_reuse",
+    "proxy_ssl_verify",
+    "proxy_temp",
+    "set_real_ip_from",
+];
+
+/// True for a directive that may change requests or responses, and that no other code looks at.
+fn is_skipped(name: &str) -> bool {
+    FAMILIES.iter().any(|family| name.starts_with(family))
+        && name != "proxy_pass"
+        && !HANDLED.iter().any(|handled| name.starts_with(handled))
+        && !DROPPED_DIRECTIVES.iter().chain(&CLOSING_DIRECTIVES).any(|(listed, _)| *listed == name)
+}
+
 impl Nginx<'_> {
     /// Reports dropped directives, and closes the rule if it depends on an unsupported one.
     pub(super) fn report_unsupported(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
@@ -37,6 +88,11 @@ impl Nginx<'_> {
         for (name, advice) in DROPPED_DIRECTIVES {
             if let Some(directive) = used(name) {
                 self.output.report_change(&directive.position, format!("`{name}` is left out. {advice}"));
+            }
+        }
+        for directive in scope.blocks().flatten() {
+            if is_skipped(&directive.name) && directive.first() != "off" {
+                self.output.report_change(&directive.position, format!("`{}` is left out", directive.name));
             }
         }
         for (name, advice) in CLOSING_DIRECTIVES {

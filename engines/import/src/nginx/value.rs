@@ -24,7 +24,17 @@ pub(super) fn translate(value: &str) -> Option<String> {
 
 fn expression(variable: &str) -> Option<String> {
     let expression = match variable {
-        "host" | "http_host" => "request.host",
+        "host" => "request.host",
+        "http_host" => "request.authority",
+        "server_port" => "request.port",
+        "remote_addr" | "proxy_protocol_addr" => "request.address",
+        "request_id" => "request.id",
+        "args" | "query_string" => "request.query_string",
+        "is_args" => "request.query_string == '' ? '' : '?'",
+        "request_uri" => "request.path + (request.query_string == '' ? '' : '?' + request.query_string)",
+        "https" => "request.scheme == 'https' ? 'on' : ''",
+        "content_type" => "request.headers['content-type']",
+        "content_length" => "request.headers['content-length']",
         "scheme" => "request.scheme",
         "request_method" => "request.method",
         "uri" | "document_uri" => "request.path",
@@ -50,7 +60,8 @@ mod tests {
             ("on", Some("on")),
             ("$scheme://${host}/x", Some("{request.scheme}://{request.host}/x")),
             ("$http_user_agent", Some("{request.headers['user-agent']}")),
-            ("$remote_addr", None),
+            ("$remote_addr $http_host", Some("{request.address} {request.authority}")),
+            ("$remote_port", None),
             ("{a} $uri", Some("{{a}} {request.path}")),
         ] {
             assert_eq!(translate(value).as_deref(), want);

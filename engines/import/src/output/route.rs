@@ -35,6 +35,7 @@ impl Output {
             self.closed += usize::from(!rule.problems.is_empty());
         }
         resolve_https_redirect(&mut rule);
+        self.drop_reserved_headers(&mut rule);
         if !rule.refused.is_empty() && rule.problems.is_empty() {
             let deny: Vec<Value> = rule.refused.iter().map(|when| json!({"when": when})).collect();
             let policy = json!({"type": "authorize", "deny": deny});

@@ -166,10 +166,11 @@ impl Traefik<'_> {
                 let text = format!(
                     "`{kind}` is left out: upstreams have `retry` and `health`, and there is a policy `error-pages`"
                 );
-                self.output.report_change(position, text);
+                return self.output.report_change(position, text);
             }
-            _ => rule.close(position, format!("the middleware `{kind}` has no equivalent")),
+            _ => return rule.close(position, format!("the middleware `{kind}` has no equivalent")),
         }
+        self.output.report_unread(&format!("the middleware `{kind}`"), config, &["permanent"]);
     }
 
     fn headers(&mut self, config: &Node, rule: &mut Rule) {
@@ -216,7 +217,9 @@ impl Traefik<'_> {
         }
         for (field, name) in [
             ("customframeoptionsvalue", "x-frame-options"),
+            ("custombrowserxssvalue", "x-xss-protection"),
             ("contentsecuritypolicy", "content-security-policy"),
+            ("contentsecuritypolicyreportonly", "content-security-policy-report-only"),
             ("referrerpolicy", "referrer-policy"),
             ("permissionspolicy", "permissions-policy"),
         ] {

@@ -210,3 +210,42 @@ fn hostile_files_add_no_objects_and_end() {
     let sets = "set $a $a$a$a$a; ".repeat(100);
     assert_eq!(locations(&format!("location / {{ {sets} proxy_pass http://$a; }}")).closed, 1);
 }
+
+#[test]
+fn nginx_headers_keep_their_values_or_are_reported() {
+    let imported = locations(
+        "location / { proxy_pass http://a; proxy_pass_header Server;
+           proxy_set_header X-Real-IP $remote_addr; proxy_set_header X-Forwarded-Host $http_host/office;
+           proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; proxy_set_header Accept-Encoding '';
+           proxy_set_header X-Forwarded-Proto $mapped; proxy_set_header TE gzip;
+           proxy_set_header X-Uri $request_uri$is_args$args$https; }",
+    );
+    let headers = &matched_route(&imported, "GET /")["request"]["headers"];
+    assert_eq!(headers["set"]["x-real-ip"], "{request.address}");
+    assert_eq!(headers["set"]["x-forwarded-host"], "{request.authority}/office");
+    assert_eq!(headers["remove"], json!(["accept-encoding"]));
+    for part in ["`proxy_pass_header`", "`$mapped`", "`te`"] {
+        assert!(reports(&imported, part), "{part}");
+    }
+    assert!(!reports(&imported, "x-forwarded-for") && !reports(&imported, "x-uri"));
+}
+
+#[test]
+fn implicit_headers_and_unread_options_are_reproduced_or_reported() {
+    let of_traefik = traefik(
+        "a: {rule: 'PathPrefix(`/`)', middlewares: [m], service: s}",
+        "  middlewares: {m: {headers: {customRequestHeaders: {X-Forwarded-Port: 1}, featurePolicy: a}}}",
+    );
+    let of_kong = kong(
+        "services: [{name: s, url: 'http://s', routes: [{name: r, paths: [/], response_buffering: false}],
+           plugins: [{name: cors, config: {private_network: true}}]}]",
+    );
+    for (imported, port, parts) in [
+        (of_traefik, "1", &["`X-Forwarded-Server`", "left out: `featurepolicy`"][..]),
+        (of_kong, "{request.port}", &["`X-Forwarded-Path`", "`response_buffering`", "`private_network`"]),
+    ] {
+        let want = json!({"x-real-ip": "{request.address}", "x-forwarded-port": port});
+        assert_eq!(matched_route(&imported, "GET /")["request"]["headers"]["set"], want);
+        assert!(parts.iter().all(|part| reports(&imported, part)), "{:?}", imported.findings);
+    }
+}

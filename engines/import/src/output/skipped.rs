@@ -1,0 +1,44 @@
+//! Reports the parts of a config that an import leaves out.
+
+use std::collections::BTreeSet;
+
+use model::check::PROTECTED_HEADERS;
+
+use super::Output;
+use crate::{node::Node, rule::Rule};
+
+impl Output {
+    /// Reports the options of an object that the importer has not read, except for those in
+    /// `ignored`. `what` names the object for the user.
+    pub(crate) fn report_unread(&mut self, what: &str, object: &Node, ignored: &[&str]) {
+        let unread = object.unread(ignored);
+        let Some((_, first)) = unread.first() else { return };
+        let names: BTreeSet<String> = unread.iter().map(|(path, _)| format!("`{path}`")).collect();
+        let names = Vec::from_iter(names).join(", ");
+        self.report_change(&first.position, format!("these options of {what} are left out: {names}"));
+    }
+
+    /// Removes and reports the changes to headers that routes can't make.
+    pub(super) fn drop_reserved_headers(&mut self, rule: &mut Rule) {
+        let treatment = &mut rule.treatment;
+        for (headers, is_response) in [(&mut treatment.request, false), (&mut treatment.response, true)] {
+            let mut keep = |name: &str, is_removal: bool| {
+                let name = name.to_ascii_lowercase();
+                let is_reserved = PROTECTED_HEADERS.contains(&name.as_str())
+                    || (is_response && is_removal && name == "date");
+                if is_reserved {
+                    let text = format!("the change of the header `{name}` is left out: the gateway sets it");
+                    self.report_change(&rule.position, text);
+                }
+                !is_reserved
+            };
+            headers.remove.retain(|name| keep(name, true));
+            headers.set.retain(|name, _| keep(name, false));
+            headers.add.retain(|name, _| keep(name, false));
+        }
+        // A request has only one id.
+        if let Some(id) = treatment.request.add.remove("x-request-id") {
+            treatment.request.set.insert("x-request-id".to_owned(), id);
+        }
+    }
+}
