@@ -186,7 +186,7 @@ impl<'n> Nginx<'n> {
             {
                 continue;
             }
-            // The gateway removes a client's forwarding headers, and keeps those of trusted proxies.
+            // The gateway keeps forwarding headers only if a trusted proxy sent them.
             let is_copy = value.strip_prefix("$http_").is_some_and(|from| from.replace('_', "-") == name);
             if is_copy && FORWARDING_HEADERS.contains(&name.as_str()) {
                 let text = format!("`{name}` is passed on only for `trusted_proxies`: set them on each node");
