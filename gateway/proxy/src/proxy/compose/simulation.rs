@@ -222,8 +222,8 @@ proptest! {
             query: None,
             headers: &HeaderMap::new(),
             params: Params::Pattern(&PathPattern::ANY),
-address: None,
-id: None,
+            address: None,
+            id: None,
             caller: None,
             now_s: 0,
         };
