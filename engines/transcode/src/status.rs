@@ -50,7 +50,7 @@ impl Schema {
     /// Builds the status from the trailers `grpc-status`, `grpc-message` and
     /// `grpc-status-details-bin` (already decoded). A detail that has an unknown type or is too
     /// large keeps only its `@type`.
-    pub fn status(&self, code: u32, message: &str, details: Option<&[u8]>) -> Status {
+    pub fn status(&self, code: u32, message: &str, details: Option<&[u8]>, style: Style) -> Status {
         let code = usize::try_from(code).ok().and_then(|code| CODES.get(code));
         let (name, http) = *code.unwrap_or(&CODES[2]);
         let mut rest = details.unwrap_or_default();
@@ -60,16 +60,16 @@ impl Schema {
         let mut output =
             Output::new(Budget { work: DETAILS_WORK_MAX, bytes: DETAILS_WORK_MAX, meter: &mut meter });
         let details = records.map(|record| {
-            self.detail(record.bytes, &mut output)
+            self.detail(record.bytes, &mut output, style)
                 .unwrap_or_else(|| json!({ "@type": Any::decode(record.bytes).unwrap_or_default().type_url }))
         });
         Status { http, name, message: message.to_owned(), details: details.collect() }
     }
 
-    fn detail(&self, bytes: &[u8], output: &mut Output<'_>) -> Option<serde_json::Value> {
+    fn detail(&self, bytes: &[u8], output: &mut Output<'_>, style: Style) -> Option<serde_json::Value> {
         let any = &self.types.messages[self.types.index("google.protobuf.Any")?];
         output.truncate(0);
-        Decoder::new(&self.types, output, Style::default()).write(any, None, bytes).ok()?;
+        Decoder::new(&self.types, output, style).write(any, None, bytes).ok()?;
         serde_json::from_slice(output).ok()
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn fuzz(data: &[u8]) {
     let copy = find_call("/copy");
     let (whole, parts) = (to_json(&copy, data, false, usize::MAX), to_json(&copy, data, false, 3));
     assert_eq!(whole.ok(), parts.ok(), "the result does not depend on packet boundaries");
-    let _ = SCHEMA.status(3, "", Some(data));
+    let _ = SCHEMA.status(3, "", Some(data), Style::default());
 }
 
 fn check_request(data: &[u8]) {

@@ -252,14 +252,35 @@ fn a_status_has_its_details() {
     details.extend_from_slice(info);
     details.extend_from_slice(&[0x1a, u8::try_from(other.len()).unwrap()]);
     details.extend_from_slice(other);
-    let Status { http, name, message, details } = SCHEMA.status(5, "No such book", Some(&details));
+    let Status { http, name, message, details } =
+        SCHEMA.status(5, "No such book", Some(&details), Style::default());
     assert_eq!((http, name, &*message), (404, "NOT_FOUND", "No such book"));
     let details: Vec<String> = details.iter().map(ToString::to_string).collect();
     assert_eq!(
         details,
         [r#"{"@type":"type.googleapis.com/google.rpc.ErrorInfo","reason":"x"}"#, r#"{"@type":"a/b.New"}"#]
     );
-    assert_eq!(SCHEMA.status(99, "", Some(b"\xff")).name, "UNKNOWN");
+    assert_eq!(SCHEMA.status(99, "", Some(b"\xff"), Style::default()).name, "UNKNOWN");
+}
+
+#[test]
+fn details_have_the_style_of_messages() {
+    let status = b"\x1a\x1e\x0a\x17/google.rpc.RequestInfo\x12\x03\x0a\x01x";
+    for (has_proto_names, name) in [(false, "requestId"), (true, "request_id")] {
+        let style = Style { has_proto_names, ..Style::default() };
+        assert_eq!(SCHEMA.status(3, "", Some(status), style).details[0][name], "x");
+    }
+}
+
+#[test]
+fn the_largest_float_is_a_number() {
+    let source = "message M { optional float size = 1; } service S { rpc Put(M) returns (M); }";
+    let schema = Schema::compile(&[("s.proto", source)]).unwrap();
+    let Match::Call(call) = schema.find("POST", "/S/Put") else { panic!() };
+    let request = |body| to_frames(&call, "", body, Options::default());
+    assert_eq!(request(r#"{"size": 3.4028235e+38}"#).unwrap(), frame(b"\x0d\xff\xff\x7f\x7f"));
+    assert_eq!(request(r#"{"size": -3.4028235e+38}"#).unwrap(), frame(b"\x0d\xff\xff\x7f\xff"));
+    assert!(request(r#"{"size": 3.5e+38}"#).is_err());
 }
 
 fn problems(files: &[(&str, &str)]) -> Vec<String> {

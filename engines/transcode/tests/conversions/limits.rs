@@ -100,9 +100,12 @@ fn unknown_groups_are_skipped_up_to_the_same_depth() {
 
 #[test]
 fn details_that_are_too_deep_keep_only_their_type() {
-    let status = SCHEMA.status(3, "", Some(&record(3, &any(&nested_message(30, 90)))));
+    let status = SCHEMA.status(3, "", Some(&record(3, &any(&nested_message(30, 90)))), Style::default());
     assert_eq!(status.details, [serde_json::json!({"@type": "a/Item"})]);
-    assert_eq!(SCHEMA.status(3, "", Some(&record(3, b"").repeat(5_000))).details.len(), 100);
+    assert_eq!(
+        SCHEMA.status(3, "", Some(&record(3, b"").repeat(5_000)), Style::default()).details.len(),
+        100
+    );
 }
 
 /// Converts a request, and returns the memory that the meter has seen.

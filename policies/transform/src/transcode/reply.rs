@@ -27,7 +27,7 @@ use policy::{
     DIAGNOSTIC, ErrorResponse, Form, Reason, ResponseBody,
     hooks::{ResponseFacts, ResponseHook},
 };
-use transcode::{Call, Exceeded, InvalidReply, Reply, Schema};
+use transcode::{Call, Exceeded, InvalidReply, Reply, Schema, Style};
 
 use super::{Transcode, budget::Limits};
 
@@ -61,6 +61,7 @@ impl ResponseHook for Decompress {
 pub(super) struct ToJson {
     policy: Name,
     schema: Arc<Schema>,
+    style: Style,
     bytes_max: usize,
     /// True if messages are converted as they arrive.
     is_stream: bool,
@@ -76,6 +77,7 @@ impl ToJson {
         Self {
             policy: policy.name.clone(),
             schema: policy.schema.clone(),
+            style: policy.style,
             bytes_max: policy.bytes_max,
             is_stream: call.streams_reply(),
             reply: Some(reply),
@@ -93,7 +95,7 @@ impl ToJson {
     fn messages(&self, response: &Response<ResponseBody>) -> Result<Option<Bytes>, ErrorResponse> {
         let body = response.body();
         let mut statuses = [Some(response.headers()), body.trailers()].into_iter().flatten();
-        if let Some(error) = statuses.find_map(|headers| grpc_error(&self.schema, headers)) {
+        if let Some(error) = statuses.find_map(|headers| grpc_error(&self.schema, self.style, headers)) {
             return Err(error);
         }
         match body.content() {
@@ -148,7 +150,7 @@ fn convert_on_helper(mut reply: Reply, part: Bytes, limits: Limits) -> Convertin
 }
 
 /// The error in the headers or trailers of a gRPC response, if they have one.
-fn grpc_error(schema: &Schema, headers: &HeaderMap) -> Option<ErrorResponse> {
+fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<ErrorResponse> {
     let code = headers.get(GRPC_STATUS)?.to_str().ok()?.parse().unwrap_or(u32::MAX);
     if code == 0 {
         return None;
@@ -157,7 +159,7 @@ fn grpc_error(schema: &Schema, headers: &HeaderMap) -> Option<ErrorResponse> {
     // Some libraries add padding.
     let details = headers.get(DETAILS).and_then(|details| details.to_str().ok());
     let details = details.and_then(|details| STANDARD_NO_PAD.decode(details.trim_end_matches('=')).ok());
-    let status = schema.status(code, message.as_deref().unwrap_or_default(), details.as_deref());
+    let status = schema.status(code, message.as_deref().unwrap_or_default(), details.as_deref(), style);
     let http = StatusCode::from_u16(status.http).unwrap_or(StatusCode::BAD_GATEWAY);
     let mut form = Form { status: Some(http), ..Form::default() };
     form.members.insert("grpc_status".to_owned(), status.name.into());
@@ -315,7 +317,9 @@ impl JsonStream {
                 convert_here(reply, &self.limits).unwrap_or(Ok(Vec::new()))
             }
             Err(frame) => {
-                if let Some(error) = grpc_error(&self.schema, &frame.into_trailers().unwrap_or_default()) {
+                // The error is only logged, so its style doesn't matter.
+                let trailers = frame.into_trailers().unwrap_or_default();
+                if let Some(error) = grpc_error(&self.schema, Style::default(), &trailers) {
                     return Poll::Ready(Err(failed(&error.text())));
                 }
                 self.is_over = true;
