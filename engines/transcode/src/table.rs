@@ -1,6 +1,6 @@
 //! Finds the template that matches a path. Literals win over `*`, and `*` over `**`.
 
-use std::collections::HashMap;
+use std::{cmp::Reverse, collections::HashMap};
 
 use crate::template::{Segment, Template, decode};
 
@@ -9,9 +9,18 @@ use crate::template::{Segment, Template, decode};
 pub(crate) struct Table {
     literals: HashMap<Box<str>, Table>,
     one: Option<Box<Table>>,
-    /// Templates that continue with `**`, with their literal suffixes, longest first.
-    wildcard_tails: Vec<(Vec<Box<str>>, Leaf)>,
+    tails: Vec<Tail>,
     ends: Vec<Leaf>,
+}
+
+/// A template that continues with `**`.
+#[derive(Debug)]
+struct Tail {
+    /// The number of `*` directly before `**`.
+    wildcards_before: usize,
+    /// The segments after `**`.
+    suffix: Vec<Segment>,
+    end: Leaf,
 }
 
 /// A trie leaf: the route that ends at this node.
@@ -41,20 +50,14 @@ impl Table {
                 Segment::Literal(text) => table.literals.entry(text.clone()).or_default(),
                 Segment::One => table.one.get_or_insert_default(),
                 Segment::Rest => {
-                    let texts = template.segments[at + 1..].iter().filter_map(|segment| match segment {
-                        Segment::Literal(text) => Some(text.clone()),
-                        Segment::One | Segment::Rest => None,
-                    });
-                    let texts: Vec<_> = texts.collect();
-                    if let Some((_, other)) = table
-                        .wildcard_tails
-                        .iter()
-                        .find(|(others, other)| *others == texts && other.is_same(&end))
-                    {
-                        return Err(other.number);
+                    let suffix = template.segments[at + 1..].to_vec();
+                    let is_same = |other: &&Tail| other.suffix == suffix && other.end.is_same(&end);
+                    if let Some(other) = table.tails.iter().find(is_same) {
+                        return Err(other.end.number);
                     }
-                    table.wildcard_tails.push((texts, end));
-                    table.wildcard_tails.sort_by_key(|(texts, _)| std::cmp::Reverse(texts.len()));
+                    let before = template.segments[..at].iter().rev();
+                    let wildcards_before = before.take_while(|segment| **segment == Segment::One).count();
+                    table.tails.push(Tail { wildcards_before, suffix, end });
                     return Ok(());
                 }
             };
@@ -100,11 +103,30 @@ impl Table {
     }
 
     fn search_rests<'s>(&'s self, path: &[&str], search: &mut Search<'s>) -> Option<usize> {
-        let matches = |texts: &[Box<str>]| {
-            path.len() >= texts.len()
-                && path[path.len() - texts.len()..].iter().zip(texts).all(|(own, text)| decode(own) == **text)
-        };
-        search.choose(self.wildcard_tails.iter().filter(|(texts, _)| matches(texts)).map(|(_, end)| end))
+        let mut tails: Vec<&Tail> = self.tails.iter().filter(|tail| tail.matches(path)).collect();
+        tails.sort_by_key(|tail| tail.precedence(path.len()));
+        search.choose(tails.into_iter().map(|tail| &tail.end))
+    }
+}
+
+impl Tail {
+    /// True if the segments from the position of `**` on match.
+    fn matches(&self, path: &[&str]) -> bool {
+        path.len() >= self.suffix.len()
+            && path.iter().rev().zip(self.suffix.iter().rev()).all(|(own, segment)| match segment {
+                Segment::Literal(text) => decode(own) == **text,
+                Segment::One | Segment::Rest => !own.is_empty(),
+            })
+    }
+
+    /// Returns the sort key among the templates that match a path with this number of segments.
+    ///
+    /// More literals win. Then resource names decide, which alternate between collections and ids
+    /// (AIP-122). So `docs/a/1` is a `{name=docs/**}`, and `docs/a/1/b` a `{parent=docs/**}/{id}`.
+    fn precedence(&self, segments: usize) -> (Reverse<usize>, usize, Reverse<usize>) {
+        let literals = self.suffix.iter().filter(|segment| matches!(segment, Segment::Literal(_))).count();
+        let unpaired = (self.wildcards_before + segments - self.suffix.len()) % 2;
+        (Reverse(literals), unpaired, Reverse(self.suffix.len()))
     }
 }
 
@@ -175,6 +197,23 @@ mod tests {
         ] {
             assert_eq!(find(&templates, path), template, "{path}");
         }
+    }
+
+    #[test]
+    fn pairs_of_collection_and_id_decide_between_ambiguous_templates() {
+        let short = ["/{name=docs/**}", "/{parent=docs/**}/{id}", "/{parent=docs/**}/{id}/logs"];
+        let long = ["/{name=docs/*/**}", "/{parent=docs/*/**}/{id}", "/{parent=docs}/{id}"];
+        for (path, in_short, in_long) in [
+            ("/docs/users", 1, 2),
+            ("/docs/users/ann", 0, 0),
+            ("/docs/users/ann/posts", 1, 1),
+            ("/docs/users/ann/posts/7", 0, 0),
+            ("/docs/users/ann/logs", 2, 1),
+        ] {
+            assert_eq!([find(&short, path), find(&long, path)], [short[in_short], long[in_long]], "{path}");
+        }
+        assert_eq!(find(&short[1..], "/docs/users/ann"), short[1]);
+        assert_eq!(find(&short[1..], "/docs/users/"), "");
     }
 
     #[test]

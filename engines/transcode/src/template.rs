@@ -17,12 +17,12 @@ pub(crate) struct Template {
 }
 
 /// A part of a template between slashes.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Segment {
     Literal(Box<str>),
     /// `*`: one segment of a path, which is not empty.
     One,
-    /// `**`: any number of segments. Only literals can follow.
+    /// `**`: any number of segments. A template has at most one.
     Rest,
 }
 
@@ -81,8 +81,8 @@ impl Template {
             }
             literal => Segment::Literal(decode(literal).into()),
         };
-        if !matches!(segment, Segment::Literal(_)) && self.segments.contains(&Segment::Rest) {
-            return Err("only texts can follow `**`");
+        if segment == Segment::Rest && self.segments.contains(&Segment::Rest) {
+            return Err("it may have only one `**`");
         }
         if self.segments.len() == SEGMENTS_MAX {
             return Err("it has too many segments");
@@ -180,9 +180,7 @@ mod tests {
             "/a:",
             "/a:b/c",
             "/a*",
-            "/a/**/*",
             "/a/**/**",
-            "/a/**/foo/*",
             "/a/{b=}",
             "/{a={b}}",
             "/a:b*",
@@ -209,5 +207,7 @@ mod tests {
         assert_eq!(value("/{x=a/*}/b/{y=*}/c", "/a/hello/b/world/c"), "a/hello world");
         assert_eq!(value("/a/{x=**}", "/a/"), "");
         assert_eq!(value("/a/**/{x=c}", "/a/b/b/c"), "c");
+        assert_eq!(value("/{x=a/**}/{y}", "/a/b/c/d%2Fe"), "a/b/c d/e");
+        assert_eq!(value("/{x=a/**}/{y}", "/a/b"), "a b");
     }
 }
