@@ -15,6 +15,7 @@
 mod binding;
 mod budget;
 mod call;
+mod editions;
 mod error;
 mod frame;
 mod from_json;

@@ -11,6 +11,7 @@ use protox::{
 use crate::{
     binding::{Address, Binding, Rule},
     call::Call,
+    editions::LANGUAGE_FEATURE_FILES,
     source,
     table::Table,
     types::Types,
@@ -65,6 +66,9 @@ impl FileResolver for Sources {
     fn open_file(&self, name: &str) -> Result<File, Error> {
         if let Some(file) = self.0.get(name) {
             return Ok(file.clone());
+        }
+        if LANGUAGE_FEATURE_FILES.contains(&name) {
+            return File::from_source(name, "");
         }
         let (_, source) =
             SHIPPED.iter().find(|(own, _)| *own == name).ok_or_else(|| Error::file_not_found(name))?;

@@ -1,4 +1,6 @@
-//! Parses `.proto` files within limits. \n The compiler recurses over brackets, option names and
+//! Parses `.proto` files within limits.
+//!
+//! The compiler recurses over brackets, option names and
 //! imports, and some of its work is quadratic or exponential. So these limits, far too low for a
 //! stack overflow, are checked before it runs.
 
@@ -6,6 +8,8 @@ use std::collections::HashMap;
 
 use prost_reflect::prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
 use protox::file::File;
+
+use crate::editions::{self, Rewriter};
 
 /// The maximum number of files.
 const FILES_MAX: usize = 2_000;
@@ -33,9 +37,9 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
     if sources.len() > FILES_MAX {
         return Err(vec![format!("there are {} files, but at most {FILES_MAX} are allowed", sources.len())]);
     }
-    let (mut files, mut problems, mut tokens) = (HashMap::new(), Vec::new(), 0);
+    let (mut files, mut problems, mut tokens) = (HashMap::<String, File>::new(), Vec::new(), 0);
     for (name, source) in sources {
-        let mut scanner = Scanner { source, offset: 0, tokens: 0 };
+        let mut scanner = Scanner { source, offset: 0, tokens: 0, rewriter: Rewriter::default() };
         let scanned = scanner.scan();
         tokens += scanner.tokens;
         if tokens > TOKENS_MAX {
@@ -51,6 +55,9 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
             Ok(file) if longest_name(file.file_descriptor_proto()) > NAME_BYTES_MAX => {
                 problems.push(format!("{name}: a full name has more than {NAME_BYTES_MAX} bytes"));
             }
+            Ok(file) if scanner.rewriter.is_edition => {
+                files.insert((*name).to_owned(), editions::lower(file.into()).into());
+            }
             Ok(file) => drop(files.insert((*name).to_owned(), file)),
             Err(problem) => problems.push(problem),
         }
@@ -65,6 +72,7 @@ struct Scanner<'s> {
     /// The offset of the current token.
     offset: usize,
     tokens: usize,
+    rewriter: Rewriter<'s>,
 }
 
 impl Scanner<'_> {
@@ -108,7 +116,7 @@ impl Scanner<'_> {
             } else if self.tokens > FILE_TOKENS_MAX {
                 return Err(format!("a file may have at most {FILE_TOKENS_MAX} tokens: split it"));
             }
-            for letter in rest[..length].chars() {
+            for letter in self.rewriter.rewrite(&rest[..length], &rest[length..])?.chars() {
                 if letter.is_ascii() || !matches!(first, '"' | '\'') {
                     text.push(letter);
                 } else {

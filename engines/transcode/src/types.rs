@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
+use crate::editions;
+
 /// The maximum depth of a field path such as `book.id`.
 const LEVELS_MAX: usize = 32;
 
@@ -134,7 +136,9 @@ impl Message {
                         (_, true) => Shape::List,
                         _ => Shape::Single,
                     },
-                    has_presence: $own.supports_presence(),
+                    has_presence: $own.supports_presence()
+                        && ($own.kind().as_message().is_some()
+                            || !editions::is_implicit($own.field_descriptor_proto())),
                     is_group: $own.is_group(),
                     is_packed: $own.is_packed(),
                     oneof: $own.field_descriptor_proto().oneof_index,

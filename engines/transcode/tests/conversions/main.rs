@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod bookstore;
+mod editions;
 mod files;
 mod limits;
 mod update_mask;

@@ -1,0 +1,152 @@
+//! Reads `.proto` files of edition 2023, which the compiler doesn't know.
+//!
+//! A [`Rewriter`] turns the text into proto3, whose grammar is nearly the same. Then [`lower`] turns
+//! the parsed file into proto2, whose rules allow all that the edition allows. Three
+//! [features](https://protobuf.dev/editions/features/) change a conversion: `field_presence`,
+//! `repeated_field_encoding` and `message_encoding`. The others are dropped.
+
+use std::borrow::Cow;
+
+use prost_reflect::prost_types::{
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, UninterpretedOption,
+    field_descriptor_proto::{Label, Type},
+};
+
+/// The files that only declare the features of code generators. An empty file replaces each.
+pub(crate) const LANGUAGE_FEATURE_FILES: [&str; 3] = [
+    "google/protobuf/cpp_features.proto",
+    "google/protobuf/go_features.proto",
+    "google/protobuf/java_features.proto",
+];
+
+/// Replaces the tokens of an edition that proto3 lacks.
+#[derive(Debug, Default)]
+pub(crate) struct Rewriter<'s> {
+    /// True if the file begins with `edition`.
+    pub(crate) is_edition: bool,
+    /// The number of tokens so far.
+    count: usize,
+    previous: &'s str,
+    /// True within the list of names after `reserved`.
+    is_in_reserved: bool,
+}
+
+impl<'s> Rewriter<'s> {
+    /// Returns the replacement for the next token. `after` is the text that follows the token.
+    pub(crate) fn rewrite(&mut self, token: &'s str, after: &str) -> Result<Cow<'s, str>, String> {
+        if token.trim_start_matches('\u{feff}').trim_ascii().is_empty() {
+            return Ok(token.into());
+        }
+        let previous = std::mem::replace(&mut self.previous, token);
+        self.count += 1;
+        self.is_edition |= self.count == 1 && token == "edition";
+        let is_name = token.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
+        let is_reserved_name = self.is_in_reserved && is_name;
+        self.is_in_reserved = (self.is_in_reserved && (is_name || token == ","))
+            || (token == "reserved" && matches!(previous, ";" | "{" | "}"));
+        Ok(match (self.count, token) {
+            _ if !self.is_edition => token.into(),
+            (1, _) => "syntax ".into(),
+            (3, "\"2023\"" | "'2023'") => "'proto3'".into(),
+            (3, _) => return Err(format!("edition {token:.20} is not supported: use 2023, or proto3")),
+            _ if is_reserved_name => format!("'{token}'").into(),
+            // A default value never appears in a message or in JSON, so it is dropped with the features.
+            (_, "default") if matches!(previous, "[" | ",") && after.trim_ascii_start().starts_with('=') => {
+                "features.default_value".into()
+            }
+            _ => token.into(),
+        })
+    }
+}
+
+/// The features of a file, a message or a field. The default is that of edition 2023.
+#[derive(Debug, Clone, Copy, Default)]
+struct Features {
+    is_implicit: bool,
+    is_expanded: bool,
+    is_delimited: bool,
+}
+
+impl Features {
+    /// Removes the features from `options`, and returns them on top of the inherited ones.
+    fn take(mut self, options: Option<&mut Vec<UninterpretedOption>>) -> Self {
+        let Some(options) = options else { return self };
+        options.retain(|option| {
+            let [first, inner @ ..] = &*option.name else { return true };
+            if first.is_extension || first.name_part != "features" {
+                return true;
+            }
+            if let [feature] = inner {
+                self.set(&feature.name_part, option.identifier_value());
+            }
+            // The other form is `features = {field_presence: IMPLICIT}`.
+            let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '_';
+            let words = option.aggregate_value().split(is_separator).filter(|word| !word.is_empty());
+            for (feature, value) in words.clone().zip(words.skip(1)) {
+                self.set(feature, value);
+            }
+            false
+        });
+        self
+    }
+
+    fn set(&mut self, feature: &str, value: &str) {
+        match feature {
+            "field_presence" => self.is_implicit = value == "IMPLICIT",
+            "repeated_field_encoding" => self.is_expanded = value == "EXPANDED",
+            "message_encoding" => self.is_delimited = value == "DELIMITED",
+            _ => {}
+        }
+    }
+}
+
+/// Returns the options of a file or of one of its parts. Each kind of part has its own type for them.
+macro_rules! options {
+    ($part:expr) => {
+        $part.options.as_mut().map(|options| &mut options.uninterpreted_option)
+    };
+}
+
+/// Turns a file that was parsed after a [`Rewriter`] into proto2.
+pub(crate) fn lower(mut file: FileDescriptorProto) -> FileDescriptorProto {
+    let features = Features::default().take(options!(file));
+    file.syntax = None;
+    file.message_type.iter_mut().for_each(|message| lower_message(message, features));
+    file.enum_type.iter_mut().for_each(lower_enum);
+    file.extension.iter_mut().for_each(|field| lower_field(field, features));
+    file
+}
+
+/// True if a field has `field_presence = IMPLICIT`. proto2 can't express that, so [`lower`] marks
+/// these fields with a value that the parser never writes.
+pub(crate) fn is_implicit(field: &FieldDescriptorProto) -> bool {
+    field.proto3_optional == Some(false)
+}
+
+fn lower_message(message: &mut DescriptorProto, inherited: Features) {
+    let features = inherited.take(options!(message));
+    // The keys and values of maps inherit nothing.
+    let is_map_entry = |inner: &DescriptorProto| inner.options.as_ref().is_some_and(|own| own.map_entry());
+    for inner in message.nested_type.iter_mut().filter(|inner| !is_map_entry(inner)) {
+        lower_message(inner, features);
+    }
+    message.enum_type.iter_mut().for_each(lower_enum);
+    message.field.iter_mut().chain(&mut message.extension).for_each(|field| lower_field(field, features));
+}
+
+fn lower_enum(values: &mut EnumDescriptorProto) {
+    Features::default().take(options!(values));
+}
+
+fn lower_field(field: &mut FieldDescriptorProto, inherited: Features) {
+    let features = inherited.take(options!(field));
+    if field.label() == Label::Repeated {
+        field.options.get_or_insert_default().packed = Some(!features.is_expanded);
+    } else if features.is_implicit && field.oneof_index.is_none() && field.extendee.is_none() {
+        field.proto3_optional = Some(false);
+    }
+    // Only named types are still unknown. If the name is that of an enum, the compiler corrects the type.
+    if features.is_delimited && field.r#type.is_none() {
+        field.set_type(Type::Group);
+    }
+}
