@@ -16,4 +16,7 @@ pub const SETS_MAX: usize = 64;
 pub struct FileSet {
     /// A JSON map from names to texts, compressed with Zstandard, in base64.
     pub packed: String,
+    /// True if policies leave out the operations of a description that they don't support.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_unsupported: bool,
 }

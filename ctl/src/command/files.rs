@@ -52,25 +52,6 @@ pub(crate) struct Delete {
     wait: Wait,
 }
 
-impl Set {
-    /// Stores the files. `is_wanted` selects the files to take from a directory.
-    pub(crate) async fn run(
-        self,
-        global: &Global,
-        kind: Kind,
-        is_wanted: fn(&str) -> bool,
-    ) -> Result<(), Failure> {
-        let mut files = BTreeMap::new();
-        for path in &self.files {
-            add(path, is_wanted, &mut files)?;
-        }
-        if files.is_empty() {
-            return Err(Failure::usage(format!("{} has no files that fit", self.files.join(", "))));
-        }
-        store(global, kind, &self.name, files, &self.wait).await
-    }
-}
-
 /// Adds a file, or the selected files of a directory.
 pub(crate) fn add(
     path: &str,
@@ -86,13 +67,13 @@ pub(crate) fn add(
     Ok(())
 }
 
-/// Stores a set of files.
+/// Stores a set of files. `skip_unsupported` only applies to schemas.
 pub(crate) async fn store(
     global: &Global,
     kind: Kind,
-    name: &str,
+    Set { name, wait, .. }: &Set,
     files: BTreeMap<String, String>,
-    wait: &Wait,
+    skip_unsupported: bool,
 ) -> Result<(), Failure> {
     let bytes: usize = files.values().map(String::len).sum();
     if bytes > UNPACKED_BYTES_MAX {
@@ -104,7 +85,11 @@ pub(crate) async fn store(
     let (name, request, common) = (parse_name(name)?, FilesRequest { files }, wait.parameters(global));
     let call = match kind {
         Kind::RuleSet => Call::new(&PutRuleSet { name }, &request, &common),
-        _ => Call::new(&PutSchema { name }, &request, &common),
+        _ => Call::new(
+            &PutSchema { name, skip_unsupported: skip_unsupported.then_some(true) },
+            &request,
+            &common,
+        ),
     };
     let applied = global.client()?.send(call).await?;
     report(global, &applied)

@@ -52,7 +52,7 @@ impl Command {
                         output::note(&format!("left out: {rule}"));
                     }
                 }
-                files::store(global, Kind::RuleSet, &set.name, files, &set.wait).await
+                files::store(global, Kind::RuleSet, &set, files, false).await
             }
             Self::List => files::show_all(global, Kind::RuleSet).await,
             Self::Delete(delete) => delete.run(global, Kind::RuleSet).await,

@@ -1,6 +1,8 @@
 //! `gwctl schema`: API schemas, and the JSON Schema of the config.
 
-use clap::Subcommand;
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
 use model::Kind;
 
 use crate::{command::files, failure::Failure, global::Global, output};
@@ -15,8 +17,9 @@ pub(crate) enum Command {
     #[command(before_help = "\
 Examples:
   gwctl schema set shop -f openapi.yaml
+  gwctl schema set vendor -f vendor.json --skip-unsupported
   gwctl schema set greeter -f protos/")]
-    Set(files::Set),
+    Set(SetSchema),
     /// List all descriptions of APIs.
     List,
     /// Delete a description that no policy refers to.
@@ -29,16 +32,40 @@ Examples:
     Config,
 }
 
+/// The options of `set`.
+#[derive(Debug, Args)]
+pub(crate) struct SetSchema {
+    #[command(flatten)]
+    set: files::Set,
+    /// Leave out operations that are not supported, and list them. Their requests are refused.
+    #[arg(long)]
+    skip_unsupported: bool,
+}
+
 impl Command {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
-            Self::Set(set) => set.run(global, Kind::Schema, is_schema_file).await,
+            Self::Set(SetSchema { set, skip_unsupported }) => {
+                files::store(global, Kind::Schema, &set, collect_files(&set.files)?, skip_unsupported).await
+            }
             Self::List => files::show_all(global, Kind::Schema).await,
             Self::Delete(delete) => delete.run(global, Kind::Schema).await,
             Self::Config => output::write(CONFIG),
         }
     }
+}
+
+/// Collects the files of a description from directories and single files.
+fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
+    let mut files = BTreeMap::new();
+    for path in paths {
+        files::add(path, is_schema_file, &mut files)?;
+    }
+    if files.is_empty() {
+        return Err(Failure::usage(format!("{} has no files that fit", paths.join(", "))));
+    }
+    Ok(files)
 }
 
 /// True if the file name indicates an API schema.

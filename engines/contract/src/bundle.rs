@@ -79,7 +79,8 @@ pub(crate) struct Bundle<'d> {
     numbers: HashMap<String, usize>,
     /// The references, by index.
     references: Vec<String>,
-    pub(crate) problems: Vec<String>,
+    /// The problems of the references that lead nowhere, by index.
+    pub(crate) missing: HashMap<String, String>,
 }
 
 impl<'d> Bundle<'d> {
@@ -90,7 +91,7 @@ impl<'d> Bundle<'d> {
             memory: MemoryBudget::default(),
             numbers: HashMap::new(),
             references: Vec::new(),
-            problems: Vec::new(),
+            missing: HashMap::new(),
         }
     }
 
@@ -193,7 +194,7 @@ impl<'d> Bundle<'d> {
             let schema = match self.document.resolve(&reference) {
                 Ok(schema) => self.convert(schema),
                 Err(problem) => {
-                    self.problems.push(problem);
+                    self.missing.insert(number.to_string(), problem);
                     Value::Bool(true)
                 }
             };
@@ -255,7 +256,7 @@ mod tests {
         let mut bundle = Bundle::new(&document, direction);
         let schema = bundle.convert(&serde_json::from_str(schema).unwrap());
         let mut whole = bundle.finish(Map::from_iter([("s".to_owned(), schema)]));
-        assert_eq!(bundle.problems, [""; 0]);
+        assert!(bundle.missing.is_empty());
         if whole["$defs"] == json!({}) { whole["properties"]["s"].take() } else { whole }
     }
 

@@ -27,6 +27,7 @@ mod cursor;
 mod document;
 mod expected;
 mod fields;
+mod flaws;
 mod json_size;
 mod memory;
 mod operation;
@@ -39,12 +40,12 @@ mod table;
 mod tree;
 mod validators;
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 pub use budget::{Budget, Unlimited};
 pub use operation::Operation;
 
-use crate::{document::Document, table::Table, validators::Validators};
+use crate::{document::Document, operation::Compiled, validators::Validators};
 
 /// The maximum number of violations that are reported for a message.
 pub const VIOLATIONS_MAX: usize = 20;
@@ -64,11 +65,7 @@ pub struct Contract(Kind);
 
 #[derive(Debug)]
 enum Kind {
-    OpenApi {
-        /// The operations below each base path. A base comes after the bases that it begins with.
-        tables: BTreeMap<String, Table>,
-        operations: Vec<Arc<operation::Rules>>,
-    },
+    OpenApi(Compiled),
     /// All bodies must match one schema.
     Schema(Arc<operation::Rules>),
 }
@@ -104,15 +101,24 @@ impl Contract {
     ///
     /// # Errors
     ///
-    /// All problems that were found, each with its location in the document.
-    pub fn compile(document: &[u8], options: &Options) -> Result<Self, Vec<String>> {
-        let document = Document::parse(document).map_err(|problem| vec![problem])?;
+    /// The problem of the whole document, with its location. The problem of a single operation is no
+    /// error: see [`unsupported`](Self::unsupported).
+    pub fn compile(document: &[u8], options: &Options) -> Result<Self, String> {
+        let document = Document::parse(document)?;
         if !document.is_open_api() {
-            let validators = Validators::for_schema(document.root).map_err(|problem| vec![problem])?;
+            let validators = Validators::for_schema(document.root)?;
             return Ok(Self(Kind::Schema(Arc::new(operation::Rules::for_schema(validators)))));
         }
-        let (tables, operations) = operation::compile(&document, options)?;
-        Ok(Self(Kind::OpenApi { tables, operations }))
+        Ok(Self(Kind::OpenApi(operation::compile(&document, options)?)))
+    }
+
+    /// Returns the problem of each operation that is [left out](Operation::is_left_out). Each begins
+    /// with the operation's method and path.
+    pub fn unsupported(&self) -> &[String] {
+        match &self.0 {
+            Kind::OpenApi(compiled) => &compiled.unsupported,
+            Kind::Schema(_) => &[],
+        }
     }
 
     /// Returns the operation for a method and a path, without the query. Returns `None` if the document
@@ -121,15 +127,17 @@ impl Contract {
         match &self.0 {
             Kind::Schema(rules) => Some(Operation::new(rules, method, Vec::new())),
             // The longest base is tried first.
-            Kind::OpenApi { tables, operations } => tables.iter().rev().find_map(|(base, table)| {
-                let path = path.strip_prefix(base.as_str()).filter(|path| path.starts_with('/'))?;
-                // Each GET can also be a HEAD (RFC 9110, section 9.3.2).
-                let found = table
-                    .find(method, path)
-                    .or_else(|| (method == "HEAD").then(|| table.find("GET", path))?);
-                let (number, values) = found?;
-                Some(Operation::new(&operations[number], method, values))
-            }),
+            Kind::OpenApi(Compiled { tables, operations, .. }) => {
+                tables.iter().rev().find_map(|(base, table)| {
+                    let path = path.strip_prefix(base.as_str()).filter(|path| path.starts_with('/'))?;
+                    // Each GET can also be a HEAD (RFC 9110, section 9.3.2).
+                    let found = table
+                        .find(method, path)
+                        .or_else(|| (method == "HEAD").then(|| table.find("GET", path))?);
+                    let (number, values) = found?;
+                    Some(Operation::new(&operations[number], method, values))
+                })
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use std::{collections::HashMap, sync::Arc};
 use http::HeaderMap;
 use jsonschema::paths::LocationSegment;
 
-pub(crate) use compile::compile;
+pub(crate) use compile::{Compiled, compile};
 
 use crate::{
     VIOLATIONS_MAX, Violation,
@@ -34,6 +34,7 @@ pub(crate) struct Rules {
     requests: Arc<Validators>,
     /// The rules for responses, if they are checked.
     responses: Option<Responses>,
+    is_left_out: bool,
 }
 
 /// The rules for the responses of an operation.
@@ -63,13 +64,25 @@ pub struct Operation {
 impl Rules {
     /// Returns the rules for bodies that all must match one schema.
     pub(crate) fn for_schema(schema: Validators) -> Self {
-        Self { parameters: Vec::new(), body: Some(Body::json()), requests: Arc::new(schema), responses: None }
+        Self {
+            parameters: Vec::new(),
+            body: Some(Body::json()),
+            requests: Arc::new(schema),
+            responses: None,
+            is_left_out: false,
+        }
     }
 }
 
 impl Operation {
     pub(crate) fn new(rules: &Arc<Rules>, method: &str, path: Vec<String>) -> Self {
         Self { rules: rules.clone(), path, has_body: matches!(method, "POST" | "PUT" | "PATCH") }
+    }
+
+    /// True if the operation is [unsupported](crate::Contract::unsupported). Its rules are incomplete,
+    /// so its requests must be refused.
+    pub fn is_left_out(&self) -> bool {
+        self.rules.is_left_out
     }
 
     /// True if both are the same operation of the document. Their path variables may differ.

@@ -14,6 +14,7 @@ use crate::{
     bundle::{Bundle, Direction},
     cursor::{Check, ERRORS_BYTES_MAX, Metered},
     expected,
+    flaws::{self, Flaw, Flaws},
     memory::{MemoryBudget, OBJECT_BYTES, value_bytes},
     references,
     spelling::{self, Names},
@@ -91,17 +92,27 @@ impl Validators {
     pub(crate) fn for_schema(mut schema: Value) -> Result<Self, String> {
         let size = SchemaSize::prepare(&mut schema, Direction::Request)?;
         let validator = size.with_stack(|| build(&schema, options()));
-        let validator = validator.map_err(|(place, problem)| with_location(&place, problem))?;
+        let validator = validator.map_err(|flaw| with_location(&flaw.pointer, &flaw.problem))?;
         Ok(Self { validator: Some(validator), size, is_whole: true })
     }
 
-    /// Compiles the schema that [`Bundle::finish`] returned.
-    pub(crate) fn for_bundle(bundle: &Bundle<'_>, schema: &mut Value) -> Result<Self, String> {
+    /// Compiles the schema that [`Bundle::finish`] returned. Also returns the named schemas that
+    /// can't be compiled. No value matches these.
+    pub(crate) fn for_bundle(bundle: &Bundle<'_>, schema: &mut Value) -> Result<(Self, Flaws), String> {
         let size = SchemaSize::prepare(schema, bundle.direction)?;
-        let validator = size.with_stack(|| build(schema, options().with_draft(Draft::Draft202012)));
-        let validator =
-            validator.map_err(|(place, problem)| with_location(&bundle.place(&place), problem))?;
-        Ok(Self { validator: Some(validator), size, is_whole: false })
+        let compile = |schema: &Value| build(schema, options().with_draft(Draft::Draft202012));
+        let missing = &bundle.missing;
+        let (validator, flaws) = size.with_stack(|| {
+            if missing.is_empty()
+                && let Ok(validator) = compile(schema)
+            {
+                return (Ok(validator), Flaws::new());
+            }
+            let flaws = flaws::remove(schema, missing, |one| compile(one).map(drop));
+            (compile(schema), flaws)
+        });
+        let validator = validator.map_err(|flaw| describe(bundle, &flaw))?;
+        Ok((Self { validator: Some(validator), size, is_whole: false }, flaws))
     }
 
     /// Adds the violations of all values, up to [`VIOLATIONS_MAX`].
@@ -208,16 +219,24 @@ impl SchemaSize {
 
 type Options = ValidationOptions<'static, std::sync::Arc<dyn jsonschema::Retrieve>, Metered>;
 
-/// Compiles a schema. The error has a JSON pointer into it, and the problem.
-fn build(schema: &Value, options: Options) -> Result<Validator<Metered>, (String, String)> {
-    let validator =
-        options.build(schema).map_err(|error| (error.instance_path().to_string(), error.to_string()))?;
-    references::check_chains(schema, validator.draft()).map_err(|problem| (String::new(), problem))?;
+/// Compiles a schema.
+fn build(schema: &Value, options: Options) -> Result<Validator<Metered>, Flaw> {
+    let validator = options
+        .build(schema)
+        .map_err(|error| Flaw { pointer: error.instance_path().to_string(), problem: error.to_string() })?;
+    references::check_chains(schema, validator.draft())
+        .map_err(|problem| Flaw { pointer: String::new(), problem })?;
     Ok(validator)
 }
 
-fn with_location(place: &str, problem: String) -> String {
-    if place.is_empty() { problem } else { format!("{place}: {problem}") }
+/// Returns the problem of a bundled schema, with its location in the document.
+pub(crate) fn describe(bundle: &Bundle<'_>, flaw: &Flaw) -> String {
+    with_location(&bundle.place(&flaw.pointer), &flaw.problem)
+}
+
+/// Shortens both texts, because a problem can quote a large schema, and many operations can share it.
+fn with_location(place: &str, problem: &str) -> String {
+    if place.is_empty() { format!("{problem:.500}") } else { format!("{place:.500}: {problem:.500}") }
 }
 
 /// Returns the options for all schemas. References can't leave the document.

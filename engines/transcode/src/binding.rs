@@ -69,8 +69,8 @@ pub(crate) enum Body {
 /// A `google.api.HttpRule`.
 #[derive(Debug, Default)]
 pub(crate) struct Rule {
-    method: String,
-    path: String,
+    pub(crate) method: String,
+    pub(crate) path: String,
     body: String,
     response_body: String,
 }

@@ -145,7 +145,7 @@ fn lower_field(field: &mut FieldDescriptorProto, inherited: Features) {
     } else if features.is_implicit && field.oneof_index.is_none() && field.extendee.is_none() {
         field.proto3_optional = Some(false);
     }
-    // Only named types are still unknown. If the name is that of an enum, the compiler corrects the type.
+    // Only named types are still unknown. The compiler ignores this type for an enum.
     if features.is_delimited && field.r#type.is_none() {
         field.set_type(Type::Group);
     }

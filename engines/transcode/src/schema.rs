@@ -14,6 +14,7 @@ use crate::{
     editions::LANGUAGE_FEATURE_FILES,
     source,
     table::Table,
+    template::Template,
     types::Types,
 };
 
@@ -21,6 +22,8 @@ use crate::{
 const PROBLEMS_MAX: usize = 20;
 /// The maximum number of paths of all methods. Adding a path compares it with similar ones.
 const BINDINGS_MAX: usize = 5_000;
+/// The index in the table for a path that was left out.
+const LEFT_OUT: usize = usize::MAX;
 
 /// Files that most services import, with their names.
 macro_rules! shipped {
@@ -46,6 +49,7 @@ pub struct Schema {
     pub(crate) types: Arc<Types>,
     table: Table,
     bindings: Vec<Arc<Binding>>,
+    unsupported: Vec<String>,
 }
 
 /// The result of [`Schema::find`].
@@ -81,7 +85,8 @@ impl Schema {
     ///
     /// # Errors
     ///
-    /// Up to 20 problems, each with its file or method.
+    /// Up to 20 problems, each with its file. The problem of a single method is no error: see
+    /// [`unsupported`](Self::unsupported).
     pub fn compile(sources: &[(&str, &str)]) -> Result<Self, Vec<String>> {
         let schema = Self::compile_pool(sources).and_then(|pool| Self::from_pool(&pool));
         schema.map_err(|problems| problems.into_iter().take(PROBLEMS_MAX).collect())
@@ -112,31 +117,45 @@ impl Schema {
     fn from_pool(pool: &DescriptorPool) -> Result<Self, Vec<String>> {
         let types = Arc::new(Types::new(pool));
         let (mut table, mut bindings) = (Table::default(), Vec::<Arc<Binding>>::new());
-        let mut problems = Vec::new();
+        let (mut unsupported, mut left_out) = (Vec::new(), Vec::new());
         let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         for method in methods {
             for rule in Rule::for_method(&method) {
-                if bindings.len() == BINDINGS_MAX {
+                if bindings.len() + unsupported.len() == BINDINGS_MAX {
                     return Err(vec![format!("the methods may have at most {BINDINGS_MAX} paths")]);
                 }
-                let binding = match rule.compile(&method, &types) {
-                    Ok(binding) => binding,
-                    Err(problem) => {
-                        problems.push(format!("{}: {problem}", method.full_name()));
-                        continue;
+                let binding = rule.compile(&method, &types).and_then(|binding| {
+                    match table.add(&binding.http_method, &binding.template, bindings.len()) {
+                        Ok(()) => Ok(binding),
+                        Err(other) => {
+                            Err(format!("has the same path as {}", bindings[other].method.full_name()))
+                        }
                     }
-                };
-                if let Err(other) = table.add(&binding.http_method, &binding.template, bindings.len()) {
-                    let other = bindings[other].method.full_name();
-                    problems.push(format!("{}: has the same path as {other}", method.full_name()));
+                });
+                match binding {
+                    Ok(binding) => bindings.push(Arc::new(binding)),
+                    Err(problem) => {
+                        unsupported.push(format!("{}: {problem}", method.full_name()));
+                        left_out.push(rule);
+                    }
                 }
-                bindings.push(Arc::new(binding));
             }
         }
-        if bindings.is_empty() && problems.is_empty() {
-            problems.push("the files have no service".to_owned());
+        // The requests for these paths must not reach a method with a less specific path.
+        for rule in left_out {
+            if let Ok(template) = Template::parse(&rule.path) {
+                let _ = table.add(&rule.method, &template, LEFT_OUT);
+            }
         }
-        if problems.is_empty() { Ok(Self { types, table, bindings }) } else { Err(problems) }
+        if bindings.is_empty() && unsupported.is_empty() {
+            return Err(vec!["the files have no service".to_owned()]);
+        }
+        Ok(Self { types, table, bindings, unsupported })
+    }
+
+    /// Returns the problem of each path that was left out, with the name of its method.
+    pub fn unsupported(&self) -> &[String] {
+        &self.unsupported
     }
 
     /// Returns where the gRPC methods are offered as JSON. A method can have several addresses.
@@ -157,6 +176,7 @@ impl Schema {
     /// Returns the gRPC method that is offered for an HTTP method and a path, without the query.
     pub fn find<'s>(&'s self, method: &'s str, path: &'s str) -> Match<'s> {
         match self.table.find(method, path) {
+            Ok((LEFT_OUT, _)) => Match::None,
             Ok((number, segments)) => Match::Call(Call::new(&self.bindings[number], &segments)),
             Err(others) if others.is_empty() => Match::None,
             Err(others) => Match::OtherMethods(others),

@@ -65,6 +65,8 @@ crate::operations! {
     PutSchema {
         /// The name of the schema.
         pub name: Name,
+        /// Leave out the operations that are not supported, and list them in `warnings`.
+        pub skip_unsupported: Option<bool>,
     }: PUT "/v1/schemas/{name}", Operator, FilesRequest => 200 WriteResult,
         common = CONFIG_WRITE, takes_if_match = true, has_document = true, body_bytes_max = FILES_BYTES_MAX;
 

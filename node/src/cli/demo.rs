@@ -243,7 +243,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
 /// Creates the demo's routes and an API key, which is returned.
 async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
     let files = FilesRequest { files: [(greeter::FILE.to_owned(), greeter::PROTO.to_owned())].into() };
-    let schema = PutSchema { name: Name::new("demo-greeter").context("a name")? };
+    let schema = PutSchema { name: Name::new("demo-greeter").context("a name")?, skip_unsupported: None };
     request_until_success(node, &schema, &files, &CommonParameters::default()).await?;
     let apply = ApplyRequest { document: DOCUMENT.to_owned(), prune: false, dry_run: false };
     let wait = CommonParameters { wait: Some(WaitFor::All), ..CommonParameters::default() };

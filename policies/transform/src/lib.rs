@@ -2,6 +2,7 @@
 
 #![warn(clippy::too_many_lines)]
 
+mod schemas;
 mod soap;
 mod transcode;
 mod transform;

@@ -24,7 +24,7 @@ use gateway_core::{
     },
 };
 use http::{HeaderValue, Method, StatusCode, header};
-use model::{Code, Kind, Name, policy::Reference};
+use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, Policy, PolicyType, Reason, Refusal, RequestUse, Stage, Upload,
     Violations,
@@ -41,6 +41,7 @@ use self::{
     budget::Limits,
     reply::{Decompress, ToJson},
 };
+use crate::schemas::{self, Files};
 
 /// The upper bound for `max`.
 const BYTES_MAX: u64 = 16 << 20;
@@ -166,6 +167,22 @@ impl PolicyType for Transcode {
     fn references(spec: &Spec) -> Vec<Reference> {
         vec![Reference::new("schema", Kind::Schema, &spec.schema)]
     }
+
+    fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
+        schemas::check(kind, name, config, violations, |files| {
+            let sources = sources(files);
+            if sources.is_empty() {
+                return Ok(Vec::new());
+            }
+            Ok(Schema::compile(&sources)?.unsupported().to_vec())
+        });
+    }
+}
+
+/// Returns the `.proto` files with their names. A folder may have other files too, such as `buf.yaml`.
+fn sources(files: &Files) -> Vec<(&str, &str)> {
+    let protos = files.iter().filter(|(name, _)| name.ends_with(".proto"));
+    protos.map(|(name, source)| (name.as_str(), source.as_str())).collect()
 }
 
 /// Compiles the schema with this name. Returns `None` if it is missing, which is reported
@@ -177,9 +194,7 @@ fn compile(
 ) -> Result<Option<(Schema, ChangeVersion)>, Vec<String>> {
     let Some(set) = context.config.and_then(|config| config.schemas.get(name)) else { return Ok(None) };
     let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{name} {problem}")])?;
-    // The directory may contain other files too, such as `buf.yaml`.
-    let protos = files.iter().filter(|(name, _)| name.ends_with(".proto"));
-    let sources: Vec<(&str, &str)> = protos.map(|(name, source)| (name.as_str(), source.as_str())).collect();
+    let sources = sources(&files);
     // Stored responses are valid as long as the files and the style are the same.
     let mut all: String = sources.iter().flat_map(|(name, source)| [*name, *source]).collect();
     all += &format!("{style:?}");

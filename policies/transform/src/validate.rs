@@ -15,7 +15,7 @@ use gateway_core::{
     support::packed,
 };
 use http::{HeaderMap, HeaderName, StatusCode, header};
-use model::{Code, Kind, Name, policy::Reference};
+use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, DIAGNOSTIC, FieldNames, Policy, PolicyType, Reason, Refusal,
     RequestUse, Stage, Violations, credential_source,
@@ -30,6 +30,7 @@ use self::{
     budget::{Budget, Overloaded},
     response::CheckResponse,
 };
+use crate::schemas::{self, Files};
 
 /// The upper bound for `max`.
 const BYTES_MAX: u64 = 16 << 20;
@@ -105,6 +106,19 @@ impl PolicyType for Validate {
     fn references(spec: &Spec) -> Vec<Reference> {
         vec![Reference::new("schema", Kind::Schema, &spec.schema)]
     }
+
+    fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
+        let is_document = |file: &String| {
+            file.rsplit_once('.').is_none_or(|(_, ending)| matches!(ending, "json" | "yaml" | "yml"))
+        };
+        schemas::check(kind, name, config, violations, |files| {
+            if !files.keys().all(is_document) {
+                return Ok(Vec::new());
+            }
+            let contract = compile_files(files, &Options::default()).map_err(|problem| vec![problem])?;
+            Ok(contract.unsupported().to_vec())
+        });
+    }
 }
 
 /// Compiles the API description with this name. Returns `None` if it is missing, which is reported
@@ -116,14 +130,20 @@ fn compile(
 ) -> Result<Option<Contract>, Vec<String>> {
     let Some(set) = context.config.and_then(|config| config.schemas.get(schema)) else { return Ok(None) };
     let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{schema} {problem}")])?;
+    let contract = compile_files(&files, options).map_err(|problem| vec![format!("{schema}: {problem}")])?;
+    // Problems of responses are new here: storing a description checks only its requests.
+    if contract.unsupported().is_empty() || set.spec.skip_unsupported {
+        return Ok(Some(contract));
+    }
+    let problems = contract.unsupported().iter().take(VIOLATIONS_MAX).map(String::as_str);
+    Err(problems.chain([schemas::ADVICE]).map(|problem| format!("{schema}: {problem}")).collect())
+}
+
+fn compile_files(files: &Files, options: &Options) -> Result<Contract, String> {
     let [document] = files.values().collect::<Vec<_>>()[..] else {
-        let count = files.len();
-        return Err(vec![format!("{schema} has {count} files: store one OpenAPI document or JSON Schema")]);
+        return Err(format!("has {} files: store one OpenAPI document or JSON Schema", files.len()));
     };
-    Contract::compile(document.as_bytes(), options).map(Some).map_err(|mut problems| {
-        problems.truncate(VIOLATIONS_MAX);
-        problems.iter().map(|problem| format!("{schema}: {problem}")).collect()
-    })
+    Contract::compile(document.as_bytes(), options)
 }
 
 impl Policy for Validate {
@@ -135,6 +155,15 @@ impl Policy for Validate {
         let Some(operation) = self.contract.find(exchange.method.as_str(), exchange.path) else {
             return self.finish(exchange, None, Err(unknown_operation()));
         };
+        if operation.is_left_out() {
+            let text =
+                "This operation is left out of the description of this API, because it can't be checked.";
+            return self.finish(
+                exchange,
+                None,
+                Err(Refusal::new(Code::NotFound, Reason::OperationUnknown, text)),
+            );
+        }
         if let Err(ambiguous) = self.check_readings(exchange, &operation) {
             return self.finish(exchange, None, Err(ambiguous.refusal()));
         }

@@ -14,11 +14,12 @@ use crate::{
     body::{Body, MediaType},
     bundle::{Bundle, Direction},
     document::{Document, bases},
+    flaws::Flaws,
     memory::{MemoryBudget, OBJECT_BYTES},
     parameter::{Location, Parameter, Style},
     shape::Shape,
     table::{SEGMENTS_MAX, Table, variables},
-    validators::Validators,
+    validators::{Validators, describe},
 };
 
 const METHODS: [&str; 8] = ["get", "put", "post", "delete", "options", "head", "patch", "trace"];
@@ -27,15 +28,32 @@ const SUFFIX_STARTS: [char; 2] = ['#', '?'];
 /// Headers that OpenAPI describes elsewhere, and not as parameters.
 const RESERVED_HEADERS: [&str; 3] = ["accept", "content-type", "authorization"];
 
-/// The tables of the operations' indexes by base path, and the rules of the operations.
-type Compiled = (BTreeMap<String, Table>, Vec<Arc<Rules>>);
+/// The compiled operations of a document.
+#[derive(Debug)]
+pub(crate) struct Compiled {
+    /// The operations below each base path. A base comes after the bases that it begins with.
+    pub(crate) tables: BTreeMap<String, Table>,
+    pub(crate) operations: Vec<Arc<Rules>>,
+    /// The problem of each operation or path that is left out.
+    pub(crate) unsupported: Vec<String>,
+}
 
-/// Compiles all operations. The errors have their locations in the document.
-pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled, Vec<String>> {
-    let has_responses = options.has_responses;
+/// An operation whose schemas are not compiled yet.
+#[derive(Default)]
+struct Draft {
+    /// The method and the path, or only the path for all its methods.
+    name: String,
+    parameters: Vec<Parameter>,
+    body: Option<Body>,
+    statuses: HashMap<String, Response>,
+    problem: Option<String>,
+}
+
+/// Compiles all operations. Fails only for a problem of the whole document.
+pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled, String> {
     let mut requests = Compiler::new(document, Direction::Request);
-    let mut responses = Compiler::new(document, Direction::Response);
-    let (mut tables, mut drafts) = (BTreeMap::<String, Table>::new(), Vec::new());
+    let mut responses = options.has_responses.then(|| Compiler::new(document, Direction::Response));
+    let (mut tables, mut drafts) = (BTreeMap::<String, Table>::new(), Vec::<Draft>::new());
     let fixed_base =
         options.base.as_ref().map(|base| BTreeSet::from([base.trim_end_matches('/').to_owned()]));
     let root_bases = bases(&document.root).unwrap_or_else(|| BTreeSet::from([String::new()]));
@@ -44,19 +62,33 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
     // Vendors describe a path twice by adding a suffix. The path without one comes last, and wins.
     items.sort_by_key(|(path, _)| !path.contains(SUFFIX_STARTS));
     for (path, item) in items {
+        let flawed_path = |problem| Draft { name: path.clone(), problem, ..Draft::default() };
         if path.split('/').count() > SEGMENTS_MAX {
-            requests.problems.push(format!("{path}: the path has too many segments"));
+            drafts.push(flawed_path(Some("the path has too many segments".to_owned())));
             continue;
         }
-        let Some(item) = requests.follow(path, item) else { continue };
         let template = path.split(SUFFIX_STARTS).next().unwrap_or_default();
+        let Some(item) = requests.follow(path, item) else {
+            // The methods are unknown. No request may pass as an operation with a less specific path.
+            for base in fixed_base.as_ref().unwrap_or(&root_bases) {
+                if !requests.bundle.memory.spend(METHODS.len() * (OBJECT_BYTES + path.len()) + base.len()) {
+                    break;
+                }
+                let table = tables.entry(base.clone()).or_default();
+                for method in METHODS {
+                    table.add(&method.to_uppercase(), template, None, drafts.len());
+                }
+            }
+            drafts.push(flawed_path(requests.problem.take()));
+            continue;
+        };
         for method in METHODS {
             let Some(operation) = item.get(method) else { continue };
             let method = method.to_uppercase();
             let name = format!("{method} {path}");
             let (parameters, multi_segment) = requests.parameters(&name, template, [item, operation]);
             let body = operation.get("requestBody").and_then(|body| requests.body(&name, body));
-            let answers = has_responses.then(|| responses.responses(&name, operation));
+            let statuses = responses.as_mut().map(|own| own.responses(&name, operation)).unwrap_or_default();
             // OpenAPI 3.0.3, "Operation Object": the innermost `servers` replace the others.
             let own_bases = requests.bases(operation).or_else(|| requests.bases(item));
             for base in fixed_base.as_ref().or(own_bases.as_ref()).unwrap_or(&root_bases) {
@@ -65,28 +97,53 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
                 }
                 tables.entry(base.clone()).or_default().add(&method, template, multi_segment, drafts.len());
             }
-            drafts.push((parameters, body, answers));
+            let response_problem = responses.as_mut().and_then(|own| own.problem.take());
+            let problem = requests.problem.take().or(response_problem);
+            drafts.push(Draft { name, parameters, body, statuses, problem });
         }
     }
-    let (request_rules, request_shapes) = requests.finish();
-    let response_rules = if has_responses { Some(responses.finish()) } else { None };
-    let problems = [requests.problems, responses.problems].concat();
-    let (Some(request_rules), true) = (request_rules, problems.is_empty()) else { return Err(problems) };
+    let (requests, responses) = (requests.finish()?, responses.map(Compiler::finish).transpose()?);
+    let unsupported = drafts.iter_mut().filter_map(|draft| draft.find_problem(&requests, responses.as_ref()));
+    let unsupported = unsupported.collect();
     let memory = MemoryBudget::default();
-    let rules = drafts.into_iter().map(|(mut parameters, mut body, answers)| {
-        request_shapes.complete(&mut parameters, body.as_mut(), &memory);
-        let responses =
-            answers.zip(response_rules.as_ref()).and_then(|(mut statuses, (validators, shapes))| {
-                for response in statuses.values_mut() {
-                    shapes.complete(&mut response.headers, response.body.as_mut(), &memory);
-                }
-                Some(Responses { statuses, validators: validators.clone()? })
-            });
-        Arc::new(Rules { parameters, body, requests: request_rules.clone(), responses })
-    });
-    let rules = rules.collect();
-    memory.check().map_err(|problem| vec![problem])?;
-    Ok((tables, rules))
+    let operations = drafts.into_iter().map(|draft| draft.finish(&requests, responses.as_ref(), &memory));
+    let operations = operations.map(Arc::new).collect();
+    memory.check()?;
+    Ok(Compiled { tables, operations, unsupported })
+}
+
+impl Draft {
+    /// Records the first problem of the operation, also in its schemas. Returns the problem with the
+    /// name of the operation.
+    fn find_problem(&mut self, requests: &Schemas<'_>, responses: Option<&Schemas<'_>>) -> Option<String> {
+        let in_request = || requests.problem(&self.parameters, self.body.as_ref());
+        // All cluster nodes must report the same problem, so it must not depend on hash order.
+        let in_responses = || {
+            self.statuses.values().filter_map(|own| responses?.problem(&own.headers, own.body.as_ref())).min()
+        };
+        let problem = self.problem.take().or_else(in_request).or_else(in_responses)?;
+        let name = &self.name;
+        self.problem = Some(if problem.starts_with(name) { problem } else { format!("{name}: {problem}") });
+        self.problem.clone()
+    }
+
+    fn finish(self, requests: &Schemas<'_>, responses: Option<&Schemas<'_>>, memory: &MemoryBudget) -> Rules {
+        let Self { mut parameters, mut body, mut statuses, problem, .. } = self;
+        requests.complete(&mut parameters, body.as_mut(), memory);
+        let responses = responses.map(|schemas| {
+            for response in statuses.values_mut() {
+                schemas.complete(&mut response.headers, response.body.as_mut(), memory);
+            }
+            Responses { statuses, validators: schemas.validators.clone() }
+        });
+        Rules {
+            parameters,
+            body,
+            requests: requests.validators.clone(),
+            responses,
+            is_left_out: problem.is_some(),
+        }
+    }
 }
 
 /// Collects the schemas of all operations for one direction.
@@ -95,16 +152,31 @@ struct Compiler<'d> {
     bundle: Bundle<'d>,
     /// The schemas by their names, such as `POST /orders body application/json`.
     schemas: Map<String, Value>,
-    problems: Vec<String>,
+    /// The first problem of the current path item or operation.
+    problem: Option<String>,
 }
 
-/// The bundled schemas, which supply the value types of parameters and form fields.
-struct Shapes(Value);
+/// The compiled schemas of one direction.
+struct Schemas<'d> {
+    bundle: Bundle<'d>,
+    /// The bundled schemas, which supply the value types of parameters and form fields.
+    whole: Value,
+    validators: Arc<Validators>,
+    flaws: Flaws,
+}
 
-impl Shapes {
+impl Schemas<'_> {
+    /// Returns the problem of the first schema of a message that can't be compiled.
+    fn problem(&self, parameters: &[Parameter], body: Option<&Body>) -> Option<String> {
+        let bodies = body.into_iter().flat_map(|body| &body.types).filter_map(|own| own.schema.as_ref());
+        let mut names = parameters.iter().map(|parameter| &parameter.schema).chain(bodies);
+        names.find_map(|name| self.flaws.get(name)).map(|flaw| describe(&self.bundle, flaw))
+    }
+
+    /// Adds the value types to the parameters and form fields of a message.
     fn complete(&self, parameters: &mut [Parameter], body: Option<&mut Body>, memory: &MemoryBudget) {
         let shape = |name: &str| {
-            let shape = memory.spend(0).then(|| Shape::new(&self.0["properties"][name], &self.0));
+            let shape = memory.spend(0).then(|| Shape::new(&self.whole["properties"][name], &self.whole));
             shape.filter(|shape| memory.spend(shape.bytes())).unwrap_or_default()
         };
         for parameter in parameters {
@@ -121,17 +193,16 @@ impl Shapes {
 impl<'d> Compiler<'d> {
     fn new(document: &'d Document, direction: Direction) -> Self {
         let bundle = Bundle::new(document, direction);
-        Self { document, bundle, schemas: Map::new(), problems: Vec::new() }
+        Self { document, bundle, schemas: Map::new(), problem: None }
     }
 
     /// Compiles all collected schemas.
-    fn finish(&mut self) -> (Option<Arc<Validators>>, Shapes) {
-        let mut whole = self.bundle.finish(std::mem::take(&mut self.schemas));
-        self.problems.append(&mut self.bundle.problems);
-        let compiled =
-            self.bundle.memory.check().and_then(|()| Validators::for_bundle(&self.bundle, &mut whole));
-        let validators = compiled.map(Arc::new).map_err(|problem| self.problems.push(problem)).ok();
-        (validators, Shapes(whole))
+    fn finish(self) -> Result<Schemas<'d>, String> {
+        let Self { mut bundle, schemas, .. } = self;
+        let mut whole = bundle.finish(schemas);
+        bundle.memory.check()?;
+        let (validators, flaws) = Validators::for_bundle(&bundle, &mut whole)?;
+        Ok(Schemas { bundle, whole, validators: Arc::new(validators), flaws })
     }
 
     /// Returns the object itself, or its `$ref` target. On error, records it and returns `None`.
@@ -139,7 +210,11 @@ impl<'d> Compiler<'d> {
         // Charges for compiling the object again, or for recording its error.
         let reference = value["$ref"].as_str().unwrap_or_default();
         self.bundle.memory.spend(OBJECT_BYTES + name.len() + reference.len()).then_some(())?;
-        self.document.follow(value).map_err(|problem| self.problems.push(format!("{name}: {problem}"))).ok()
+        let found = self.document.follow(value);
+        if let Err(problem) = &found {
+            self.problem.get_or_insert_with(|| format!("{name}: {problem}"));
+        }
+        found.ok()
     }
 
     /// Returns the base paths of a path item or an operation, if it has `servers` of its own.
@@ -183,7 +258,8 @@ impl<'d> Compiler<'d> {
                     }
                     "header" => Location::Header,
                     other => {
-                        self.problems.push(format!("{name}: `in` of a parameter is `{other}`"));
+                        self.problem
+                            .get_or_insert_with(|| format!("{name}: `in` of a parameter is `{other}`"));
                         continue;
                     }
                 };

@@ -25,7 +25,7 @@ impl Budget for Counter {
     }
 }
 
-fn compile(document: &str) -> Result<Contract, Vec<String>> {
+fn compile(document: &str) -> Result<Contract, String> {
     Contract::compile(document.as_bytes(), &Options::default())
 }
 
@@ -137,7 +137,7 @@ fn chains_of_schemas_for_one_value_have_a_limit() {
             numbered(length + 1, |number| if number < length { form(number + 1) } else { last.clone() })
         };
         assert_eq!(check(&chain(40), "1", &Unlimited), "");
-        assert!(compile(&chain(500).to_string()).unwrap_err()[0].contains("shorten the chain"));
+        assert!(compile(&chain(500).to_string()).unwrap_err().contains("shorten the chain"));
     }
 }
 
@@ -164,8 +164,8 @@ fn aliases_and_references_cannot_multiply_a_document() {
     let references = json!({"openapi": "3.1.0", "paths": paths, "a": item});
     let long_paths = json!({"properties": {text: {"allOf": vec![true; 2_000]}}});
     for document in [aliases, references.to_string(), long_paths.to_string()] {
-        let problems = compile(&document).unwrap_err();
-        assert!(problems[0].contains("more than 256 MiB"), "{:.200}", problems[0]);
+        let problem = compile(&document).unwrap_err();
+        assert!(problem.contains("more than 256 MiB"), "{problem:.200}");
     }
-    assert!(compile(&format!("a: {}", "[".repeat(100_000))).unwrap_err()[0].contains("nested"));
+    assert!(compile(&format!("a: {}", "[".repeat(100_000))).unwrap_err().contains("nested"));
 }

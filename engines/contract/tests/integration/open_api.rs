@@ -271,25 +271,55 @@ fn problems_say_where_they_are() {
         let document = format!(
             "openapi: 3.1.0\npaths: {{{paths}}}\ncomponents: {{schemas: {{A: {{type: object, properties: {{b: {{pattern: '(?=a)b(?!c)'}}}}}}}}}}"
         );
-        Contract::compile(document.as_bytes(), &Options::default()).unwrap_err()
+        Contract::compile(document.as_bytes(), &Options::default()).unwrap().unsupported().to_vec()
     };
     let body = |schema: &str| {
         format!("/a: {{post: {{requestBody: {{content: {{application/json: {{schema: {schema}}}}}}}}}}}")
     };
     assert_eq!(
         problems(&body("{$ref: 'other.yaml#/A'}")),
-        ["`other.yaml#/A` is in another file: put all files into one document"]
+        ["POST /a: `other.yaml#/A` is in another file: put all files into one document"]
     );
     assert_eq!(
         problems(&body("{$ref: '#/components/schemas/B'}")),
-        ["`#/components/schemas/B` is missing in the document"]
+        ["POST /a: `#/components/schemas/B` is missing in the document"]
     );
     let pattern = problems(&body("{$ref: '#/components/schemas/A'}"));
-    assert!(pattern[0].starts_with("#/components/schemas/A/properties/b/pattern: "), "{pattern:?}");
+    assert!(pattern[0].starts_with("POST /a: #/components/schemas/A/properties/b/pattern: "), "{pattern:?}");
     let wrong = problems(&body("{type: text}"));
     assert!(wrong[0].starts_with("POST /a body application/json"), "{wrong:?}");
     assert_eq!(
         problems("/a: {$ref: '#/paths/~1a'}"),
         ["/a: references lead from one to another without end"]
     );
+}
+
+#[test]
+fn a_problem_costs_only_the_operations_that_have_it() {
+    let document = "openapi: 3.1.0
+paths:
+  /{any}: {get: {parameters: [{name: n, in: query, schema: {$ref: '#/s/Good'}}]}}
+  /in: {get: {parameters: [{name: n, in: body}]}, put: {}}
+  /item: {$ref: '#/none'}
+  /parameter: {get: {parameters: [{$ref: '#/none'}]}}
+  /indirect: {get: {parameters: [{name: n, in: query, schema: {$ref: '#/s/Outer'}}]}}
+  /response: {get: {responses: {'200': {content: {application/json: {schema: {type: text}}}}}}}
+s:
+  Good: {type: integer}
+  Outer: {anyOf: [{$ref: '#/s/Good'}, {items: {$ref: '#/s/Inner'}}]}
+  Inner: {pattern: '(?!a)b(?=c)', items: {$ref: '#/s/Outer'}}";
+    for has_responses in [false, true] {
+        let contract =
+            Contract::compile(document.as_bytes(), &Options { has_responses, base: None }).unwrap();
+        let is_left_out = |method, path| contract.find(method, path).unwrap().is_left_out();
+        for path in ["/in", "/item", "/parameter", "/indirect"] {
+            assert!(is_left_out("GET", path), "{path}");
+        }
+        assert_eq!(is_left_out("GET", "/response"), has_responses);
+        assert_eq!(contract.unsupported().len(), 4 + usize::from(has_responses));
+        assert!(!is_left_out("PUT", "/in") && !is_left_out("GET", "/good"));
+        let good = contract.find("GET", "/good").unwrap();
+        let violations = |query| good.check_head(Some(query), &HeaderMap::new(), &Unlimited).len();
+        assert_eq!([violations("n=1"), violations("n=x")], [0, 1]);
+    }
 }

@@ -311,9 +311,11 @@ fn problems_say_where_they_are() {
         "post: '/b' body: 'c'",
         "post: '/c' response_body: 'c'",
         "custom { kind: 'HEAD' path: '/a' }",
+        "post: '/{a}'",
     ];
+    let schema = Schema::compile(&[("a.proto", &*service(&rules))]).unwrap();
     assert_eq!(
-        problems(&[("a.proto", &service(&rules))]),
+        schema.unsupported(),
         [
             "S.M1: has the same path as S.M0",
             "S.M2: the path `a`: it must begin with a slash",
@@ -323,6 +325,9 @@ fn problems_say_where_they_are() {
             "S.M6: `response_body` names `c`, which `M` lacks",
         ]
     );
+    for (method, path, is_offered) in [("GET", "/a", true), ("POST", "/a", true), ("POST", "/b", false)] {
+        assert_eq!(matches!(schema.find(method, path), Match::Call(_)), is_offered, "{method} {path}");
+    }
 }
 
 #[test]

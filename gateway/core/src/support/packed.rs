@@ -19,7 +19,7 @@ pub fn pack(files: &BTreeMap<String, String>) -> Result<FileSet, String> {
         return Err(format!("the files have {bytes} MiB, but may have at most {bytes_max} MiB"));
     }
     let packed = zstd::bulk::compress(&json, LEVEL).map_err(|error| error.to_string())?;
-    Ok(FileSet { packed: STANDARD.encode(packed) })
+    Ok(FileSet { packed: STANDARD.encode(packed), skip_unsupported: false })
 }
 
 /// Returns the files of a set by their names.
@@ -61,7 +61,11 @@ mod tests {
         // A few bytes that unpack to a gigabyte.
         let bomb = zstd::bulk::compress(&vec![b' '; 64 << 20], LEVEL).unwrap();
         for packed in ["?".to_owned(), "AAAA".to_owned(), STANDARD.encode(bomb)] {
-            assert!(unpack(&FileSet { packed }).unwrap_err().starts_with("can't be unpacked"));
+            assert!(
+                unpack(&FileSet { packed, skip_unsupported: false })
+                    .unwrap_err()
+                    .starts_with("can't be unpacked")
+            );
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use gateway::Catalog;
 use model::{
-    Kind, Name, Op,
+    Change, Config, FileSet, Kind, Name, Op,
     api::{FilesRequest, PutRuleSet, PutSchema, WriteResult},
     document,
 };
@@ -12,17 +13,19 @@ use serde_json::{Value, json};
 use super::write;
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
+    cluster::admission,
     node::Node,
 };
 
 endpoints!(put_schema, put_rule_set);
 
 async fn put_schema(node: Arc<Node>, call: Call<PutSchema>) -> Answer<WriteResult> {
-    put(&node, &call.context, (Kind::Schema, call.parameters.name), call.body).await
+    let PutSchema { name, skip_unsupported } = call.parameters;
+    put(&node, &call.context, (Kind::Schema, name), call.body, skip_unsupported.unwrap_or_default()).await
 }
 
 async fn put_rule_set(node: Arc<Node>, call: Call<PutRuleSet>) -> Answer<WriteResult> {
-    put(&node, &call.context, (Kind::RuleSet, call.parameters.name), call.body).await
+    put(&node, &call.context, (Kind::RuleSet, call.parameters.name), call.body, false).await
 }
 
 async fn put(
@@ -30,12 +33,13 @@ async fn put(
     call: &Context,
     (kind, name): (Kind, Name),
     FilesRequest { files }: FilesRequest,
+    skip_unsupported: bool,
 ) -> Answer<WriteResult> {
     if files.is_empty() {
         return Err(Refusal::invalid("files is empty: write {\"files\": {\"NAME\": \"TEXT\"}}"));
     }
     let set = gateway::pack(&files).map_err(Refusal::invalid)?;
-    let doc = document::canonical(&json!(set));
+    let doc = document::canonical(&json!(FileSet { skip_unsupported, ..set.clone() }));
     if doc.len() > kind.bytes_max() {
         let (mebibytes, most) = (doc.len() >> 20, kind.bytes_max() >> 20);
         return Err(Refusal::invalid(format!(
@@ -43,8 +47,24 @@ async fn put(
         )));
     }
     let expect = write::expect(&call.headers, kind, &name)?;
-    let applied = write::change(node, call, vec![Op::Put { kind, name, doc }], expect, None).await?;
+    let ops = vec![Op::Put { kind, name: name.clone(), doc }];
+    let mut applied = write::change(node, call, ops, expect, None).await?;
+    if skip_unsupported {
+        let node = node.clone();
+        let listing = tokio::task::spawn_blocking(move || list_left_out(&node.catalog, kind, name, &set));
+        applied.warnings.extend(listing.await.unwrap_or_default());
+    }
     reply::tagged(&applied, applied.revision, applied.revision)
+}
+
+/// Returns a warning for each part for which a set without `skip_unsupported` is refused.
+fn list_left_out(catalog: &Catalog, kind: Kind, name: Name, set: &FileSet) -> Vec<String> {
+    let parts = format!("{}.{name}.", kind.plural());
+    let (config, doc) = (Config::default(), document::canonical(&json!(set)));
+    let change = Change { base: config.revision, ops: vec![Op::Put { kind, name, doc }] };
+    let found = admission::violations(catalog, &config, &change).into_iter();
+    let found = found.filter(|violation| violation.path.starts_with(&parts));
+    found.map(|violation| format!("left out: {}", violation.message)).collect()
 }
 
 /// Replaces the packed content of a file set with the file sizes.
@@ -58,6 +78,24 @@ pub(super) fn add_facts(spec: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unsupported_operations_are_found_without_a_policy() {
+        let document = "openapi: 3.1.0\npaths: {/a: {get: {}, put: {parameters: [{in: body}]}}}";
+        let service = "import 'google/api/annotations.proto'; message M {}
+            service S { rpc Get(M) returns (M) { option (google.api.http).get = '/{id}'; } }";
+        for (file, text, expected) in
+            [("a.yaml", document, "left out: PUT /a: "), ("a.proto", service, "left out: S.Get: ")]
+        {
+            let set = gateway::pack(&[(file.to_owned(), text.to_owned())].into()).unwrap();
+            let list = |set: &FileSet| {
+                list_left_out(&policies::standard(), Kind::Schema, Name::new("a").unwrap(), set)
+            };
+            let found = list(&set);
+            assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
+            assert_eq!(list(&FileSet { skip_unsupported: true, ..set }), [""; 0]);
+        }
+    }
 
     #[test]
     fn only_the_sizes_of_files_are_shown() {

@@ -1,4 +1,4 @@
-use model::{Change, Config, Kind, Op, document};
+use model::{Change, Config, FileSet, Kind, Op, document};
 use testkit::run;
 
 use super::*;
@@ -15,7 +15,10 @@ paths:
 /// Compiles a policy with this schema.
 fn compiled(files: &[(&str, &str)], fields: &str) -> BuildResult {
     let files = files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
-    let set = packed::pack(&files).unwrap();
+    compiled_set(&packed::pack(&files).unwrap(), fields)
+}
+
+fn compiled_set(set: &FileSet, fields: &str) -> BuildResult {
     let name = |name| Name::new(name).unwrap();
     let doc = document::canonical(&json!(set));
     let mut config = Config::default();
@@ -72,5 +75,20 @@ fn unusable_descriptions_are_reported() {
     ] {
         let found = compiled(files, fields).unwrap_err();
         assert!(found.iter().any(|violation| violation.message.contains(reason)), "{found:?}");
+    }
+}
+
+#[test]
+fn requests_for_operations_that_are_left_out_are_refused() {
+    let document = "openapi: 3.1.0\npaths: {'/{name}': {get: {}}, /admin: {get: {parameters: [{in: body}]}}}";
+    let set = packed::pack(&[("a.yaml".to_owned(), document.to_owned())].into()).unwrap();
+    let found = compiled_set(&set, "").unwrap_err();
+    assert!(found.iter().any(|violation| violation.message.contains("GET /admin")), "{found:?}");
+    let policy = compiled_set(&FileSet { skip_unsupported: true, ..set }, "").unwrap();
+    for (path, reason) in
+        [("/ann", None), ("/admin", Some(Reason::OperationUnknown)), ("/admin;x", Some(Reason::Invalid))]
+    {
+        let found = run(&*policy, |exchange| exchange.path = path);
+        assert_eq!(found.err().map(|refusal| refusal.reason), reason, "{path}");
     }
 }

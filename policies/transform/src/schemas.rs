@@ -1,0 +1,37 @@
+//! Checks descriptions of APIs when they are stored.
+
+use std::collections::BTreeMap;
+
+use gateway_core::support::packed;
+use model::{Config, Kind, Name};
+use policy::Violations;
+
+/// The files of a description, by name.
+pub(crate) type Files = BTreeMap<String, String>;
+
+/// What to do about operations that are not supported.
+pub(crate) const ADVICE: &str = "some operations are not supported: correct them, or leave them out with \
+    `gwctl schema set --skip-unsupported`";
+
+/// Checks an object if it is a description. `compile` returns the problems of single operations, or
+/// as an error the problems of the whole description.
+pub(crate) fn check(
+    kind: Kind,
+    name: &Name,
+    config: &Config,
+    violations: &mut Violations,
+    compile: impl FnOnce(&Files) -> Result<Vec<String>, Vec<String>>,
+) {
+    let Some(set) = config.schemas.get(name).filter(|_| kind == Kind::Schema) else { return };
+    // The gateway reports a damaged set.
+    let Ok(files) = packed::unpack(&set.spec) else { return };
+    let path = format!("schemas.{name}");
+    match compile(&files) {
+        Err(problems) => problems.into_iter().for_each(|problem| violations.add(path.clone(), problem)),
+        Ok(unsupported) if unsupported.is_empty() || set.spec.skip_unsupported => {}
+        Ok(unsupported) => {
+            unsupported.into_iter().for_each(|problem| violations.add(format!("{path}.operations"), problem));
+            violations.add(path, ADVICE.to_owned());
+        }
+    }
+}
