@@ -1,6 +1,7 @@
 //! The rules for one operation, and how they are applied.
 
 mod compile;
+mod variants;
 
 use std::{collections::HashMap, sync::Arc};
 

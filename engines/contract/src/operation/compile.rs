@@ -8,7 +8,10 @@ use std::{
 use base::media_type;
 use serde_json::{Map, Value};
 
-use super::{Response, Responses, Rules};
+use super::{
+    Response, Responses, Rules,
+    variants::{self, SUFFIX_STARTS},
+};
 use crate::{
     Options,
     body::{Body, MediaType},
@@ -23,8 +26,6 @@ use crate::{
 };
 
 const METHODS: [&str; 8] = ["get", "put", "post", "delete", "options", "head", "patch", "trace"];
-/// These characters end the template in a key of `paths`, such as `/files/{id}#lock`.
-const SUFFIX_STARTS: [char; 2] = ['#', '?'];
 /// Headers that OpenAPI describes elsewhere, and not as parameters.
 const RESERVED_HEADERS: [&str; 3] = ["accept", "content-type", "authorization"];
 
@@ -102,6 +103,13 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
             drafts.push(Draft { name, parameters, body, statuses, problem });
         }
     }
+    // An operation without a suffix keeps its own rules for requests: its variants are often less strict.
+    let suffixed = drafts.iter().filter(|draft| draft.name.contains(SUFFIX_STARTS));
+    let bodies = suffixed.filter_map(|draft| Some((&*draft.name, None, draft.body.as_ref()?)));
+    variants::merge(&mut requests.schemas, bodies);
+    if let Some(responses) = &mut responses {
+        variants::merge(&mut responses.schemas, drafts.iter().flat_map(Draft::response_bodies));
+    }
     let (requests, responses) = (requests.finish()?, responses.map(Compiler::finish).transpose()?);
     let unsupported = drafts.iter_mut().filter_map(|draft| draft.find_problem(&requests, responses.as_ref()));
     let unsupported = unsupported.collect();
@@ -113,6 +121,12 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
 }
 
 impl Draft {
+    /// Returns the bodies of the responses, each with the operation's name and its status.
+    fn response_bodies(&self) -> impl Iterator<Item = (&str, Option<&str>, &Body)> {
+        let statuses = self.statuses.iter();
+        statuses.filter_map(|(status, own)| Some((&*self.name, Some(status.as_str()), own.body.as_ref()?)))
+    }
+
     /// Records the first problem of the operation, also in its schemas. Returns the problem with the
     /// name of the operation.
     fn find_problem(&mut self, requests: &Schemas<'_>, responses: Option<&Schemas<'_>>) -> Option<String> {

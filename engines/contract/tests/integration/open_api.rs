@@ -323,3 +323,21 @@ s:
         assert_eq!([violations("n=1"), violations("n=x")], [0, 1]);
     }
 }
+
+#[test]
+fn a_body_may_match_any_variant_of_an_operation() {
+    let variant = |path: &str, value: u8| {
+        let body = format!("{{content: {{application/json: {{schema: {{const: {value}}}}}}}}}");
+        format!("\n  '{path}': {{put: {{requestBody: {body}, responses: {{'200': {body}}}}}}}")
+    };
+    let contract =
+        compile(&[variant("/a#x", 1), variant("/a#y", 2), variant("/b#x", 1), variant("/b", 2)].concat());
+    let json = HeaderMap::from_iter([(http::header::CONTENT_TYPE, "application/json".parse().unwrap())]);
+    for (path, requests) in [("/v2/a", [true, true, false]), ("/v2/b", [false, true, false])] {
+        let (operation, bodies) = (contract.find("PUT", path).unwrap(), [b"1", b"2", b"3"]);
+        let request = |body: &[u8; 1]| operation.check_body(Some("application/json"), body, &Unlimited);
+        let response = |body: &[u8; 1]| operation.check_response(200, &json, Some(&body[..]), &Unlimited);
+        assert_eq!(bodies.map(|body| request(body).is_empty()), requests, "{path}");
+        assert_eq!(bodies.map(|body| response(body).is_empty()), [true, true, false], "{path}");
+    }
+}
