@@ -17,7 +17,7 @@ pub(crate) struct Flaw {
     pub(crate) problem: String,
 }
 
-/// The flaws of the named schemas, by name. A schema also has the flaws of those that it refers to.
+/// The flaws of the named schemas, by name. A flaw spreads along references.
 pub(crate) type Flaws = HashMap<String, Arc<Flaw>>;
 
 /// Replaces each flawed schema of a bundle with `false`. `missing` has the problems of references by
@@ -27,7 +27,8 @@ pub(crate) fn remove(
     missing: &HashMap<String, String>,
     check: impl Fn(&Value) -> Result<(), Flaw>,
 ) -> Flaws {
-    let (mut users, mut open) = (HashMap::<String, Vec<(&str, String)>>::new(), Vec::new());
+    let mut users = HashMap::<String, Vec<(&str, String)>>::new();
+    let mut open = Vec::<(&str, String, Arc<Flaw>)>::new();
     for part in [NAMED, REFERRED] {
         for (name, schema) in bundle[part].as_object().into_iter().flatten() {
             let mut targets = Map::new();

@@ -74,6 +74,9 @@ impl Shape {
             let schemas = schema.get(combined).and_then(Value::as_array).into_iter().flatten();
             schemas.for_each(|schema| self.add(schema, bundle, (levels, depth), left));
         }
+        for branch in ["then", "else"].into_iter().filter_map(|branch| schema.get(branch)) {
+            self.add(branch, bundle, (levels, depth), left);
+        }
         let Some(levels) = levels.checked_sub(1) else { return };
         if let Some(items) = schema.get("items") {
             self.element.get_or_insert_default().add(items, bundle, (levels, depth), left);

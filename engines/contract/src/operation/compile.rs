@@ -103,9 +103,7 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
             drafts.push(Draft { name, parameters, body, statuses, problem });
         }
     }
-    // An operation without a suffix keeps its own rules for requests: its variants are often less strict.
-    let suffixed = drafts.iter().filter(|draft| draft.name.contains(SUFFIX_STARTS));
-    let bodies = suffixed.filter_map(|draft| Some((&*draft.name, None, draft.body.as_ref()?)));
+    let bodies = drafts.iter().filter_map(|draft| Some((&*draft.name, None, draft.body.as_ref()?)));
     variants::merge(&mut requests.schemas, bodies);
     if let Some(responses) = &mut responses {
         variants::merge(&mut responses.schemas, drafts.iter().flat_map(Draft::response_bodies));

@@ -24,11 +24,17 @@ pub(super) fn merge<'b>(
             groups.entry((operation, status, &own.range)).or_default().extend(&own.schema);
         }
     }
-    for names in groups.into_values() {
-        if let [_, .., last] = names[..] {
-            let all: Vec<&Value> = names.iter().filter_map(|name| schemas.get(*name)).collect();
-            let merged = json!({"anyOf": all});
-            schemas.insert(last.clone(), merged);
-        }
+    for ((_, status, _), names) in groups {
+        let Some((last, others @ [_, ..])) = names.split_last() else { continue };
+        let variants = others.iter().filter_map(|name| schemas.get(*name));
+        let own = schemas.get(*last);
+        let merged = if status.is_none() && !last.contains(SUFFIX_STARTS) {
+            // Variants of a general operation describe only a few members. The others need checks too.
+            let closed = variants.map(|variant| json!({"allOf": [variant], "unevaluatedProperties": false}));
+            json!({"if": {"anyOf": Vec::from_iter(closed)}, "else": own})
+        } else {
+            json!({"anyOf": Vec::from_iter(variants.chain(own))})
+        };
+        schemas.insert((*last).clone(), merged);
     }
 }

@@ -326,18 +326,21 @@ s:
 
 #[test]
 fn a_body_may_match_any_variant_of_an_operation() {
-    let variant = |path: &str, value: u8| {
-        let body = format!("{{content: {{application/json: {{schema: {{const: {value}}}}}}}}}");
+    let variant = |path: &str, members: &str| {
+        let body = format!("{{content: {{application/json: {{schema: {{properties: {{{members}}}}}}}}}}}");
         format!("\n  '{path}': {{put: {{requestBody: {body}, responses: {{'200': {body}}}}}}}")
     };
-    let contract =
-        compile(&[variant("/a#x", 1), variant("/a#y", 2), variant("/b#x", 1), variant("/b", 2)].concat());
-    let json = HeaderMap::from_iter([(http::header::CONTENT_TYPE, "application/json".parse().unwrap())]);
-    for (path, requests) in [("/v2/a", [true, true, false]), ("/v2/b", [false, true, false])] {
-        let (operation, bodies) = (contract.find("PUT", path).unwrap(), [b"1", b"2", b"3"]);
-        let request = |body: &[u8; 1]| operation.check_body(Some("application/json"), body, &Unlimited);
-        let response = |body: &[u8; 1]| operation.check_response(200, &json, Some(&body[..]), &Unlimited);
-        assert_eq!(bodies.map(|body| request(body).is_empty()), requests, "{path}");
-        assert_eq!(bodies.map(|body| response(body).is_empty()), [true, true, false], "{path}");
+    let (one, two) = ("n: {const: 1}", "n: {const: 2}, m: {const: 2}");
+    let paths = [variant("/a#x", one), variant("/a#y", two), variant("/b#x", one), variant("/b", two)];
+    let contract = compile(&paths.concat());
+    let json =
+        HeaderMap::from_iter([(http::header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+    let bodies = [r#"{"n": 1}"#, r#"{"n": 2}"#, r#"{"n": 3}"#, r#"{"m": 3}"#].map(str::as_bytes);
+    for (path, requests) in [("/v2/a", [true, true, false, true]), ("/v2/b", [true, true, false, false])] {
+        let operation = contract.find("PUT", path).unwrap();
+        let request = |body| operation.check_body(Some("application/json"), body, &Unlimited).is_empty();
+        let response = |body| operation.check_response(200, &json, Some(body), &Unlimited).is_empty();
+        assert_eq!(bodies.map(request), requests, "{path}");
+        assert_eq!(bodies.map(response), [true, true, false, true], "{path}");
     }
 }
