@@ -59,7 +59,7 @@ impl<'s> Rewriter<'s> {
     }
 }
 
-/// The features of a file, a message or a field. The default is that of edition 2023.
+/// The features of a file, a message or a field. `Default` has the defaults of edition 2023.
 #[derive(Debug, Clone, Copy, Default)]
 struct Features {
     is_implicit: bool,
@@ -100,7 +100,7 @@ impl Features {
     }
 }
 
-/// Returns the options of a file or of one of its parts. Each kind of part has its own type for them.
+/// Returns the options of a file, message, field or enum. Each has its own type for options.
 macro_rules! options {
     ($part:expr) => {
         $part.options.as_mut().map(|options| &mut options.uninterpreted_option)
