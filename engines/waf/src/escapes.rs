@@ -50,7 +50,9 @@ pub(crate) fn decode_again<'c>(
 /// Decodes JSON escapes (`\u0027`) and overlong UTF-8, which some old applications accept. Returns
 /// `None` if the text has neither.
 pub(crate) async fn decode_text(text: &[u8]) -> Option<Vec<u8>> {
-    memchr3(b'\\', 0xc0, 0xc1, text)?;
+    if !text.contains(&b'\\') && std::str::from_utf8(text).is_ok() {
+        return None;
+    }
     Some(conversion::run_yielding(convert_characters, text).await)
         .filter(|decoded| decoded.len() < text.len())
 }
@@ -98,8 +100,8 @@ fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
             (b'\\', [b'u', digits @ ..]) => number(digits, 4).map(|(code, after)| {
                 (char::from_u32(code.into()).unwrap_or(char::REPLACEMENT_CHARACTER), after)
             }),
-            (0xc0 | 0xc1, [low @ 0x80..=0xbf, after @ ..]) => {
-                Some((char::from((first & 1) << 6 | (low & 0x3f)), after))
+            (0xc0.., _) => {
+                lenient_utf8(first, after).and_then(|(code, after)| Some((char::from_u32(code)?, after)))
             }
             _ => None,
         };
@@ -110,6 +112,16 @@ fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
         output.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         after
     })
+}
+
+/// Reads a UTF-8 sequence of 2 to 6 bytes as old decoders do, which accept overlong forms and
+/// surrogates. Returns the code point and the rest.
+pub(crate) fn lenient_utf8(first: u8, after: &[u8]) -> Option<(u32, &[u8])> {
+    let len = Some(first.leading_ones()).filter(|len| (2..=6).contains(len))?;
+    let (tail, rest) = after.split_at_checked(len as usize - 1)?;
+    let append = |code: u32, byte: &u8| (byte & 0xc0 == 0x80).then(|| (code << 6) | u32::from(byte & 0x3f));
+    let code = tail.iter().try_fold(u32::from(first & (0x7f >> len)), append)?;
+    (code <= u32::from(char::MAX)).then_some((code, rest))
 }
 
 /// Reads two hexadecimal digits.
@@ -153,6 +165,8 @@ mod tests {
             |text: &[u8]| run_to_end(decode_text(text)).map(|text| String::from_utf8(text).unwrap());
         assert_eq!(decoded(br"' \u006fr\u00201 \u20ac"), Some("' or 1 €".to_owned()));
         assert_eq!(decoded(b"\xc0\xae\xc0\xaf\xc1\x81"), Some("./A".to_owned()));
+        let slashes = b"\xe0\x80\xaf\xf0\x80\x80\xaf\xf8\x80\x80\x80\xaf\xfc\x80\x80\x80\x80\xaf\xc3\xa9";
+        assert_eq!(decoded(slashes), Some("////é".to_owned()));
         assert_eq!(decoded(br"C:\users\u12"), None);
         assert_eq!(decoded("é".as_bytes()), None);
     }

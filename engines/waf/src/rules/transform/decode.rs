@@ -9,6 +9,7 @@ use super::{append_whole, map};
 use crate::{
     byte_table::byte_table,
     conversion::{for_each_token, slice},
+    escapes::lenient_utf8,
 };
 
 /// Replaces the escapes that begin in a chunk. `decode` gets the text after an escape character. It
@@ -148,8 +149,8 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
 
 /// Appends `%u` and a hexadecimal number with four digits or more.
 #[inline]
-fn push_escape(character: char, output: &mut Vec<u8>) {
-    let [low, high, plane, _] = u32::from(character).to_le_bytes();
+fn push_escape(code: u32, output: &mut Vec<u8>) {
+    let [low, high, plane, _] = code.to_le_bytes();
     let ([a, b], [c, d]) = (to_digits(high), to_digits(low));
     match (plane, to_digits(plane)) {
         (0, _) => output.extend(&[b'%', b'u', a, b, c, d]),
@@ -158,20 +159,34 @@ fn push_escape(character: char, output: &mut Vec<u8>) {
     }
 }
 
-/// Replaces non-ASCII characters with escapes such as `%u00e9`. Leaves invalid UTF-8 unchanged.
+/// Replaces non-ASCII characters with escapes such as `%u00e9`, also overlong forms and
+/// surrogates. Leaves other invalid UTF-8 unchanged.
 pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let after = value.get(chunk.end..).unwrap_or_default();
-    let end = chunk.end + after.iter().take(3).take_while(|byte| matches!(byte, 0x80..0xc0)).count();
+    let end = chunk.end + after.iter().take(5).take_while(|byte| matches!(byte, 0x80..0xc0)).count();
     output.reserve((value.len() - chunk.start) * 3);
-    for run in slice(value, chunk.start..end).utf8_chunks() {
+    let mut rest = slice(value, chunk.start..end);
+    while let Some(run) = rest.utf8_chunks().next() {
         for character in run.valid().chars() {
             if character.is_ascii() {
                 output.extend(u8::try_from(character));
             } else {
-                push_escape(character, output);
+                push_escape(character.into(), output);
             }
         }
-        output.extend(run.invalid());
+        let Some((&first, after)) = rest.get(run.valid().len()..).and_then(<[u8]>::split_first) else {
+            break;
+        };
+        rest = match lenient_utf8(first, after) {
+            Some((code, after)) => {
+                push_escape(code, output);
+                after
+            }
+            None => {
+                output.push(first);
+                after
+            }
+        };
     }
     end
 }

@@ -14,6 +14,8 @@ fn each_transformation_changes_values() {
         ("escapeSeqDecode", b"\\x3c\\74\\n\\q\\\\\\xz", b"<<\n\\q\\\\xz"),
         ("utf8toUnicode", "aé€😀".as_bytes(), b"a%u00e9%u20ac%u1f600"),
         ("utf8toUnicode", b"a\xff\xc3\xa9", b"a\xff%u00e9"),
+        ("utf8toUnicode", b"\xc0\xaf\xe0\x80\xaf\xf0\x80\x80\xaf", b"%u002f%u002f%u002f"),
+        ("utf8toUnicode", b"\xed\xa0\xaf\xe0\x80a", b"%ud82f\xe0\x80a"),
         ("base64Decode", b"PHNjcmlwdD4=", b"<script>"),
         ("base64Decode", b"PHNj!cmlw", b"<sc"),
         ("base64DecodeExt", b"PHNj!cmlw", b"<scrip"),
