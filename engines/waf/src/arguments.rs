@@ -1,6 +1,6 @@
 //! The arguments of a request, with limits.
 
-use crate::{escapes::decode_text, request::Fields, unclear::Unclear};
+use crate::{escapes::decode_text, graphql, request::Fields, unclear::Unclear, yielding::YieldPoints};
 
 /// The maximum number of fields of the query and of a form together. Many frameworks ignore further
 /// ones.
@@ -19,22 +19,54 @@ pub(crate) struct Arguments {
     left: usize,
     too_many: Unclear,
     name_bytes: usize,
+    is_tolerant: bool,
 }
 
 impl Arguments {
     /// Returns a collector for a request that already has `count` arguments.
     pub(crate) fn new(count: usize) -> Self {
         let too_many = Unclear::Malformed("it has more than 1,000 arguments");
-        Self { fields: Fields::default(), left: ARGUMENTS_MAX.saturating_sub(count), too_many, name_bytes: 0 }
+        Self { left: ARGUMENTS_MAX.saturating_sub(count), too_many, ..Self::for_json() }
     }
 
     /// Returns a collector for JSON values, with a higher limit for bulk requests.
     pub(crate) fn for_json() -> Self {
-        Self { fields: Fields::default(), left: VALUES_MAX, too_many: TOO_MANY, name_bytes: 0 }
+        Self {
+            fields: Fields::default(),
+            left: VALUES_MAX,
+            too_many: TOO_MANY,
+            name_bytes: 0,
+            is_tolerant: false,
+        }
     }
 
-    /// Adds an argument, and also its decoded form if applications may decode it twice.
+    /// Lifts the limits if `is_tolerant`. Values beyond the limit for names are stored without a name.
+    pub(crate) fn tolerant(self, is_tolerant: bool) -> Self {
+        Self { left: if is_tolerant { usize::MAX } else { self.left }, is_tolerant, ..self }
+    }
+
+    /// True if the limits are lifted.
+    pub(crate) fn is_tolerant(&self) -> bool {
+        self.is_tolerant
+    }
+
+    /// Adds an argument. Of a GraphQL query, only the values are added.
     pub(crate) async fn add(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {
+        let values = if graphql::is_query_name(name) { graphql::values(value).await } else { None };
+        let Some(values) = values else { return self.add_text(name, value).await };
+        if values.is_empty() {
+            return self.push(name, b"");
+        }
+        let mut yielding = YieldPoints::default();
+        for value in values {
+            self.add_text(name, &value).await?;
+            yielding.reach(self.fields.bytes().len()).await;
+        }
+        Ok(())
+    }
+
+    /// Adds a value, and also its decoded form if applications may decode it twice.
+    async fn add_text(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {
         let decoded = decode_text(value).await;
         self.push(name, value)?;
         decoded.map_or(Ok(()), |value| self.push(name, &value))
@@ -42,18 +74,21 @@ impl Arguments {
 
     fn push(&mut self, name: &[u8], value: &[u8]) -> Result<(), Unclear> {
         self.count()?;
-        self.count_name(name)?;
+        let name = self.count_name(name)?;
         self.fields.push(name, value);
         Ok(())
     }
 
-    /// Counts a stored name against the size limit for names.
-    pub(crate) fn count_name(&mut self, name: &[u8]) -> Result<(), Unclear> {
-        self.name_bytes += name.len();
-        if self.name_bytes > NAME_BYTES_MAX {
-            return Err(Unclear::Malformed("the names of its arguments are too long"));
+    /// Counts a name against the size limit for names, and returns the name to store.
+    pub(crate) fn count_name<'n>(&mut self, name: &'n [u8]) -> Result<&'n [u8], Unclear> {
+        if self.name_bytes + name.len() <= NAME_BYTES_MAX {
+            self.name_bytes += name.len();
+            Ok(name)
+        } else if self.is_tolerant {
+            Ok(&[])
+        } else {
+            Err(Unclear::Malformed("the names of its arguments are too long"))
         }
-        Ok(())
     }
 
     /// Counts another item, such as a file, against the argument limit.

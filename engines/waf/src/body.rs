@@ -7,9 +7,10 @@ mod media_type;
 mod multipart;
 mod xml;
 
-use self::media_type::MediaType;
+use self::{media_type::MediaType, multipart::Parts};
 use crate::{
     arguments::Arguments,
+    graphql,
     request::{Body, Request, Syntax},
     unclear::Unclear,
 };
@@ -38,35 +39,60 @@ impl Request {
         if raw.is_empty() || syntax == Syntax::None {
             return Ok(());
         }
-        let is_json = syntax == Syntax::Json;
-        let mut arguments = if is_json { Arguments::for_json() } else { Arguments::new(self.query.len()) };
+        if syntax == Syntax::Multipart {
+            return self.read_multipart(&raw, usize::MAX).await.map(drop);
+        }
+        let charset = media_type.as_ref().and_then(|media_type| media_type.parameter("charset"));
         let mut body = Body { syntax, ..Body::default() };
-        match syntax {
-            Syntax::None => {}
-            Syntax::Form => {
-                form::read(&raw, &mut arguments).await?;
-                form::check_charset(&arguments)?;
-                // `curl -d` labels any body as a form, so applications accept JSON and XML here.
-                read_document(&raw, Syntax::guess(&raw), &mut body).await?;
-            }
-            Syntax::Multipart => {
-                let boundary = media_type.as_ref().and_then(|media_type| media_type.parameter("boundary"));
-                multipart::read(&raw, boundary.unwrap_or_default(), &mut arguments, &mut body).await?;
-                form::check_charset(&arguments)?;
-            }
-            Syntax::Json => json::read(&raw, &mut arguments).await?,
-            Syntax::Xml => {
-                let charset = media_type.as_ref().and_then(|media_type| media_type.parameter("charset"));
-                xml::read(&raw, charset, &mut body).await?;
+        let is_form = syntax == Syntax::Form;
+        let mut arguments = if is_form { self.form_arguments() } else { self.json_arguments() };
+        let read: Result<(), Unclear> = async {
+            match syntax {
+                Syntax::None | Syntax::Multipart => Ok(()),
+                Syntax::Form => {
+                    form::read(&raw, &mut arguments).await?;
+                    form::check_charset(&arguments)?;
+                    // `curl -d` labels any body as a form, so applications accept JSON and XML here.
+                    match Syntax::guess(&raw) {
+                        Syntax::Form => Ok(()),
+                        guessed => self.read_as(guessed, &raw, &mut body).await,
+                    }
+                }
+                Syntax::Json if self.is_tolerant => self.read_as(syntax, &raw, &mut body).await,
+                Syntax::Json => json::read(&raw, &mut arguments).await,
+                Syntax::Xml => xml::read(&raw, charset, self, &mut body).await,
+                Syntax::GraphQl => {
+                    arguments.add(b"query", &raw).await?;
+                    match graphql::values(&raw).await {
+                        Some(_) => Ok(()),
+                        None => self.read_as(Syntax::guess(&raw), &raw, &mut body).await,
+                    }
+                }
             }
         }
+        .await;
         if body.arguments.is_empty() {
             body.arguments = arguments.into_fields();
         } else {
             arguments.fields().iter().for_each(|(name, value)| body.arguments.push(name, value));
         }
-        self.body = Body { raw, ..body };
-        Ok(())
+        self.keep(Body { raw, ..body }, read)
+    }
+
+    /// Reads a multipart body without copying its files. Returns `false` if the rest of the body has
+    /// more than `bytes_max` bytes. Only that many are read.
+    ///
+    /// # Errors
+    /// If applications may read the body in different ways.
+    pub async fn read_multipart(&mut self, raw: &[u8], bytes_max: usize) -> Result<bool, Unclear> {
+        let media_type = self.media_type()?;
+        let boundary = media_type.as_ref().and_then(|media_type| media_type.parameter("boundary"));
+        let mut body = Body { syntax: Syntax::Multipart, multipart_len: raw.len(), ..Body::default() };
+        let mut arguments = self.form_arguments();
+        let parts = Parts { arguments: &mut arguments, body: &mut body, bytes_left: bytes_max };
+        let read = parts.read(raw, boundary.unwrap_or_default(), self.is_truncated).await;
+        let read = read.and_then(|is_whole| form::check_charset(&arguments).map(|()| is_whole));
+        self.keep(Body { arguments: arguments.into_fields(), ..body }, read)
     }
 
     /// Parses a body by its content, because `Content-Type` names a type that is not inspected.
@@ -76,18 +102,43 @@ impl Request {
     /// If the body exceeds a limit, or is XML with a document type or a charset that is not allowed.
     pub async fn read_hidden_body(&mut self, raw: Vec<u8>) -> Result<(), Unclear> {
         let syntax = Syntax::guess(&raw);
-        let mut body = Body { syntax, ..Body::default() };
-        match syntax {
-            Syntax::None | Syntax::Multipart => return Ok(()),
-            Syntax::Json | Syntax::Xml => read_document(&raw, syntax, &mut body).await?,
-            Syntax::Form => {
-                let mut arguments = Arguments::for_json();
-                form::read(&raw, &mut arguments).await?;
-                body.arguments = arguments.into_fields();
-            }
+        if syntax == Syntax::None {
+            return Ok(());
         }
-        self.body = Body { raw, ..body };
-        Ok(())
+        let mut body = Body { syntax, ..Body::default() };
+        let read = self.read_as(syntax, &raw, &mut body).await;
+        self.keep(Body { raw, ..body }, read)
+    }
+
+    /// Parses a body that looks like a form, JSON or XML, and tolerates syntax errors.
+    async fn read_as(&self, syntax: Syntax, raw: &[u8], body: &mut Body) -> Result<(), Unclear> {
+        let wide = guess::decode_wide(raw).await;
+        let text = wide.as_ref().map_or(raw, String::as_bytes);
+        let mut arguments = self.json_arguments();
+        let read = match syntax {
+            Syntax::Form => form::read(raw, &mut arguments).await,
+            Syntax::Json => json::read_tolerantly(text, &mut arguments).await,
+            Syntax::Xml => xml::read_tolerantly(text, self, body).await,
+            Syntax::None | Syntax::Multipart | Syntax::GraphQl => Ok(()),
+        };
+        body.arguments = arguments.into_fields();
+        read
+    }
+
+    /// Stores a body for the rules, unless its error ends the inspection.
+    fn keep<T>(&mut self, body: Body, read: Result<T, Unclear>) -> Result<T, Unclear> {
+        if read.is_ok() || self.is_tolerant {
+            self.body = body;
+        }
+        read
+    }
+
+    fn form_arguments(&self) -> Arguments {
+        Arguments::new(self.query.len()).tolerant(self.is_tolerant)
+    }
+
+    fn json_arguments(&self) -> Arguments {
+        Arguments::for_json().tolerant(self.is_tolerant)
     }
 
     fn media_type(&self) -> Result<Option<MediaType>, Unclear> {
@@ -100,22 +151,6 @@ impl Request {
     }
 }
 
-/// Parses a body that looks like JSON or XML, and tolerates syntax errors.
-async fn read_document(raw: &[u8], syntax: Syntax, body: &mut Body) -> Result<(), Unclear> {
-    let wide = guess::decode_wide(raw).await;
-    let text = wide.as_ref().map_or(raw, String::as_bytes);
-    match syntax {
-        Syntax::Json => {
-            let mut arguments = Arguments::for_json();
-            json::read_tolerantly(text, &mut arguments).await?;
-            body.arguments = arguments.into_fields();
-            Ok(())
-        }
-        Syntax::Xml => xml::read_tolerantly(text, body).await,
-        Syntax::None | Syntax::Form | Syntax::Multipart => Ok(()),
-    }
-}
-
 fn syntax(media_type: Option<&MediaType>) -> Syntax {
     // Some frameworks read a body without a type as a form.
     let Some(media_type) = media_type else { return Syntax::Form };
@@ -124,6 +159,7 @@ fn syntax(media_type: Option<&MediaType>) -> Syntax {
         name if name.starts_with("application/x-www-form-urlencoded") => Syntax::Form,
         "text/json" | "application/json" | "application/csp-report" => Syntax::Json,
         "text/xml" | "application/xml" => Syntax::Xml,
+        "application/graphql" => Syntax::GraphQl,
         name if name.starts_with("multipart/") => Syntax::Multipart,
         name if name.ends_with("+json") => Syntax::Json,
         name if name.ends_with("+xml") => Syntax::Xml,

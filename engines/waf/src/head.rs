@@ -53,7 +53,7 @@ impl Request {
 
     /// Reads the arguments and cookies. The future does no I/O, but yields in long heads.
     pub async fn read_head(&mut self) {
-        let mut query = Arguments::new(0);
+        let mut query = Arguments::new(0).tolerant(self.is_tolerant);
         let read = async {
             form::read(self.raw_query(), &mut query).await?;
             read_path_parameters(self.path(), &mut query).await
@@ -67,8 +67,9 @@ impl Request {
         let cookies = self.headers.iter().filter(|header| header.name == b"cookie");
         let cookies = cookies
             .flat_map(|header| parse_cookies(&header.value).chain(parse_quoted_cookies(&header.value)));
-        self.cookies = cookies.take(ARGUMENTS_MAX + 1).collect();
-        if self.cookies.len() > ARGUMENTS_MAX {
+        let cookies_max = if self.is_tolerant { usize::MAX } else { ARGUMENTS_MAX };
+        self.cookies = cookies.take(cookies_max.saturating_add(1)).collect();
+        if self.cookies.len() > cookies_max {
             self.excess.get_or_insert(Unclear::Malformed("it has more than 1,000 cookies"));
         }
     }

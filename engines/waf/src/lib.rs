@@ -13,6 +13,7 @@ mod detect;
 mod escapes;
 mod exception;
 mod fields;
+mod graphql;
 mod head;
 mod html;
 pub mod request;

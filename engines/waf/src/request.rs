@@ -24,6 +24,11 @@ pub struct Request {
     pub query: Vec<Field>,
     /// Set if the head has more arguments or cookies than are inspected.
     pub excess: Option<Unclear>,
+    /// Set this to read a head or body beyond the limits for the number and depth of values, and
+    /// JSON beyond its errors. The values before any other error are kept.
+    pub is_tolerant: bool,
+    /// Set this to read only the beginning of a body, which may end anywhere.
+    pub is_truncated: bool,
     /// The body.
     pub body: Body,
     /// The response, for the phases that inspect it.
@@ -44,6 +49,8 @@ pub enum Syntax {
     Json,
     /// XML.
     Xml,
+    /// A GraphQL document.
+    GraphQl,
 }
 
 /// A parsed body.
@@ -51,8 +58,10 @@ pub enum Syntax {
 pub struct Body {
     /// The syntax that the body was parsed as.
     pub syntax: Syntax,
-    /// The raw body. Empty if it is not inspected.
+    /// The raw body. Empty if it is not inspected, or is multipart.
     pub raw: Vec<u8>,
+    /// The length of a multipart body, with its files.
+    pub multipart_len: usize,
     /// The fields of a form, or the leaves of JSON, named as `json.items.0.name`.
     pub arguments: Fields,
     /// The files of a multipart body.

@@ -38,12 +38,14 @@ async fn check_utf8(text: &[u8]) -> Result<(), Unclear> {
 
 /// Reads the values of concatenated documents that may have syntax errors. Many parsers accept
 /// `NaN`, comments or single quotes. So after the first error, all text between two quotes counts
-/// as a value. Bytes that are not UTF-8 are kept, as in forms.
+/// as a value. Bytes that are not UTF-8 are kept, as in forms. The text may end anywhere.
 pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
-    let mut reader = Reader::new(text);
+    let mut reader = Reader { allows_open_string: true, ..Reader::new(text) };
     while reader.next_byte().is_some() {
         match reader.read(arguments).await {
-            Err(INVALID) => {
+            // The text may end within a name.
+            Err(INVALID) if reader.rest().is_empty() => return arguments.add(&reader.name, b"").await,
+            Err(error) if error == INVALID || (error == TOO_DEEP && arguments.is_tolerant()) => {
                 let rest = reader.text.get(reader.value_end..).unwrap_or_default();
                 read_quoted(rest, b'"', arguments).await?;
                 return read_quoted(rest, b'\'', arguments).await;
@@ -63,10 +65,7 @@ async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Resul
     while let Some(byte) = bytes.next() {
         yielding.reach(text.len() - bytes.len()).await;
         if byte == quote {
-            let value = std::mem::take(&mut value);
-            if !value.iter().all(|byte| b" \t\r\n,:{}[]".contains(byte)) {
-                arguments.add(b"json", &value).await?;
-            }
+            add_quoted(&std::mem::take(&mut value), arguments).await?;
         } else if byte == b'\\' {
             match bytes.next() {
                 Some(b'n' | b'r') => value.push(b'\n'),
@@ -79,7 +78,15 @@ async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Resul
             value.push(byte);
         }
     }
-    Ok(())
+    add_quoted(&value, arguments).await
+}
+
+/// Adds the text after a quote, unless it is only punctuation.
+async fn add_quoted(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
+    if text.iter().all(|byte| b" \t\r\n,:{}[]".contains(byte)) {
+        return Ok(());
+    }
+    arguments.add(b"json", text).await
 }
 
 /// An open object or array.
@@ -101,6 +108,8 @@ struct Reader<'a> {
     /// The name of the current value.
     name: Vec<u8>,
     open: Vec<Container>,
+    /// True if the end of the text also ends a string.
+    allows_open_string: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -113,6 +122,7 @@ impl<'a> Reader<'a> {
             value_end: 0,
             name: b"json".to_vec(),
             open: Vec::new(),
+            allows_open_string: false,
         }
     }
 
@@ -224,14 +234,23 @@ impl<'a> Reader<'a> {
         loop {
             self.yielding.reach(self.at).await;
             let rest = self.rest();
-            let len = rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0..=31)).ok_or(INVALID)?;
+            let len = rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0..=31));
+            let len = len.unwrap_or(rest.len());
             let (plain, after) = rest.split_at_checked(len).ok_or(INVALID)?;
             value.extend_from_slice(plain);
             self.at += len + 1;
             match after {
                 [b'"', ..] => return Ok(value),
+                [] if self.allows_open_string => return Ok(value),
                 [b'\\', ..] => {
-                    let character = self.escape()?;
+                    let character = match self.escape() {
+                        Ok(character) => character,
+                        Err(_) if self.allows_open_string && self.rest().len() < 4 => {
+                            self.at = self.text.len();
+                            return Ok(value);
+                        }
+                        Err(error) => return Err(error),
+                    };
                     value.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
                 }
                 _ => return Err(INVALID),

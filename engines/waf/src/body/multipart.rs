@@ -11,44 +11,118 @@ use crate::{
     escapes::decode_path,
     request::{Body, File},
     unclear::Unclear,
-    yielding::YieldPoints,
+    yielding::{YieldPoints, yield_now},
 };
 
 /// The maximum length of a boundary.
 const BOUNDARY_BYTES_MAX: usize = 70;
 /// The maximum size of a part's headers, in bytes. The part's name is copied for each header.
 const HEAD_BYTES_MAX: usize = 8 << 10;
+/// The number of bytes that are searched for a boundary without yielding.
+const SEARCH_BYTES: usize = 32 << 10;
 const HEADER: Unclear = Unclear::Malformed("a part of its body has a malformed header");
 const TWO_NAMES: Unclear = Unclear::Malformed("a part of its body has two names");
 
-/// Reads the parts: fields become arguments, and files are listed.
-pub(super) async fn read(
-    raw: &[u8],
-    boundary: &str,
-    arguments: &mut Arguments,
-    body: &mut Body,
-) -> Result<(), Unclear> {
-    if !(1..=BOUNDARY_BYTES_MAX).contains(&boundary.len()) {
-        return Err(Unclear::Malformed("its multipart body has no boundary"));
-    }
-    const BOUNDARY: Unclear = Unclear::Malformed("its body has a misplaced boundary");
-    let delimiter = [b"--", boundary.as_bytes()].concat();
-    let finder = memmem::Finder::new(&delimiter);
-    let mut rest = raw.strip_prefix(&*delimiter).ok_or(BOUNDARY)?;
-    let mut yielding = YieldPoints::default();
-    loop {
-        yielding.reach(raw.len() - rest.len()).await;
-        if let Some(epilogue) = rest.strip_prefix(b"--") {
-            let is_end = matches!(epilogue, b"" | b"\r\n");
-            return if is_end { Ok(()) } else { Err(Unclear::Malformed("its body continues after its end")) };
+/// Collects the parts of a body: fields become arguments, and files are listed.
+#[derive(Debug)]
+pub(super) struct Parts<'a> {
+    pub(super) arguments: &'a mut Arguments,
+    pub(super) body: &'a mut Body,
+    /// The number of bytes that may still be read. The content of files doesn't count.
+    pub(super) bytes_left: usize,
+}
+
+impl Parts<'_> {
+    /// Reads a body. Returns `false` if it has more than `bytes_left` bytes.
+    pub(super) async fn read(
+        mut self,
+        raw: &[u8],
+        boundary: &str,
+        is_truncated: bool,
+    ) -> Result<bool, Unclear> {
+        if !(1..=BOUNDARY_BYTES_MAX).contains(&boundary.len()) {
+            return Err(Unclear::Malformed("its multipart body has no boundary"));
         }
-        let after = rest.strip_prefix(b"\r\n").ok_or(BOUNDARY)?;
-        // Each occurrence counts, because some parsers accept a boundary anywhere.
-        let end = finder.find(after).ok_or(Unclear::Malformed("its multipart body has no end"))?;
-        let part = after.get(..end).and_then(|part| part.strip_suffix(b"\r\n")).ok_or(BOUNDARY)?;
-        read_part(part, arguments, body).await?;
-        rest = after.get(end + delimiter.len()..).unwrap_or_default();
+        const BOUNDARY: Unclear = Unclear::Malformed("its body has a misplaced boundary");
+        let delimiter = [b"--", boundary.as_bytes()].concat();
+        let finder = memmem::Finder::new(&delimiter);
+        let mut rest = raw.strip_prefix(&*delimiter).ok_or(BOUNDARY)?;
+        let mut yielding = YieldPoints::default();
+        loop {
+            yielding.reach(raw.len() - rest.len()).await;
+            if is_truncated && rest.len() < 4 {
+                return Ok(true);
+            }
+            if let Some(epilogue) = rest.strip_prefix(b"--") {
+                let is_end = matches!(epilogue, b"" | b"\r\n");
+                return if is_end {
+                    Ok(true)
+                } else {
+                    Err(Unclear::Malformed("its body continues after its end"))
+                };
+            }
+            let after = rest.strip_prefix(b"\r\n").ok_or(BOUNDARY)?;
+            // Each occurrence counts, because some parsers accept a boundary anywhere.
+            let Some(end) = find(&finder, after).await else {
+                return match split_part(after) {
+                    _ if !is_truncated => Err(Unclear::Malformed("its multipart body has no end")),
+                    Err(HEADER) => Ok(true),
+                    _ => self.read_part(after, 0).await,
+                };
+            };
+            let part = after.get(..end).and_then(|part| part.strip_suffix(b"\r\n")).ok_or(BOUNDARY)?;
+            if !self.read_part(part, delimiter.len() + 4).await? {
+                return Ok(false);
+            }
+            rest = after.get(end + delimiter.len()..).unwrap_or_default();
+        }
     }
+
+    /// Reads a part, whose boundary takes `boundary_len` bytes. Returns `false` if it doesn't fit.
+    async fn read_part(&mut self, raw: &[u8], boundary_len: usize) -> Result<bool, Unclear> {
+        let (head, content) = split_part(raw)?;
+        let Some(left) = self.bytes_left.checked_sub(boundary_len + raw.len() - content.len()) else {
+            return Ok(false);
+        };
+        self.bytes_left = left;
+        let lines = read_head(head)?;
+        let (part, is_text) = describe(&lines)?;
+        let name = part.name.unwrap_or_default().into_bytes();
+        for (header, value) in lines {
+            let name = self.arguments.count_name(&name)?;
+            self.body.part_headers.push(name, format!("{header}: {value}").as_bytes());
+        }
+        // Some frameworks also read unnamed parts, and multipart types other than `form-data`.
+        let is_file = part.file.is_some() || (name.is_empty() && !is_text);
+        let mut is_whole = true;
+        if !is_file || part.may_be_field {
+            let kept = content.get(..left).unwrap_or(content);
+            self.bytes_left -= kept.len();
+            is_whole = kept.len() == content.len();
+            self.arguments.add(&name, kept).await?;
+        }
+        if is_file {
+            self.arguments.count()?;
+            self.body.files.push(File {
+                field: name,
+                name: part.file.unwrap_or_default().into(),
+                len: content.len(),
+            });
+        }
+        Ok(is_whole)
+    }
+}
+
+/// Returns the position of the next delimiter. Yields within large files.
+async fn find(delimiter: &memmem::Finder<'_>, text: &[u8]) -> Option<usize> {
+    for start in (0..text.len()).step_by(SEARCH_BYTES) {
+        let end = text.len().min(start + SEARCH_BYTES + delimiter.needle().len());
+        if let Some(at) = delimiter.find(text.get(start..end)?) {
+            return Some(start + at);
+        }
+        yield_now().await;
+    }
+    None
 }
 
 /// The parsed headers of a part.
@@ -60,19 +134,27 @@ struct PartHead {
     may_be_field: bool,
 }
 
-async fn read_part(part: &[u8], arguments: &mut Arguments, body: &mut Body) -> Result<(), Unclear> {
+/// Returns the headers and the content of a part.
+fn split_part(part: &[u8]) -> Result<(&[u8], &[u8]), Unclear> {
     // A part without headers begins with an empty line.
-    let (head, content) = match part.strip_prefix(b"\r\n") {
-        Some(content) => (&b""[..], content),
-        None => {
-            let end = memmem::find(part, b"\r\n\r\n").ok_or(HEADER)?;
-            (part.get(..end).unwrap_or_default(), part.get(end + 4..).unwrap_or_default())
+    if let Some(content) = part.strip_prefix(b"\r\n") {
+        return Ok((&[], content));
+    }
+    let longest = part.get(..HEAD_BYTES_MAX + 4);
+    match memmem::find(longest.unwrap_or(part), b"\r\n\r\n") {
+        Some(end) => Ok((part.get(..end).unwrap_or_default(), part.get(end + 4..).unwrap_or_default())),
+        None if longest.is_some() => {
+            Err(Unclear::Malformed("a part of its body has more than 8 KiB of headers"))
         }
-    };
-    let lines = read_head(head)?;
+        None => Err(HEADER),
+    }
+}
+
+/// Interprets the headers of a part. The flag is true if its content is text.
+fn describe(lines: &[(String, String)]) -> Result<(PartHead, bool), Unclear> {
     let mut part = PartHead::default();
     let mut is_text = true;
-    for (name, value) in &lines {
+    for (name, value) in lines {
         match name.as_str() {
             "content-disposition" => part = disposition(value)?,
             "content-type" => is_text = MediaType::parse(value.as_bytes())?.essence().starts_with("text/"),
@@ -86,28 +168,11 @@ async fn read_part(part: &[u8], arguments: &mut Arguments, body: &mut Body) -> R
             _ => {}
         }
     }
-    let name = part.name.unwrap_or_default().into_bytes();
-    for (header, value) in lines {
-        arguments.count_name(&name)?;
-        body.part_headers.push(&name, format!("{header}: {value}").as_bytes());
-    }
-    // Some frameworks also read unnamed parts, and multipart types other than `form-data`.
-    let is_file = part.file.is_some() || (name.is_empty() && !is_text);
-    if !is_file || part.may_be_field {
-        arguments.add(&name, content).await?;
-    }
-    if is_file {
-        arguments.count()?;
-        body.files.push(File { field: name, name: part.file.unwrap_or_default().into(), len: content.len() });
-    }
-    Ok(())
+    Ok((part, is_text))
 }
 
 /// Reads the headers of a part. Returns their names in lower case.
 fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
-    if head.len() > HEAD_BYTES_MAX {
-        return Err(Unclear::Malformed("a part of its body has more than 8 KiB of headers"));
-    }
     let head = std::str::from_utf8(head).map_err(|_| HEADER)?;
     let mut lines: Vec<(String, String)> = Vec::new();
     for line in head.split("\r\n").filter(|line| !line.is_empty()) {

@@ -384,6 +384,61 @@ fn files_that_some_parsers_take_for_fields_are_inspected() {
     assert_eq!(fields("filename=\"=?utf-8?B?w6k=?=\"; filename*=utf-8''%C3%A9"), "");
 }
 
+/// Returns the values that a tolerant request finds in a body, also if it has errors.
+fn tolerant_values(content_type: &str, body: &[u8], is_truncated: bool) -> Vec<Vec<u8>> {
+    let mut request = Request { is_tolerant: true, is_truncated, ..read(content_type, "").unwrap() };
+    let read = run_to_end(request.read_body(body.to_vec()));
+    assert!(read.is_ok() || !is_truncated, "{read:?}: {}", body.escape_ascii());
+    let body = request.body;
+    let arguments = body.arguments.iter().map(|(_, value)| value.to_vec());
+    arguments.chain(body.xml_texts.clone()).chain(body.xml_attributes.clone()).collect()
+}
+
+#[test]
+fn a_truncated_body_has_all_values_up_to_its_end() {
+    let field = "--x\r\nContent-Disposition: form-data; name=a\r\n\r\n";
+    for (kind, before, after) in [
+        ("", "a=", "%41é&b=1"),
+        ("application/json", r#"{"a": [1, ""#, r#"é\n\ud83d\ude00", true], "b": -1.5}"#),
+        ("text/xml", "<a><b>", "é&amp;</b><!-- > --><c d='1' e=\"2\"/><?f g?></a>"),
+        ("text/xml", "<a><![CDATA[", "é<&]]></a>"),
+        ("text/xml", "<a b='>' c=\"", "é&#39;'\" d='1'></a>"),
+        (MULTIPART, field, &format!("é\r\n{field}1\r\n--x--\r\n")),
+    ] {
+        let body = format!("{before}attack{after}");
+        for len in before.len() + 6..body.len() {
+            let values = tolerant_values(kind, &body.as_bytes()[..len], true);
+            assert!(values.iter().any(|value| value.starts_with(b"attack")), "{len} bytes of {body}");
+        }
+    }
+}
+
+#[test]
+fn tolerated_limits_and_errors_hide_no_values() {
+    let many = r#""a","#.repeat(20_001);
+    for (kind, body) in [
+        ("", format!("{}b=attack", "a=1&".repeat(1_001))),
+        ("application/json", format!(r#"[{many}"attack"]"#)),
+        ("application/json", format!(r#"{{"{}": [{many}"attack"]}}"#, "a".repeat(100))),
+        ("application/json", format!(r#"{}"attack""#, "[".repeat(200))),
+        ("application/json", r#"[NaN, "attack"]"#.to_owned()),
+        ("text/xml", format!("{}attack", "<a>1".repeat(20_001) + "<a>")),
+        (MULTIPART, "--x\r\n\r\nattack\r\n--x--more".to_owned()),
+    ] {
+        assert!(tolerant_values(kind, body.as_bytes(), false).contains(&b"attack".to_vec()), "{body:.50}");
+    }
+}
+
+#[test]
+fn graphql_queries_become_their_values() {
+    let query = "{ a(b: \"c\") }";
+    let json = serde_json::json!([{"other": query, "query": query}]).to_string();
+    assert_eq!(arguments("application/json", json), format!("json.0.other={query}|json.0.query=c"));
+    assert_eq!(arguments("application/graphql", query), "query=c");
+    assert_eq!(arguments("", "query={a}"), "query=");
+    assert_eq!(arguments("", "query={a}'or+1"), "query={a}'or 1");
+}
+
 proptest! {
     #[test]
     fn json_is_accepted_as_by_serde(json in r#"([\[\]{},: ]|"[a-c\\nu0-9]{0,5}"|-?[0-9]{1,2}|true|null|\.|e|\+){1,8}"#) {

@@ -1,6 +1,8 @@
 //! XML, as lists of its text nodes and attribute values. \n Parsers that build a tree and resolve
 //! namespaces need quadratic time for elements with many attributes. So this is a streaming parser.
 
+mod truncated;
+
 use std::borrow::Cow;
 
 use ahash::AHashSet;
@@ -15,7 +17,7 @@ use quick_xml::{
 use super::{DEPTH_MAX, TOO_DEEP, media_type};
 use crate::{
     arguments::{TOO_MANY, VALUES_MAX},
-    request::Body,
+    request::{Body, Request},
     unclear::Unclear,
     yielding::{YieldPoints, YieldingInput, yield_now},
 };
@@ -31,16 +33,35 @@ const DECLARATION: Unclear = Unclear::Malformed("its body has a malformed XML de
 const CHARSETS: Unclear = Unclear::Malformed("its body names another charset than its Content-Type");
 
 /// Reads the texts and attributes of a document. `charset` is the parameter of `Content-Type`.
-pub(super) async fn read(raw: &[u8], charset: Option<&str>, body: &mut Body) -> Result<(), Unclear> {
-    read_events(&decode(raw, charset).await?, false, body).await
+pub(super) async fn read(
+    raw: &[u8],
+    charset: Option<&str>,
+    request: &Request,
+    body: &mut Body,
+) -> Result<(), Unclear> {
+    read_document(raw, charset, false, request, body).await
 }
 
 /// Reads a body that may be XML or HTML, up to its first error. Parsers for XML stop there, too.
-pub(super) async fn read_tolerantly(raw: &[u8], body: &mut Body) -> Result<(), Unclear> {
-    match async { read_events(&decode(raw, None).await?, true, body).await }.await {
+pub(super) async fn read_tolerantly(raw: &[u8], request: &Request, body: &mut Body) -> Result<(), Unclear> {
+    match read_document(raw, None, true, request, body).await {
         Err(INVALID) => Ok(()),
         result => result,
     }
+}
+
+async fn read_document(
+    raw: &[u8],
+    charset: Option<&str>,
+    allows_html: bool,
+    request: &Request,
+    body: &mut Body,
+) -> Result<(), Unclear> {
+    let closed = if request.is_truncated { Some(truncated::close(raw).await) } else { None };
+    let text = decode(closed.as_deref().unwrap_or(raw), charset).await?;
+    let mut document = Document { body, text: String::new(), is_tolerant: request.is_tolerant };
+    let read = read_events(&text, allows_html, request.is_truncated, &mut document).await;
+    read.and(document.end_text())
 }
 
 /// Returns the document in UTF-8.
@@ -76,9 +97,13 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
     Ok(text.into())
 }
 
-async fn read_events(text: &str, allows_html: bool, body: &mut Body) -> Result<(), Unclear> {
+async fn read_events(
+    text: &str,
+    allows_html: bool,
+    is_truncated: bool,
+    document: &mut Document<'_>,
+) -> Result<(), Unclear> {
     let (mut reader, mut buffer) = (Reader::from_reader(YieldingInput::new(text.as_bytes())), Vec::new());
-    let mut document = Document { body, text: String::new() };
     let mut depth = 0usize;
     loop {
         buffer.clear();
@@ -93,7 +118,7 @@ async fn read_events(text: &str, allows_html: bool, body: &mut Body) -> Result<(
         match event {
             Event::Start(element) => {
                 depth += 1;
-                if depth > DEPTH_MAX {
+                if depth > DEPTH_MAX && !document.is_tolerant {
                     return Err(TOO_DEEP);
                 }
                 document.element(&element).await?;
@@ -124,7 +149,7 @@ async fn read_events(text: &str, allows_html: bool, body: &mut Body) -> Result<(
             }
             Event::DocType(kind) if allows_html && is_html(&kind) => {}
             Event::DocType(_) => return Err(DEFINITION),
-            Event::Eof if depth == 0 => return document.end_text(),
+            Event::Eof if depth == 0 || is_truncated => return Ok(()),
             Event::Eof => return Err(INVALID),
         }
     }
@@ -190,6 +215,8 @@ struct Document<'a> {
     body: &'a mut Body,
     /// The text since the last tag.
     text: String,
+    /// True if the number and depth of values have no limit.
+    is_tolerant: bool,
 }
 
 impl Document<'_> {
@@ -225,6 +252,6 @@ impl Document<'_> {
 
     fn count(&self) -> Result<(), Unclear> {
         let count = self.body.xml_texts.len() + self.body.xml_attributes.len();
-        if count < VALUES_MAX { Ok(()) } else { Err(TOO_MANY) }
+        if count < VALUES_MAX || self.is_tolerant { Ok(()) } else { Err(TOO_MANY) }
     }
 }

@@ -36,6 +36,7 @@ fn request() -> Request {
         body: Body {
             syntax: Syntax::Form,
             raw: b"name=Ann".to_vec(),
+            multipart_len: 0,
             arguments: Fields::from_iter([field("name", "Ann")]),
             files: vec![File { field: b"photo".to_vec(), name: b"me.png".to_vec(), len: 2048 }],
             part_headers: Fields::from_iter([field("photo", "Content-Type: image/png")]),

@@ -161,7 +161,7 @@ impl Values {
                 Ok(())
             }
             List::Body => adder.add_one(&body.raw),
-            List::BodySize => adder.add_number(body.raw.len()),
+            List::BodySize => adder.add_number(body.raw.len() + body.multipart_len),
             List::ResponseStatus => adder.add_number(response.status.into()),
             List::ResponseHeaders => adder.add_fields(&response.headers),
             List::ResponseHeaderNames => adder.add_names(List::ResponseHeaders),
@@ -313,7 +313,7 @@ fn syntax_name(request: &Request) -> &'static str {
         syntax => syntax,
     };
     match syntax {
-        Syntax::None => "",
+        Syntax::None | Syntax::GraphQl => "",
         Syntax::Form => "URLENCODED",
         Syntax::Multipart => "MULTIPART",
         Syntax::Json => "JSON",

@@ -1,0 +1,284 @@
+//! GraphQL queries, as lists of their strings and comments. Their syntax looks like shell commands
+//! to many rules.
+
+use crate::{escapes::number, yielding::YieldPoints};
+
+/// The maximum nesting depth of brackets.
+const DEPTH_MAX: usize = 128;
+
+/// True if GraphQL servers take a query from this argument: in a URL, a form, JSON, or a JSON batch.
+pub(crate) fn is_query_name(name: &[u8]) -> bool {
+    match name.strip_suffix(b"query") {
+        Some(b"" | b"json.") => true,
+        Some(before) => before
+            .strip_prefix(b"json.")
+            .and_then(|rest| rest.strip_suffix(b"."))
+            .is_some_and(|index| index.iter().all(u8::is_ascii_digit)),
+        None => false,
+    }
+}
+
+/// Returns the strings and comments of a document, which are its only free text. Returns `None` if
+/// the text is not a GraphQL document with operations.
+pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let mut lexer = Lexer { text, at: 0, yielding: YieldPoints::default() };
+    let (mut grammar, mut values) = (Grammar::default(), Vec::new());
+    let (mut first_opening, mut span) = (None, None);
+    while let Some(&first) = text.get(lexer.at) {
+        lexer.yielding.reach(lexer.at).await;
+        let start = lexer.at;
+        let value = match first {
+            b'#' => lexer.take_while(|byte| !matches!(byte, b'\n' | b'\r')).get(1..)?.to_vec(),
+            b'"' => {
+                grammar.accept(Token::Literal)?;
+                lexer.string().await?
+            }
+            b' ' | b'\t' | b'\n' | b'\r' | b',' => {
+                lexer.at += 1;
+                continue;
+            }
+            _ => {
+                grammar.accept(lexer.token()?)?;
+                continue;
+            }
+        };
+        // The application may not know GraphQL. An attack on it could begin in one value, and
+        // continue in later ones.
+        match first_opening {
+            Some(first) => span = text.get(first..lexer.at),
+            None => first_opening = has_opening(&value).then_some(start),
+        }
+        if !value.is_empty() {
+            values.push(value);
+        }
+    }
+    values.extend(span.map(<[u8]>::to_vec));
+    grammar.is_complete().then_some(values)
+}
+
+/// True if the value can begin a string, a comment or a tag in another language.
+fn has_opening(value: &[u8]) -> bool {
+    memchr::memchr3(b'\'', b'`', b'<', value).is_some() || memchr::memmem::find(value, b"/*").is_some()
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Token<'a> {
+    Name(&'a [u8]),
+    /// A name after `$`.
+    Variable,
+    /// A name after `@`.
+    Directive,
+    /// A string or a number.
+    Literal,
+    /// A punctuator. `.` stands for `...`.
+    Sign(u8),
+}
+
+#[derive(Debug)]
+struct Lexer<'a> {
+    text: &'a [u8],
+    at: usize,
+    yielding: YieldPoints,
+}
+
+impl<'a> Lexer<'a> {
+    /// Reads a token that is not a string.
+    fn token(&mut self) -> Option<Token<'a>> {
+        let is_in_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+        let first = *self.rest().first()?;
+        Some(match first {
+            b'-' | b'0'..=b'9' => {
+                let digits = self.take_while(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte));
+                std::str::from_utf8(digits).ok()?.parse::<f64>().ok().map(|_| Token::Literal)?
+            }
+            b'$' | b'@' => {
+                self.at += 1;
+                self.take_while(is_in_name).first()?;
+                if first == b'$' { Token::Variable } else { Token::Directive }
+            }
+            b'!' | b'(' | b')' | b':' | b'=' | b'[' | b']' | b'{' | b'}' => {
+                self.at += 1;
+                Token::Sign(first)
+            }
+            _ if self.skip(b"...") => Token::Sign(b'.'),
+            _ if is_in_name(first) => Token::Name(self.take_while(is_in_name)),
+            _ => return None,
+        })
+    }
+
+    /// Reads a string or a block string, and decodes its escapes.
+    async fn string(&mut self) -> Option<Vec<u8>> {
+        let is_block = self.rest().starts_with(b"\"\"\"");
+        let quotes: &[u8] = if is_block { b"\"\"\"" } else { b"\"" };
+        self.at += quotes.len();
+        let mut value = Vec::new();
+        while !self.skip(quotes) {
+            self.yielding.reach(self.at).await;
+            match self.next_byte()? {
+                b'\\' if is_block && self.skip(quotes) => value.extend_from_slice(quotes),
+                b'\\' if !is_block => {
+                    value.extend_from_slice(self.escape()?.encode_utf8(&mut [0; 4]).as_bytes());
+                }
+                b'\n' | b'\r' if !is_block => return None,
+                byte => value.push(byte),
+            }
+        }
+        Some(value)
+    }
+
+    /// Reads an escape after its backslash.
+    fn escape(&mut self) -> Option<char> {
+        let code = match self.next_byte()? {
+            letter @ (b'"' | b'\\' | b'/') => u32::from(letter),
+            b'b' => 0x08,
+            b't' => 0x09,
+            b'n' => 0x0a,
+            b'f' => 0x0c,
+            b'r' => 0x0d,
+            b'u' if self.skip(b"{") => {
+                let digits = std::str::from_utf8(self.take_while(|byte| byte.is_ascii_hexdigit())).ok()?;
+                u32::from_str_radix(digits, 16).ok().filter(|_| self.skip(b"}"))?
+            }
+            b'u' => {
+                let (unit, _) = number(self.rest(), 4)?;
+                self.at += 4;
+                u32::from(unit)
+            }
+            _ => return None,
+        };
+        Some(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER))
+    }
+
+    fn next_byte(&mut self) -> Option<u8> {
+        let byte = *self.rest().first()?;
+        self.at += 1;
+        Some(byte)
+    }
+
+    /// Skips `prefix` if it is next.
+    fn skip(&mut self, prefix: &[u8]) -> bool {
+        let is_next = self.rest().starts_with(prefix);
+        if is_next {
+            self.at += prefix.len();
+        }
+        is_next
+    }
+
+    fn take_while(&mut self, is_taken: impl Fn(u8) -> bool) -> &'a [u8] {
+        let taken = self.rest().split(|byte| !is_taken(*byte)).next().unwrap_or_default();
+        self.at += taken.len();
+        taken
+    }
+
+    fn rest(&self) -> &'a [u8] {
+        self.text.get(self.at..).unwrap_or_default()
+    }
+}
+
+/// Checks enough of the grammar to tell GraphQL from SQL, scripts and shell commands.
+#[derive(Debug, Default)]
+struct Grammar {
+    /// The expected closing brackets.
+    open: Vec<u8>,
+    /// The number of names that may still come before the selection of a definition. `None` between
+    /// definitions.
+    names_left: Option<u8>,
+    next: Next,
+    has_definition: bool,
+}
+
+/// The token that must come next. Arguments begin with a name and a colon, unlike `sleep(5)`.
+#[derive(Debug, Clone, Copy, Default)]
+enum Next {
+    #[default]
+    Any,
+    Argument,
+    Colon,
+}
+
+impl Grammar {
+    /// Returns `None` if the token can't come next.
+    fn accept(&mut self, token: Token<'_>) -> Option<()> {
+        self.next = match (self.next, token) {
+            (Next::Any, Token::Sign(b'(')) => Next::Argument,
+            (Next::Argument, Token::Name(_) | Token::Variable) => Next::Colon,
+            (Next::Any, _) | (Next::Colon, Token::Sign(b':')) => Next::Any,
+            _ => return None,
+        };
+        let (is_outside, is_in_arguments) = (self.open.is_empty(), self.open.contains(&b')'));
+        match token {
+            Token::Name(name) if is_outside => {
+                self.names_left = Some(match (self.names_left, name) {
+                    (Some(left), _) => left.checked_sub(1)?,
+                    (None, b"query" | b"mutation" | b"subscription") => 1,
+                    (None, b"fragment") => 3,
+                    (None, _) => return None,
+                });
+            }
+            Token::Sign(b'{') => self.open.push(b'}'),
+            _ if is_outside && self.names_left.is_none() => return None,
+            Token::Sign(b'(') => self.open.push(b')'),
+            Token::Sign(b'[') if is_in_arguments => self.open.push(b']'),
+            Token::Sign(sign @ (b')' | b']' | b'}')) => {
+                self.open.pop().filter(|expected| *expected == sign)?;
+                if sign == b'}' && self.open.is_empty() {
+                    (self.names_left, self.has_definition) = (None, true);
+                }
+            }
+            Token::Name(_) | Token::Directive => {}
+            Token::Sign(b':' | b'.') if !is_outside => {}
+            Token::Variable | Token::Literal | Token::Sign(b'!' | b'=') if is_in_arguments => {}
+            _ => return None,
+        }
+        (self.open.len() <= DEPTH_MAX).then_some(())
+    }
+
+    fn is_complete(&self) -> bool {
+        self.has_definition && self.open.is_empty() && self.names_left.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Option<String> {
+        let values = crate::run_to_end(values(text.as_bytes()))?;
+        Some(String::from_utf8(values.join(&b'|')).unwrap())
+    }
+
+    #[test]
+    fn documents_become_their_strings_and_comments() {
+        for (text, expected) in [
+            ("query Q($size: Int) {\n  orders(first: $size) { total }\n}", ""),
+            ("query($a: [ID!]! = [1, -2.5e3]) @b { c: d ...e ... on F { g @skip(if: $a) } }", ""),
+            ("{ a } fragment b on C { d } #note", "note"),
+            (r#"mutation { a(b: {c: "\u003c\u{3e}\"", d: ""}) }"#, "<>\""),
+            (r#"{ a(b: """x\n"\"""y""") }"#, r#"x\n""""y"#),
+            (r#"{ a(b: "x", c: "O'Brien") }"#, "x|O'Brien"),
+            (r#"{ a(b: "'/*", c: "*/or 1") }"#, r#"'/*|*/or 1|"'/*", c: "*/or 1""#),
+        ] {
+            assert_eq!(read(text).as_deref(), Some(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn other_texts_are_not_documents() {
+        for text in [
+            "",
+            "# comment",
+            "1 union select a from b",
+            "query union select a {b}",
+            "{a} union select b",
+            "{a: sleep(5)}",
+            "{alert(document)}",
+            "{a $(id)}",
+            "{a | id}",
+            "{a ../../etc}",
+            "{a(b: \"c)}",
+            "{a",
+        ] {
+            assert_eq!(read(text), None, "{text}");
+        }
+    }
+}
