@@ -33,8 +33,6 @@ use crate::{
 
 /// The maximum number of bytes drained from an unneeded body to keep the connection open.
 pub const UNWANTED_BYTES_MAX: u64 = 64 * 1024;
-/// The maximum length of the body prefix that is stored to detect the body's format.
-pub const BEGINNING_MAX: usize = 128;
 /// How long an upload may stall after the response to its request has ended.
 pub const UPLOAD_WAIT: Duration = Duration::from_secs(2);
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
@@ -143,7 +141,7 @@ pub struct Upload {
     /// True if the client may wait for a 100 response before it sends the body.
     expected: bool,
     content: Content,
-    /// The first bytes of the part that was read into memory.
+    /// The part that was read into memory, until the body is sent.
     beginning: Bytes,
     /// The memory reservation for a replaced body, held until the target responds.
     memory: Option<Permit>,
@@ -204,11 +202,6 @@ impl Body for InMemory {
     }
 }
 
-/// Copies the first bytes, because a slice would keep the whole buffer alive.
-fn beginning(bytes: &[u8]) -> Bytes {
-    Bytes::copy_from_slice(bytes.get(..BEGINNING_MAX).unwrap_or(bytes))
-}
-
 impl Upload {
     /// Returns the body of this request, or `None` if it is empty.
     pub fn from_request(head: &Parts, body: Incoming) -> Option<Self> {
@@ -231,7 +224,7 @@ impl Upload {
         let progress = Rc::<Progress>::default();
         progress.end();
         let body = Some(RequestBody::Full(Some(bytes.clone())));
-        let beginning = beginning(&bytes);
+        let beginning = bytes.clone();
         Self { body, progress, expected: false, content: Content::Whole(bytes), beginning, memory: None }
     }
 
@@ -278,8 +271,8 @@ impl Upload {
         }
     }
 
-    /// Returns the first bytes of the body, if a part of it was read into memory.
-    pub fn beginning(&self) -> &[u8] {
+    /// Returns the part of the body that was read into memory.
+    pub fn beginning(&self) -> &Bytes {
         &self.beginning
     }
 
@@ -288,7 +281,7 @@ impl Upload {
     pub async fn read(&mut self, bytes_max: usize, memory: Permit) -> Result<(), Missing> {
         let Some(body) = self.body.take() else { return Ok(()) };
         let (body, content) = buffered::read(body, bytes_max, memory).await;
-        self.beginning = beginning(body.bytes());
+        self.beginning = body.bytes().clone();
         self.content = match content {
             Ok(bytes) => Content::Whole(bytes),
             Err(Missing::Larger) => Content::TooLarge(bytes_max),
@@ -311,7 +304,7 @@ impl Upload {
         {
             return Err(Missing::NoMemory);
         }
-        self.beginning = beginning(&bytes);
+        self.beginning = bytes.clone();
         self.content = Content::Whole(bytes.clone());
         self.body = Some(if bytes.is_empty() { RequestBody::Empty } else { RequestBody::Full(Some(bytes)) });
         Ok(())
@@ -319,6 +312,7 @@ impl Upload {
 
     /// Takes the body to send it to a target.
     pub fn take(&mut self) -> RequestBody {
+        self.beginning = Bytes::new();
         self.body.take().unwrap_or(RequestBody::Empty)
     }
 

@@ -90,6 +90,11 @@ pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
         Err(Missing::Larger)
     }
 
+    /// Returns the part of the body that is in memory.
+    fn beginning(&self) -> Option<&Bytes> {
+        self.content().ok()
+    }
+
     /// Returns the trailers if the body was buffered to its end.
     fn trailers(&self) -> Option<&HeaderMap> {
         None
@@ -187,6 +192,14 @@ impl ResponseBody {
         match &self.0 {
             Source::Full(bytes) => Ok(bytes),
             Source::Stream(body) => body.content(),
+        }
+    }
+
+    /// Returns the part of the body that is in memory, also if [`read`](Self::read) has stopped early.
+    pub fn beginning(&self) -> Option<&Bytes> {
+        match &self.0 {
+            Source::Full(bytes) => Some(bytes),
+            Source::Stream(body) => body.beginning(),
         }
     }
 
@@ -293,6 +306,10 @@ impl BodyStream for InMemory {
 
     fn content(&self) -> Result<&Bytes, Missing> {
         self.content.as_ref().map_err(|missing| *missing)
+    }
+
+    fn beginning(&self) -> Option<&Bytes> {
+        Some(self.body.bytes())
     }
 
     fn trailers(&self) -> Option<&HeaderMap> {

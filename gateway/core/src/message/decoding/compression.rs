@@ -45,6 +45,10 @@ pub struct Decompression {
     bytes_max: usize,
     /// True if no bytes may follow the compressed data.
     is_strict: bool,
+    /// True if the beginning of a larger result is returned.
+    is_partial: bool,
+    /// True if the compressed data may end anywhere.
+    is_truncated: bool,
     /// `None` before the first step of a pass.
     decoder: Option<Box<dyn Decoder>>,
     /// The number of bytes that this pass has decompressed.
@@ -93,6 +97,8 @@ impl Decompression {
             body,
             bytes_max,
             is_strict: false,
+            is_partial: false,
+            is_truncated: false,
             decoder: None,
             len: 0,
             kept: Vec::new(),
@@ -104,6 +110,12 @@ impl Decompression {
     /// that ignores the compression.
     pub fn strict(self) -> Self {
         Self { is_strict: true, ..self }
+    }
+
+    /// Returns the beginning of a larger result instead of an error: a little more than `bytes_max`.
+    /// `is_truncated` is true if the body is only the beginning of the compressed data.
+    pub fn partial(self, is_truncated: bool) -> Self {
+        Self { is_partial: true, is_truncated, kept_max: usize::MAX, ..self }
     }
 
     /// True if the body is compressed.
@@ -128,14 +140,18 @@ impl Decompression {
             }
             Ok(len) => {
                 self.len += len;
-                if self.len > self.bytes_max {
-                    return Err(DecodeError::Larger);
-                }
                 if self.len <= self.kept_max {
                     self.kept.extend(&buffer[..len]);
                 }
+                if self.len > self.bytes_max {
+                    let beginning = self.is_partial.then(|| Bytes::from(take(&mut self.kept)));
+                    return beginning.map(Some).ok_or(DecodeError::Larger);
+                }
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) if self.is_truncated && (self.len > 0 || error.kind() == ErrorKind::UnexpectedEof) => {
+                return Ok(Some(take(&mut self.kept).into()));
+            }
             // Many servers leave out the zlib header, which RFC 9110, section 8.4.1.2, demands.
             Err(_) if format == Format::Zlib => self.begin_again(Format::Deflate),
             Err(_) => return Err(DecodeError::Invalid),
