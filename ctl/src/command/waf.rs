@@ -115,8 +115,12 @@ fn hit_inspection_limit(exception: &SuggestedException) -> bool {
 /// Formats an exception in the syntax of a policy.
 fn format_exception(exception: &SuggestedException) -> String {
     if hit_inspection_limit(exception) {
-        let is_large = exception.target == "REQUEST_BODY_LENGTH";
-        return if is_large { "a larger `max`, or `larger: pass`" } else { "a larger `max`" }.to_owned();
+        let advice = match exception.target.as_str() {
+            "REQUEST_BODY_LENGTH" => "a larger `max`, or `larger: pass`",
+            "FILES_COMBINED_SIZE" => "a larger `max_files`, or `larger: pass`",
+            _ => "a larger `max`",
+        };
+        return advice.to_owned();
     }
     let rules: Vec<String> = exception.rules.iter().map(ToString::to_string).collect();
     if exception.target.is_empty() {

@@ -1,28 +1,32 @@
 //! Inspects requests and responses, and decides about them.
 
+mod body;
+mod cost;
 mod grpc;
 mod inspection;
 mod response;
+mod stream;
 mod turns;
 
 use std::sync::Arc;
 
-use ::waf::{
-    Head, Unclear,
-    request::{Request, Syntax},
+use ::waf::{Head, Unclear, request::Request};
+use http::{StatusCode, header};
+use model::{
+    Code, Name,
+    api::{ReportedFinding, WafOutcome},
 };
-use gateway_core::{client::upload::BEGINNING_MAX, message::decoding::BodyEncoding};
-use http::{HeaderMap, StatusCode, header};
-use model::{Code, Name, api::WafOutcome};
 use policy::{
-    Content, LogField, Policy, Reason, Refusal, Upload,
+    Content, LogField, Policy, Reason, Refusal,
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };
 
 use self::{
+    body::BodyNeed,
     inspection::{Inspection, Obstacle, Part},
     response::InspectResponse,
+    stream::StreamCopy,
     turns::Turn,
 };
 use crate::{
@@ -59,7 +63,7 @@ impl Policy for Waf {
             inspection.begin(self, part);
             while !inspection.advance(self, Turn::first()) {}
         }
-        let (_, findings) = inspection.into_findings();
+        let (_, findings) = inspection.findings();
         let found = findings.iter().map(|finding| match &*finding.target {
             "" => finding.rule.to_string(),
             target => format!("{} in {target}", finding.rule),
@@ -126,77 +130,83 @@ impl Waf {
             grpc::check_body(self, exchange);
             return self.inspect(exchange, inspection, Part::Rest, Self::finish);
         }
-        let part = exchange.body.as_ref().map(|upload| self.body_part(exchange, upload, &mut inspection));
-        match part.unwrap_or(Ok(Part::Rest)) {
-            Ok(part) => self.inspect(exchange, inspection, part, Self::finish),
-            Err(bytes_max) => {
-                let policy = self.clone();
-                Ok(Verdict::read_body(bytes_max, move |exchange| {
-                    policy.continue_with_body(exchange, inspection)
-                }))
+        // If an exception covers a `Content-Type` that is not valid, the syntax is guessed.
+        if let Err(unclear) = inspection.request.body_syntax() {
+            inspection.fail(self, unclear);
+            if inspection.obstacle.is_some() {
+                return self.inspect(exchange, inspection, Part::Rest, Self::finish);
             }
         }
+        let need = BodyNeed::new(self, &inspection.request, exchange.headers);
+        self.read_body(exchange, inspection, need)
     }
 
-    /// Returns the part to inspect after the head, or `Err` with the number of body bytes needed to
-    /// decide.
-    fn body_part(
+    /// Waits for as much of the body as is needed, and inspects it.
+    fn read_body(
         &self,
-        exchange: &Exchange<'_>,
-        upload: &Upload,
-        inspection: &mut Inspection,
-    ) -> Result<Part, usize> {
-        let headers = &*exchange.headers;
-        let is_hidden = match inspection.request.body_syntax() {
-            Ok(Syntax::None) if is_compressed(headers) => true,
-            Ok(Syntax::None) if upload.content(0) == Content::Unread => return Err(0),
-            Ok(Syntax::None) if Syntax::needs_more(upload.beginning()) => {
-                if upload.content(BEGINNING_MAX) == Content::Unread {
-                    return Err(BEGINNING_MAX);
-                }
-                true
-            }
-            Ok(Syntax::None) => match Syntax::guess(upload.beginning()) {
-                Syntax::None => return Ok(Part::Rest),
-                _ => true,
-            },
-            Ok(_) => false,
-            Err(unclear) => {
-                inspection.fail(self, unclear);
-                return Ok(Part::Rest);
-            }
+        exchange: &mut Exchange<'_>,
+        mut inspection: Inspection,
+        need: BodyNeed,
+    ) -> Result<Verdict, Refusal> {
+        let is_whole = matches!(exchange.body_content(usize::MAX), Content::Whole(_));
+        let bytes = exchange.body.as_ref().map(|body| body.beginning().clone()).unwrap_or_default();
+        let Some(bytes_max) = need.limit_after(&bytes).filter(|_| !is_whole) else {
+            let part =
+                inspection.body_part(self, exchange.headers, (bytes, is_whole), exchange.memory.clone());
+            return self.inspect(exchange, inspection, part, Self::finish);
         };
-        let bytes = match upload.content(self.bytes_max) {
-            Content::Unread => return Err(self.bytes_max),
-            Content::TooLarge(_) => {
-                inspection.record_too_large(self);
-                return Ok(Part::Rest);
-            }
-            Content::Whole(bytes) => bytes,
-        };
-        let memory = exchange.memory.clone();
-        // Frameworks don't decode other encodings, such as the `snappy` of Prometheus.
-        if is_hidden && !is_compressed(headers) {
-            return Ok(Part::Body { encoding: BodyEncoding::default(), bytes, is_hidden, memory });
+        let length = exchange.headers.get(header::CONTENT_LENGTH);
+        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        if self.is_shadow && stream::is_stream(length, self.bytes_max) {
+            self.inspect_later(exchange, inspection, need);
+            return Ok(self.pass(exchange));
         }
-        if headers.get_all(header::CONTENT_ENCODING).iter().count() > 1 {
-            inspection.fail(self, Unclear::Unsupported("it has two Content-Encoding headers"));
-            return Ok(Part::Rest);
+        let policy = self.clone();
+        Ok(Verdict::read_body(bytes_max, move |exchange| policy.read_body(exchange, inspection, need)))
+    }
+
+    /// Lets the body flow, and inspects a copy of it.
+    fn inspect_later(&self, exchange: &mut Exchange<'_>, mut inspection: Inspection, need: BodyNeed) {
+        let (score, findings) = inspection.findings();
+        add_log_fields(exchange, score, &findings);
+        let (policy, record) = (Arc::new(self.clone()), self.record(exchange, WafOutcome::Passed, 0));
+        let (headers, memory) = (exchange.headers.clone(), exchange.memory.clone());
+        let reserved = memory.reserve(exchange.client.single());
+        let copy = StreamCopy::new(need, reserved, move |bytes, is_whole| async move {
+            let part = inspection.body_part(&policy, &headers, (bytes, is_whole), memory);
+            let Some((inspection, took)) = inspection.complete(policy.clone(), Some(part)).await else {
+                return policy.attacks.count_uninspected();
+            };
+            policy.attacks.add_time(took);
+            let (score, findings) = inspection.findings();
+            policy.conclude(&inspection, findings, |outcome| log::Inspection { outcome, score, ..record });
+        });
+        match (copy, exchange.body.as_mut()) {
+            (Some(copy), Some(body)) => body.filter(copy),
+            _ => self.attacks.count_uninspected(),
         }
-        if let Some(unclear) = check_compression(headers, upload, &inspection.request) {
-            inspection.fail(self, unclear);
-            // If an exception covers this, there is no obstacle and the content is still inspected.
-            if inspection.obstacle.is_some() {
-                return Ok(Part::Rest);
-            }
-        }
-        Ok(Part::Body { encoding: BodyEncoding::from_headers(headers), bytes, is_hidden, memory })
     }
 
     /// Decides about a request, and records the findings.
     fn finish(&self, exchange: &mut Exchange<'_>, inspection: Inspection) -> Result<Verdict, Refusal> {
+        let (score, findings) = inspection.findings();
+        add_log_fields(exchange, score, &findings);
+        match self.conclude(&inspection, findings, |outcome| self.record(exchange, outcome, score)) {
+            Some(refusal) => Err(refusal),
+            None => Ok(self.pass(exchange)),
+        }
+    }
+
+    /// Counts a complete inspection, and logs its findings. Returns the refusal, unless the request may
+    /// pass.
+    fn conclude(
+        &self,
+        inspection: &Inspection,
+        findings: Vec<ReportedFinding>,
+        record: impl FnOnce(WafOutcome) -> log::Inspection,
+    ) -> Option<Refusal> {
         let refusal = match inspection.obstacle {
-            Some(obstacle) => Some(self.refusal(obstacle)),
+            Some(obstacle) => Some(refusal(obstacle)),
             None if inspection.is_denied(self) => {
                 let text = "This request looks like an attack. If it is harmless, report its id.";
                 Some(Refusal::new(Code::Denied, Reason::AttackFound, text))
@@ -208,29 +218,24 @@ impl Waf {
         if inspection.is_partial {
             self.attacks.count_uninspected();
         }
-        let (score, findings) = inspection.into_findings();
-        if let Some(first) = findings.first() {
-            // If a route has several firewalls, the log line has the highest score.
-            let fields = &mut exchange.hooks.log_fields;
-            if fields.number(SCORE).is_none_or(|earlier| earlier < u64::from(score)) {
-                fields.set_number(RULE, first.rule.into());
-                fields.set_number(SCORE, score.into());
-            }
-            self.attacks.add(self.record(exchange, outcome, score), findings);
+        if !findings.is_empty() {
+            self.attacks.add(record(outcome), findings);
         }
-        match (refusal, outcome) {
-            (Some(refusal), WafOutcome::Refused) => {
-                self.stats.refuse();
-                return Err(refusal);
-            }
-            (_, WafOutcome::WouldRefuse) => self.stats.would_refuse(),
-            _ => self.stats.admit(),
+        match outcome {
+            WafOutcome::Refused => self.stats.refuse(),
+            WafOutcome::WouldRefuse => self.stats.would_refuse(),
+            WafOutcome::Passed => self.stats.admit(),
         }
+        refusal.filter(|_| !self.is_shadow)
+    }
+
+    /// Lets a request pass, and arranges the inspection of its response.
+    fn pass(&self, exchange: &mut Exchange<'_>) -> Verdict {
         if let (true, Engine::Rules(program)) = (self.inspects_responses, &self.engine) {
             HIDING_HEADERS.iter().for_each(|name| drop(exchange.headers.remove(name)));
             exchange.hooks.on_response(InspectResponse::new(self, program, exchange));
         }
-        Ok(Verdict::Pass)
+        Verdict::Pass
     }
 
     /// Returns the outcome for a message that the inspection denies or accepts.
@@ -254,56 +259,40 @@ impl Waf {
             threshold: self.threshold,
         }
     }
+}
 
-    fn refusal(&self, obstacle: Obstacle) -> Refusal {
-        match obstacle {
-            Obstacle::TooLarge => Refusal::body_too_large(self.bytes_max as u64),
-            Obstacle::NoMemory => {
-                let text = "The gateway has no memory left to inspect the request. Try again later.";
-                Refusal::new(Code::Unavailable, Reason::Overloaded, text)
-            }
-            Obstacle::Failed => {
-                let text = "The gateway could not inspect the request. Try again later.";
-                Refusal::new(Code::Unavailable, Reason::Internal, text)
-            }
-            Obstacle::Unclear(unclear) => {
-                let text = format!("The gateway can't inspect this request: {unclear}.");
-                let refusal = Refusal::new(Code::Invalid, Reason::RequestUnclear, text);
-                match unclear {
-                    Unclear::Malformed(_) => refusal,
-                    Unclear::Unsupported(_) => refusal.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE),
-                }
+fn refusal(obstacle: Obstacle) -> Refusal {
+    match obstacle {
+        Obstacle::TooLarge(bytes_max) => Refusal::body_too_large(bytes_max as u64),
+        Obstacle::NoMemory => {
+            let text = "The gateway has no memory left to inspect the request. Try again later.";
+            Refusal::new(Code::Unavailable, Reason::Overloaded, text)
+        }
+        Obstacle::Failed => {
+            let text = "The gateway could not inspect the request. Try again later.";
+            Refusal::new(Code::Unavailable, Reason::Internal, text)
+        }
+        Obstacle::Unclear(unclear) => {
+            let text = format!("The gateway can't inspect this request: {unclear}.");
+            let refusal = Refusal::new(Code::Invalid, Reason::RequestUnclear, text);
+            match unclear {
+                Unclear::Malformed(_) => refusal,
+                Unclear::Unsupported(_) => refusal.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE),
             }
         }
     }
 }
 
-/// True if `Content-Encoding` names a compression that web frameworks decode. Only the decoded body shows
-/// whether it is a form, JSON or XML.
-fn is_compressed(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(header::CONTENT_ENCODING).iter();
-    let mut names = values.flat_map(|value| value.as_bytes().split(|byte| !byte.is_ascii_alphanumeric()));
-    names.any(|name| {
-        ["gzip", "deflate", "br", "zstd"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
-    })
-}
-
-/// Returns the reason to refuse a compressed body, even though it could be decompressed.
-fn check_compression(headers: &HeaderMap, upload: &Upload, request: &Request) -> Option<Unclear> {
-    let encoding = headers.get(header::CONTENT_ENCODING).filter(|_| is_compressed(headers))?;
-    // A few bytes of Brotli can take more than 5 ms, in which the decoder can't yield.
-    if encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"br") {
-        return Some(Unclear::Unsupported("its body is compressed with Brotli; use gzip or zstd"));
+/// Adds the first rule and the score to the access log. If a route has several firewalls, the line has
+/// the highest score.
+fn add_log_fields(exchange: &mut Exchange<'_>, score: u32, findings: &[ReportedFinding]) {
+    let fields = &mut exchange.hooks.log_fields;
+    if let Some(first) = findings.first()
+        && fields.number(SCORE).is_none_or(|earlier| earlier < u64::from(score))
+    {
+        fields.set_number(RULE, first.rule.into());
+        fields.set_number(SCORE, score.into());
     }
-    // Many frameworks ignore `Content-Encoding`, and would parse a field hidden in a gzip comment.
-    let has_two_readings = match request.body_syntax().ok()? {
-        Syntax::Form | Syntax::Multipart => true,
-        Syntax::None => Syntax::guess(upload.beginning()) != Syntax::None,
-        Syntax::Json | Syntax::Xml => false,
-    };
-    has_two_readings.then_some(Unclear::Unsupported(
-        "its compressed body can also be read as a form, JSON or XML; send it uncompressed",
-    ))
 }
 
 /// Copies the head of the request as the target will get it.

@@ -80,7 +80,7 @@ impl AttackLog {
         }
     }
 
-    /// Counts a request whose body was not inspected.
+    /// Counts a body that was not inspected to its end.
     pub(super) fn count_uninspected(&self) {
         self.uninspected.fetch_add(1, Relaxed);
     }
@@ -160,8 +160,8 @@ const SEARCHES: (&str, &str) = (
 );
 const UNINSPECTED: (&str, &str) = (
     "phalanx_waf_uninspected_total",
-    "Requests whose body was not inspected, because it was too large (`larger: pass`) \
-     or an exception ignores it.",
+    "Bodies that were not inspected to their end, because they were too large (`larger: pass`) \
+     or an exception ignores their errors.",
 );
 
 impl AttackLog {

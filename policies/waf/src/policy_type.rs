@@ -57,6 +57,7 @@ impl PolicyType for Waf {
             threshold: spec.threshold,
             exceptions,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
+            file_bytes_max: usize::try_from(spec.max_files).unwrap_or(usize::MAX),
             passes_larger: spec.passes_larger(),
             inspects_responses: spec.responses,
             stats: context.stats(),

@@ -10,6 +10,8 @@ use crate::{firewall::Exceptions, programs::PARANOIA_MAX};
 
 /// The largest `max`.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The largest `max_files`.
+const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The largest `threshold`. The engine stops after 100 findings, so a higher score could be missed.
 const THRESHOLD_MAX: u32 = 100 * CRITICAL;
 /// The maximum number of exceptions in a policy.
@@ -40,9 +42,13 @@ pub(crate) struct Spec {
     #[serde(default)]
     #[schemars(length(max = EXCEPTIONS_MAX))]
     except: Vec<ExceptionSpec>,
-    /// The maximum size of an inspected body, up to 16MiB.
+    /// The maximum size of an inspected body, up to 16MiB. Uploaded files don't count.
     #[serde(with = "model::size::Text", default = "max_default")]
     pub(super) max: u64,
+    /// The additional size that the files of a multipart body may have, up to 1GiB. They are buffered, so
+    /// that the fields after them are inspected.
+    #[serde(with = "model::size::Text", default = "max_files_default")]
+    pub(super) max_files: u64,
     /// What to do with a request whose body is larger.
     #[serde(default)]
     larger: Larger,
@@ -108,7 +114,7 @@ enum Larger {
     /// The client gets 413.
     #[default]
     Refuse,
-    /// The body is not inspected.
+    /// Only the beginning of the body is inspected.
     Pass,
 }
 
@@ -118,6 +124,10 @@ fn threshold_default() -> u32 {
 
 fn max_default() -> u64 {
     256 * 1024
+}
+
+fn max_files_default() -> u64 {
+    50 * 1024 * 1024
 }
 
 impl Spec {
@@ -138,6 +148,9 @@ impl Spec {
         }
         if self.max > BYTES_MAX {
             violations.add(format!("{path}.max"), "may be at most 16MiB".to_owned());
+        }
+        if self.max_files > FILE_BYTES_MAX {
+            violations.add(format!("{path}.max_files"), "may be at most 1GiB".to_owned());
         }
         if self.except.len() > EXCEPTIONS_MAX {
             violations.add(format!("{path}.except"), format!("may have {EXCEPTIONS_MAX} exceptions at most"));

@@ -78,6 +78,29 @@ async fn bodies_are_inspected_before_the_target_gets_them() {
 }
 
 #[tokio::test]
+async fn the_beginning_of_a_larger_body_is_inspected() {
+    let origin = Origin::with_body("hello").await;
+    let gateway =
+        with_policy(&origin, json!({"type": "waf", "shadow": false, "max": "1KiB", "larger": "pass"}));
+    let incompressible: String = (0..3_000_u32).map(|number| number.pow(2).to_string()).collect();
+    for padding in [" ".repeat(20_000), incompressible] {
+        for (value, status) in [("a", 200), ("<script>", 403)] {
+            let json = json!([value, padding]).to_string().into_bytes();
+            let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            gzip.write_all(&json).unwrap();
+            for (kind, body) in [
+                ("application/json\r\nContent-Encoding: gzip", gzip.finish().unwrap()),
+                ("application/json", json.clone()),
+                ("text/plain", json),
+                ("text/xml", format!("<a><![CDATA[{value}{padding}]]></a>").into_bytes()),
+            ] {
+                assert_eq!(post(&mut gateway.client().await, kind, &body).await.status, status, "{kind}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_body_that_takes_too_long_is_refused_unless_max_allows_more() {
     let origin = Origin::with_body("hello").await;
     // Each quote and the second encoding make the search for SQL read all of it again.
@@ -213,6 +236,7 @@ async fn refusals_for_limits_have_explanations() {
     gateway.put(&[(Kind::Policy, "p", json!({"type": "waf", "shadow": false, "except": except}))]).await;
     assert_eq!(get("").await.status, 200);
     assert_eq!(get("q=%3Cscript%3E").await.status, 403, "the first arguments are still inspected");
+    assert_eq!(get(&format!("{}q=%3Cscript%3E", "b&".repeat(1001))).await.status, 403, "so are later ones");
 }
 
 #[tokio::test]

@@ -4,10 +4,14 @@ use std::collections::BTreeMap;
 
 use crate::{
     explain::explain,
-    support::{Client, Origin, TestGateway, header, settings, start},
+    support::{Client, Origin, TestGateway, header, settings, start, wait_until, with_timeout},
 };
 use model::{Kind, api::WafOutcome};
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
 
 /// Rules in the manner of the Core Rule Set: they add to a score, which the last ones compare.
 const RULES: &str = r#"
@@ -169,7 +173,11 @@ async fn responses_with_leaks_do_not_reach_the_client() {
     let respond = |request: &crate::support::ReceivedRequest| {
         let body = if request.head.starts_with("GET /leak") { "ORA-00942: no such table" } else { "hello" };
         let kind = if request.head.starts_with("GET /leak.png") { "image/png" } else { "text/html" };
-        format!("HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+        let status = match header(&request.head, "range") {
+            Some(_) => "206 Partial Content\r\nContent-Range: bytes 0-4/9",
+            None => "200 OK",
+        };
+        format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
     };
     let origin = Origin::with_response(respond).await;
     let policy = json!({"type": "waf", "rules": "own", "responses": true, "shadow": false});
@@ -195,6 +203,49 @@ async fn responses_with_leaks_do_not_reach_the_client() {
     watching["shadow"] = true.into();
     gateway.put(&[(Kind::Policy, "p", watching)]).await;
     assert_eq!(get(&mut client, "/leak", CLIENT).await, 200);
+}
+
+#[tokio::test]
+async fn the_beginning_of_a_larger_response_is_inspected() {
+    let origin = Origin::with_body(format!("ORA-00942{}", " ".repeat(20_000)).leak()).await;
+    let policy = json!({"type": "waf", "rules": "own", "responses": true, "shadow": false, "max": "1KiB"});
+    let gateway = with_policy(&origin, policy);
+    assert_eq!(get(&mut gateway.client().await, "/", CLIENT).await, 502);
+}
+
+#[tokio::test]
+async fn shadow_mode_inspects_streams_without_holding_them_back() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let objects = [
+        (Kind::RuleSet, "own", rule_set(RULES)),
+        (Kind::Upstream, "u", json!({"targets": [{"address": listener.local_addr().unwrap().to_string()}]})),
+        (Kind::Policy, "p", json!({"type": "waf", "rules": "own", "responses": true, "shadow": true})),
+        (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+    ];
+    let gateway = start(settings(), &objects);
+    let mut client = gateway.client().await;
+    let chunked = |kind: &str, first: &str| {
+        format!("Content-Type: {kind}\r\nTransfer-Encoding: chunked\r\n\r\n{:x}\r\n{first}\r\n", first.len())
+    };
+    let upload = chunked("application/x-ndjson", "[\"drop table a\"]\n");
+    client.write(format!("POST / HTTP/1.1\r\nHost: a\r\n{CLIENT}{upload}")).await;
+    let (mut target, _) = with_timeout(listener.accept()).await.unwrap();
+    let mut received = Vec::new();
+    while !received.ends_with(b"drop table a") {
+        received.push(with_timeout(target.read_u8()).await.unwrap());
+    }
+    client.write("0\r\n\r\n").await;
+    while !received.ends_with(b"\r\n0\r\n\r\n") {
+        received.push(with_timeout(target.read_u8()).await.unwrap());
+    }
+    let page = format!("HTTP/1.1 200 OK\r\n{}", chunked("text/html", "ORA-00942\r\n"));
+    target.write_all(page.as_bytes()).await.unwrap();
+    while !client.line().await.contains("ORA-00942") {}
+    target.write_all(b"0\r\n\r\n").await.unwrap();
+    for rule in [200, 300] {
+        let metric = format!("phalanx_waf_findings_total{{rule=\"{rule}\"}}");
+        wait_until(|| gateway.metric(&metric) == Some(1.0)).await;
+    }
 }
 
 #[tokio::test]

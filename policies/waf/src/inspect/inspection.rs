@@ -9,13 +9,15 @@ use ::waf::{
 };
 use base::budget::Permit;
 use bytes::Bytes;
-use gateway_core::{
-    message::decoding::{BodyEncoding, DecodeError, Decompression},
-    support::memory::Memory,
-};
+use gateway_core::{message::decoding::BodyEncoding, support::memory::Memory};
+use http::HeaderMap;
 use model::api::ReportedFinding;
 
-use super::turns::{self, Reading, SMALL_BYTES_MAX, Turn};
+use super::{
+    body::{BodyNeed, ParsedBody, RawBody, Unreadable, check_compression},
+    cost::{charge_transformations, time_factor},
+    turns::{self, Reading, SMALL_BYTES_MAX, Turn},
+};
 use crate::firewall::{Engine, Waf};
 
 /// The maximum size of a head that is inspected inline on a worker thread, in bytes.
@@ -24,14 +26,6 @@ const WORKER_HEAD_BYTES_MAX: usize = 4 << 10;
 const WORKER_BODY_BYTES_MAX: usize = 2 << 10;
 /// The time limit for collecting more findings once a request is certain to be refused.
 const EXTRA_FINDINGS_TIME_MAX: Duration = Duration::from_millis(20);
-/// The body size that the default work limit is designed for, in bytes.
-const BASELINE_BODY_BYTES: usize = 256 << 10;
-/// The CPU time limit for decompressing a body of that size. Typical bodies need a few
-/// milliseconds.
-const DECOMPRESSION_TIME_MAX: Duration = Duration::from_millis(25);
-/// Memory estimate for an inspection: this many body copies, plus `VALUE_BYTES` for each value.
-const COPIES: usize = 5;
-const VALUE_BYTES: usize = 250;
 /// The tag of the CRS rules that only add up the scores of other rules.
 const SUM_TAG: &str = "anomaly-evaluation";
 
@@ -40,8 +34,8 @@ const SUM_TAG: &str = "anomaly-evaluation";
 pub(super) enum Obstacle {
     /// It is ambiguous: applications may parse it in different ways.
     Unclear(Unclear),
-    /// The body is larger than `max`.
-    TooLarge,
+    /// The body has more than this number of bytes.
+    TooLarge(usize),
     /// The memory for bodies is used up.
     NoMemory,
     /// The inspection has failed.
@@ -51,13 +45,7 @@ pub(super) enum Obstacle {
 /// The result of reading a part of a request.
 enum ReadResult {
     Head,
-    Body(Permit),
-    NoMemory,
-    Unclear(Unclear),
-    /// The decompressed body is larger than `max`.
-    TooLarge,
-    /// Decompressing the body takes too long.
-    TooSlow,
+    Body(Result<ParsedBody, Unreadable>),
 }
 
 /// A part of a request.
@@ -65,14 +53,7 @@ pub(super) enum Part {
     Head,
     /// The rest of a request whose body is not inspected.
     Rest,
-    /// A body with this encoding. `is_hidden` is true if its content type is exempt from
-    /// inspection, but the content looks inspectable.
-    Body {
-        encoding: BodyEncoding,
-        bytes: Bytes,
-        is_hidden: bool,
-        memory: Arc<Memory>,
-    },
+    Body(RawBody),
 }
 
 /// A request, and the findings so far.
@@ -88,7 +69,7 @@ pub(super) struct Inspection {
     /// The gateway's own findings, for requests that can't be inspected.
     findings: Vec<ReportedFinding>,
     pub obstacle: Option<Obstacle>,
-    /// True if the body was not inspected, and the request may pass nevertheless.
+    /// True if the body was not inspected to its end, and the request may pass nevertheless.
     pub is_partial: bool,
 }
 
@@ -104,13 +85,14 @@ impl Part {
     pub(super) fn is_long(&self, request: &Request) -> bool {
         let headers = request.headers.iter().map(|header| header.name.len() + header.value.len());
         request.target.len() + headers.sum::<usize>() > WORKER_HEAD_BYTES_MAX
-            || matches!(self, Self::Body { encoding, bytes, .. }
+            || matches!(self, Self::Body(RawBody { encoding, bytes, .. })
                 if bytes.len() > WORKER_BODY_BYTES_MAX || encoding.is_long(bytes.len()))
     }
 
     /// True if the inspection of this part can take many milliseconds.
     fn is_large(&self) -> bool {
-        matches!(self, Self::Body { encoding, bytes, .. } if bytes.len() > SMALL_BYTES_MAX || encoding.is_long(0))
+        matches!(self, Self::Body(RawBody { encoding, bytes, .. })
+            if bytes.len() > SMALL_BYTES_MAX || encoding.is_long(0))
     }
 }
 
@@ -172,12 +154,50 @@ impl Inspection {
         self.reserved = None;
     }
 
+    /// Returns the part to inspect after the head. `bytes` is the body, or as much of it as
+    /// [`BodyNeed`] asks for.
+    pub(super) fn body_part(
+        &mut self,
+        policy: &Waf,
+        headers: &HeaderMap,
+        (mut bytes, is_whole): (Bytes, bool),
+        memory: Arc<Memory>,
+    ) -> Part {
+        let need = BodyNeed::new(policy, &self.request, headers);
+        if !need.includes(&bytes) {
+            return Part::Rest;
+        }
+        let is_too_large = bytes.len() > need.bytes_max;
+        self.is_partial |= !is_whole && !is_too_large;
+        if is_too_large {
+            self.record_too_large(policy, need.bytes_max);
+            if !policy.passes_larger {
+                return Part::Rest;
+            }
+            bytes.truncate(need.bytes_max);
+        }
+        // Frameworks don't decode other encodings, such as the `snappy` of Prometheus.
+        let mut encoding = BodyEncoding::default();
+        if !need.is_guessed {
+            if let Some(unclear) = check_compression(headers, &bytes, &self.request) {
+                self.fail(policy, unclear);
+                // If an exception covers this, there is no obstacle and the content is still inspected.
+                if self.obstacle.is_some() {
+                    return Part::Rest;
+                }
+            }
+            encoding = BodyEncoding::from_headers(headers);
+        }
+        Part::Body(RawBody { encoding, bytes, is_truncated: is_too_large || !is_whole, memory })
+    }
+
     /// Starts inspecting a part of the request.
     pub(super) fn begin(&mut self, policy: &Waf, part: Part) {
         self.is_last_part = !matches!(part, Part::Head);
         let mut request = std::mem::take(&mut self.request);
         match part {
             Part::Head => {
+                request.is_tolerant = policy.exceptions.tolerates_heads();
                 self.reading = Some(Box::pin(async move {
                     request.read_head().await;
                     (request, ReadResult::Head)
@@ -187,12 +207,11 @@ impl Inspection {
                 self.request = request;
                 self.begin_body_rules(false);
             }
-            Part::Body { encoding, bytes, is_hidden, memory } => {
-                let decompression = encoding.decompression(bytes, policy.bytes_max).strict();
-                let time_max = decompression_time_max(policy.bytes_max);
+            Part::Body(body) => {
+                let reading = body.read(policy, request);
                 self.reading = Some(Box::pin(async move {
-                    let result = read_body(&mut request, decompression, time_max, is_hidden, &memory).await;
-                    (request, result)
+                    let (request, result) = reading.await;
+                    (request, ReadResult::Body(result))
                 }));
             }
         }
@@ -200,14 +219,24 @@ impl Inspection {
 
     /// Begins the rules for the part that was read.
     fn begin_rules(&mut self, policy: &Waf, result: ReadResult) {
-        let has_body = matches!(result, ReadResult::Body(_));
+        let ReadResult::Body(result) = result else { return self.begin_head_rules(policy) };
+        let has_body = result.is_ok();
         match result {
-            ReadResult::Head => return self.begin_head_rules(policy),
-            ReadResult::Body(reserved) => self.reserved = Some(reserved),
-            ReadResult::NoMemory => self.obstacle = Some(Obstacle::NoMemory),
-            ReadResult::Unclear(unclear) => self.fail(policy, unclear),
-            ReadResult::TooLarge => self.record_too_large(policy),
-            ReadResult::TooSlow => self.record_too_slow(),
+            Ok(ParsedBody { reserved, unclear, is_too_large }) => {
+                self.reserved = Some(reserved);
+                if let Some(unclear) = unclear {
+                    self.fail(policy, unclear);
+                }
+                if is_too_large {
+                    self.record_too_large(policy, policy.bytes_max);
+                }
+            }
+            Err(Unreadable::NoMemory) => self.obstacle = Some(Obstacle::NoMemory),
+            Err(Unreadable::Encoding) => {
+                self.fail(policy, Unclear::Unsupported("its Content-Encoding is wrong or not supported"));
+            }
+            Err(Unreadable::TooLarge) => self.record_too_large(policy, policy.bytes_max),
+            Err(Unreadable::TooSlow) => self.record_too_slow(),
         }
         self.begin_body_rules(has_body);
     }
@@ -286,15 +315,17 @@ impl Inspection {
         }
     }
 
-    /// Records that the body is larger than `max`.
-    pub(super) fn record_too_large(&mut self, policy: &Waf) {
+    /// Records that the body has more than `bytes_max` bytes.
+    fn record_too_large(&mut self, policy: &Waf, bytes_max: usize) {
         if policy.passes_larger {
             self.is_partial = true;
         } else {
-            self.obstacle = Some(Obstacle::TooLarge);
-            let size = format!("more than {} bytes", policy.bytes_max);
+            self.obstacle = Some(Obstacle::TooLarge(bytes_max));
+            let size = format!("more than {bytes_max} bytes");
             let message = "The body is too large to be inspected";
-            self.findings.push(limit_finding("REQUEST_BODY_LENGTH", size, message));
+            let target =
+                if bytes_max > policy.bytes_max { "FILES_COMBINED_SIZE" } else { "REQUEST_BODY_LENGTH" };
+            self.findings.push(limit_finding(target, size, message));
         }
     }
 
@@ -316,7 +347,7 @@ impl Inspection {
     }
 
     /// Returns the score and the findings.
-    pub(super) fn into_findings(self) -> (u32, Vec<ReportedFinding>) {
+    pub(super) fn findings(&self) -> (u32, Vec<ReportedFinding>) {
         let (score, mut findings) = match &self.search {
             Search::BuiltIn(detection) => {
                 (total_score(detection), detection.findings().iter().map(built_in_finding).collect())
@@ -324,67 +355,9 @@ impl Inspection {
             Search::Rules(rules, _) => collect_findings(rules),
         };
         let score = score.saturating_add(self.own_score());
-        findings.extend(self.findings);
+        findings.extend_from_slice(&self.findings);
         (score, findings)
     }
-}
-
-/// Returns the factor by which the time limit scales with the policy's maximum body size.
-fn time_factor(bytes_max: usize) -> usize {
-    bytes_max.div_ceil(BASELINE_BODY_BYTES).max(1)
-}
-
-/// Returns the CPU time limit for decompressing a body, for a policy with this `max`.
-pub(super) fn decompression_time_max(bytes_max: usize) -> Duration {
-    DECOMPRESSION_TIME_MAX * u32::try_from(time_factor(bytes_max)).unwrap_or(u32::MAX)
-}
-
-/// Reserves the memory for the copies of a body of this size.
-pub(super) fn charge(memory: &Arc<Memory>, bytes: usize) -> Option<Permit> {
-    memory.charge(COPIES * bytes)
-}
-
-/// Grows the reservation for a body of this size, so that it covers the transformations that the
-/// rules have computed. Returns `false` if the budget is used up.
-pub(super) fn charge_transformations(
-    reserved: &mut Option<Permit>,
-    rules: &rules::Inspection,
-    body_bytes: usize,
-) -> bool {
-    // `rules.memory()` already includes one copy.
-    let needed = (COPIES - 1) * body_bytes + rules.memory();
-    reserved
-        .as_mut()
-        .is_none_or(|reserved| needed <= reserved.amount() || reserved.grow(needed - reserved.amount()))
-}
-
-/// Reads a body into its request. `time_max` limits its decompression.
-async fn read_body(
-    request: &mut Request,
-    body: Decompression,
-    time_max: Duration,
-    is_hidden: bool,
-    memory: &Arc<Memory>,
-) -> ReadResult {
-    let body = match turns::decompress(body, time_max).await {
-        Ok(Some(body)) => body,
-        Ok(None) => return ReadResult::TooSlow,
-        Err(DecodeError::Larger) => return ReadResult::TooLarge,
-        Err(DecodeError::Invalid) => {
-            return ReadResult::Unclear(Unclear::Unsupported(
-                "its Content-Encoding is wrong or not supported",
-            ));
-        }
-    };
-    let Some(mut reserved) = charge(memory, body.len()) else { return ReadResult::NoMemory };
-    let read = if is_hidden { request.read_hidden_body(body).await } else { request.read_body(body).await };
-    if let Err(unclear) = read {
-        return ReadResult::Unclear(unclear);
-    }
-    let body = &request.body;
-    let values =
-        body.arguments.len() + body.part_headers.len() + body.xml_texts.len() + body.xml_attributes.len();
-    if reserved.grow(values * VALUE_BYTES) { ReadResult::Body(reserved) } else { ReadResult::NoMemory }
 }
 
 fn total_score(detection: &Detection) -> u32 {

@@ -14,6 +14,7 @@ use gateway_core::{
     support::memory::Memory,
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use http_body::Body;
 use model::{Code, Name, api::WafOutcome};
 use policy::{
     ErrorResponse, Reason, ResponseBody,
@@ -22,7 +23,10 @@ use policy::{
 };
 
 use super::{
-    inspection::{charge, charge_transformations, collect_findings, decompression_time_max},
+    body::BodyNeed,
+    cost::{charge, charge_transformations, decompression_time_max},
+    inspection::collect_findings,
+    stream::{self, StreamCopy},
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
 use crate::{firewall::Waf, log};
@@ -42,6 +46,8 @@ pub(super) struct InspectResponse {
     route: Name,
     method: Method,
     failure: Option<Failure>,
+    /// True if a copy of the body is inspected, after the client has got it.
+    is_deferred: bool,
 }
 
 /// Why the client does not get the response.
@@ -58,9 +64,12 @@ struct Job {
     /// An empty request that holds the response.
     request: Request,
     /// Decompresses the body. `None` once the rules have the body.
-    body: Option<Reading<Option<Vec<u8>>>>,
-    /// True if some rules have not seen the body.
+    body: Option<Reading<Option<Bytes>>>,
+    /// True if the inspection can take many milliseconds.
+    is_large: bool,
+    /// True if some rules have not seen all of the body.
     is_partial: bool,
+    bytes_max: usize,
     memory: Arc<Memory>,
     /// The memory for inspecting the body.
     reserved: Option<Permit>,
@@ -76,6 +85,26 @@ impl InspectResponse {
             route: exchange.route.clone(),
             method: exchange.method.clone(),
             failure: None,
+            is_deferred: false,
+        }
+    }
+
+    /// True if the response has a body that is inspected.
+    fn has_text(&self, response: &Response<ResponseBody>) -> bool {
+        changed_body::has_whole_body(&self.method, response.status()) && is_text(response.headers())
+    }
+
+    /// True if the gateway must not wait for the body.
+    fn must_flow(&self, response: &Response<ResponseBody>) -> bool {
+        self.policy.is_shadow && stream::is_stream(response.body().size_hint().exact(), self.policy.bytes_max)
+    }
+
+    /// Finishes a job on helper threads.
+    async fn complete(&mut self, job: Box<Job>, id: HeaderValue, now_us: u64) {
+        let is_large = job.is_large;
+        match turns::take_turns(job, is_large, |job, turn| job.advance(turn)).await {
+            Some((job, _)) => self.finish(&job, &id, now_us),
+            None => self.policy.attacks.count_uninspected(),
         }
     }
 
@@ -117,8 +146,8 @@ impl InspectResponse {
 impl Job {
     fn new(
         hook: &InspectResponse,
-        response: &Response<ResponseBody>,
-        body: Bytes,
+        (response, encoding): (Inspected, BodyEncoding),
+        (body, is_whole): (Bytes, bool),
         memory: Arc<Memory>,
     ) -> Self {
         let (exceptions, bytes_max) = (hook.policy.exceptions.of_rules.clone(), hook.policy.bytes_max);
@@ -126,17 +155,17 @@ impl Job {
         // No work limit: `max` bounds the time, and a leak late in the body must still be found.
         let mut inspection = inspection.with_work_factor(usize::MAX);
         inspection.begin(Phase::ResponseHead);
-        let body = BodyEncoding::from_headers(response.headers()).decompression(body, bytes_max);
+        let is_large = body.len() > SMALL_BYTES_MAX || encoding.is_long(0);
+        let body = encoding.decompression(body, bytes_max).partial(!is_whole);
         let time_max = decompression_time_max(bytes_max);
         Self {
             inspection,
             program: hook.program.clone(),
-            request: Request {
-                response: read_head(response.status(), response.headers()),
-                ..Request::default()
-            },
+            request: Request { response, ..Request::default() },
             body: Some(Box::pin(async move { turns::decompress(body, time_max).await.ok()? })),
-            is_partial: false,
+            is_large,
+            bytes_max,
+            is_partial: !is_whole,
             memory,
             reserved: None,
             lacks_memory: false,
@@ -162,8 +191,9 @@ impl Job {
             }
             let Some(reading) = &mut self.body else { return true };
             let Some(body) = turn.read(reading) else { return false };
-            (self.body, self.is_partial) = (None, body.is_none());
-            self.request.response.body = body.unwrap_or_default();
+            self.body = None;
+            self.is_partial |= body.as_ref().is_none_or(|body| body.len() > self.bytes_max);
+            self.request.response.body = body.unwrap_or_default().into();
             self.reserved = charge(&self.memory, self.request.response.body.len());
             if self.reserved.is_none() {
                 self.lacks_memory = true;
@@ -189,19 +219,19 @@ fn is_text(headers: &HeaderMap) -> bool {
         || essence.ends_with("+xml")
 }
 
-fn read_head(status: StatusCode, headers: &HeaderMap) -> Inspected {
+fn read_head(response: &Response<ResponseBody>) -> (Inspected, BodyEncoding) {
     let field = |(name, value): (&header::HeaderName, &HeaderValue)| Field {
         name: name.as_str().into(),
         value: value.as_bytes().into(),
     };
-    Inspected { status: status.as_u16(), headers: headers.iter().map(field).collect(), body: Vec::new() }
+    let (status, headers) = (response.status().as_u16(), response.headers());
+    let head = Inspected { status, headers: headers.iter().map(field).collect(), body: Vec::new() };
+    (head, BodyEncoding::from_headers(headers))
 }
 
 impl ResponseHook for InspectResponse {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
-        let has_text =
-            changed_body::has_whole_body(&self.method, response.status()) && is_text(response.headers());
-        has_text.then_some(self.policy.bytes_max)
+        (self.has_text(response) && !self.must_flow(response)).then_some(self.policy.bytes_max)
     }
 
     fn prepare<'h>(
@@ -213,33 +243,31 @@ impl ResponseHook for InspectResponse {
         if facts.problem.is_some() || status == StatusCode::SWITCHING_PROTOCOLS {
             return None;
         }
-        let body = match self.reads_body(response).map(|_| response.body().content()) {
-            None => Bytes::new(),
-            Some(Ok(body)) => body.clone(),
+        let has_text = self.has_text(response);
+        self.is_deferred = has_text && self.must_flow(response);
+        if self.is_deferred {
+            return None;
+        }
+        let (body, is_whole) = match has_text.then(|| response.body().content()) {
+            None => (Bytes::new(), true),
+            Some(Ok(body)) => (body.clone(), true),
             Some(Err(Missing::NoMemory)) => {
                 self.failure = (!self.policy.is_shadow).then_some(Failure::NoMemory);
                 return None;
             }
             Some(Err(Missing::Larger | Missing::Broken)) => {
-                self.policy.attacks.count_uninspected();
-                Bytes::new()
+                (response.body().beginning().cloned().unwrap_or_default(), false)
             }
         };
-        let encoding = BodyEncoding::from_headers(response.headers());
+        let (head, encoding) = read_head(response);
         let is_long = body.len() > WORKER_BYTES_MAX || encoding.is_long(body.len());
-        let is_large = body.len() > SMALL_BYTES_MAX || encoding.is_long(0);
-        let mut job = Box::new(Job::new(self, response, body, facts.memory.clone()));
+        let mut job = Box::new(Job::new(self, (head, encoding), (body, is_whole), facts.memory.clone()));
         let (id, now_us) = (facts.id.clone(), (facts.now_us)());
         if !is_long && job.advance(Turn::first()) {
             self.finish(&job, &id, now_us);
             return None;
         }
-        Some(Box::pin(async move {
-            match turns::take_turns(job, is_large, |job, turn| job.advance(turn)).await {
-                Some((job, _)) => self.finish(&job, &id, now_us),
-                None => self.policy.attacks.count_uninspected(),
-            }
-        }))
+        Some(Box::pin(self.complete(job, id, now_us)))
     }
 
     fn failure(&self) -> Option<ErrorResponse> {
@@ -252,5 +280,21 @@ impl ResponseHook for InspectResponse {
         })
     }
 
-    fn respond(self: Box<Self>, _: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {}
+    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+        if !self.is_deferred {
+            return;
+        }
+        let (head, memory, attacks) =
+            (read_head(response), facts.memory.clone(), self.policy.attacks.clone());
+        let (id, now_us) = (facts.id.clone(), (facts.now_us)());
+        let need = BodyNeed { is_guessed: false, bytes_max: self.policy.bytes_max };
+        let copy = StreamCopy::new(need, facts.memory.reserve(None), move |bytes, is_whole| async move {
+            let job = Box::new(Job::new(&self, head, (bytes, is_whole), memory));
+            self.complete(job, id, now_us).await;
+        });
+        match copy {
+            Some(copy) => copy.attach(response.body_mut()),
+            None => attacks.count_uninspected(),
+        }
+    }
 }

@@ -3,7 +3,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use http::HeaderValue;
 use model::{api::ReportedFinding, credential::HIDDEN};
-use policy::BuildContext;
+use policy::{BuildContext, Upload};
 use testkit::{World, config, run_under};
 
 use super::*;
@@ -69,7 +69,8 @@ fn bodies_that_can_not_be_inspected_are_refused() {
     assert_eq!(run(&*built, "", png, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
     assert_eq!(run(&*built, "", png, b"a=<script>"), Some((Reason::AttackFound, 0)));
     let passing = KIT.policy(r#"{"type": "waf", "shadow": false, "max": "10B", "larger": "pass"}"#).unwrap();
-    assert_eq!(run(&*passing, "", FORM, b"a=<script>9"), None);
+    assert_eq!(run(&*passing, "", FORM, b"a=<script>9"), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&*passing, "", FORM, b"a=123456789"), None);
     let excepting =
         r#"{"type": "waf", "shadow": false, "except": [{"rules": [200002], "target": "REQUEST_BODY"}]}"#;
     assert_eq!(run(&*KIT.policy(excepting).unwrap(), "", JSON, b"{"), None);
@@ -192,5 +193,33 @@ fn errors_in_the_config_name_their_field() {
     ] {
         let error = error(&format!(r#"{{"type": "waf", "shadow": true, "except": [{except}]}}"#));
         assert_eq!(error.path, "policies.p.except[0]", "{except}");
+    }
+}
+
+#[test]
+fn files_do_not_count_for_max_and_hide_no_fields() {
+    let multipart = ("content-type", "multipart/form-data; boundary=x");
+    let form = |before: &str, file_bytes: usize, after: &str| {
+        let part = |parameters: &str, content: &str| {
+            format!("--x\r\nContent-Disposition: form-data; {parameters}\r\n\r\n{content}\r\n")
+        };
+        let file = part("name=f; filename=a.png", &"y".repeat(file_bytes));
+        format!("{}{file}{}--x--", part("name=a", before), part("name=b", after))
+    };
+    let (attack, too_large) = (Some((Reason::AttackFound, 0)), Some((Reason::BodyTooLarge, 413)));
+    let padded = format!("<script>{}", " ".repeat(2_000));
+    for (body, refusing, passing) in [
+        (form("1", 90_000, "2"), None, None),
+        (form("<script>", 90_000, "2"), attack, attack),
+        (form("1", 90_000, "<script>"), attack, attack),
+        (form("1", 90_000, &padded), too_large, attack),
+        (form("1", 200_000, "2"), too_large, None),
+        (form("<script>", 200_000, "2"), too_large, attack),
+    ] {
+        for (larger, expected) in [("refuse", refusing), ("pass", passing)] {
+            let limits = format!(r#""max": "1KiB", "max_files": "100KiB", "larger": "{larger}""#);
+            let built = KIT.policy(&format!(r#"{{"type": "waf", "shadow": false, {limits}}}"#)).unwrap();
+            assert_eq!(run(&*built, "", multipart, body.as_bytes()), expected, "{larger}: {body:.70}");
+        }
     }
 }

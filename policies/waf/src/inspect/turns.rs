@@ -13,6 +13,7 @@ use ::waf::{
     request::Request,
     rules::{self, Program},
 };
+use bytes::Bytes;
 use gateway_core::{
     message::decoding::{DecodeError, Decompression},
     support::{helper, timer::cpu_time},
@@ -102,15 +103,15 @@ impl Turn {
 pub(super) async fn decompress(
     mut decompression: Decompression,
     time_max: Duration,
-) -> Result<Option<Vec<u8>>, DecodeError> {
+) -> Result<Option<Bytes>, DecodeError> {
     if !decompression.is_needed() {
-        return Ok(decompression.step()?.map(Vec::from));
+        return decompression.step();
     }
     let mut time = Duration::ZERO;
     while time <= time_max {
         let began = cpu_time();
         if let Some(body) = decompression.step()? {
-            return Ok(Some(body.into()));
+            return Ok(Some(body));
         }
         time += cpu_time().saturating_sub(began);
         ::waf::yield_now().await;
@@ -147,7 +148,6 @@ pub(super) async fn take_turns<T: Send + 'static>(
 mod tests {
     use std::sync::mpsc;
 
-    use bytes::Bytes;
     use gateway_core::message::decoding::BodyEncoding;
     use http::{HeaderMap, HeaderValue, header::CONTENT_ENCODING};
 

@@ -1,0 +1,183 @@
+//! Decides how much of a request body is inspected, and reads it.
+
+use std::sync::Arc;
+
+use ::waf::{
+    Unclear,
+    request::{Request, Syntax},
+};
+use base::budget::Permit;
+use bytes::Bytes;
+use gateway_core::{
+    message::decoding::{BodyEncoding, DecodeError},
+    support::memory::Memory,
+};
+use http::{HeaderMap, header};
+
+use super::{
+    cost::{VALUE_BYTES, charge, decompression_time_max},
+    turns,
+};
+use crate::firewall::Waf;
+
+/// The number of bytes from which the syntax of a body is guessed.
+const BEGINNING_MAX: usize = 128;
+
+/// How much of a body the inspection needs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BodyNeed {
+    /// True if the first bytes decide whether the body is inspected.
+    pub is_guessed: bool,
+    /// The maximum size of the body as it arrives, with its files.
+    pub bytes_max: usize,
+}
+
+impl BodyNeed {
+    pub(super) fn new(policy: &Waf, request: &Request, headers: &HeaderMap) -> Self {
+        let (syntax, is_compressed) = (request.body_syntax().unwrap_or_default(), is_compressed(headers));
+        let has_files = syntax == Syntax::Multipart && !is_compressed;
+        Self {
+            is_guessed: syntax == Syntax::None && !is_compressed,
+            bytes_max: policy.bytes_max + if has_files { policy.file_bytes_max } else { 0 },
+        }
+    }
+
+    /// True if a body that begins with these bytes is inspected.
+    pub(super) fn includes(self, bytes: &[u8]) -> bool {
+        let beginning = beginning(bytes);
+        !self.is_guessed || Syntax::needs_more(beginning) || Syntax::guess(beginning) != Syntax::None
+    }
+
+    /// Returns the size up to which the body must be read, or `None` if these bytes are enough.
+    pub(super) fn limit_after(self, bytes: &[u8]) -> Option<usize> {
+        let is_undecided = self.is_guessed && bytes.len() <= BEGINNING_MAX && Syntax::needs_more(bytes);
+        let limit = match bytes {
+            [] if is_undecided => 0,
+            _ if is_undecided => BEGINNING_MAX,
+            _ => self.bytes_max,
+        };
+        (bytes.len() <= limit && self.includes(bytes)).then_some(limit)
+    }
+}
+
+fn beginning(bytes: &[u8]) -> &[u8] {
+    bytes.get(..BEGINNING_MAX).unwrap_or(bytes)
+}
+
+/// A body as it has arrived.
+pub(super) struct RawBody {
+    pub encoding: BodyEncoding,
+    pub bytes: Bytes,
+    /// True if the body continues after `bytes`.
+    pub is_truncated: bool,
+    pub memory: Arc<Memory>,
+}
+
+/// A body whose values are ready for the rules.
+pub(super) struct ParsedBody {
+    /// The memory for the values.
+    pub reserved: Permit,
+    /// The error at which parsing has stopped.
+    pub unclear: Option<Unclear>,
+    /// True if parsing has stopped after `max` bytes.
+    pub is_too_large: bool,
+}
+
+/// Why the rules get nothing of a body.
+pub(super) enum Unreadable {
+    NoMemory,
+    Encoding,
+    /// The decompressed body is larger than `max`.
+    TooLarge,
+    /// Decompressing the body takes too long.
+    TooSlow,
+}
+
+impl RawBody {
+    /// Returns a future that reads the body into its request.
+    pub(super) fn read(
+        self,
+        policy: &Waf,
+        mut request: Request,
+    ) -> impl Future<Output = (Request, Result<ParsedBody, Unreadable>)> + Send + use<> {
+        let (bytes_max, passes_larger) = (policy.bytes_max, policy.passes_larger);
+        request.is_tolerant = policy.exceptions.tolerates_bodies();
+        async move {
+            let result = self.read_into(&mut request, bytes_max, passes_larger).await;
+            (request, result)
+        }
+    }
+
+    async fn read_into(
+        self,
+        request: &mut Request,
+        bytes_max: usize,
+        passes_larger: bool,
+    ) -> Result<ParsedBody, Unreadable> {
+        let mut decompression = self.encoding.decompression(self.bytes, bytes_max).strict();
+        if passes_larger || self.is_truncated {
+            decompression = decompression.partial(self.is_truncated);
+        }
+        let is_compressed = decompression.is_needed();
+        let mut bytes = match turns::decompress(decompression, decompression_time_max(bytes_max)).await {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return Err(Unreadable::TooSlow),
+            Err(DecodeError::Larger) => return Err(Unreadable::TooLarge),
+            Err(DecodeError::Invalid) => return Err(Unreadable::Encoding),
+        };
+        let is_long = bytes.len() > bytes_max;
+        let is_cut = is_long && is_compressed;
+        if is_cut {
+            bytes.truncate(bytes_max);
+        }
+        request.is_truncated = self.is_truncated || is_cut;
+        // Large bodies have many values. If such bodies may pass, their number must not refuse them.
+        request.is_tolerant |= request.is_truncated || (is_long && passes_larger);
+        let mut reserved = charge(&self.memory, bytes.len().min(bytes_max)).ok_or(Unreadable::NoMemory)?;
+        let syntax = request.body_syntax().unwrap_or_default();
+        let is_whole = match syntax {
+            Syntax::Multipart if !bytes.is_empty() => request.read_multipart(&bytes, bytes_max).await,
+            Syntax::None => request.read_hidden_body(bytes.into()).await.map(|()| true),
+            _ => request.read_body(bytes.into()).await.map(|()| true),
+        };
+        let body = &request.body;
+        let values =
+            body.arguments.len() + body.part_headers.len() + body.xml_texts.len() + body.xml_attributes.len();
+        if !reserved.grow(values * VALUE_BYTES) {
+            request.body = Default::default();
+            return Err(Unreadable::NoMemory);
+        }
+        Ok(ParsedBody { reserved, unclear: is_whole.err(), is_too_large: is_cut || is_whole == Ok(false) })
+    }
+}
+
+/// True if `Content-Encoding` names a compression that web frameworks decode. Only the decoded body shows
+/// whether it is a form, JSON or XML.
+fn is_compressed(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::CONTENT_ENCODING).iter();
+    let mut names = values.flat_map(|value| value.as_bytes().split(|byte| !byte.is_ascii_alphanumeric()));
+    names.any(|name| {
+        ["gzip", "deflate", "br", "zstd"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    })
+}
+
+/// Returns the reason to refuse a compressed body, even though it could be decompressed.
+pub(super) fn check_compression(headers: &HeaderMap, bytes: &[u8], request: &Request) -> Option<Unclear> {
+    if headers.get_all(header::CONTENT_ENCODING).iter().count() > 1 {
+        return Some(Unclear::Unsupported("it has two Content-Encoding headers"));
+    }
+    let encoding = headers.get(header::CONTENT_ENCODING).filter(|_| is_compressed(headers))?;
+    // A few bytes of Brotli can take more than 5 ms, in which the decoder can't yield.
+    if encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"br") {
+        return Some(Unclear::Unsupported("its body is compressed with Brotli; use gzip or zstd"));
+    }
+    // Many frameworks ignore `Content-Encoding`, and would parse a field hidden in a gzip comment.
+    let has_two_readings = match request.body_syntax().ok()? {
+        Syntax::Form | Syntax::Multipart => true,
+        Syntax::None => Syntax::guess(beginning(bytes)) != Syntax::None,
+        Syntax::Json | Syntax::Xml | Syntax::GraphQl => false,
+    };
+    has_two_readings.then_some(Unclear::Unsupported(
+        "its compressed body can also be read as a form, JSON or XML; send it uncompressed",
+    ))
+}
