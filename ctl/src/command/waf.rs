@@ -18,6 +18,11 @@ use crate::{
     text::sanitize,
 };
 
+/// A field that this many rules have matched probably has free text, which further rules will match.
+const FREE_TEXT_RULES: usize = 4;
+/// The ids of the rules of the Core Rule Set.
+const CRS_RULES: std::ops::Range<u32> = 900_000..1_000_000;
+
 /// Commands for policies of the type `waf`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -126,8 +131,23 @@ fn format_exception(exception: &SuggestedException) -> String {
     if exception.target.is_empty() {
         return format!("{{rules: [{}]}}", rules.join(", "));
     }
-    // In single-quoted YAML, only quotes need escaping.
-    format!("{{rules: [{}], target: '{}'}}", rules.join(", "), exception.target.replace('\'', "''"))
+    format!("{{rules: [{}], target: {}}}", rules.join(", "), quote(&exception.target))
+}
+
+/// Quotes a text for YAML. Within single quotes, only quotes need escaping.
+fn quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Offers an exception of all CRS rules for a field that many of them have matched.
+fn offer_field(exception: &SuggestedException) -> Option<String> {
+    let SuggestedException { policy, target, rules, .. } = exception;
+    let count = rules.range(CRS_RULES).count();
+    (count >= FREE_TEXT_RULES && target.contains(':')).then(|| {
+        let exception = format!("{{tag: OWASP_CRS, target: {}}}", quote(target));
+        let offer = format!("{policy}: {count} rules match one field. If it has free text, use {exception}");
+        format!("{}\n", sanitize(&offer))
+    })
 }
 
 fn list(suggested: &SuggestedExceptions) -> String {
@@ -139,7 +159,11 @@ fn list(suggested: &SuggestedExceptions) -> String {
     for one in &suggested.items {
         table.row([one.policy.to_string(), one.requests.to_string(), format_exception(one)]);
     }
-    format!("{}Add an exception to `except` only if its requests are harmless.\n{silent}", table.text())
+    let offers: String = suggested.items.iter().filter_map(offer_field).collect();
+    format!(
+        "{}{offers}Add an exception to `except` only if its requests are harmless.\n{silent}",
+        table.text()
+    )
 }
 
 #[cfg(test)]
@@ -147,6 +171,20 @@ mod tests {
     use model::{NodeId, api::ReportedFinding};
 
     use super::*;
+
+    #[test]
+    fn a_field_that_many_rules_match_gets_an_exception_of_all_rules() {
+        let suggestion = |target: &str, count: u32| SuggestedException {
+            policy: Name::new("shield").unwrap(),
+            target: target.to_owned(),
+            rules: (932_100..932_100 + count).collect(),
+            requests: 9,
+        };
+        let items = vec![suggestion("ARGS:json.text", 15), suggestion("ARGS:q", 2), suggestion("", 15)];
+        let text = list(&SuggestedExceptions { items, silent: Vec::new() });
+        assert!(text.contains("{tag: OWASP_CRS, target: 'ARGS:json.text'}"), "{text}");
+        assert_eq!(text.matches("OWASP_CRS").count(), 1, "{text}");
+    }
 
     #[test]
     fn an_explanation_ends_with_the_exception() {
