@@ -13,7 +13,7 @@ pub(crate) fn is_query_name(name: &[u8]) -> bool {
         Some(before) => before
             .strip_prefix(b"json.")
             .and_then(|rest| rest.strip_suffix(b"."))
-            .is_some_and(|index| index.iter().all(u8::is_ascii_digit)),
+            .is_some_and(|index| index.len() < 10 && index.iter().all(u8::is_ascii_digit)),
         None => false,
     }
 }
