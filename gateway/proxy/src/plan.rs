@@ -13,6 +13,7 @@ pub(crate) mod required;
 mod reroutes;
 pub(crate) mod route;
 pub(crate) mod router;
+mod shared_keys;
 pub(crate) mod sinks;
 pub(crate) mod tcp;
 mod underscores;

@@ -1,7 +1,7 @@
 //! Policy `api-key`: accepts only requests with a valid API key, and sends the consumer's name to
 //! the target. Fails closed.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name, key, policy::CredentialUse};
@@ -17,7 +17,7 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::identity::{self, Identity, OwnFields, WithShared};
+use crate::identity::{self, Allow, Identity, OwnFields, WithShared};
 
 /// The shared fields that don't apply, because an API key has no claims.
 pub(super) const LEFT_OUT: [&str; 3] = ["consumer", "groups", "headers"];
@@ -33,19 +33,6 @@ pub(crate) struct Spec {
     source: SourceSpec,
     /// Accept only these callers. By default, all callers with a valid key.
     allow: Option<Allow>,
-}
-
-/// The callers to accept: members of a group, or single consumers.
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct Allow {
-    /// Names of groups.
-    #[serde(default)]
-    groups: BTreeSet<Name>,
-    /// Names of consumers.
-    #[serde(default)]
-    consumers: BTreeSet<Name>,
 }
 
 fn source_default() -> SourceSpec {
@@ -73,22 +60,20 @@ impl PolicyType for ApiKey {
     fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         let source = spec.source.compile(&format!("policies.{name}.in"), &mut violations);
-        if let Some(allow) = &spec.allow
-            && allow.groups.is_empty()
-            && allow.consumers.is_empty()
-        {
-            violations.add(
-                format!("policies.{name}.allow"),
-                "would refuse every request: name groups or consumers".to_owned(),
-            );
+        if let Some(allow) = &spec.allow {
+            allow.check(name, &mut violations);
         }
         let identity = shared.compile(name, context, &mut violations);
         let source = violations.require(source)?;
         Ok(Arc::new(ApiKey { reads: source.header(), sources: [source], allow: spec.allow, identity }))
     }
 
-    fn credentials(_: &Name, _: &Self::Spec) -> CredentialUse {
-        CredentialUse { accepts_api_keys: true, ..CredentialUse::default() }
+    fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
+        CredentialUse {
+            accepts_api_keys: true,
+            accepts_all_consumers: spec.allow.is_none(),
+            ..CredentialUse::default()
+        }
     }
 }
 
@@ -166,13 +151,15 @@ impl ApiKey {
     fn caller<'a>(&self, exchange: &Exchange<'a>) -> Result<Caller<'a>, Reason> {
         let credential =
             credential_source::find(&self.sources, exchange).map_err(|problem| problem.with_key())?;
-        let caller = owner(exchange, &credential)?;
-        let is_allowed = self.allow.as_ref().is_none_or(|allow| {
-            caller.consumer.as_ref().is_some_and(|name| allow.consumers.contains(name))
-                || caller.groups.iter().any(|group| allow.groups.contains(group))
-        });
-        if is_allowed { Ok(caller) } else { Err(Reason::ConsumerNotAllowed) }
+        check_allowed(owner(exchange, &credential)?, self.allow.as_ref())
     }
+}
+
+/// Returns the owner of an API key, if the policy has no `allow` or names the owner there.
+pub(super) fn check_allowed<'a>(caller: Caller<'a>, allow: Option<&Allow>) -> Result<Caller<'a>, Reason> {
+    let is_named =
+        |allow: &Allow| caller.consumer.as_ref().is_some_and(|name| allow.contains(name, &caller.groups));
+    if allow.is_none_or(is_named) { Ok(caller) } else { Err(Reason::ConsumerNotAllowed) }
 }
 
 /// Returns the owner of an API key.

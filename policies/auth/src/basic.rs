@@ -1,11 +1,18 @@
-//! Policy `basic`: HTTP Basic authentication (RFC 7617), with the name of a consumer as user name
-//! and its API key as password.
+//! Policy `basic`: HTTP Basic authentication (RFC 7617). The policy has its own users with passwords,
+//! or accepts the name of a consumer as user name and its API key as password.
+
+#[cfg(test)]
+mod tests;
+mod users;
 
 use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderName, HeaderValue, header};
-use model::{Name, policy::CredentialUse};
+use model::{
+    Kind, Name,
+    policy::{CredentialUse, Reference},
+};
 use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
@@ -18,23 +25,34 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use self::users::{Users, UsersSpec};
 use crate::{
     api_key,
-    identity::{Identity, OwnFields, WithShared},
+    identity::{self, Allow, Identity, OwnFields, WithShared},
 };
 
 const SOURCES: [CredentialSource; 1] = [CredentialSource::Basic];
 /// A realm is required, but clients only show it.
 const CHALLENGE: HeaderValue = HeaderValue::from_static(r#"Basic realm="restricted", charset="UTF-8""#);
 
-/// Accepts only callers that send the name of a consumer as user name, and an API key of that
-/// consumer as password.
+/// Accepts only callers with a user name and a password: the users of this policy, or consumers with
+/// an API key as password.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Spec {}
+pub(crate) struct Spec {
+    /// Users whose passwords are valid only for this policy. The policy then accepts no API keys.
+    users: Option<UsersSpec>,
+    /// Accept only the API keys of these callers. By default, all valid keys.
+    allow: Option<Allow>,
+}
 
 #[derive(Debug)]
-pub(crate) struct Basic(Identity);
+pub(crate) struct Basic {
+    identity: Arc<Identity>,
+    /// `None` if the passwords are API keys.
+    users: Option<Arc<Users>>,
+    allow: Option<Allow>,
+}
 
 impl OwnFields for Spec {
     const LEFT_OUT: &'static [&'static str] = &api_key::LEFT_OUT;
@@ -45,31 +63,55 @@ impl PolicyType for Basic {
     const STAGE: Stage = Stage::Authenticate;
     type Spec = WithShared<Spec>;
 
-    fn build(name: &Name, WithShared(Spec {}, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let identity = shared.compile(name, context, &mut violations);
+        let identity = Arc::new(shared.compile(name, context, &mut violations));
+        match (&spec.allow, &spec.users) {
+            (Some(_), Some(_)) => {
+                let message = "names consumers, but a policy with users accepts no API keys: for both, write \
+                               two policies and combine them with any-of";
+                violations.add(format!("policies.{name}.allow"), message.to_owned());
+            }
+            (Some(allow), None) => allow.check(name, &mut violations),
+            (None, _) => {}
+        }
+        let users =
+            spec.users.map(|users| Arc::new(users.compile(&identity, context.config, &mut violations)));
         violations.into_result()?;
-        Ok(Arc::new(Basic(identity)))
+        Ok(Arc::new(Basic { identity, users, allow: spec.allow }))
     }
 
-    fn credentials(_: &Name, _: &Self::Spec) -> CredentialUse {
-        CredentialUse { accepts_api_keys: true, ..CredentialUse::default() }
+    fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {
+        spec.users.iter().map(|users| Reference::new("users.secret", Kind::Secret, &users.secret)).collect()
+    }
+
+    fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
+        let accepts_api_keys = spec.users.is_none();
+        let accepts_all_consumers = accepts_api_keys && spec.allow.is_none();
+        CredentialUse { accepts_api_keys, accepts_all_consumers, ..CredentialUse::default() }
     }
 }
 
 impl Policy for Basic {
     fn name(&self) -> &Name {
-        self.0.name()
+        self.identity.name()
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let found = self.0.check_request(exchange, &SOURCES);
-        match found.and_then(|()| find_caller(exchange).map_err(refusal)) {
+        let checked = self.identity.check_request(exchange, &SOURCES);
+        let (user, password) = match checked.and_then(|()| find(exchange).map_err(refusal)) {
+            Ok(found) => found,
+            Err(refusal) => return self.identity.refuse(exchange, refusal),
+        };
+        if let Some(users) = &self.users {
+            return self.check_user(exchange, users, user, password);
+        }
+        match self.find_consumer(exchange, &user, &password) {
             Ok(caller) => {
-                self.0.admit(exchange, caller, &SOURCES);
+                self.identity.admit(exchange, caller, &SOURCES);
                 Ok(Verdict::Pass)
             }
-            Err(refusal) => self.0.refuse(exchange, refusal),
+            Err(reason) => self.identity.refuse(exchange, refusal(reason)),
         }
     }
 
@@ -79,7 +121,7 @@ impl Policy for Basic {
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(self.0.stats())
+        Some(self.identity.stats())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -88,8 +130,12 @@ impl Policy for Basic {
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let reason = refused?;
-        credential_source::explain(&SOURCES, exchange, "user name and API key")
-            .or_else(|| explain(exchange, reason))
+        if reason == Reason::PasswordWrong {
+            return Some("`users` has no such user, or the password is wrong".to_owned());
+        }
+        let what = if self.users.is_some() { "user name and password" } else { "user name and API key" };
+        credential_source::explain(&SOURCES, exchange, what)
+            .or_else(|| explain(exchange, reason).filter(|_| self.users.is_none()))
     }
 }
 
@@ -98,8 +144,13 @@ impl Authenticator for Basic {
         &SOURCES
     }
 
-    fn fit(&self, _: &Exchange<'_>) -> Fit {
-        Fit::Good
+    fn fit(&self, exchange: &Exchange<'_>) -> Fit {
+        let Ok((user, password)) = find(exchange) else { return Fit::Foreign };
+        match &self.users {
+            Some(users) if users.get(&user).is_some() => Fit::Good,
+            None if exchange.directory.key(&password).is_some() => Fit::Good,
+            _ => Fit::Foreign,
+        }
     }
 
     fn challenge(&self) -> Option<HeaderValue> {
@@ -107,13 +158,64 @@ impl Authenticator for Basic {
     }
 }
 
-/// Looks up the consumer by user name, and checks that the password is one of its API keys.
-fn find_caller<'a>(exchange: &Exchange<'a>) -> Result<Caller<'a>, Reason> {
+impl Basic {
+    /// Looks up the consumer by user name, and checks that the password is one of its API keys.
+    fn find_consumer<'a>(
+        &self,
+        exchange: &Exchange<'a>,
+        user: &str,
+        password: &str,
+    ) -> Result<Caller<'a>, Reason> {
+        let caller = api_key::owner(exchange, password)?;
+        let named = exchange.directory.consumer(user).map(|(name, _)| name);
+        if named != caller.consumer.as_ref() {
+            return Err(Reason::UserDiffers);
+        }
+        api_key::check_allowed(caller, self.allow.as_ref())
+    }
+
+    /// Decides about a request by the users of the policy. Waits if a hash must be computed.
+    fn check_user(
+        &self,
+        exchange: &mut Exchange<'_>,
+        users: &Arc<Users>,
+        user: String,
+        password: String,
+    ) -> Result<Verdict, Refusal> {
+        if let Some(is_right) = users.check_quickly(&user, &password) {
+            return decide(&self.identity, exchange, users, &user, is_right);
+        }
+        let Some(checking) = users.check_hash(user.clone(), password, exchange.client.single()) else {
+            let text = "Too many passwords are being checked. Try again later.";
+            return self.identity.refuse(exchange, identity::unavailable(Reason::AuthUnavailable, text));
+        };
+        let (identity, users) = (self.identity.clone(), users.clone());
+        Ok(Verdict::wait(async move {
+            let is_right = checking.await;
+            move |exchange: &mut Exchange<'_>| decide(&identity, exchange, &users, &user, is_right)
+        }))
+    }
+}
+
+/// Accepts or refuses a user whose password was checked.
+fn decide(
+    identity: &Identity,
+    exchange: &mut Exchange<'_>,
+    users: &Users,
+    user: &str,
+    is_right: bool,
+) -> Result<Verdict, Refusal> {
+    let found = users.get(user).filter(|_| is_right).ok_or(Reason::PasswordWrong);
+    match found.and_then(|caller| identity.accept(exchange, caller, &SOURCES)) {
+        Ok(()) => Ok(Verdict::Pass),
+        Err(reason) => identity.refuse(exchange, refusal(reason)),
+    }
+}
+
+/// Returns the user name and the password of a request.
+fn find(exchange: &Exchange<'_>) -> Result<(String, String), Reason> {
     let encoded = credential_source::find(&SOURCES, exchange).map_err(|problem| problem.with_key())?;
-    let (user, password) = decode(&encoded).ok_or(Reason::KeyMalformed)?;
-    let caller = api_key::owner(exchange, &password)?;
-    let named = exchange.directory.consumer(&user).map(|(name, _)| name);
-    if named == caller.consumer.as_ref() { Ok(caller) } else { Err(Reason::UserDiffers) }
+    decode(&encoded).ok_or(Reason::KeyMalformed)
 }
 
 /// Returns the user name and the password.
@@ -135,7 +237,7 @@ fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
     Some(format!("the API key belongs to the consumer `{}`, not to {}", key.stored.consumer, quoted(&user)))
 }
 
-/// Returns the refusal for a reason. A wrong user name and a wrong key get the same response.
+/// Returns the refusal for a reason. A wrong user name and a wrong password get the same response.
 fn refusal(reason: Reason) -> Refusal {
-    api_key::refusal(reason, "The request needs a user name, and a valid API key as password.", CHALLENGE)
+    api_key::refusal(reason, "The request needs a valid user name and password.", CHALLENGE)
 }

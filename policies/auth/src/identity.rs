@@ -4,6 +4,7 @@
 //! `SharedFields::compile`. The resulting [`Identity`] maps a credential's claims to a cacheable
 //! [`ClaimedIdentity`], and accepts or refuses requests.
 
+mod allow;
 mod binding;
 mod claims;
 mod explain;
@@ -27,6 +28,7 @@ use policy::{
 
 use self::claims::ConsumerClaim;
 pub(super) use self::{
+    allow::Allow,
     binding::Binding,
     claims::ClaimedIdentity,
     explain::explain_consumer,

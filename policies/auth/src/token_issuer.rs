@@ -25,6 +25,7 @@ use self::{
     keys::SigningKey,
     spec::{IssuerTerms, Spec, Terms},
 };
+use crate::identity::Allow;
 
 /// The maximum size of a token request, in bytes.
 const FORM_BYTES_MAX: usize = 8 * 1024;
@@ -34,6 +35,7 @@ pub(crate) struct TokenIssuer {
     name: Name,
     issuer: Box<str>,
     audience: Box<[Box<str>]>,
+    allow: Option<Allow>,
     terms: IssuerTerms,
     /// All signing keys, in the order in which they are used.
     keys: Vec<Arc<SigningKey>>,
@@ -54,6 +56,7 @@ impl PolicyType for TokenIssuer {
             name: name.clone(),
             issuer: issuer(&spec.host, name).into(),
             audience: spec.audience.into_iter().map(Box::from).collect(),
+            allow: spec.allow,
             terms,
             keys: keys.into_iter().map(Arc::new).collect(),
         }))
@@ -62,6 +65,7 @@ impl PolicyType for TokenIssuer {
     fn credentials(name: &Name, spec: &Spec) -> CredentialUse {
         CredentialUse {
             accepts_api_keys: true,
+            accepts_all_consumers: spec.allow.is_none(),
             issuer: Some(issuer(&spec.host, name)),
             issues_tokens: true,
             rotating_keys: Some(spec.key_algorithm()),
@@ -165,7 +169,7 @@ impl TokenIssuer {
     /// Checks the request, and issues a token.
     fn issue(&self, exchange: &Exchange<'_>, form: &[u8]) -> Result<Result<Verdict, Refusal>, TokenError> {
         let form = std::str::from_utf8(form).map_err(|_| TokenError::Request("The body is not a form."))?;
-        let (consumer, key) = credentials::check(exchange, form)?;
+        let (consumer, key) = credentials::check(exchange, form, self.allow.as_ref())?;
         match &*credentials::field(form, "grant_type")? {
             "client_credentials" => {}
             "" => return Err(TokenError::Request("The form needs grant_type=client_credentials.")),

@@ -75,6 +75,7 @@ reasons! {
     KeyUnknown "key_unknown" "unauthenticated",
     KeyExpired "key_expired" "unauthenticated",
     UserDiffers "user_differs" "unauthenticated",
+    PasswordWrong "password_wrong" "unauthenticated",
     TokenMissing "token_missing" "unauthenticated",
     TokenRepeated "token_repeated" "invalid",
     TokenMalformed "token_malformed" "unauthenticated",

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{Config, Kind, Name, Op, PolicyCatalog};
 use policy::{BuildContext, Policy};
 
-use crate::plan::{Matched, Plan, route::PolicyKinds};
+use crate::plan::{Matched, Plan, route::PolicyKinds, shared_keys};
 
 /// At most this many routes are examined for each policy.
 const ROUTES_MAX: usize = 100;
@@ -23,7 +23,7 @@ impl Plan {
             .filter(|(kind, _)| matches!(kind, Kind::Route | Kind::Policy | Kind::Schema | Kind::Requirement))
             .collect();
         let has_new_requirement = put.iter().any(|(kind, _)| *kind == Kind::Requirement);
-        let mut warnings = BTreeSet::new();
+        let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &put));
         let routed = LazyCell::new(|| self.with_routes_of(after));
         let policies = after.policies.iter().take_while(|_| !put.is_empty());
         for (name, entry) in policies.filter(|(_, entry)| {

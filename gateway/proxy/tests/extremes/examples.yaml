@@ -72,6 +72,7 @@ examples:
     - {type: client-certificate, allow: {names: ["dns:a1"], subjects: [CN=a1]}}
     - type: client-certificate
       allow: {fingerprints: [aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa]}
+    - {type: basic, users: {secret: users}}
     - {type: token-issuer, host: a1, audience: [a1]}
     - {type: jwt, issuer: a1, audience: [a1], keys: {secret: a1}, resource: "https://a1/a"}
     - {type: jwt, issuer: {policy: tokens}, audience: [a1]}

@@ -190,6 +190,7 @@ fn shared_objects(file: &Value, key: &str) -> Config {
     let digest = hex(sign(&PEPPER, key).as_ref());
     put(Kind::Key, NAME, json!({"consumer": NAME, "digest": digest, "hint": "abcd", "issued_at_s": 1}));
     put(Kind::Secret, NAME, json!({"value": SECRET}));
+    put(Kind::Secret, "users", json!({"value": format!("{NAME}:{key}")}));
     let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
     let value = hex(pair.to_pkcs8v1().unwrap().as_ref());
     put(

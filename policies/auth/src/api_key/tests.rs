@@ -2,6 +2,7 @@
 
 use gateway::Plan;
 use gateway_core::support::lease::Moment;
+use http::HeaderName;
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, config::Secrets, key};
 use testkit::{World, config, run_in, run_under};
@@ -138,4 +139,20 @@ fn the_target_gets_the_consumer_but_not_the_key() {
     let twice = |exchange: &mut Exchange<'_>| exchange.query = Some(format!("k={key}&%6b=x").into());
     let refusal = run_in(&plan, &*KIT.policy(doc).unwrap(), twice, |_| ()).unwrap_err();
     assert_eq!(refusal.reason, Reason::KeyRepeated);
+}
+
+#[test]
+fn basic_accepts_only_the_keys_that_allow_names_and_none_if_it_has_users() {
+    use base64::{Engine, engine::general_purpose::STANDARD};
+
+    let plan = KIT.plan().install(&config_with_keys()).unwrap();
+    let with = |doc: &str, user: &str, seed: u8| {
+        let value = format!("Basic {}", STANDARD.encode(format!("{user}:{}", credential(seed))));
+        run(&plan, doc, &[("authorization", &value)])
+    };
+    let gold = r#"{"type":"basic","allow":{"groups":["gold"]}}"#;
+    assert_eq!(with(gold, "acme", 1), Ok(()));
+    assert_eq!(with(gold, "plain", 3), Err((Code::Denied, Reason::ConsumerNotAllowed)));
+    let users = r#"{"type":"basic","users":{"secret":"s"}}"#;
+    assert_eq!(with(users, "acme", 1), Err((Code::Unauthenticated, Reason::PasswordWrong)));
 }

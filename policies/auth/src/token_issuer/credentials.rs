@@ -8,12 +8,18 @@ use model::Name;
 use policy::exchange::Exchange;
 
 use super::TokenError;
+use crate::identity::Allow;
 
 /// Returns the consumer and the name of its key.
 ///
 /// # Errors
-/// If the credentials are not valid, or sent in two ways (RFC 6749, section 2.3).
-pub(super) fn check(exchange: &Exchange<'_>, form: &str) -> Result<(Name, Name), TokenError> {
+/// If the credentials are not valid or sent in two ways (RFC 6749, section 2.3), or if `allow`
+/// lacks the consumer.
+pub(super) fn check(
+    exchange: &Exchange<'_>,
+    form: &str,
+    allow: Option<&Allow>,
+) -> Result<(Name, Name), TokenError> {
     let of_form = (field(form, "client_id")?, field(form, "client_secret")?);
     let (client, secret) = match basic(exchange.headers)? {
         Some(_) if !of_form.1.is_empty() => {
@@ -26,8 +32,10 @@ pub(super) fn check(exchange: &Exchange<'_>, form: &str) -> Result<(Name, Name),
     let known = directory.key(&secret).ok_or(TokenError::Client)?;
     let key = &known.stored;
     let consumer = directory.consumer(key.consumer.as_str());
-    let is_enabled = consumer.is_some_and(|(_, consumer)| !consumer.disabled);
-    if key.consumer.as_str() != client || key.is_expired(exchange.now_s()) || !is_enabled {
+    let is_allowed = consumer.is_some_and(|(name, consumer)| {
+        !consumer.disabled && allow.is_none_or(|allow| allow.contains(name, &consumer.groups))
+    });
+    if key.consumer.as_str() != client || key.is_expired(exchange.now_s()) || !is_allowed {
         return Err(TokenError::Client);
     }
     exchange.record_use(known);

@@ -10,7 +10,7 @@ use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::token::is_scope;
+use crate::{identity::Allow, token::is_scope};
 
 /// The maximum number of audiences, and of scopes.
 const ENTRIES_MAX: usize = 64;
@@ -29,6 +29,8 @@ pub(crate) struct Spec {
     /// The services for which the tokens are (`aud`).
     #[schemars(length(min = 1, max = ENTRIES_MAX))]
     pub(super) audience: Vec<String>,
+    /// Give tokens only to these callers. By default, to all callers with a valid key.
+    pub(super) allow: Option<Allow>,
     /// The scopes that clients can get. They get all of them if they don't ask for some.
     #[serde(default)]
     #[schemars(length(max = ENTRIES_MAX))]
@@ -129,6 +131,9 @@ impl Spec {
         }
         if !(LIFETIME_S_MIN..=TOKEN_LIFETIME_S_MAX).contains(&self.lifetime.as_secs()) {
             violations.add(format!("{path}.lifetime"), "must be from 10s to 24h".to_owned());
+        }
+        if let Some(allow) = &self.allow {
+            allow.check(name, &mut violations);
         }
         violations.into_result()?;
         let terms = |own: Override| Terms {

@@ -1,0 +1,186 @@
+//! The users of a `basic` policy. A secret lists them in the format of an htpasswd file.
+
+use std::{
+    collections::HashMap,
+    fmt,
+    net::IpAddr,
+    sync::{Arc, LazyLock, OnceLock},
+};
+
+use aws_lc_rs::constant_time;
+use base::budget::Budget;
+use expression::Value;
+use gateway_core::support::helper;
+use model::{Config, Name};
+use policy::Violations;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::Semaphore;
+
+use crate::{
+    identity::{ClaimedIdentity, Identity},
+    token,
+};
+
+/// The range of bcrypt costs. With the highest cost, a check takes about a second.
+const COSTS: std::ops::RangeInclusive<u32> = 4..=14;
+/// How the other hashes of htpasswd files begin. They must not be mistaken for passwords.
+const OTHER_HASHES: [&str; 10] =
+    ["$1$", "$5$", "$6$", "$7$", "$y$", "$apr1$", "$argon2", "{SHA", "{SSHA", "{PLAIN}"];
+
+/// Limits the requests that wait for a hash: per node, and per client network.
+static WAITING: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(256, 32));
+/// A node computes one hash at a time, so wrong passwords can't occupy all helper threads.
+static HASHING: Semaphore = Semaphore::const_new(1);
+
+/// Where the users are stored.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+pub(super) struct UsersSpec {
+    /// The name of a secret with a line `USER:PASSWORD` for each user. A bcrypt hash can replace the
+    /// password, as `htpasswd -B` writes it.
+    pub(super) secret: Name,
+}
+
+/// The users of a policy, by name.
+#[derive(Default)]
+pub(super) struct Users {
+    by_name: HashMap<Box<str>, User>,
+    /// The hash of any user. Other names are checked against it, so that the time of a refusal does
+    /// not show which users exist.
+    decoy: Option<Box<str>>,
+}
+
+struct User {
+    caller: ClaimedIdentity,
+    /// The bcrypt hash, if the secret does not have the password itself.
+    hash: Option<Box<str>>,
+    /// The SHA-256 digest of the password. With a hash, the first successful check sets it.
+    digest: OnceLock<[u8; 32]>,
+}
+
+/// Omits the fields, which are secrets.
+impl fmt::Debug for Users {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Users").finish_non_exhaustive()
+    }
+}
+
+impl UsersSpec {
+    /// Reads the users from the secret. Errors never contain a part of the secret.
+    pub(super) fn compile(
+        &self,
+        identity: &Identity,
+        config: Option<&Config>,
+        violations: &mut Violations,
+    ) -> Users {
+        // Without a config, only the syntax is checked.
+        let Some(config) = config else { return Users::default() };
+        let name = &self.secret;
+        let users = match config.secrets.get(name) {
+            Some(entry) => Users::parse(&entry.spec.value.0, identity)
+                .map_err(|problem| format!("in the secret {name}, {problem}")),
+            None => Err(format!("there is no secret {name}")),
+        };
+        users.unwrap_or_else(|message| {
+            violations.add(format!("policies.{}.users.secret", identity.name()), message);
+            Users::default()
+        })
+    }
+}
+
+impl Users {
+    fn parse(text: &str, identity: &Identity) -> Result<Self, String> {
+        let mut users = Self::default();
+        for (at, line) in text.lines().enumerate() {
+            if !line.trim().is_empty() && !line.starts_with('#') {
+                users.add(line, identity).map_err(|problem| format!("line {} {problem}", at + 1))?;
+            }
+        }
+        if users.by_name.is_empty() {
+            return Err("no line has a user: write USER:PASSWORD".to_owned());
+        }
+        Ok(users)
+    }
+
+    /// Adds the user of a line, or returns the error as the end of a sentence.
+    fn add(&mut self, line: &str, identity: &Identity) -> Result<(), &'static str> {
+        let parts = line.split_once(':').filter(|(name, password)| !name.is_empty() && !password.is_empty());
+        let (name, password) = parts.ok_or("is not USER:PASSWORD")?;
+        if OTHER_HASHES.iter().any(|start| password.starts_with(start)) {
+            return Err("has a kind of hash that is not supported: create it with htpasswd -B (bcrypt)");
+        }
+        let is_hash = ["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|start| password.starts_with(start));
+        let is_valid = |hash: bcrypt::HashParts| COSTS.contains(&hash.get_cost());
+        if is_hash && !password.parse::<bcrypt::HashParts>().is_ok_and(is_valid) {
+            return Err("needs a complete bcrypt hash with a cost from 4 to 14");
+        }
+        // The issuer keeps users of different policies apart, for example in the cache.
+        let issuer = format!("policy:{}", identity.name());
+        let claims = Value::from_json(json!({"iss": issuer, "sub": name}).to_string());
+        let user = User {
+            caller: identity.read(claims.map_err(|_| "has a user name that can't be used")?, &issuer),
+            hash: is_hash.then(|| password.into()),
+            digest: if is_hash { OnceLock::new() } else { OnceLock::from(token::digest(password)) },
+        };
+        if self.decoy.is_none() {
+            self.decoy.clone_from(&user.hash);
+        }
+        match self.by_name.insert(name.into(), user) {
+            Some(_) => Err("repeats a user"),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the caller that a user name stands for.
+    pub(super) fn get(&self, name: &str) -> Option<&ClaimedIdentity> {
+        self.by_name.get(name).map(|user| &user.caller)
+    }
+
+    /// Returns whether the password is right, or `None` if that needs [`check_hash`](Self::check_hash).
+    pub(super) fn check_quickly(&self, name: &str, password: &str) -> Option<bool> {
+        let sent = token::digest(password);
+        let known = self.by_name.get(name).and_then(|user| user.digest.get());
+        let is_right =
+            known.is_some_and(|known| constant_time::verify_slices_are_equal(known, &sent).is_ok());
+        (is_right || self.decoy.is_none()).then_some(is_right)
+    }
+
+    /// Returns a future that yields whether the password is right, or `None` if too many requests wait.
+    pub(super) fn check_hash(
+        self: &Arc<Self>,
+        name: String,
+        password: String,
+        client: Option<IpAddr>,
+    ) -> Option<impl Future<Output = bool> + use<>> {
+        let waiting = WAITING.try_acquire(client, 1)?;
+        let users = self.clone();
+        Some(async move {
+            let _waiting = waiting;
+            let turn = HASHING.acquire().await;
+            // The computation holds the turn, because it continues if the client leaves.
+            let compute = move || {
+                let _turn = turn;
+                // An earlier request in the queue may have had the same password.
+                users.check_quickly(&name, &password).unwrap_or_else(|| users.verify(&name, &password))
+            };
+            helper::run(compute).await.unwrap_or(false)
+        })
+    }
+
+    /// Computes the hash of a password, and remembers a right password.
+    fn verify(&self, name: &str, password: &str) -> bool {
+        let matches = |hash: &str| bcrypt::verify(password, hash).unwrap_or(false);
+        let Some(User { hash: Some(hash), digest, .. }) = self.by_name.get(name) else {
+            std::hint::black_box(self.decoy.as_deref().is_some_and(matches));
+            return false;
+        };
+        let is_right = matches(hash);
+        if is_right {
+            digest.get_or_init(|| token::digest(password));
+        }
+        is_right
+    }
+}
