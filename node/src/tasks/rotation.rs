@@ -10,7 +10,7 @@ use aws_lc_rs::{
 use base::{clock, hex};
 use gateway::Catalog;
 use model::{
-    Config, Kind, Name, NodeId, Op, PolicyCatalog, RotatingKey,
+    Config, Kind, Name, NodeId, Op, Policy, PolicyCatalog, Revision, RotatingKey,
     cluster::Secret,
     document,
     event::Action,
@@ -77,6 +77,35 @@ async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config, i
         Ok(_) => tracing::info!(target: "audit", author = AUTHOR, count, "created keys of policies"),
         Err(error) => tracing::debug!(%error, "key rotation for policies is postponed"),
     }
+}
+
+/// Returns the policies in these operations that need a key, each with its algorithm.
+pub(crate) fn needed_keys(catalog: &Catalog, ops: &[Op]) -> Vec<(Name, KeyAlgorithm)> {
+    let needed = ops.iter().filter_map(|op| {
+        let Op::Put { kind: Kind::Policy, name, doc } = op else { return None };
+        let policy: Policy = serde_json::from_slice(doc).ok()?;
+        Some((name.clone(), catalog.credentials(name, &policy)?.rotating_keys?))
+    });
+    needed.collect()
+}
+
+/// Waits for a config that is at least as new as `since` and has these keys. Returns its revision, or
+/// `None` after the time limit.
+pub(crate) async fn wait_for_keys(
+    consensus: &Consensus,
+    since: Revision,
+    needed: &[(Name, KeyAlgorithm)],
+    limit: Duration,
+) -> Option<Revision> {
+    let mut configs = consensus.config();
+    let has_keys = configs.wait_for(|config| {
+        config.revision >= since
+            && needed.iter().all(|(policy, algorithm)| {
+                let mut keys = config.rotating_keys.values();
+                keys.any(|key| key.spec.policy == *policy && key.spec.algorithm == *algorithm)
+            })
+    });
+    Some(tokio::time::timeout(limit, has_keys).await.ok()?.ok()?.revision)
 }
 
 /// Rotates all keys in the applied config immediately, because they may have been stolen. This

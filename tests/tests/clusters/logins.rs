@@ -162,10 +162,8 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
     admin.must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
     let nodes = cluster.proxies(&[0, 1, 2]);
     for node in &nodes {
-        until("the node has the first key for sessions", || {
-            let mut stranger = Browser { cookies: BTreeMap::new() };
-            (stranger.send(*node, "/", "navigate").status == 303).then_some(())
-        });
+        // `wait=all` includes the first key for sessions.
+        assert_eq!(Browser { cookies: BTreeMap::new() }.send(*node, "/", "navigate").status, 303);
     }
     let mut browser = Browser::log_in(&provider, nodes[0]);
 

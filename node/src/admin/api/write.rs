@@ -24,7 +24,7 @@ use crate::{
         peer_service,
     },
     node::Node,
-    tasks::purges::AwaitPurge,
+    tasks::{purges::AwaitPurge, rotation},
 };
 
 /// Default time limit for a write.
@@ -171,6 +171,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     let what: Vec<String> =
         edit.ops.iter().take(8).map(|op| format!("{} {}", op.target().0, op.target().1)).collect();
     let base = edit.base;
+    let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);
     let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(revokes_access);
     let edit = Edit {
         author: call.caller.label.clone(),
@@ -215,7 +216,16 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
         let briefly = WriteOptions { wait: WaitFor::All, timeout, ..options.clone() };
         wait_for(node, member, &briefly, Goal::Installed(revision)).await;
     }
-    let lagging = wait_for(node, member, &options, Goal::Installed(revision)).await;
+    // A new policy can't serve requests without its first key, which the leader adds in a later revision.
+    let mut usable = revision;
+    if !needed_keys.is_empty() && !matches!(options.wait, WaitFor::Nobody) {
+        match rotation::wait_for_keys(&member.consensus, revision, &needed_keys, options.timeout).await {
+            Some(with_keys) => usable = with_keys,
+            None => warnings
+                .push("a new policy answers 503 until the leader has created its first key".to_owned()),
+        }
+    }
+    let lagging = wait_for(node, member, &options, Goal::Installed(usable)).await;
     if matches!(options.wait, WaitFor::All) {
         warnings.extend(warnings::stopped_members(&member.consensus.cluster().borrow()));
     }
