@@ -64,6 +64,8 @@ pub(crate) struct Claims(pub(crate) Value);
 pub(crate) struct Expected {
     pub(crate) issuer: Box<str>,
     pub(crate) audience: Box<[Box<str>]>,
+    /// False if a token without `aud` is valid for any audience.
+    pub(crate) requires_audience: bool,
 }
 
 impl<'t> Token<'t> {
@@ -166,6 +168,7 @@ impl Claims {
             value.as_text().is_some_and(|text| expected.audience.iter().any(|one| **one == *text))
         };
         match self.0.member("aud") {
+            None if !expected.requires_audience => true,
             // Cognito access tokens have `client_id` instead of `aud`.
             None => self.0.member("client_id").as_ref().is_some_and(is_accepted),
             Some(audience) => match audience.elements() {

@@ -46,6 +46,9 @@ impl Jwt {
                 let accepted = quoted(&expected.issuer);
                 format!("its issuer is {}, and the policy accepts {accepted}", format_claim(&claims, "iss"))
             }
+            Reason::TokenAudience if expected.audience.is_empty() => {
+                format!("its audience is {}, and the policy has no `audience`", format_claim(&claims, "aud"))
+            }
             Reason::TokenAudience => {
                 let accepted = list(expected.audience.iter().map(|one| quoted(one)), "and");
                 format!("its audience is {}, and the policy accepts {accepted}", format_claim(&claims, "aud"))

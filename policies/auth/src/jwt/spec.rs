@@ -34,8 +34,13 @@ pub(crate) struct Spec {
     /// that this cluster issues: `{policy: NAME}` with the name of a `token-issuer` policy.
     issuer: IssuerSpec,
     /// The accepted values of `aud`.
-    #[schemars(length(min = 1, max = ENTRIES_MAX))]
+    #[serde(default)]
+    #[schemars(length(max = ENTRIES_MAX))]
     audience: Vec<String>,
+    /// With `false`, tokens without `aud` pass too, and `audience` may be left out. Every service that
+    /// gets such a token can then use it here.
+    #[serde(default = "require_audience_default")]
+    require_audience: bool,
     /// Where clients send the token: one source, or a list.
     #[serde(rename = "in", default)]
     sources: SourcesSpec,
@@ -52,6 +57,10 @@ pub(crate) struct Spec {
     #[serde(default)]
     #[schemars(length(max = ENTRIES_MAX))]
     resource_scopes: Vec<String>,
+}
+
+fn require_audience_default() -> bool {
+    true
 }
 
 /// Who issues the tokens.
@@ -153,8 +162,11 @@ impl Spec {
             let message = format!("may have {ENTRIES_MAX} scopes without spaces, quotes and backslashes");
             violations.add(format!("{path}.resource_scopes"), message);
         }
-        if self.audience.is_empty() || self.audience.len() > ENTRIES_MAX {
-            violations.add(format!("{path}.audience"), format!("needs 1 to {ENTRIES_MAX} values"));
+        if (self.audience.is_empty() && self.require_audience) || self.audience.len() > ENTRIES_MAX {
+            let message = format!(
+                "needs 1 to {ENTRIES_MAX} values; for tokens without aud, set require_audience: false"
+            );
+            violations.add(format!("{path}.audience"), message);
         }
         let sources = self.sources.compile(&format!("{path}.in"), violations);
         let (issuer, keys) = match self.issuer {
@@ -177,7 +189,7 @@ impl Spec {
         }
         let audience = self.audience.into_iter().map(Box::from).collect();
         Some(Rules {
-            expected: Expected { issuer, audience },
+            expected: Expected { issuer, audience, requires_audience: self.require_audience },
             keys: match keys {
                 KeyOrigin::Config(keys) => Keys::Config(Arc::new(keys)),
                 KeyOrigin::Provider(source) => Keys::Provider(providers.watch(source)),

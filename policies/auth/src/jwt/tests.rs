@@ -331,3 +331,15 @@ fn violations_name_their_fields() {
         assert_eq!(violations[0].path, want, "{violations:?}");
     }
 }
+
+#[test]
+fn a_token_without_an_audience_passes_only_if_the_policy_says_so() {
+    let signer = Signer::new();
+    let (without, foreign) = (signer.token(json!({"aud": null})), signer.token(json!({"aud": "other"})));
+    assert_eq!(send(&*signer.policy(json!({})), &without), Err(Reason::TokenAudience));
+    for audience in [json!([]), json!(["shop"])] {
+        let policy = signer.policy(json!({"audience": audience, "require_audience": false}));
+        assert_eq!(send(&*policy, &without), Ok(()));
+        assert_eq!(send(&*policy, &foreign), Err(Reason::TokenAudience));
+    }
+}

@@ -165,6 +165,7 @@ impl Spec {
             expected: Expected {
                 issuer: self.issuer.into(),
                 audience: Box::new([self.client.id.as_str().into()]),
+                requires_audience: true,
             },
             client_id: self.client.id.into(),
             credentials,
