@@ -14,7 +14,7 @@ use crate::{Kind, Violation};
 pub const HIDDEN: &str = "<hidden from viewers>";
 
 /// Substrings that mark a name as a credential.
-const CREDENTIAL_SUBSTRINGS: [&str; 13] = [
+const CREDENTIAL_SUBSTRINGS: [&str; 14] = [
     "authorization",
     "authentication",
     "apikey",
@@ -28,6 +28,7 @@ const CREDENTIAL_SUBSTRINGS: [&str; 13] = [
     "session",
     "signature",
     "token",
+    "websocket-protocol",
 ];
 /// Whole words that mark a name as a credential, as in `x-auth-user`.
 const CREDENTIAL_WORDS: [&str; 10] =

@@ -3,3 +3,4 @@
 pub mod authenticator;
 pub mod credential_source;
 pub mod csrf;
+mod subprotocol;

@@ -142,6 +142,8 @@ impl Identity {
         credential_source::remove_lookalikes(sources, exchange);
         if self.hides_credential {
             credential_source::remove(sources, exchange);
+        } else {
+            credential_source::forward(sources, exchange);
         }
         exchange.set_caller(caller, &self.name);
         self.stats.admit();

@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+pub use super::subprotocol::Subprotocol;
 use crate::{exchange::Exchange, sentence::list};
 
 /// The maximum number of sources in a list.
@@ -30,6 +31,8 @@ pub enum CredentialSource {
     Cookie(Box<str>),
     /// The query parameter with this name.
     Query(Box<str>),
+    /// An entry of `Sec-WebSocket-Protocol`.
+    Subprotocol(Subprotocol),
     /// The client's certificate in the TLS handshake.
     Certificate,
 }
@@ -79,6 +82,8 @@ pub enum SourceSpec {
     Cookie(String),
     /// In this query parameter.
     Query(String),
+    /// In `Sec-WebSocket-Protocol`, for WebSockets of web pages.
+    Subprotocol(Subprotocol),
 }
 
 /// Where clients send the credential: one source, or a list.
@@ -111,6 +116,7 @@ impl SourceSpec {
                 let instead = match name {
                     header::AUTHORIZATION => "bearer",
                     header::COOKIE => "{cookie: NAME}",
+                    header::SEC_WEBSOCKET_PROTOCOL => "{subprotocol: {prefix: TEXT}}",
                     _ => return Some(CredentialSource::Header(name)),
                 };
                 violations.add(path, format!("write {instead} for a credential in {name}"));
@@ -126,6 +132,10 @@ impl SourceSpec {
                 None
             }
             Self::Query(name) => Some(CredentialSource::Query(name.into())),
+            Self::Subprotocol(entry) => {
+                entry.check(&format!("{path}.subprotocol"), violations);
+                Some(CredentialSource::Subprotocol(entry))
+            }
         }
     }
 }
@@ -160,6 +170,7 @@ impl CredentialSource {
         match self {
             Self::Bearer | Self::Basic => Some(header::AUTHORIZATION),
             Self::Header(name) => Some(name.clone()),
+            Self::Subprotocol(_) => Some(header::SEC_WEBSOCKET_PROTOCOL),
             Self::Cookie(_) | Self::Query(_) | Self::Certificate => None,
         }
     }
@@ -174,6 +185,7 @@ impl CredentialSource {
                 cookie::pairs(exchange.headers).any(|pair| cookie_value(pair, name).is_some())
             }
             Self::Query(name) => parameters(exchange.query.as_deref(), name).next().is_some(),
+            Self::Subprotocol(entry) => !entry.credentials(exchange.headers).is_empty(),
             Self::Certificate => exchange.certificate.is_some(),
         }
     }
@@ -187,6 +199,7 @@ impl fmt::Display for CredentialSource {
             Self::Header(name) => write!(f, "the header `{name}`"),
             Self::Cookie(name) => write!(f, "the cookie `{name}`"),
             Self::Query(name) => write!(f, "the query parameter `{name}`"),
+            Self::Subprotocol(entry) => write!(f, "{entry}"),
             Self::Certificate => f.write_str("the client certificate"),
         }
     }
@@ -232,6 +245,11 @@ pub fn find<'e>(sources: &[CredentialSource], exchange: &'e Exchange<'_>) -> Res
                 let mut texts = values.iter();
                 if texts.next().flatten().is_some() && texts.any(|other| other.is_some()) {
                     return Err(NotFound::Repeated);
+                }
+            }
+            CredentialSource::Subprotocol(entry) => {
+                for text in entry.credentials(exchange.headers) {
+                    add(text.ok_or(NotFound::Malformed)?)?;
                 }
             }
             // A certificate has no text form, and was verified in the handshake.
@@ -303,7 +321,20 @@ pub fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
                 remove_cookies(exchange.headers, |pair| cookie_value(pair, name).is_some())
             }
             CredentialSource::Query(name) => remove_parameters(exchange, name, |_| true),
+            CredentialSource::Subprotocol(entry) => {
+                entry.ensure_selection(exchange.headers, exchange.hooks);
+                entry.remove(exchange.headers);
+            }
             CredentialSource::Certificate => {}
+        }
+    }
+}
+
+/// Leaves the credential in the forwarded request. A policy calls either this or [`remove`].
+pub fn forward(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+    for source in sources {
+        if let CredentialSource::Subprotocol(entry) = source {
+            entry.ensure_selection(exchange.headers, exchange.hooks);
         }
     }
 }
@@ -316,7 +347,10 @@ pub fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'
             CredentialSource::Header(name) => remove_header_lookalikes(exchange, slice::from_ref(name)),
             CredentialSource::Cookie(name) => remove_cookie_lookalikes(exchange.headers, &[&**name]),
             CredentialSource::Query(name) => remove_parameters(exchange, name, |sent| sent != &**name),
-            CredentialSource::Bearer | CredentialSource::Basic | CredentialSource::Certificate => {}
+            CredentialSource::Bearer
+            | CredentialSource::Basic
+            | CredentialSource::Subprotocol(_)
+            | CredentialSource::Certificate => {}
         }
     }
 }

@@ -1,9 +1,12 @@
 //! WebSockets over HTTP/2 (RFC 8441), with a target that uses HTTP/1.1.
 
 use crate::client::{TestCertificate, client_config, connect, self_signed};
-use crate::support::{Client, TestGateway, header, settings, start, wait_until, with_timeout};
-use ::aws_lc_rs::digest;
-use base64::{Engine, engine::general_purpose::STANDARD};
+use crate::support::{Client, TestGateway, header, settings, start, tcp::put, wait_until, with_timeout};
+use ::aws_lc_rs::{digest, hmac};
+use base64::{
+    Engine,
+    engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
+};
 use bytes::Bytes;
 use h2::{RecvStream, SendStream, ext::Protocol};
 use model::Kind;
@@ -45,6 +48,11 @@ type RequestedTunnel = (h2::client::ResponseFuture, SendStream<Bytes>);
 impl Test {
     /// Requests a tunnel for this protocol.
     async fn ask(&self, path: &str, protocol: &'static str) -> RequestedTunnel {
+        self.offer(path, protocol, "chat").await
+    }
+
+    /// Like `ask`, with these subprotocols.
+    async fn offer(&self, path: &str, protocol: &'static str, subprotocols: &str) -> RequestedTunnel {
         let config = client_config(&[&self.certificate], &["h2"], &[&TLS13]);
         let stream = connect(self.gateway.tls(), "a.example", config).await.unwrap();
         let (sender, connection) = h2::client::handshake(stream).await.unwrap();
@@ -58,7 +66,7 @@ impl Test {
         .await;
         let request = http::Request::connect(format!("https://a.example{path}"))
             .header("sec-websocket-version", "13")
-            .header("sec-websocket-protocol", "chat")
+            .header("sec-websocket-protocol", subprotocols)
             .extension(Protocol::from_static(protocol));
         sender.send_request(request.body(()).unwrap(), false).unwrap()
     }
@@ -155,4 +163,59 @@ async fn invalid_responses_open_no_tunnel() {
     let (response, _sending) = test.ask("/", "other").await;
     assert_eq!(with_timeout(response).await.unwrap().status(), 400);
     assert_eq!(test.gateway.metric("phalanx_tunnels_total"), Some(0.0));
+}
+
+#[tokio::test]
+async fn a_token_in_a_subprotocol_is_hidden_and_the_client_gets_a_subprotocol_that_it_offered() {
+    let (test, secret) = (start_test().await, "0123456789abcdef0123456789abcdef");
+    let sources = json!([
+        {"subprotocol": {"prefix": "bearer."}},
+        {"subprotocol": {"base64url": "k8s."}},
+        {"subprotocol": {"after": "access_token"}},
+    ]);
+    let policy =
+        json!({"type": "jwt", "issuer": "i", "audience": ["a"], "keys": {"secret": "s"}, "in": sources});
+    let objects = [
+        (Kind::Secret, "s", json!({"value": secret})),
+        (Kind::Policy, "p", policy),
+        (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+    ];
+    put(&test.gateway, &objects).await;
+    let parts = [json!({"alg": "HS256"}), json!({"iss": "i", "aud": "a", "exp": 4_000_000_000_u64})];
+    let message = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), message.as_bytes());
+    let token = format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature));
+    let (plain, encoded) = (format!("bearer.{token}"), format!("k8s.{}", URL_SAFE_NO_PAD.encode(&token)));
+    // The target selects `chat` if it is offered.
+    for (offered, forwarded, selected) in [
+        (format!("old, {plain}, chat"), Some("old, chat"), "chat"),
+        (format!("{encoded}, other"), Some("other"), "other"),
+        (format!("access_token, {token}"), None, "access_token"),
+        (plain.clone(), None, plain.as_str()),
+    ] {
+        let accept = async || {
+            let (mut target, head) = test.accept().await;
+            assert_eq!(header(&head, "sec-websocket-protocol"), forwarded);
+            let response = switching(&proof(header(&head, "sec-websocket-key").unwrap()));
+            let without = response.replace("Sec-WebSocket-Protocol: chat\r\n", "");
+            target.write(if selected == "chat" { response } else { without }).await;
+            target
+        };
+        let (response, _sending) = test.offer("/", "websocket", &offered).await;
+        let _target = accept().await;
+        assert_eq!(with_timeout(response).await.unwrap().headers()["sec-websocket-protocol"], selected);
+
+        let mut client = test.gateway.client().await;
+        let request = format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\
+             Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: {offered}\r\n\r\n"
+        );
+        client.write(request).await;
+        let _target = accept().await;
+        assert_eq!(header(&client.head().await, "sec-websocket-protocol"), Some(selected));
+    }
+    for (offered, status) in [("bearer.x".to_owned(), 401), (format!("{plain}, {encoded}"), 400)] {
+        let (response, _sending) = test.offer("/", "websocket", &offered).await;
+        assert_eq!(with_timeout(response).await.unwrap().status(), status);
+    }
 }

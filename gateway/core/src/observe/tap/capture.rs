@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use http::{HeaderMap, HeaderName, header};
+use http::{HeaderMap, HeaderName};
 use model::{
     api::{TapFilter, TappedMessage},
     credential,
@@ -109,7 +109,7 @@ impl CapturedMessage {
 /// Returns the value of a header with credentials redacted.
 fn hide(name: &HeaderName, value: String) -> String {
     // Browsers can't set other headers for a WebSocket, so web pages put tokens into its protocols.
-    let is_credential = credential::is_credential(name.as_str()) || name == header::SEC_WEBSOCKET_PROTOCOL;
+    let is_credential = credential::is_credential(name.as_str());
     let scheme = value.split_once(' ').map_or("", |(scheme, _)| scheme);
     if is_credential || ["basic", "bearer"].iter().any(|known| known.eq_ignore_ascii_case(scheme)) {
         return HIDDEN.to_owned();
