@@ -84,7 +84,7 @@ fn add_addresses(field: &str, value: &Value, addresses: &mut BTreeSet<String>) {
             addresses
                 .extend(targets.iter().filter_map(|target| Some(target["address"].as_str()?.to_owned())));
         }
-        ("url" | "issuer", Value::String(url)) => addresses.extend(origin(url)),
+        ("url" | "issuer" | "internal_url", Value::String(url)) => addresses.extend(origin(url)),
         _ => {}
     }
 }

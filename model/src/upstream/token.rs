@@ -15,6 +15,10 @@ pub struct UpstreamToken {
     /// The address of the identity provider.
     #[schemars(length(min = 1))]
     pub issuer: String,
+    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
+    /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub internal_url: Option<String>,
     /// How the gateway identifies itself to the provider.
     pub client: TokenClient,
     /// The scopes that the gateway asks for.

@@ -28,7 +28,8 @@ use std::{
 use arc_swap::ArcSwapOption;
 use base::budget::Budget;
 use bytes::Bytes;
-use http::{HeaderValue, Response};
+use gateway_core::message::oauth::resolve_url;
+use http::{HeaderValue, Response, Uri};
 use policy::BuildContext;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -62,6 +63,23 @@ pub(crate) struct KeySource {
     pub(crate) url: Option<Box<str>>,
     /// The trusted CAs for these connections, as PEM. `None`: the system's CAs.
     pub(crate) ca: Option<Box<str>>,
+    /// The origin that replaces the issuer's origin in requests of the gateway.
+    pub(crate) internal_url: Option<Box<str>>,
+}
+
+impl KeySource {
+    /// Returns the source for a provider that is reached at its issuer, with the system's CAs.
+    pub(crate) fn new(issuer: &str) -> Self {
+        Self { issuer: issuer.into(), url: None, ca: None, internal_url: None }
+    }
+
+    /// Returns the URL to which the gateway sends a request for this URL of the provider.
+    ///
+    /// # Errors
+    /// The error in the URL, as the end of a sentence.
+    pub(crate) fn resolve(&self, url: &str) -> Result<Uri, &'static str> {
+        resolve_url(url, &self.issuer, self.internal_url.as_deref())
+    }
 }
 
 /// A provider's endpoints, from its discovery document (OpenID Connect Discovery, section 3; RFC

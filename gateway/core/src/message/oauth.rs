@@ -25,6 +25,8 @@ pub trait TokenSource: Send + Sync {
 pub struct TokenRequest {
     /// The address of the provider.
     pub issuer: String,
+    /// The address at which the gateway reaches the provider, if not at `issuer`.
+    pub internal_url: Option<String>,
     /// The authorities that may sign the provider's certificate, as PEM. `None` means the system's
     /// trust store.
     pub ca: Option<String>,
@@ -48,10 +50,53 @@ pub fn parse_url(text: &str) -> Result<Uri, &'static str> {
     match uri.scheme_str() {
         Some("https") => Ok(uri),
         Some("http") if is_loopback(host) => Ok(uri),
-        Some("http") => {
-            Err("must begin with https://, because keys that are fetched without encryption prove nothing")
-        }
         _ => Err("must begin with https://"),
+    }
+}
+
+/// Returns the URL to which the gateway sends a request for this URL of a provider. `internal_url`
+/// replaces the origin of the issuer. Besides loopback, only that address may use plain HTTP.
+///
+/// # Errors
+/// The error in the URL, as the end of a sentence.
+pub fn resolve_url(url: &str, issuer: &str, internal_url: Option<&str>) -> Result<Uri, &'static str> {
+    let moved = internal_url.and_then(|internal| {
+        replace_origin(url, issuer, internal).or_else(|| replace_origin(url, internal, internal))
+    });
+    match moved {
+        Some(moved) => moved.parse().map_err(|_| "is not a URL"),
+        None if url.starts_with("http://") => parse_url(url).map_err(|_| {
+            "must begin with https://. To use plain HTTP in a network that you trust, name the provider's \
+             address in internal_url, as http://keycloak:8080"
+        }),
+        None => parse_url(url),
+    }
+}
+
+/// Returns `url` with the origin of `to`, or `None` if it does not have the origin of `from`.
+pub fn replace_origin(url: &str, from: &str, to: &str) -> Option<String> {
+    let (own, rest) = split_origin(url)?;
+    let (from, to) = (split_origin(from)?.0, split_origin(to)?.0);
+    own.eq_ignore_ascii_case(from).then(|| format!("{to}{rest}"))
+}
+
+/// Splits a URL after its scheme and authority.
+fn split_origin(url: &str) -> Option<(&str, &str)> {
+    let start = url.find("://")? + "://".len();
+    let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at);
+    Some(url.split_at(end))
+}
+
+/// Checks the field `internal_url` of the object at this path.
+pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &mut Violations) {
+    let Some(url) = internal_url else { return };
+    let has_host = url.parse::<Uri>().is_ok_and(|uri| {
+        matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some_and(|host| !host.is_empty())
+    });
+    if !has_host || url.contains('@') || !matches!(split_origin(url), Some((_, "" | "/"))) {
+        let message = "must have only a scheme, a host and a port, as http://keycloak:8080; the paths of the \
+                       provider stay the same";
+        violations.add(format!("{path}.internal_url"), message.to_owned());
     }
 }
 
@@ -85,4 +130,26 @@ pub fn encode_parameters(
         violations.add(path.to_owned(), message);
     }
     encoded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_internal_url_may_use_plain_http() {
+        let resolve = |url: &str, internal_url: Option<&str>| {
+            resolve_url(url, "https://idp.example/realm", internal_url).ok().map(|uri| uri.to_string())
+        };
+        assert_eq!(resolve("http://idp:8080/keys", None), None);
+        for (url, want) in [
+            ("https://idp.example/keys?a", Some("http://idp:8080/keys?a")),
+            ("http://idp:8080/keys", Some("http://idp:8080/keys")),
+            ("https://idp.example.evil/keys", Some("https://idp.example.evil/keys")),
+            ("http://idp:8081/keys", None),
+            ("http://idp:8080@evil/keys", None),
+        ] {
+            assert_eq!(resolve(url, Some("http://idp:8080/")).as_deref(), want, "{url}");
+        }
+    }
 }

@@ -90,7 +90,9 @@ impl Provider {
         let (signer, now) = (key.clone(), behaviour.clone());
         let used = Mutex::new(Vec::new());
         let server = Origin::with_response(move |request| {
-            let issuer = format!("http://{}{path}", header(&request.head, "host").unwrap());
+            let scheme = header(&request.head, "x-forwarded-proto").unwrap_or("http");
+            let host = header(&request.head, "x-forwarded-host").or(header(&request.head, "host")).unwrap();
+            let issuer = format!("{scheme}://{host}{path}");
             let head = request.head.replacen(path, "", 1);
             if head.starts_with("GET /.well-known/openid-configuration ") {
                 let needs_form = now.lock().unwrap().needs_secret_in_form;

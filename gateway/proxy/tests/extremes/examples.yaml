@@ -43,6 +43,8 @@ examples:
     - {targets: [{address: "$ORIGIN"}], tls: {ca: $CA}}
     - targets: [{address: "$ORIGIN"}]
       token: {issuer: "http://$ORIGIN", client: {id: a1, secret: a1}, tls: {ca: $CA}}
+    - targets: [{address: "$ORIGIN"}]
+      token: {issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
   groups:
     - policies: {limited: {max: 1KiB}}
   routes:
@@ -91,6 +93,9 @@ examples:
       client: {id: a1, secret: a1}
       scopes: [a1, openid]
       tls: {ca: $CA}
+    - {type: jwt, issuer: "https://a1", internal_url: "http://$ORIGIN", audience: [a1]}
+    - {type: introspect, issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
+    - {type: login, issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
     - {type: any-of, policies: [a1]}
     - {type: forward-auth, upstream: a1}
     - {type: forward-auth, upstream: a1, send: [a1], cache: {by: [a1], ttl: 1m}}

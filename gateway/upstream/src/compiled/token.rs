@@ -6,7 +6,7 @@ use base::percent;
 use gateway_core::{
     message::{
         error::ErrorResponse,
-        oauth::{TokenRequest, encode_parameters, parse_url},
+        oauth::{TokenRequest, check_internal_url, encode_parameters, resolve_url},
         reason::Reason,
     },
     support::violations::Violations,
@@ -45,6 +45,7 @@ pub(crate) fn compile(
     let secret = context.secrets.get(&token.client.secret).map(|entry| entry.spec.value.0.clone());
     let request = TokenRequest {
         issuer: token.issuer.clone(),
+        internal_url: token.internal_url.clone(),
         ca: token.tls.ca.clone(),
         client_id: token.client.id.clone(),
         client_secret: Secret(secret.unwrap_or_default()),
@@ -63,7 +64,9 @@ pub(crate) fn compile(
 
 /// Validates an upstream's token config. Returns the encoded form of the token request.
 pub fn check(name: &Name, token: &model::upstream::UpstreamToken, violations: &mut Violations) -> String {
-    if let Err(problem) = parse_url(&token.issuer) {
+    let internal_url = token.internal_url.as_deref();
+    check_internal_url(internal_url, &format!("upstreams.{name}.token"), violations);
+    if let Err(problem) = resolve_url(&token.issuer, &token.issuer, internal_url) {
         violations.add(format!("upstreams.{name}.token.issuer"), format!("{:?} {problem}", token.issuer));
     }
     if let Some(Err(error)) = token.tls.ca.as_deref().map(roots::read_trusted) {

@@ -3,7 +3,7 @@
 use std::{sync::atomic::AtomicBool, time::Duration};
 
 use base::log_limit::LogLimit;
-use gateway_core::message::oauth::parse_url;
+use gateway_core::message::oauth::{check_internal_url, resolve_url};
 use model::Name;
 use policy::{
     BuildContext, Violations,
@@ -28,6 +28,9 @@ pub(crate) struct Spec {
     /// The address of the provider.
     #[schemars(length(min = 1))]
     pub(super) issuer: String,
+    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
+    /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    internal_url: Option<String>,
     /// The accepted values of `aud`. By default, the provider alone decides for whom a token is.
     #[serde(default)]
     audience: Vec<String>,
@@ -85,9 +88,11 @@ impl Spec {
     ) -> Option<Introspect> {
         let path = format!("policies.{name}");
         let sources = self.sources.compile(&format!("{path}.in"), violations);
+        let internal_url = self.internal_url.as_deref();
+        check_internal_url(internal_url, &path, violations);
         let urls = [("issuer", Some(&self.issuer)), ("url", self.url.as_ref())];
         for (field, url) in urls.into_iter().filter_map(|(field, url)| Some((field, url?))) {
-            if let Err(problem) = parse_url(url) {
+            if let Err(problem) = resolve_url(url, &self.issuer, internal_url) {
                 violations.add(format!("{path}.{field}"), format!("{url:?} {problem}"));
             }
         }
@@ -105,7 +110,8 @@ impl Spec {
             return None;
         }
         let providers = Providers::from_context(context);
-        let source = KeySource { issuer: self.issuer.as_str().into(), url: None, ca };
+        let source =
+            KeySource { ca, internal_url: internal_url.map(Box::from), ..KeySource::new(&self.issuer) };
         Some(Introspect {
             identity,
             issuer: self.issuer.into(),

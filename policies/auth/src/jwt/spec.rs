@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway_core::message::oauth::parse_url;
+use gateway_core::message::oauth::{check_internal_url, replace_origin};
 use model::{Config, Kind, Name, policy::Reference};
 use policy::{
     PolicyRoute, Violations,
@@ -33,6 +33,9 @@ pub(crate) struct Spec {
     /// The value of `iss` in the tokens. Without `keys`, the address of the provider, too. For tokens
     /// that this cluster issues: `{policy: NAME}` with the name of a `token-issuer` policy.
     issuer: IssuerSpec,
+    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
+    /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    internal_url: Option<String>,
     /// The accepted values of `aud`.
     #[serde(default)]
     #[schemars(length(max = ENTRIES_MAX))]
@@ -142,6 +145,24 @@ impl Spec {
         Some(PolicyRoute::document(&host, &[path], &metadata))
     }
 
+    /// Checks that `internal_url` is valid, and that the keys are fetched there.
+    fn check_internal_url(&self, path: &str, violations: &mut Violations) {
+        let Some(internal) = self.internal_url.as_deref() else { return };
+        check_internal_url(Some(internal), path, violations);
+        let is_used = match (&self.issuer, &self.keys) {
+            (IssuerSpec::Other(_), None) => true,
+            (IssuerSpec::Other(issuer), Some(KeysSpec::Url(url))) => {
+                [issuer.as_str(), internal].iter().any(|from| replace_origin(url, from, internal).is_some())
+            }
+            _ => false,
+        };
+        if !is_used {
+            let message =
+                "has no effect, because the keys are fetched neither there nor at the issuer: remove it";
+            violations.add(format!("{path}.internal_url"), message.to_owned());
+        }
+    }
+
     /// Compiles the config. Errors are reported below this path.
     pub(super) fn compile(
         self,
@@ -168,6 +189,7 @@ impl Spec {
             );
             violations.add(format!("{path}.audience"), message);
         }
+        self.check_internal_url(path, violations);
         let sources = self.sources.compile(&format!("{path}.in"), violations);
         let (issuer, keys) = match self.issuer {
             IssuerSpec::Own(OwnIssuer { policy }) => {
@@ -178,10 +200,10 @@ impl Spec {
                 own_issuer(&policy, config, path, violations)?
             }
             IssuerSpec::Other(issuer) => {
-                let issuer: Box<str> = issuer.into();
-                let source =
-                    KeySource { issuer: issuer.clone(), url: None, ca: self.tls.compile(path, violations) };
-                (issuer, keys(self.keys, source, config, (path, violations))?)
+                let (ca, internal_url) =
+                    (self.tls.compile(path, violations), self.internal_url.map(Box::from));
+                let source = KeySource { ca, internal_url, ..KeySource::new(&issuer) };
+                (issuer.into_boxed_str(), keys(self.keys, source, config, (path, violations))?)
             }
         };
         if !violations.is_empty() {
@@ -280,7 +302,7 @@ fn keys(
             };
         }
     };
-    if let Err(problem) = parse_url(&url) {
+    if let Err(problem) = source.resolve(&url) {
         let hint = if field == "issuer" { "; if the issuer has no address, set keys" } else { "" };
         violations.add(format!("{path}.{field}"), format!("{url:?} {problem}{hint}"));
         return None;

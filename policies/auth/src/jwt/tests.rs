@@ -7,6 +7,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use http::HeaderName;
 use http::header::{AUTHORIZATION, COOKIE};
 use model::{Code, Kind};
 use policy::Policy;
@@ -311,6 +312,9 @@ fn violations_name_their_fields() {
     for (more, want) in [
         (json!({"issuer": "accounts"}), "policies.p.issuer"),
         (json!({"issuer": "http://idp.example"}), "policies.p.issuer"),
+        (json!({"keys": {"url": "http://idp:8080/keys"}}), "policies.p.keys.url"),
+        (json!({"internal_url": "http://idp:8080/realm"}), "policies.p.internal_url"),
+        (json!({"internal_url": "http://idp:8080", "keys": {"url": "https://b"}}), "policies.p.internal_url"),
         (json!({"audience": []}), "policies.p.audience"),
         (json!({"keys": {"url": "ftp://a"}}), "policies.p.keys.url"),
         (json!({"keys": {"set": {"keys": []}}}), "policies.p.keys.set"),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use gateway_core::message::oauth::{encode_parameters, parse_url};
+use gateway_core::message::oauth::{check_internal_url, encode_parameters, resolve_url};
 use model::{Name, rotating_key::SESSION_IDLE_S_MAX};
 use policy::{BuildContext, Violations};
 use schemars::JsonSchema;
@@ -42,6 +42,9 @@ pub(crate) struct Spec {
     /// The address of the provider, exactly as in its tokens (`iss`).
     #[schemars(length(min = 1))]
     pub(super) issuer: String,
+    /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
+    /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    internal_url: Option<String>,
     /// How the gateway identifies itself to the provider.
     pub(super) client: ClientSpec,
     /// How to connect to the provider.
@@ -108,7 +111,8 @@ impl OwnFields for Spec {
 impl Spec {
     /// Checks the issuer, the scopes and the session. Errors are reported below this path.
     fn check(&self, path: &str, violations: &mut Violations) {
-        if let Err(problem) = parse_url(&self.issuer) {
+        check_internal_url(self.internal_url.as_deref(), path, violations);
+        if let Err(problem) = resolve_url(&self.issuer, &self.issuer, self.internal_url.as_deref()) {
             violations.add(format!("{path}.issuer"), format!("{:?} {problem}", self.issuer));
         }
         // RFC 6749, section 3.3.
@@ -157,11 +161,12 @@ impl Spec {
         let newest_key = keys.iter().max_by_key(|(_, key)| key.spec.used_from_s);
         let sealer = Sealer::new(keys.iter().map(|(_, key)| &*key.spec), &self.issuer, &self.client.id);
         let cookies = Cookies::new(name);
+        let internal_url = self.internal_url.map(Box::from);
         let forwards_token = self.forward == Forward::AccessToken;
         Some(Login {
             counts: identity.stats().extension(),
             identity,
-            provider: providers.watch(KeySource { issuer: self.issuer.as_str().into(), url: None, ca }),
+            provider: providers.watch(KeySource { ca, internal_url, ..KeySource::new(&self.issuer) }),
             expected: Expected {
                 issuer: self.issuer.into(),
                 audience: Box::new([self.client.id.as_str().into()]),

@@ -28,9 +28,12 @@ impl OwnToken {
 
 impl TokenSource for Providers {
     fn supply(&self, request: &TokenRequest, header: watch::Sender<Option<HeaderValue>>) {
-        let TokenRequest { issuer, ca, client_id, client_secret, method, form } = request;
-        let source =
-            KeySource { issuer: issuer.as_str().into(), url: None, ca: ca.as_deref().map(Box::from) };
+        let TokenRequest { issuer, internal_url, ca, client_id, client_secret, method, form } = request;
+        let source = KeySource {
+            ca: ca.as_deref().map(Box::from),
+            internal_url: internal_url.as_deref().map(Box::from),
+            ..KeySource::new(issuer)
+        };
         let client = Credentials::new(client_id, &client_secret.0, *method);
         let token = OwnToken { provider: self.watch(source), client, form: form.clone(), header };
         // Fails only if the thread has ended. There are no tokens then.

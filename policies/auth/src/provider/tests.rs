@@ -5,7 +5,7 @@ use super::*;
 /// Returns a registry with one provider, and the tasks for the thread.
 fn start() -> (Arc<Providers>, Arc<Provider>, ProviderTasks) {
     let (providers, tasks) = Providers::new();
-    let provider = providers.watch(KeySource { issuer: "https://idp".into(), url: None, ca: None });
+    let provider = providers.watch(KeySource::new("https://idp"));
     (providers, provider, tasks)
 }
 

@@ -65,3 +65,17 @@ async fn a_logout_at_cognito_has_the_parameters_of_cognito() {
     let query = "client_id=shop&logout_uri=https%3A%2F%2Fshop.example%2F.auth%2Fshop%2Fcallback";
     assert_eq!(url, format!("{}/end?{query}", provider.issuer()));
 }
+
+#[tokio::test]
+async fn the_gateway_uses_the_internal_url_and_the_browser_uses_the_issuer() {
+    let provider = Provider::start().await;
+    let (public, internal) = ("https://idp.invalid", provider.issuer());
+    let fields = json!({"issuer": public, "internal_url": internal});
+    let Shop { gateway, provider, .. } = shop_with(provider, fields).await;
+    let mut browser = Browser::default();
+    let url = browser.redirect(&gateway, "/a").await;
+    assert!(url.starts_with("https://idp.invalid/authorize?"), "{url}");
+    let callback = provider.log_in(&url.replace(public, &internal)).replace(&internal, public);
+    assert_eq!(browser.redirect(&gateway, local(&callback)).await, "/a");
+    assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
+}

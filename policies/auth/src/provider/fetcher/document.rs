@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use futures::future::{OptionFuture, join};
+use gateway_core::message::oauth::replace_origin;
 use serde::Deserialize;
 
 use super::http::{Client, FetchError};
@@ -36,7 +37,7 @@ impl Documents {
 #[derive(Deserialize)]
 struct Discovery {
     issuer: String,
-    jwks_uri: Option<String>,
+    jwks_uri: Option<Box<str>>,
     #[serde(flatten)]
     endpoints: Endpoints,
 }
@@ -47,19 +48,18 @@ pub(super) async fn fetch(
     last: &Documents,
     client: &Client,
 ) -> Result<Documents, FetchError> {
-    let ca = source.ca.as_deref();
     if let Some(url) = &source.url {
-        return Ok(Documents { keys: client.get(url, ca).await?, ..Documents::default() });
+        return Ok(Documents { keys: client.get(url, source).await?, ..Documents::default() });
     }
     let url = format!("{}/.well-known/openid-configuration", source.issuer.trim_end_matches('/'));
     // Requests may wait for the keys, whose URL hardly ever changes. So both documents are fetched at
     // the same time.
-    let at_last_url = OptionFuture::from(last.keys_url.as_ref().map(|url| client.get(url, ca)));
-    let (document, at_last_url) = join(client.get(&url, ca), at_last_url).await;
+    let at_last_url = OptionFuture::from(last.keys_url.as_ref().map(|url| client.get(url, source)));
+    let (document, at_last_url) = join(client.get(&url, source), at_last_url).await;
     let (keys_url, endpoints) = read(source, &document?)?;
     let keys = match (&keys_url, at_last_url) {
         (_, Some(keys)) if keys_url == last.keys_url => keys?,
-        (Some(url), _) => client.get(url, ca).await?,
+        (Some(url), _) => client.get(url, source).await?,
         // A provider without a key set has only opaque tokens.
         (None, _) => Bytes::new(),
     };
@@ -68,23 +68,29 @@ pub(super) async fn fetch(
 
 /// Returns the URL of the key set, and the other endpoints.
 fn read(source: &KeySource, document: &[u8]) -> Result<(Option<String>, Endpoints), FetchError> {
-    let Discovery { issuer, jwks_uri, endpoints } =
+    let Discovery { issuer, mut jwks_uri, mut endpoints } =
         serde_json::from_slice(document).map_err(FetchError::Discovery)?;
     // Otherwise, one provider could impersonate another (section 4.3).
     if issuer != *source.issuer {
         return Err(FetchError::Issuer(issuer));
     }
-    let Endpoints { authorization, token, introspection, userinfo, end_session, .. } = &endpoints;
-    let others =
-        [authorization, token, introspection, userinfo, end_session].into_iter().flatten().map(|url| &**url);
-    for url in jwks_uri.as_deref().into_iter().chain(others) {
+    let Endpoints { authorization, token, introspection, userinfo, end_session, .. } = &mut endpoints;
+    for url in
+        [&mut jwks_uri, authorization, token, introspection, userinfo, end_session].into_iter().flatten()
+    {
+        // Some providers name the address at which they were asked. Browsers need the public one.
+        if let Some(internal) = &source.internal_url
+            && let Some(public) = replace_origin(url, internal, &source.issuer)
+        {
+            *url = public.into();
+        }
         // An HTTPS issuer must not direct the gateway to plain HTTP services on localhost (SSRF).
         if source.issuer.starts_with("https:") && !url.starts_with("https:") {
             let problem = "must begin with https://, as that of the issuer";
-            return Err(FetchError::Url(url.to_owned(), problem));
+            return Err(FetchError::Url(url.to_string(), problem));
         }
     }
-    Ok((jwks_uri, endpoints))
+    Ok((jwks_uri.map(String::from), endpoints))
 }
 
 #[cfg(test)]
@@ -112,15 +118,27 @@ mod tests {
                 lines.get_mut().write_all(response.as_bytes()).await.unwrap();
             }
         });
-        let source = KeySource { issuer: issuer.into(), url: None, ca: None };
+        let source = KeySource::new(&issuer);
         let last = Documents { keys_url: Some(keys_url), ..Documents::default() };
         let client = Client::new(Resolver::new(vec![address]).unwrap());
         assert_eq!(fetch(&source, &last, &client).await.unwrap().keys, body);
     }
 
     #[test]
+    fn browsers_get_no_internal_url() {
+        let source = KeySource {
+            internal_url: Some("http://idp:8080".into()),
+            ..KeySource::new("https://idp.example/a")
+        };
+        let document =
+            br#"{"issuer": "https://idp.example/a", "authorization_endpoint": "http://idp:8080/a/auth"}"#;
+        let (_, endpoints) = read(&source, document).unwrap();
+        assert_eq!(endpoints.authorization.as_deref(), Some("https://idp.example/a/auth"));
+    }
+
+    #[test]
     fn a_discovery_document_counts_only_for_its_own_issuer() {
-        let source = KeySource { issuer: "https://idp.example/a".into(), url: None, ca: None };
+        let source = KeySource::new("https://idp.example/a");
         let url = |issuer: &str, url: &str| {
             let document = format!(r#"{{"issuer": "{issuer}", "jwks_uri": "{url}", "more": 1}}"#);
             read(&source, document.as_bytes()).map(|(url, _)| url.unwrap()).map_err(|error| error.to_string())

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use gateway_core::{
-    message::oauth::{is_loopback, parse_url},
+    message::oauth::is_loopback,
     support::race::first_success,
     tls::{roots, verify::ServerVerifier},
 };
@@ -32,7 +32,7 @@ use upstream::{
 };
 
 use crate::{
-    provider::{ProviderRequest, WAIT_MAX},
+    provider::{KeySource, ProviderRequest, WAIT_MAX},
     token::key_set::KeySetError,
 };
 
@@ -110,12 +110,12 @@ impl Client {
     }
 
     /// Fetches a document. Redirects are not followed. Fails at once during a wait.
-    pub(super) async fn get(&self, url: &str, ca: Option<&str>) -> Result<Bytes, FetchError> {
+    pub(super) async fn get(&self, url: &str, source: &KeySource) -> Result<Bytes, FetchError> {
         self.waits.borrow_mut().retain(|_, end| *end > Instant::now());
         if self.waits.borrow().contains_key(url) {
             return Err(FetchError::Wait(url.to_owned()));
         }
-        let response = self.send(url, ca, Request::new(Full::default()), false, WAIT_MAX).await?;
+        let response = self.send(url, source, Request::new(Full::default()), false, WAIT_MAX).await?;
         self.waits.borrow_mut().extend(wait_end(&response).map(|end| (url.to_owned(), end)));
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
@@ -131,22 +131,34 @@ impl Client {
         let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
         post.headers_mut().insert(header::CONTENT_TYPE, form_type);
         post.headers_mut().extend(authorization.map(|value| (header::AUTHORIZATION, value)));
-        self.send(&url, source.ca.as_deref(), post, is_repeatable, timeout).await
+        self.send(&url, &source, post, is_repeatable, timeout).await
     }
 
     async fn send(
         &self,
         url: &str,
-        ca: Option<&str>,
+        source: &KeySource,
         mut request: Request<Full<Bytes>>,
         may_reuse: bool,
         timeout: Duration,
     ) -> Result<Response<Bytes>, FetchError> {
-        let uri = parse_url(url).map_err(|problem| FetchError::Url(url.to_owned(), problem))?;
+        let ca = source.ca.as_deref();
+        let uri = source.resolve(url).map_err(|problem| FetchError::Url(url.to_owned(), problem))?;
         let host = uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
         *request.uri_mut() = uri.path_and_query().map_or_else(Uri::default, |path| path.clone().into());
         let headers = request.headers_mut();
         headers.extend(host.map(|host| (header::HOST, host)));
+        // A provider that derives its issuer from the request needs the public address, as from a proxy.
+        if let Ok(public) = url.parse::<Uri>()
+            && public.authority() != uri.authority()
+        {
+            let host = public.authority().map(|authority| authority.as_str());
+            for (name, text) in [("x-forwarded-host", host), ("x-forwarded-proto", public.scheme_str())] {
+                if let Some(value) = text.and_then(|text| HeaderValue::from_str(text).ok()) {
+                    headers.insert(name, value);
+                }
+            }
+        }
         headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
         headers.insert(header::USER_AGENT, HeaderValue::from_static("phalanx"));
         let destination = Destination {
@@ -290,8 +302,8 @@ mod tests {
         });
         let (client, url) =
             (Client::new(Resolver::new(vec![address]).unwrap()), format!("http://{address}/keys"));
-        assert!(matches!(client.get(&url, None).await, Err(FetchError::Status(..))));
-        assert!(matches!(client.get(&url, None).await, Err(FetchError::Wait(_))));
+        assert!(matches!(client.get(&url, &KeySource::new(&url)).await, Err(FetchError::Status(..))));
+        assert!(matches!(client.get(&url, &KeySource::new(&url)).await, Err(FetchError::Wait(_))));
     }
 
     #[test]

@@ -79,8 +79,7 @@ impl Store {
     }
 
     fn path(&self, source: &KeySource) -> Option<PathBuf> {
-        let KeySource { issuer, url, ca } = source;
-        let text = serde_json::to_vec(&(issuer, url, ca)).ok()?;
+        let text = serde_json::to_vec(source).ok()?;
         let digest = digest(&SHA256, &text);
         let name = hex::encode(&digest.as_ref()[..16]);
         Some(self.0.as_ref()?.join(format!("{name}.json")))
@@ -112,8 +111,7 @@ mod tests {
     fn a_stored_key_set_counts_for_a_day() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::new(Some(directory.path().join("keys")));
-        let source = |issuer: &str| KeySource { issuer: issuer.into(), url: None, ca: None };
-        let (one, other) = (source("https://a"), source("https://b"));
+        let (one, other) = (KeySource::new("https://a"), KeySource::new("https://b"));
         let endpoints = Some(Endpoints { token: Some("https://a/token".into()), ..Endpoints::default() });
         let documents = Documents { keys: Bytes::from_static(br#"{"keys": []}"#), keys_url: None, endpoints };
         store.save(&one, &documents, 100_000);
