@@ -55,7 +55,7 @@ pub struct Registration {
     /// See [`PolicyType::PATHS`].
     pub paths: &'static [&'static str],
     /// See [`PolicyType::PRIVATE_COOKIES`].
-    pub private_cookies: Option<&'static str>,
+    pub private_cookies: &'static [&'static str],
     /// See [`PolicyType::EXPLAIN`].
     pub explain: Explain,
     /// Parses the config, and calls [`PolicyType::routes`]. An invalid config has no routes.

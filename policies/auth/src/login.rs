@@ -15,6 +15,7 @@ mod logout;
 mod metrics;
 mod page;
 mod refresh;
+mod return_url;
 mod seal;
 mod session;
 mod site;
@@ -123,7 +124,7 @@ impl PolicyType for LoginPolicy {
     const NAME: &'static str = "login";
     const STAGE: Stage = Stage::Authenticate;
     const PATHS: &'static [&'static str] = &["/.auth/"];
-    const PRIVATE_COOKIES: Option<&'static str> = Some(cookies::PREFIX);
+    const PRIVATE_COOKIES: &'static [&'static str] = &[cookies::PREFIX, cookies::SCOPED_PREFIX];
     type Spec = WithShared<Spec>;
 
     fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
@@ -252,9 +253,10 @@ impl Authenticator for Login {
 impl Login {
     /// Reads the session of a request.
     fn session(&self, exchange: &Exchange<'_>) -> Result<OpenSession, SessionProblem> {
-        let sealed = self.cookies.session(exchange.headers).ok_or(SessionProblem::Missing)?;
+        let sealed = self.cookies.session.read(exchange.headers).ok_or(SessionProblem::Missing)?;
         let site = Site::new(exchange).ok_or(SessionProblem::Unreadable)?;
-        let text = self.sealer.open(Purpose::Session, &site.host, &sealed);
+        let scope = self.cookies.session_scope(&site.host).ok_or(SessionProblem::Unreadable)?;
+        let text = self.sealer.open(Purpose::Session, scope, &sealed);
         let session = text.and_then(|text| serde_json::from_slice::<Session>(&text).ok());
         let session = session.ok_or(SessionProblem::Unreadable)?;
         let now_s = exchange.now_s();
@@ -291,7 +293,7 @@ impl Login {
             exchange.headers.insert(header::AUTHORIZATION, value);
         }
         if has_changed || session.needs_renewal(&self.rules, exchange.now_s()) {
-            let cookies = self.store(exchange, &mut session, &site::return_path(exchange))?;
+            let cookies = self.store(exchange, &mut session, &return_url::requested(exchange))?;
             exchange.hooks.on_response(SetCookies(cookies));
         }
         Ok(Verdict::Pass)
@@ -305,13 +307,14 @@ impl Login {
         again: &str,
     ) -> Result<Vec<HeaderValue>, Refusal> {
         let (now_s, site) = (exchange.now_s(), Site::new(exchange).ok_or_else(page::unavailable)?);
+        let scope = self.cookies.session_scope(&site.host).ok_or_else(page::outside_domain)?;
         session.renewed_s = now_s;
         loop {
             let text = serde_json::to_vec(&session).map_err(|_| page::unavailable())?;
-            let sealed = self.sealer.seal(Purpose::Session, &site.host, now_s, &text);
+            let sealed = self.sealer.seal(Purpose::Session, scope, now_s, &text);
             let sealed = sealed.ok_or_else(page::unavailable)?;
             let left_s = session.left_s(&self.rules, now_s);
-            if let Some(cookies) = self.cookies.store_session(&sealed, left_s, exchange.headers) {
+            if let Some(cookies) = self.cookies.session.store(&sealed, left_s, exchange.headers) {
                 return Ok(cookies);
             }
             if !session.shorten() {

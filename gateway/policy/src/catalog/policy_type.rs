@@ -44,9 +44,9 @@ pub trait PolicyType: 'static {
     /// The path prefixes of all [`routes`](Self::routes). Each must begin with `/.`. Requests for
     /// such paths may contain credentials, so taps never show their bodies.
     const PATHS: &'static [&'static str] = &[];
-    /// The name prefix of cookies that only the gateway may see. While the config has such a
+    /// The name prefixes of cookies that only the gateway may see. While the config has such a
     /// policy, the cookies are removed from the requests of all routes.
-    const PRIVATE_COOKIES: Option<&'static str> = None;
+    const PRIVATE_COOKIES: &'static [&'static str] = &[];
     /// What `route explain` does with such policies. By default, it runs the stages up to
     /// [`Stage::Authorize`].
     const EXPLAIN: Explain =

@@ -85,9 +85,9 @@ impl Plan {
                 Err(more) => violations.extend(more),
             }
             let is_used = |kind: &str| config.policies.values().any(|policy| policy.spec.kind == kind);
-            let prefixes =
-                self.catalog.iter().filter_map(|kind| kind.private_cookies.filter(|_| is_used(kind.name)));
-            next.private_cookies = prefixes.collect();
+            let kinds =
+                self.catalog.iter().filter(|kind| !kind.private_cookies.is_empty() && is_used(kind.name));
+            next.private_cookies = kinds.flat_map(|kind| kind.private_cookies).copied().collect();
         }
         next.install_consumers(config);
         next.install_revocations(config);

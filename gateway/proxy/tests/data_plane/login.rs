@@ -1,5 +1,6 @@
 //! People who log in with a browser at an identity provider. Many cases are bugs of other gateways.
 
+mod cookies;
 mod providers;
 mod refresh;
 
@@ -243,7 +244,8 @@ impl Browser {
         let response = client.response().await;
         for line in response.head.lines().filter(|line| line.to_lowercase().starts_with("set-cookie:")) {
             let cookie = line.split_once(':').unwrap().1.trim();
-            assert!(cookie.contains("; Path=/; Secure; HttpOnly; SameSite=Lax; "), "{cookie}");
+            assert!(cookie.contains("; Secure; HttpOnly; SameSite=Lax; "), "{cookie}");
+            assert!(cookie.starts_with("__Secure-") || cookie.contains("; Path=/; Secure"), "{cookie}");
             let (name, value) = cookie.split(';').next().unwrap().split_once('=').unwrap();
             if cookie.ends_with("Max-Age=0") {
                 self.cookies.remove(name);

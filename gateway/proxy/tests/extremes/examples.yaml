@@ -96,6 +96,7 @@ examples:
     - {type: jwt, issuer: "https://a1", internal_url: "http://$ORIGIN", audience: [a1]}
     - {type: introspect, issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
     - {type: login, issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
+    - {type: login, issuer: "http://$ORIGIN", client: {id: a1, secret: a1}, session: {domain: a1.example}}
     - {type: any-of, policies: [a1]}
     - {type: forward-auth, upstream: a1}
     - {type: forward-auth, upstream: a1, send: [a1], cache: {by: [a1], ttl: 1m}}

@@ -62,7 +62,7 @@ impl Login {
             self.counts.add(false);
             let error = KNOWN_ERRORS.into_iter().find(|known| *known == error).unwrap_or("unknown error");
             let text = format!("The identity provider did not let you in ({error}).");
-            return Err(page::failed(&text, &state.to));
+            return Err(page::failed(&text, &state.to.short));
         }
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
             // RFC 9207, section 2.4.
@@ -71,7 +71,7 @@ impl Login {
                 None => !endpoints.names_issuer,
             };
             let (true, Some(code)) = (is_right, &code) else {
-                return Err(page::failed("The answer is not from the identity provider.", &state.to));
+                return Err(page::failed("The answer is not from the identity provider.", &state.to.short));
             };
             let (Some(url), Some(proofs), Some(site)) =
                 (endpoints.token.clone(), login.sealer.proofs(&sealed), Site::new(exchange))
@@ -122,11 +122,13 @@ impl Login {
             Err(GrantProblem::Invalid) => {
                 let text =
                     "The gateway can't use the answer of the identity provider. Its log has the reason.";
-                Err(page::failed(text, &state.to))
+                Err(page::failed(text, &state.to.short))
             }
-            Ok(mut session) => self.store(exchange, &mut session, &state.to),
+            Ok(mut session) => self.store(exchange, &mut session, &state.to.short),
         };
         self.counts.add(stored.is_ok());
-        redirect(&state.to, stored?.into_iter().chain(self.count_login(exchange)))
+        let mut cookies = stored?;
+        cookies.extend(self.count_login(exchange));
+        state.to.follow(&self.cookies.return_url, exchange.headers, cookies)
     }
 }

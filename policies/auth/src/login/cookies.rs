@@ -1,71 +1,75 @@
-//! Login cookies. The `__Host-` prefix makes browsers bind them to a single host.
+//! Login cookies. The `__Host-` prefix makes browsers bind a cookie to a single host. A cookie with a
+//! domain or a path can only have the prefix `__Secure-`.
 
 use base::cookie;
 use http::{HeaderMap, HeaderValue};
 use model::Name;
 use policy::credential_source::CredentialSource;
 
-/// The names of all cookies of logins begin with this.
+/// The names of cookies for a whole host begin with this.
 pub(super) const PREFIX: &str = "__Host-auth-";
-/// The maximum number of cookies for one session.
+/// The names of all other cookies of logins begin with this.
+pub(super) const SCOPED_PREFIX: &str = "__Secure-auth-";
+/// The attribute of a cookie for a whole host.
+const WHOLE_HOST: &str = "Path=/";
+/// The maximum number of cookies for one value.
 const PARTS_MAX: usize = 3;
-/// The maximum size of a cookie's name and value. Browsers accept 4,096 bytes with attributes.
-const COOKIE_BYTES_MAX: usize = 4_000;
+/// The maximum size of a cookie's name, value and scope. Browsers accept 4,096 bytes with all
+/// attributes.
+const COOKIE_BYTES_MAX: usize = 4_006;
 
-/// The names of a policy's cookies.
+/// A policy's cookies.
 #[derive(Debug)]
 pub(super) struct Cookies {
-    /// The cookies across which the session is split.
-    session: [Box<str>; PARTS_MAX],
+    /// The encrypted session.
+    pub(super) session: SplitCookie,
+    /// A return URL that is too long for the state of a login. Only the callback gets it.
+    pub(super) return_url: SplitCookie,
     /// The cookie that tracks logins in progress.
     browser: Box<str>,
+    /// The domain whose hosts share the session, with a leading dot.
+    domain: Option<Box<str>>,
+}
+
+/// A value that is split across several cookies.
+#[derive(Debug)]
+pub(super) struct SplitCookie {
+    names: [Box<str>; PARTS_MAX],
+    /// The attributes `Path` and `Domain`.
+    scope: String,
 }
 
 impl Cookies {
-    pub(super) fn new(policy: &Name) -> Self {
-        let name = |end: &str| format!("{PREFIX}{policy}.{end}").into();
-        Self { session: ["1", "2", "3"].map(name), browser: name("login") }
+    pub(super) fn new(policy: &Name, domain: Option<&str>) -> Self {
+        let session = match domain {
+            None => SplitCookie::new(&format!("{PREFIX}{policy}"), WHOLE_HOST.to_owned()),
+            // The name has the domain, so that the cookies of an earlier domain can't hide the new ones.
+            Some(domain) => SplitCookie::new(
+                &format!("{SCOPED_PREFIX}{policy}.{domain}"),
+                format!("Path=/; Domain={domain}"),
+            ),
+        };
+        Self {
+            session,
+            return_url: SplitCookie::new(
+                &format!("{SCOPED_PREFIX}{policy}.url"),
+                format!("Path=/.auth/{policy}/callback"),
+            ),
+            browser: format!("{PREFIX}{policy}.login").into(),
+            domain: domain.map(|domain| format!(".{domain}").into()),
+        }
     }
 
     /// Returns the credential source for the session cookie.
     pub(super) fn source(&self) -> CredentialSource {
-        CredentialSource::Cookie(self.session[0].clone())
+        CredentialSource::Cookie(self.session.names[0].clone())
     }
 
-    /// Returns the encrypted session of a request.
-    pub(super) fn session(&self, headers: &HeaderMap) -> Option<String> {
-        // The first character is the number of parts. Extra cookies may be left from an older
-        // session.
-        let (count, first) = value(headers, &self.session[0])?.split_at_checked(1)?;
-        let others = self.session.get(1..count.parse().ok()?)?;
-        let mut sealed = first.to_owned();
-        for name in others {
-            sealed.push_str(value(headers, name)?);
-        }
-        Some(sealed)
-    }
-
-    /// Returns the `Set-Cookie` headers that store an encrypted session for this time, or `None` if it is
-    /// too large. `headers` belong to the request.
-    pub(super) fn store_session(
-        &self,
-        sealed: &str,
-        lifetime_s: u64,
-        headers: &HeaderMap,
-    ) -> Option<Vec<HeaderValue>> {
-        let part_bytes =
-            COOKIE_BYTES_MAX.checked_sub(self.session[0].len() + 2).filter(|bytes| *bytes > 0)?;
-        // All characters are ASCII.
-        let parts: Vec<&str> =
-            sealed.as_bytes().chunks(part_bytes).filter_map(|part| std::str::from_utf8(part).ok()).collect();
-        let unused = self.session.get(parts.len()..)?;
-        let mut cookies = Vec::with_capacity(self.session.len());
-        for (at, (name, part)) in self.session.iter().zip(&parts).enumerate() {
-            let count = if at == 0 { parts.len().to_string() } else { String::new() };
-            cookies.push(set(name, &format!("{count}{part}"), lifetime_s)?);
-        }
-        cookies.extend(removals(unused.iter(), headers));
-        Some(cookies)
+    /// Returns the host or domain for which the sessions of this host are encrypted, or `None` if the
+    /// host is outside the domain.
+    pub(super) fn session_scope<'s>(&'s self, host: &'s str) -> Option<&'s str> {
+        let Some(domain) = self.domain.as_deref() else { return Some(host) };
+        (host.ends_with(domain) || domain.strip_prefix('.') == Some(host)).then_some(domain)
     }
 
     /// Returns the encrypted cookie for logins in progress.
@@ -75,12 +79,61 @@ impl Cookies {
 
     /// Returns the `Set-Cookie` header for logins in progress.
     pub(super) fn store_browser(&self, sealed: &str, lifetime_s: u64) -> Option<HeaderValue> {
-        set(&self.browser, sealed, lifetime_s)
+        set(&self.browser, sealed, WHOLE_HOST, lifetime_s)
     }
 
-    /// Returns the `Set-Cookie` headers that remove all cookies of the policy.
+    /// Returns the `Set-Cookie` headers for a logout.
     pub(super) fn remove(&self, headers: &HeaderMap) -> Vec<HeaderValue> {
-        removals(self.session.iter().chain([&self.browser]), headers).collect()
+        let mut cookies = self.session.remove(headers);
+        cookies.extend(self.browser(headers).and_then(|_| self.store_browser("", 0)));
+        cookies
+    }
+}
+
+impl SplitCookie {
+    fn new(name: &str, scope: String) -> Self {
+        Self { names: [1, 2, 3].map(|part| format!("{name}.{part}").into()), scope }
+    }
+
+    /// Returns the value in a request.
+    pub(super) fn read(&self, headers: &HeaderMap) -> Option<String> {
+        // The first character is the number of parts. Extra cookies may be left from an older value.
+        let (count, first) = value(headers, &self.names[0])?.split_at_checked(1)?;
+        let others = self.names.get(1..count.parse().ok()?)?;
+        let mut text = first.to_owned();
+        for name in others {
+            text.push_str(value(headers, name)?);
+        }
+        Some(text)
+    }
+
+    /// Returns the `Set-Cookie` headers that store a value in base64 for this time, or `None` if it is
+    /// too large. `headers` belong to the request.
+    pub(super) fn store(&self, text: &str, lifetime_s: u64, headers: &HeaderMap) -> Option<Vec<HeaderValue>> {
+        let overhead = self.names[0].len() + self.scope.len() + 2;
+        let part_bytes = COOKIE_BYTES_MAX.checked_sub(overhead).filter(|bytes| *bytes > 0)?;
+        // All characters are ASCII.
+        let parts: Vec<&str> =
+            text.as_bytes().chunks(part_bytes).filter_map(|part| std::str::from_utf8(part).ok()).collect();
+        let unused = self.names.get(parts.len()..)?;
+        let mut cookies = Vec::with_capacity(PARTS_MAX);
+        for (at, (name, part)) in self.names.iter().zip(&parts).enumerate() {
+            let count = if at == 0 { parts.len().to_string() } else { String::new() };
+            cookies.push(set(name, &format!("{count}{part}"), &self.scope, lifetime_s)?);
+        }
+        cookies.extend(self.removals(unused, headers));
+        Some(cookies)
+    }
+
+    /// Returns the `Set-Cookie` headers that remove the value.
+    pub(super) fn remove(&self, headers: &HeaderMap) -> Vec<HeaderValue> {
+        self.removals(&self.names, headers)
+    }
+
+    /// Returns the `Set-Cookie` headers that remove these cookies, if the browser has them.
+    fn removals(&self, names: &[Box<str>], headers: &HeaderMap) -> Vec<HeaderValue> {
+        let present = names.iter().filter(|name| value(headers, name).is_some());
+        present.filter_map(|name| set(name, "", &self.scope, 0)).collect()
     }
 }
 
@@ -89,17 +142,9 @@ fn value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     std::str::from_utf8(value).ok()
 }
 
-fn set(name: &str, value: &str, lifetime_s: u64) -> Option<HeaderValue> {
-    let cookie = format!("{name}={value}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");
+fn set(name: &str, value: &str, scope: &str, lifetime_s: u64) -> Option<HeaderValue> {
+    let cookie = format!("{name}={value}; {scope}; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");
     let mut cookie = HeaderValue::try_from(cookie).ok()?;
     cookie.set_sensitive(true);
     Some(cookie)
-}
-
-/// Returns the `Set-Cookie` headers that remove these cookies, if the browser has them.
-fn removals<'c>(
-    names: impl Iterator<Item = &'c Box<str>>,
-    headers: &HeaderMap,
-) -> impl Iterator<Item = HeaderValue> {
-    names.filter(|name| value(headers, name).is_some()).filter_map(|name| set(name, "", 0))
 }

@@ -23,7 +23,7 @@ impl Logins {
     #[must_use]
     pub fn new() -> Option<Self> {
         let (policy, value) = (Name::new("shop").ok()?, Secret("5a".repeat(32)));
-        let cookies = Cookies::new(&policy);
+        let cookies = Cookies::new(&policy, None);
         let key = RotatingKey { policy, algorithm: KeyAlgorithm::Session, value, used_from_s: 0 };
         Some(Self { sealer: Sealer::new([&key], "https://idp.example", "shop"), cookies })
     }
@@ -31,7 +31,7 @@ impl Logins {
     /// True if this `Cookie` header has a session that the gateway has encrypted.
     #[must_use]
     pub fn has_session(&self, cookies: &[u8]) -> bool {
-        let session = headers(cookies).and_then(|headers| self.cookies.session(&headers));
+        let session = headers(cookies).and_then(|headers| self.cookies.session.read(&headers));
         session.is_some_and(|session| self.sealer.open(Purpose::Session, HOST, &session).is_some())
     }
 
@@ -60,7 +60,7 @@ impl Logins {
     pub fn with_session(&self, others: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
         let others = headers(others)?;
         let sealed = self.sealer.seal(Purpose::Session, HOST, 1, b"{}")?;
-        let set = self.cookies.store_session(&sealed, 60, &HeaderMap::new())?;
+        let set = self.cookies.session.store(&sealed, 60, &HeaderMap::new())?;
         let session = set.first()?.as_bytes().split(|byte| *byte == b';').next()?;
         let others: Vec<&[u8]> = base::cookie::pairs(&others).collect();
         let with_session = [&[session], &others[..]].concat().join(&b"; "[..]);

@@ -53,6 +53,20 @@ pub(super) fn failed(text: &str, again: &str) -> Refusal {
     denied(Reason::LoginFailed, "The login has failed", text, again)
 }
 
+/// The page for a host to which browsers would not send the session.
+pub(super) fn outside_domain() -> Refusal {
+    failed("This host is not in session.domain of the login policy. Tell the people who run this site.", "/")
+}
+
+/// The page after a login whose return URL was not stored. `path` is its beginning.
+pub(super) fn link_lost(path: &str) -> Response<ResponseBody> {
+    let text = "The link that you have opened was too long to keep during the login. Open it again.";
+    let link = format!("<p><a href=\"{}\">Continue without the link</a></p>", html::escape(path));
+    let mut response = uncached(ResponseBody::full(html_with_markup("You are logged in", text, &link)));
+    response.headers_mut().insert(header::CONTENT_TYPE, HTML);
+    response
+}
+
 /// The page for a login loop. `problem` is why the last session was rejected, or `None` if the
 /// browser did not even store the login cookie.
 pub(super) fn looping(problem: Option<SessionProblem>, again: &str) -> Refusal {

@@ -6,8 +6,6 @@ use model::route::Scheme;
 use policy::exchange::Exchange;
 
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
-/// The maximum length of the return path and query after a login, in bytes.
-const RETURN_BYTES_MAX: usize = 1_024;
 
 /// The site that a browser has asked for.
 #[derive(Debug, Clone)]
@@ -45,17 +43,5 @@ pub(super) fn is_navigation(exchange: &Exchange<'_>) -> bool {
                 || text(exchange, header::ACCEPT).is_some_and(|types| types.contains("text/html"));
             *exchange.method == Method::GET && accepts_html()
         }
-    }
-}
-
-/// Returns the path to which a person returns after a login.
-pub(super) fn return_path(exchange: &Exchange<'_>) -> String {
-    // Browsers read a leading `//` as another host. The `/.` prefix prevents this open redirect.
-    let dot = if exchange.path.starts_with("//") { "/." } else { "" };
-    let path = format!("{dot}{}", exchange.path);
-    match &exchange.query {
-        Some(query) if path.len() + query.len() < RETURN_BYTES_MAX => format!("{path}?{query}"),
-        _ if path.len() <= RETURN_BYTES_MAX => path,
-        _ => "/".to_owned(),
     }
 }

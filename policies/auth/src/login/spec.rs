@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use gateway_core::message::oauth::{check_internal_url, encode_parameters, resolve_url};
+use gateway_core::message::{
+    host,
+    oauth::{check_internal_url, encode_parameters, resolve_url},
+};
 use model::{Name, rotating_key::SESSION_IDLE_S_MAX};
 use policy::{BuildContext, Violations};
 use schemars::JsonSchema;
@@ -80,11 +83,19 @@ struct SessionSpec {
     /// The claims to store. By default, all.
     #[schemars(length(max = ENTRIES_MAX))]
     claims: Option<Vec<String>>,
+    /// Share the session among this domain and all hosts below it, as `corp.example`. Browsers send the
+    /// cookies to each of these hosts. By default, a session is for one host.
+    domain: Option<String>,
 }
 
 impl Default for SessionSpec {
     fn default() -> Self {
-        Self { idle: Duration::from_secs(3_600), lifetime: Duration::from_secs(12 * 3_600), claims: None }
+        Self {
+            idle: Duration::from_secs(3_600),
+            lifetime: Duration::from_secs(12 * 3_600),
+            claims: None,
+            domain: None,
+        }
     }
 }
 
@@ -101,6 +112,26 @@ enum Forward {
 
 fn scopes_default() -> Vec<String> {
     vec!["openid".to_owned(), "email".to_owned()]
+}
+
+/// Checks that browsers accept cookies for a domain (RFC 6265, section 5.3). Only the usual forms of
+/// public suffixes are recognized. Browsers have the full list, and drop the cookies of the others.
+fn check_domain(domain: &str) -> Result<(), &'static str> {
+    if host::canonical(domain).as_deref() != Some(domain)
+        || domain.ends_with(|last: char| last == ']' || last.is_ascii_digit())
+    {
+        return Err(
+            "is not a domain: write it in lower case, without a port or a leading dot, as corp.example",
+        );
+    }
+    let is_public = domain.split_once('.').is_none_or(|(first, rest)| {
+        rest.len() == 2 && ["ac", "co", "com", "edu", "gov", "net", "org"].contains(&first)
+    });
+    if is_public {
+        Err("is a public suffix, for which browsers store no cookies: name your own domain")
+    } else {
+        Ok(())
+    }
 }
 
 impl OwnFields for Spec {
@@ -135,6 +166,11 @@ impl Spec {
         if self.session.claims.as_ref().is_some_and(|claims| claims.len() > ENTRIES_MAX) {
             violations.add(format!("{path}.session.claims"), format!("may have {ENTRIES_MAX} names at most"));
         }
+        if let Some(domain) = &self.session.domain
+            && let Err(problem) = check_domain(domain)
+        {
+            violations.add(format!("{path}.session.domain"), format!("{domain:?} {problem}"));
+        }
     }
 
     /// Compiles the config.
@@ -160,7 +196,7 @@ impl Spec {
         let keys: Vec<_> = keys.filter(|(_, key)| key.spec.policy == *name).collect();
         let newest_key = keys.iter().max_by_key(|(_, key)| key.spec.used_from_s);
         let sealer = Sealer::new(keys.iter().map(|(_, key)| &*key.spec), &self.issuer, &self.client.id);
-        let cookies = Cookies::new(name);
+        let cookies = Cookies::new(name, self.session.domain.as_deref());
         let internal_url = self.internal_url.map(Box::from);
         let forwards_token = self.forward == Forward::AccessToken;
         Some(Login {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use aws_lc_rs::digest;
 use base::percent;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use http::HeaderValue;
 use policy::{
     Refusal,
     exchange::{Exchange, Verdict},
@@ -13,8 +14,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     Login, SessionProblem, page, random_id, redirect,
+    return_url::{self, ReturnUrl},
     seal::Purpose,
-    site::{self, Site},
+    site::Site,
 };
 
 /// The maximum number of attempts, and of successful logins of a browser, within [`ATTEMPTS_S`].
@@ -29,7 +31,7 @@ pub(super) struct State {
     /// The id of the browser in which the login has begun.
     browser: String,
     /// The page to which the person returns.
-    pub(super) to: String,
+    pub(super) to: ReturnUrl,
     /// When the login has begun, in seconds since the Unix epoch.
     since_s: u64,
     /// The number of consecutive redirects to the provider.
@@ -54,14 +56,18 @@ impl Login {
         exchange: &mut Exchange<'_>,
         problem: SessionProblem,
     ) -> Result<Verdict, Refusal> {
-        let to = site::return_path(exchange);
+        if Site::new(exchange).is_some_and(|site| self.cookies.session_scope(&site.host).is_none()) {
+            return Err(page::outside_domain());
+        }
+        let to = return_url::requested(exchange);
         let is_recent = |browser: &Browser| exchange.now_s().saturating_sub(browser.since_s) < ATTEMPTS_S;
         if self.browser(exchange).is_some_and(|one| one.logins >= ATTEMPTS_MAX && is_recent(&one)) {
             let policy = self.identity.name();
             tracing::warn!(%policy, ?problem, "a browser logs in again and again: its session does not count");
             return Err(page::looping(Some(problem), &to));
         }
-        self.start(exchange, to, 1)
+        let (to, cookies) = ReturnUrl::new(to, &self.cookies.return_url, LOGIN_S_MAX);
+        self.start(exchange, to, cookies, 1)
     }
 
     /// Recovers from a callback that belongs to another browser or has a used code: continues with
@@ -72,21 +78,22 @@ impl Login {
         state: State,
     ) -> Result<Verdict, Refusal> {
         if self.session(exchange).is_ok() {
-            return redirect(&state.to, []);
+            return state.to.follow(&self.cookies.return_url, exchange.headers, Vec::new());
         }
         let is_recent = exchange.now_s().saturating_sub(state.since_s) < ATTEMPTS_S;
         let attempt = if is_recent { state.attempt.saturating_add(1) } else { 1 };
         if attempt > ATTEMPTS_MAX {
-            return Err(page::looping(None, &state.to));
+            return Err(page::looping(None, &state.to.short));
         }
-        self.start(exchange, state.to, attempt)
+        self.start(exchange, state.to, Vec::new(), attempt)
     }
 
-    /// Sends a person to the provider (OpenID Connect Core, section 3.1.2.1).
+    /// Sends a person to the provider (OpenID Connect Core, section 3.1.2.1), and sets these cookies.
     fn start(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
-        to: String,
+        to: ReturnUrl,
+        mut cookies: Vec<HeaderValue>,
         attempt: u8,
     ) -> Result<Verdict, Refusal> {
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
@@ -113,7 +120,8 @@ impl Login {
                 URL_SAFE_NO_PAD.encode(challenge),
                 login.parameters,
             );
-            redirect(&url, is_new.then(|| login.browser_cookie(&site, now_s, &browser)).flatten())
+            cookies.extend(is_new.then(|| login.browser_cookie(&site, now_s, &browser)).flatten());
+            redirect(&url, cookies)
         })
     }
 
@@ -134,7 +142,7 @@ impl Login {
     }
 
     /// Counts a successful login of this browser. Returns the cookie with the number.
-    pub(super) fn count_login(&self, exchange: &Exchange<'_>) -> Option<http::HeaderValue> {
+    pub(super) fn count_login(&self, exchange: &Exchange<'_>) -> Option<HeaderValue> {
         let (now_s, site, mut browser) = (exchange.now_s(), Site::new(exchange)?, self.browser(exchange)?);
         if now_s.saturating_sub(browser.since_s) >= ATTEMPTS_S {
             (browser.since_s, browser.logins) = (now_s, 0);
@@ -147,7 +155,7 @@ impl Login {
         self.open(Purpose::Browser, exchange, self.cookies.browser(exchange.headers)?)
     }
 
-    fn browser_cookie(&self, site: &Site, now_s: u64, browser: &Browser) -> Option<http::HeaderValue> {
+    fn browser_cookie(&self, site: &Site, now_s: u64, browser: &Browser) -> Option<HeaderValue> {
         self.cookies.store_browser(&self.seal(Purpose::Browser, site, now_s, browser)?, LOGIN_S_MAX)
     }
 

@@ -62,29 +62,29 @@ fn sent(set: &[HeaderValue], before: &str) -> HeaderMap {
 
 #[test]
 fn a_session_has_up_to_three_cookies_and_targets_get_none_of_them() {
-    let cookies = Cookies::new(&Name::new("shop").unwrap());
+    let cookies = Cookies::new(&Name::new("shop").unwrap(), None);
     let none = HeaderMap::new();
     for length in [1, 3_900, 4_000, 9_000, 11_800] {
         let sealed: String = (0..length).map(|at| char::from(b'a' + (at % 26) as u8)).collect();
-        let set = cookies.store_session(&sealed, 60, &none).unwrap();
+        let set = cookies.session.store(&sealed, 60, &none).unwrap();
         assert!(set.iter().all(|cookie| cookie.len() < 4_096 && cookie.is_sensitive()));
         let mut headers = sent(&set, "theme=dark; caf\u{e9}=1");
-        assert_eq!(cookies.session(&headers), Some(sealed));
+        assert_eq!(cookies.session.read(&headers), Some(sealed));
         remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
         assert_eq!(headers[header::COOKIE].as_bytes(), "theme=dark; caf\u{e9}=1".as_bytes());
         remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
         assert_eq!(headers[header::COOKIE].as_bytes(), "theme=dark; caf\u{e9}=1".as_bytes());
     }
-    assert_eq!(cookies.store_session(&"a".repeat(12_100), 60, &none), None);
+    assert_eq!(cookies.session.store(&"a".repeat(12_100), 60, &none), None);
     // A smaller session removes the parts that it does not need.
-    let large = sent(&cookies.store_session(&"a".repeat(9_000), 60, &none).unwrap(), "a=b");
-    let small = cookies.store_session("b", 60, &large).unwrap();
+    let large = sent(&cookies.session.store(&"a".repeat(9_000), 60, &none).unwrap(), "a=b");
+    let small = cookies.session.store("b", 60, &large).unwrap();
     let removed = small.iter().filter(|cookie| cookie.to_str().unwrap().contains("Max-Age=0")).count();
     assert_eq!((small.len(), removed, cookies.remove(&large).len()), (3, 2, 3));
     for odd in ["", "0x", "4x", "9", "x", "1", "2x", "\u{e9}"] {
         let line = HeaderValue::try_from(format!("__Host-auth-shop.1={odd}")).unwrap();
         let headers = HeaderMap::from_iter([(header::COOKIE, line)]);
-        assert!(cookies.session(&headers).unwrap_or_default().is_empty(), "{odd}");
+        assert!(cookies.session.read(&headers).unwrap_or_default().is_empty(), "{odd}");
     }
 }
 
@@ -161,4 +161,20 @@ fn violations_name_their_fields() {
     );
     let hidden = KIT.policy(&good.replace("\"type\"", "\"hide\": false, \"type\"")).unwrap_err();
     assert!(hidden[0].path.contains("hide"), "{hidden:?}");
+}
+
+#[test]
+fn a_session_domain_must_be_one_for_which_browsers_store_cookies() {
+    let build = |domain: &str| {
+        let client = json!({"id": "shop", "secret": "s"});
+        let spec =
+            json!({"type": "login", "issuer": "https://a", "client": client, "session": {"domain": domain}});
+        KIT.policy(&spec.to_string())
+    };
+    assert!(build("corp.example").is_ok() && build("corp.co.uk").is_ok());
+    for domain in
+        ["", "com", "co.uk", ".corp.example", "*.corp.example", "a.example:443", "10.0.0.1", "a.b; c"]
+    {
+        assert_eq!(build(domain).unwrap_err()[0].path, "policies.p.session.domain", "{domain}");
+    }
 }
