@@ -92,7 +92,7 @@ impl Reference {
 pub struct CredentialUse {
     /// True if clients can authenticate with the API keys of consumers.
     pub accepts_api_keys: bool,
-    /// True if the policy accepts the API keys of all consumers, and not only of those that it names.
+    /// True if the policy accepts the API keys of all consumers, because it has no list of callers.
     pub accepts_all_consumers: bool,
     /// The issuer (`iss`) of the tokens that the policy accepts or issues, as used in revocations.
     pub issuer: Option<String>,

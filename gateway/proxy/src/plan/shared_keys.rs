@@ -30,8 +30,8 @@ pub(super) fn warnings(catalog: &Catalog, after: &Config, put: &BTreeSet<(Kind, 
     let mut is_guarded: BTreeMap<Name, bool> = BTreeMap::new();
     let lists: BTreeSet<&[Name]> = after.routes.values().map(|route| &route.spec.policies[..]).collect();
     for list in lists {
-        let has_rules = list.iter().any(&authorizes);
-        for name in list.iter().flat_map(&members).chain(list.iter().cloned()) {
+        let has_rules = list.iter().any(authorizes);
+        for name in list.iter().flat_map(members).chain(list.iter().cloned()) {
             *is_guarded.entry(name).or_insert(true) &= has_rules;
         }
     }

@@ -46,7 +46,7 @@ impl ReturnUrl {
         (Self { short: path.to_owned(), digest: Some(digest(&url)) }, cookies.unwrap_or_default())
     }
 
-    /// Sends a person who is logged in to the URL, and sets these cookies. If a long URL is lost, a page
+    /// Redirects to the URL after a login, and sets these cookies. If a long URL is lost, a page
     /// says so.
     pub(super) fn follow(
         &self,
