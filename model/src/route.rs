@@ -16,7 +16,7 @@ use crate::{
     rare::{Blank, Rare},
 };
 
-pub use changes::{HeaderChanges, PathRewrite, RequestChanges, ResponseChanges};
+pub use changes::{HeaderChanges, PathRewrite, QueryChanges, RequestChanges, ResponseChanges};
 pub use redirect::Redirect;
 
 /// The name of the `proxy_tls` listener in TCP routes. The `tcp` listeners have their own names.

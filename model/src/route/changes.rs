@@ -61,6 +61,21 @@ impl HeaderChanges {
     const NONE: Self = Self { remove: Vec::new(), set: BTreeMap::new(), add: BTreeMap::new() };
 }
 
+/// Changes to the query, made in this order.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct QueryChanges {
+    /// Parameters to remove.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remove: Vec<String>,
+    /// Parameters to set, instead of other values. A list repeats the parameter.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub set: BTreeMap<String, String>,
+    /// Parameters to add. Other values stay.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub add: BTreeMap<String, String>,
+}
+
 /// The new path of a forwarded or redirected request. The client's query stays.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", expecting = "a new path, as {prefix: /v2/orders}")]

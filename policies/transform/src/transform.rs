@@ -5,7 +5,6 @@ mod format;
 mod hook;
 mod mapping;
 mod metrics;
-mod query;
 pub(super) mod soap;
 mod spec;
 

@@ -9,6 +9,7 @@ use gateway_core::{
         changed_body::ContentKind,
         changes::{self, CompiledHeaders, RenderedHeaders},
         decoding::BodyEncoding,
+        query_changes::{ChangedQuery, CompiledQuery},
     },
     support::{
         budget::Budget,
@@ -27,7 +28,6 @@ use super::{
     error::MappingError,
     format::{Converter, Format, ReadBody},
     metrics::MappingCounts,
-    query::{ChangedQuery, CompiledQuery},
     spec::{EditSpec, MappingSpec, Otherwise},
 };
 
@@ -178,7 +178,7 @@ impl Mapping {
         let formats =
             Converter::compile(spec.xml, spec.form, spec.to.into_vec(), spec.soap, path, violations);
         let headers = CompiledHeaders::compile(&spec.headers, scope, &format!("{path}.headers"), violations);
-        let query = CompiledQuery::compile(spec.query, scope, &format!("{path}.query"), violations);
+        let query = CompiledQuery::compile(&spec.query, scope, &format!("{path}.query"), violations);
         let (reads_body, facts, is_personal) = {
             let programs = [&when, &status, &body].into_iter().flatten().flat_map(Program::names);
             let names = programs.chain(headers.names()).chain(query.names());

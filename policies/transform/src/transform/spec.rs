@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use formats::SoapVersion;
-use model::route::HeaderChanges;
+use model::route::{HeaderChanges, QueryChanges};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -144,19 +144,6 @@ pub(super) struct EditSpec {
     pub(super) rename: BTreeMap<String, String>,
     /// Members with expressions for their values. The expressions read the original body.
     pub(super) set: BTreeMap<String, String>,
-}
-
-/// Changes to the query, made in this order.
-#[derive(Deserialize, JsonSchema, Default)]
-#[serde(deny_unknown_fields, default)]
-#[schemars(inline)]
-pub(super) struct QueryChanges {
-    /// Parameters to remove.
-    pub(super) remove: Vec<String>,
-    /// Parameters to set, instead of other values. A list repeats the parameter.
-    pub(super) set: BTreeMap<String, String>,
-    /// Parameters to add. Other values stay.
-    pub(super) add: BTreeMap<String, String>,
 }
 
 /// What to do with a message whose body can't be changed.

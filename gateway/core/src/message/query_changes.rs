@@ -2,35 +2,33 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use expression::{Name, Scope, Spelling, Template};
-use gateway_core::message::{changes, path, query_edit};
-use policy::{DIAGNOSTIC, Violations, facts::MessageFacts};
+use expression::{Facts, Name, Scope, Spelling, Template};
+use model::route::QueryChanges;
 
-use super::spec::QueryChanges;
+use crate::{
+    message::{changes, path, query_edit},
+    support::{DIAGNOSTIC, violations::Violations},
+};
 
 /// The compiled changes to the query.
 #[derive(Debug)]
-pub(super) struct CompiledQuery {
+pub struct CompiledQuery {
     removed: Vec<String>,
     added: Vec<(String, Template)>,
 }
 
 /// The changes to the query of one request.
 #[derive(Debug, Default)]
-pub(super) struct ChangedQuery {
+pub struct ChangedQuery {
     removed: Vec<String>,
     added: Vec<(String, String)>,
     /// Why expressions have failed.
-    pub(super) failures: Vec<expression::Reason>,
+    pub failures: Vec<expression::Reason>,
 }
 
 impl CompiledQuery {
-    pub(super) fn compile(
-        spec: QueryChanges,
-        scope: &Scope,
-        path: &str,
-        violations: &mut Violations,
-    ) -> Self {
+    /// Compiles changes whose values are templates with expressions in braces.
+    pub fn compile(spec: &QueryChanges, scope: &Scope, path: &str, violations: &mut Violations) -> Self {
         let mut added = Vec::new();
         let mut compile = |field: &str, texts: &BTreeMap<String, String>| {
             for (name, text) in texts {
@@ -45,22 +43,22 @@ impl CompiledQuery {
         };
         compile("set", &spec.set);
         compile("add", &spec.add);
-        let removed = spec.remove.into_iter().chain(spec.set.into_keys()).collect();
+        let removed = spec.remove.iter().chain(spec.set.keys()).cloned().collect();
         Self { removed, added }
     }
 
     /// Returns the variables that the expressions read.
-    pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
+    pub fn names(&self) -> impl Iterator<Item = &Name> {
         self.added.iter().flat_map(|(_, template)| template.names())
     }
 
     /// Returns changes that only remove: every parameter that would be removed or set is dropped.
-    pub(super) fn removals(&self) -> ChangedQuery {
+    pub fn removals(&self) -> ChangedQuery {
         ChangedQuery { removed: self.removed.clone(), ..ChangedQuery::default() }
     }
 
     /// Returns the changes for one request. Parameters whose expression fails are left out.
-    pub(super) fn render(&self, facts: &MessageFacts<'_>, cost_max: u64) -> ChangedQuery {
+    pub fn render(&self, facts: &dyn Facts, cost_max: u64) -> ChangedQuery {
         let mut added = Vec::with_capacity(self.added.len());
         let mut failures = Vec::new();
         // Divide the cost limit among all expressions.
@@ -81,7 +79,7 @@ impl CompiledQuery {
 impl ChangedQuery {
     /// Returns the changed query, whose inner value is `None` if it has no parameters left. Returns
     /// `None` if nothing changes.
-    pub(super) fn apply(self, query: Option<&str>) -> Option<Option<String>> {
+    pub fn apply(self, query: Option<&str>) -> Option<Option<String>> {
         if self.removed.is_empty() && self.added.is_empty() {
             return None;
         }
