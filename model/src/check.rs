@@ -22,7 +22,7 @@ mod upstream;
 
 use std::{fmt, ops::RangeBounds};
 
-pub(crate) use self::references::references_of;
+pub(crate) use self::references::{forwarded_secrets, references_of};
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use crate::{Name, pattern, policy::POLICIES_MAX};
+use crate::{Name, TextOrSecret, pattern, policy::POLICIES_MAX};
 
 pub(crate) const STEPS_MAX: usize = 32;
 pub(crate) const PICK_MAX: usize = 64;
@@ -75,12 +75,12 @@ pub struct Step {
     #[schemars(pattern("^/"))]
     pub path: String,
     /// Query parameters by name. An expression whose value is a list repeats the parameter, and
-    /// `null` leaves it out: `"{[1, 2]}"`.
-    #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
-    pub query: BTreeMap<String, String>,
+    /// `null` leaves it out: `"{[1, 2]}"`. A value can also be `{secret: NAME}`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub query: BTreeMap<String, TextOrSecret>,
     /// Headers by name. Their values work like the values of `query`.
-    #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
-    pub headers: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, TextOrSecret>,
     /// An expression for the body, which is sent as JSON. `body` alone forwards the client's body
     /// unchanged. It also needs a `method`, such as POST.
     #[serde(default, skip_serializing_if = "Option::is_none")]

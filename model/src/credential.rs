@@ -106,7 +106,6 @@ fn redact(path: &[&str], is_item: bool, text: &str) -> String {
         // Lists contain names, for example of headers to remove.
         _ if is_item => hide_in_urls,
         ["policies", "keys", "set", .., "kty" | "kid" | "alg" | "crv" | "use"]
-        | ["sinks", "headers", _, "secret"]
         | ["routes", "match", "path", _]
         | ["policies", "origins", "regex"] => str::to_owned,
         ["routes", "labels", _] | [.., "edit", "rename", _] => hide_in_urls,
@@ -115,7 +114,7 @@ fn redact(path: &[&str], is_item: bool, text: &str) -> String {
         | ["policies", "keys", "set", ..]
         | ["routes", "respond", ..]
         | ["sinks", "path"]
-        | ["sinks", "headers", _]
+        | ["sinks" | "upstreams", "headers", _]
         | [.., "refusal", "headers", _]
         | [.., "refusal", "body"]
         | [.., "parameters", _] => hide_all,
@@ -192,6 +191,10 @@ mod tests {
             "keys": {"set": {"keys": [{"kty": "EC", "d": "%"}]}},
         });
         let sink = json!({"headers": {"a": "%", "b": {"secret": "name"}}, "logs": {"headers": ["a"]}});
+        let upstream = json!({"headers": {"a": "{hush}", "b": {"secret": "name", "prefix": "Bearer "}}});
+        let mut shown = upstream.clone();
+        hide(Kind::Upstream, &mut shown);
+        assert_eq!(shown, json!({"headers": {"a": HIDDEN, "b": upstream["headers"]["b"]}}));
         for (kind, spec) in [(Kind::Route, route), (Kind::Policy, policy), (Kind::Sink, sink)] {
             let with = |text| serde_json::from_str::<Value>(&spec.to_string().replace('%', text)).unwrap();
             let mut shown = with("hush");

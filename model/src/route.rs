@@ -12,11 +12,15 @@ use crate::{
     Compose, Name,
     defaults::is_default,
     pattern,
-    policy::POLICIES_MAX,
+    policy::{POLICIES_MAX, Reference},
     rare::{Blank, Rare},
+    text_or_secret,
 };
 
-pub use changes::{HeaderChanges, PathRewrite, QueryChanges, RequestChanges, ResponseChanges};
+pub use changes::{
+    HeaderChanges, MirrorChanges, PathRewrite, QueryChanges, RequestChanges, ResponseChanges,
+    ResponseHeaderChanges,
+};
 pub use redirect::Redirect;
 
 /// The name of the `proxy_tls` listener in TCP routes. The `tcp` listeners have their own names.
@@ -302,6 +306,9 @@ pub struct Mirror {
     #[serde(default = "Mirror::percent_default")]
     #[schemars(range(min = 1, max = 100))]
     pub percent: u32,
+    /// Changes that only the copies get.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub request: MirrorChanges,
 }
 
 impl Mirror {
@@ -347,6 +354,24 @@ impl Route {
         let steps = self.compose.iter_mut().flat_map(|compose| &mut compose.steps);
         let steps = steps.map(|(name, step)| (name.as_str(), &mut step.upstream));
         upstreams.map(|upstream| ("", upstream)).chain(steps)
+    }
+
+    /// Returns the references to the secrets that the route adds to requests.
+    pub fn secret_references(&self) -> Vec<Reference> {
+        let mut references = self.request.references("request");
+        for (at, split) in self.upstreams.iter().enumerate() {
+            references.extend(split.request.references(&format!("upstreams[{at}].request")));
+        }
+        for (at, mirror) in self.mirror.iter().enumerate() {
+            references.extend(mirror.request.headers.references(&format!("mirror[{at}].request.headers")));
+        }
+        for (name, step) in self.compose.iter().flat_map(|compose| &compose.steps) {
+            for (field, values) in [("headers", &step.headers), ("query", &step.query)] {
+                references
+                    .extend(text_or_secret::references(&format!("compose.steps.{name}.{field}"), values));
+            }
+        }
+        references
     }
 
     /// The matches of the route. If it has none, one match that takes every request.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Name;
+use crate::{Name, TextOrSecret};
 
 /// The maximum number of sinks in a cluster.
 pub const SINKS_MAX: usize = 16;
@@ -23,10 +23,11 @@ pub struct Sink {
     /// The part of the URL before `/v1/traces` and `/v1/logs`, as `/otlp`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub path: String,
-    /// Headers that the receiver wants, for example with a key.
+    /// Headers that the receiver wants, for example with a key. A value is a text, or
+    /// `{secret: NAME}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = HEADERS_MAX))]
-    pub headers: BTreeMap<String, SinkHeader>,
+    pub headers: BTreeMap<String, TextOrSecret>,
     /// Send traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traces: Option<SinkTraces>,
@@ -53,19 +54,6 @@ pub enum SinkType {
     Otlp,
     /// Syslog over TCP or TLS, for log lines only.
     Syslog,
-}
-
-/// The value of a header for a sink.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "a text, or {secret: NAME}")]
-pub enum SinkHeader {
-    /// This text, which everybody with access to the config can read.
-    Text(String),
-    /// The value of a secret.
-    Secret {
-        /// The name of the secret.
-        secret: Name,
-    },
 }
 
 /// Which requests a sink gets as traces.

@@ -6,6 +6,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::inline_schema::inline_schema;
 
+/// The error for a list in place of a text.
+pub(crate) const IS_LIST: &str =
+    "is a list: for several values, write an expression in quotes, as \"{['a', 'b']}\"";
+/// The error for `null` in place of a text.
+pub(crate) const IS_EMPTY: &str = "is empty: write \"\" for an empty text, or leave out the whole line";
+
 /// A map of template strings, for `#[serde(with = "model::texts::Texts")]`. YAML parses `page: 1`
 /// as a number, which converts back without loss. Numbers such as `1.10` would lose digits, so they
 /// need quotes.
@@ -59,13 +65,11 @@ impl<'de> de::Visitor<'de> for Visitor {
     }
 
     fn visit_seq<A: de::SeqAccess<'de>>(self, _: A) -> Result<Text, A::Error> {
-        Err(de::Error::custom(
-            "is a list: for several values, write an expression in quotes, as \"{['a', 'b']}\"",
-        ))
+        Err(de::Error::custom(IS_LIST))
     }
 
     fn visit_unit<E: de::Error>(self) -> Result<Text, E> {
-        Err(E::custom("is empty: write \"\" for an empty text, or leave out the whole line"))
+        Err(E::custom(IS_EMPTY))
     }
 }
 

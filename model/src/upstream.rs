@@ -14,12 +14,12 @@ mod timeout;
 mod tls;
 mod token;
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{defaults::is_default, pattern};
+use crate::{Kind, TextOrSecret, defaults::is_default, pattern, policy::Reference, text_or_secret};
 
 pub use balance::{Balance, HashKey, Hashing};
 pub use condition::Condition;
@@ -42,6 +42,7 @@ pub(crate) const BODY_BYTES_MAX: u64 = 1 << 20;
 pub(crate) const MIN_PER_S_MAX: u32 = 10_000;
 pub(crate) const LIMIT_MAX: u32 = 1_000_000;
 pub(crate) const HEDGES_MAX: u32 = 4;
+pub(crate) const HEADERS_MAX: usize = 64;
 
 /// The maximum size of the CA certificates in bytes of PEM.
 pub(crate) const CA_BYTES_MAX: usize = 128 * 1024;
@@ -96,6 +97,11 @@ pub struct Upstream {
     /// TLS settings. Without them, connections to targets are not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Box<UpstreamTls>>,
+    /// Headers for all requests to the targets, also for health checks. They replace the client's
+    /// and the route's. A value is a text without expressions, or `{secret: NAME}`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = HEADERS_MAX))]
+    pub headers: BTreeMap<String, TextOrSecret>,
     /// An access token that the gateway gets for itself, and sends to the targets as
     /// `Authorization`. It replaces the client's header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -110,6 +116,16 @@ pub struct Upstream {
 }
 
 impl Upstream {
+    /// Returns the references to the secrets in `headers` and `token`.
+    pub fn secret_references(&self) -> Vec<Reference> {
+        let mut references = text_or_secret::references("headers", &self.headers);
+        if let Some(token) = &self.token {
+            references.push(Reference::new("token.client.secret", Kind::Secret, &token.client.secret));
+            references.extend(text_or_secret::references("token.parameters", &token.parameters));
+        }
+        references
+    }
+
     /// True if connections to the targets can use HTTP/2.
     pub(crate) fn can_use_http2(&self) -> bool {
         match self.protocol {

@@ -29,5 +29,6 @@ pub mod reading;
 pub mod reason;
 pub mod redirect;
 pub mod refusal;
+pub mod secrets;
 pub mod vary;
 pub mod websocket;

@@ -12,6 +12,7 @@ pub(crate) mod owned_streams;
 mod public_urls;
 mod record;
 mod redirect;
+mod secrets;
 pub(crate) mod services;
 pub(crate) mod sinks;
 pub(crate) mod stream;

@@ -2,6 +2,7 @@
 
 pub mod affinity;
 mod gather;
+pub mod headers;
 pub(crate) mod state;
 pub mod stats;
 pub mod token;
@@ -12,7 +13,10 @@ use gateway_core::message::oauth::TokenSource;
 use model::{Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
 
-use self::{affinity::AffinityRules, gather::GatheredEndpoints, state::UpstreamState, token::Token};
+use self::{
+    affinity::AffinityRules, gather::GatheredEndpoints, headers::UpstreamHeaders, state::UpstreamState,
+    token::Token,
+};
 use crate::{
     connection::{breaker::Connections, transport::Transport},
     endpoint::Endpoints,
@@ -48,6 +52,8 @@ pub struct CompiledUpstream {
     pub(crate) failures: FailureConditions,
     /// The connections, if the upstream limits them.
     pub(crate) connections: Option<Arc<Connections>>,
+    /// The headers that the upstream sets, if it has `headers` or a `token`.
+    pub headers: Option<Box<UpstreamHeaders>>,
     /// The access token for requests to the targets.
     pub token: Option<Arc<Token>>,
     /// The DNS names of the targets, each with the version of the result that was used.
@@ -108,6 +114,7 @@ impl CompiledUpstream {
         let state = old.map_or_else(Arc::default, |old| old.state.clone());
         let GatheredEndpoints { endpoints, names, is_resolving } = gathered;
         let affinity = AffinityRules::compile(name, spec, &endpoints, context.secret)?;
+        let headers = UpstreamHeaders::compile(name, spec, &context.secrets)?;
         let token = token::compile(name, spec, old, context)?;
         let connections = old.and_then(|old| old.connections.as_ref());
         Ok(Self {
@@ -121,6 +128,7 @@ impl CompiledUpstream {
             retry: RetryRule::new(&spec.retry),
             failures: FailureConditions::new(&spec.health.passive.on, &DEFAULT_FAILURES),
             connections: Connections::new(spec.limits.connections, connections),
+            headers,
             token,
             names,
         })

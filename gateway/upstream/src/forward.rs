@@ -95,6 +95,9 @@ pub async fn forward(
     mut request: Box<Request<RequestBody>>,
     record: &mut ExchangeRecord,
 ) -> Result<TargetResponse, ErrorResponse> {
+    if let Some(headers) = &upstream.headers {
+        headers.prepare(&mut request)?;
+    }
     let stats = client.stats(upstream);
     stats.requests.add(1);
     if let Some(token) = &upstream.token {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Violations;
 use crate::{
     Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
-    Requirement, Route, Sink, TcpRoute, Upstream, key::StoredKey, policy::Reference, sink::SinkHeader,
+    Requirement, Route, Sink, TcpRoute, Upstream, key::StoredKey, policy::Reference, text_or_secret,
 };
 
 fn route_references(route: &Route) -> Vec<Reference> {
@@ -18,6 +18,7 @@ fn route_references(route: &Route) -> Vec<Reference> {
         references.extend(Reference::list(&format!("{location}.policies"), Kind::Policy, &step.policies));
         references.push(Reference::new(format!("{location}.upstream"), Kind::Upstream, &step.upstream));
     }
+    references.extend(route.secret_references());
     references
 }
 
@@ -35,8 +36,7 @@ fn upstream_list<'a>(list: &str, names: impl Iterator<Item = &'a Name>) -> Vec<R
 fn upstream_references(upstream: &Upstream) -> Vec<Reference> {
     let certificate = upstream.tls.iter().filter_map(|tls| tls.certificate.as_ref());
     let certificate = certificate.map(|name| Reference::new("tls.certificate", Kind::Certificate, name));
-    let secret = upstream.token.iter().map(|token| &token.client.secret);
-    certificate.chain(secret.map(|name| Reference::new("token.client.secret", Kind::Secret, name))).collect()
+    certificate.chain(upstream.secret_references()).collect()
 }
 
 fn certificate_references(certificate: &Certificate) -> Vec<Reference> {
@@ -58,10 +58,7 @@ fn requirement_references(requirement: &Requirement) -> Vec<Reference> {
 }
 
 fn sink_references(sink: &Sink) -> Vec<Reference> {
-    let secrets = sink.headers.iter().filter_map(|(header, value)| {
-        let SinkHeader::Secret { secret } = value else { return None };
-        Some(Reference::new(format!("headers.{header}.secret"), Kind::Secret, secret))
-    });
+    let secrets = text_or_secret::references("headers", &sink.headers).into_iter();
     secrets.chain([Reference::new("upstream", Kind::Upstream, &sink.upstream)]).collect()
 }
 
@@ -88,7 +85,7 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
         Kind::Group => &[Kind::Consumer, Kind::Policy],
         Kind::Consumer => &[Kind::Key, Kind::Policy],
         Kind::Certificate => &[Kind::Upstream],
-        Kind::Secret => &[Kind::Policy, Kind::Upstream, Kind::Sink, Kind::Certificate],
+        Kind::Secret => &[Kind::Route, Kind::Policy, Kind::Upstream, Kind::Sink, Kind::Certificate],
         Kind::Schema | Kind::RuleSet => &[Kind::Policy],
         Kind::Route
         | Kind::Key
@@ -157,6 +154,21 @@ pub(crate) fn references_of(
     targets
 }
 
+/// Returns the secrets that all objects of a kind, or the object with this name, add to requests.
+pub(crate) fn forwarded_secrets(
+    config: &Config,
+    kind: Kind,
+    name: Option<&Name>,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<Name> {
+    let mut secrets = Vec::new();
+    let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
+    for_each_reference(config, kind, name, &of_policy, |_, references| {
+        secrets.extend(references.into_iter().filter(|target| target.is_forwarded).map(|target| target.name));
+    });
+    secrets
+}
+
 /// Formats the error for a missing object, with a hint on how to create it if needed.
 fn missing_object_message(kind: Kind, name: &Name) -> String {
     match kind {
@@ -188,7 +200,7 @@ pub(super) fn check(
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
     for (kind, name) in &put {
         for_each_reference(after, *kind, Some(name), &of_policy, |name, references| {
-            for Reference { field, kind: of, name: target } in references {
+            for Reference { field, kind: of, name: target, .. } in references {
                 if after.get(of, &target).is_none() {
                     violations.set_object(*kind, name);
                     violations.add(field, missing_object_message(of, &target));
@@ -205,7 +217,7 @@ pub(super) fn check(
             if put.contains(&(kind, name)) {
                 return;
             }
-            for Reference { field, kind: of, name: target } in references {
+            for Reference { field, kind: of, name: target, .. } in references {
                 if deleted.contains(&(of, target.clone())) {
                     violations.set_object(of, &target);
                     let user = format!("{}.{name}.{field}", kind.plural());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Violations, compose, path, text, upstream::TOTAL_MAX};
 use crate::{
-    Name, Route,
+    Name, Route, TextOrSecret,
     policy::POLICIES_MAX,
     route::{
         BODY_BYTES_MAX, HOSTS_MAX, HeaderChanges, LABELS_MAX, MATCHES_MAX, MIRRORS_MAX, Match,
@@ -69,12 +69,11 @@ fn check_changes(
 ) {
     check_header_changes(&format!("{location}request.headers"), &request.headers, violations);
     check_header_changes(&format!("{location}response.headers"), &response.headers, violations);
+    let query = &request.query;
+    let count = query.remove.len() + query.set.len() + query.add.len();
+    violations.check_length(format!("{location}request.query"), count, CHANGES_MAX);
     if let Some(host) = &request.host {
-        let name = host
-            .rsplit_once(':')
-            .filter(|(_, port)| port.parse::<u16>().is_ok())
-            .map_or(&host[..], |(name, _)| name);
-        violations.report(format!("{location}request.host"), text::check_host(name));
+        violations.report(format!("{location}request.host"), text::check_host_header(host));
     }
     path::check_rewrite(&format!("{location}request.path"), request.path.as_ref(), route, violations);
 }
@@ -179,6 +178,7 @@ fn check_mirrors(route: &Route, violations: &mut Violations) {
     for (at, mirror) in route.mirror.iter().enumerate() {
         let location = format!("mirror[{at}].percent");
         violations.check_range(location, mirror.percent, 1..=100, "a percentage from 1 to 100");
+        check_header_changes(&format!("mirror[{at}].request.headers"), &mirror.request.headers, violations);
     }
 }
 
@@ -217,7 +217,10 @@ fn check_respond(respond: &Respond, violations: &mut Violations) {
         violations.add("respond.body", format!("must be empty for status {}", respond.status));
     }
     violations.check_length("respond.headers", respond.headers.len(), CHANGES_MAX);
-    check_headers("respond.headers", &respond.headers, violations);
+    for (name, value) in &respond.headers {
+        violations.report(format!("respond.headers.{name}"), text::check_header_is_changeable(name));
+        violations.report(format!("respond.headers.{name}"), text::check_header_value(value));
+    }
 }
 
 fn check_header_changes(location: &str, changes: &HeaderChanges, violations: &mut Violations) {
@@ -230,9 +233,11 @@ fn check_header_changes(location: &str, changes: &HeaderChanges, violations: &mu
     check_headers(&format!("{location}.add"), &changes.add, violations);
 }
 
-fn check_headers(location: &str, headers: &BTreeMap<String, String>, violations: &mut Violations) {
+fn check_headers(location: &str, headers: &BTreeMap<String, TextOrSecret>, violations: &mut Violations) {
     for (name, value) in headers {
         violations.report(format!("{location}.{name}"), text::check_header_is_changeable(name));
-        violations.report(format!("{location}.{name}"), text::check_header_value(value));
+        if let TextOrSecret::Text(value) = value {
+            violations.report(format!("{location}.{name}"), text::check_header_value(value));
+        }
     }
 }

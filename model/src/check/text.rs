@@ -32,6 +32,12 @@ pub(super) fn check_host(text: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Accepts the value of a `Host` header: a host with an optional port.
+pub(super) fn check_host_header(text: &str) -> Result<(), String> {
+    let with_port = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    check_host(with_port.map_or(text, |(host, _)| host))
+}
+
 fn is_dns_name(text: &str) -> bool {
     let label = |label: &str| {
         let plain =

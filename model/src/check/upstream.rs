@@ -4,10 +4,10 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use super::{Violations, health, text, transport};
 use crate::{
-    Upstream,
+    TextOrSecret, Upstream,
     upstream::{
-        ATTEMPTS_MAX, After, BODY_BYTES_MAX, Backoff, HEDGES_MAX, Hedge, LIMIT_MAX, LIST_MAX, Limits,
-        MIN_PER_S_MAX, Retry, TARGETS_MAX, Timeout,
+        ATTEMPTS_MAX, After, BODY_BYTES_MAX, Backoff, HEADERS_MAX, HEDGES_MAX, Hedge, LIMIT_MAX, LIST_MAX,
+        Limits, MIN_PER_S_MAX, Retry, TARGETS_MAX, Timeout,
     },
 };
 
@@ -39,6 +39,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
             violations.add(format!("targets[{at}].address"), format!("{:?} occurs twice", target.address));
         }
     }
+    check_headers(upstream, violations);
     check_retry(&upstream.retry, violations);
     if let Some(hedge) = &upstream.hedge {
         check_hedge(hedge, upstream, violations);
@@ -47,6 +48,27 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     check_limits(&upstream.limits, violations);
     transport::check(upstream, violations);
     health::check(upstream, violations);
+}
+
+/// Checks the names in `headers`, and the host. The data plane checks the other values.
+fn check_headers(upstream: &Upstream, violations: &mut Violations) {
+    violations.check_length("headers", upstream.headers.len(), HEADERS_MAX);
+    let mut seen = std::collections::BTreeSet::new();
+    for (name, value) in &upstream.headers {
+        let (location, lower) = (format!("headers.{name}"), name.to_ascii_lowercase());
+        let checked = match (lower.as_str(), value) {
+            ("host", TextOrSecret::Text(host)) => text::check_host_header(host),
+            ("host", TextOrSecret::Secret(_)) => Err("can't be a secret: write the host".to_owned()),
+            ("authorization", _) if upstream.token.is_some() => {
+                Err("is also set by token: remove one of them".to_owned())
+            }
+            _ => text::check_header_is_changeable(name),
+        };
+        violations.report(&location, checked);
+        if !seen.insert(lower) {
+            violations.add(&location, "occurs twice, with different upper and lower case");
+        }
+    }
 }
 
 fn check_retry(retry: &Retry, violations: &mut Violations) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{defaults::is_default, rare::Blank};
+use crate::{TextOrSecret, defaults::is_default, policy::Reference, rare::Blank, text_or_secret::references};
 
 /// Changes to a request before it is forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -13,6 +13,9 @@ pub struct RequestChanges {
     /// Changes to the headers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: HeaderChanges,
+    /// Changes to the query. They are made after a new path has added its parameters.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub query: QueryChanges,
     /// The new path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathRewrite>,
@@ -26,6 +29,7 @@ pub struct RequestChanges {
 pub struct ResponseChanges {
     /// Changes to the headers.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(with = "ResponseHeaderChanges")]
     pub headers: HeaderChanges,
     /// Replace the target's own URLs and paths in redirects, links and cookies by public ones, which
     /// the client can request. By default, only redirects to the address of the target are replaced;
@@ -34,15 +38,36 @@ pub struct ResponseChanges {
     pub public_urls: Option<bool>,
 }
 
+/// Changes to the copies of requests that a mirror gets.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct MirrorChanges {
+    /// Changes to the headers, after the changes of the route.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub headers: HeaderChanges,
+}
+
+impl RequestChanges {
+    /// Returns the references to secrets. `field` is the path of the changes.
+    pub(crate) fn references(&self, field: &str) -> Vec<Reference> {
+        if self == Self::BLANK {
+            return Vec::new();
+        }
+        let headers = self.headers.references(&format!("{field}.headers"));
+        [headers, self.query.references(&format!("{field}.query"))].concat()
+    }
+}
+
 impl Blank for RequestChanges {
-    const BLANK: &'static Self = &Self { headers: HeaderChanges::NONE, path: None, host: None };
+    const BLANK: &'static Self =
+        &Self { headers: HeaderChanges::NONE, query: QueryChanges::NONE, path: None, host: None };
 }
 
 impl Blank for ResponseChanges {
     const BLANK: &'static Self = &Self { headers: HeaderChanges::NONE, public_urls: None };
 }
 
-/// Changes to headers, which are made in this order: remove, set, add.
+/// Changes to headers, which are made in this order: remove, set, add. A value is a text, or
+/// `{secret: NAME}`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(expecting = "changes to headers, as {set: {x-from: gateway}}")]
 pub struct HeaderChanges {
@@ -51,17 +76,38 @@ pub struct HeaderChanges {
     pub remove: Vec<String>,
     /// Headers to set. Other values of the same header are replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub set: BTreeMap<String, String>,
+    pub set: BTreeMap<String, TextOrSecret>,
     /// Headers to add. Other values of the same header stay.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub add: BTreeMap<String, String>,
+    pub add: BTreeMap<String, TextOrSecret>,
 }
 
 impl HeaderChanges {
     const NONE: Self = Self { remove: Vec::new(), set: BTreeMap::new(), add: BTreeMap::new() };
+
+    /// Returns the references to secrets. `field` is the path of the changes.
+    pub fn references(&self, field: &str) -> Vec<Reference> {
+        [references(&format!("{field}.set"), &self.set), references(&format!("{field}.add"), &self.add)]
+            .concat()
+    }
 }
 
-/// Changes to the query, made in this order.
+/// Changes to the headers of a response, which are made in this order: remove, set, add.
+// Only the schema of `HeaderChanges` for responses. The data plane refuses secrets there.
+#[derive(Debug, Default, JsonSchema)]
+pub struct ResponseHeaderChanges {
+    /// Headers to remove.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remove: Vec<String>,
+    /// Headers to set. Other values of the same header are replaced.
+    #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
+    pub set: BTreeMap<String, String>,
+    /// Headers to add. Other values of the same header stay.
+    #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
+    pub add: BTreeMap<String, String>,
+}
+
+/// Changes to the query, made in this order. A value is a text, or `{secret: NAME}`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct QueryChanges {
@@ -70,10 +116,20 @@ pub struct QueryChanges {
     pub remove: Vec<String>,
     /// Parameters to set, instead of other values. A list repeats the parameter.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub set: BTreeMap<String, String>,
+    pub set: BTreeMap<String, TextOrSecret>,
     /// Parameters to add. Other values stay.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub add: BTreeMap<String, String>,
+    pub add: BTreeMap<String, TextOrSecret>,
+}
+
+impl QueryChanges {
+    const NONE: Self = Self { remove: Vec::new(), set: BTreeMap::new(), add: BTreeMap::new() };
+
+    /// Returns the references to secrets. `field` is the path of the changes.
+    pub fn references(&self, field: &str) -> Vec<Reference> {
+        [references(&format!("{field}.set"), &self.set), references(&format!("{field}.add"), &self.add)]
+            .concat()
+    }
 }
 
 /// The new path of a forwarded or redirected request. The client's query stays.

@@ -45,6 +45,7 @@ pub fn uses(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec
         });
         changed.extend(issuers.map(|(name, _)| (Kind::Policy, name.clone())));
     }
+    changed.extend(redirected_senders(after, &changed, catalog));
     let with_keys: BTreeSet<&Name> = after.rotating_keys.values().map(|key| &key.spec.policy).collect();
     let (mut open, mut seen) = (changed.clone(), changed.clone());
     let mut uses = Vec::new();
@@ -72,6 +73,32 @@ pub fn uses(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec
     }
     uses.sort_by_key(|one| (!one.is_new, one.secrets.is_empty()));
     uses
+}
+
+/// Returns the routes and policies that add secrets to requests whose route or upstream has changed.
+fn redirected_senders(
+    after: &Config,
+    changed: &BTreeSet<(Kind, Name)>,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<(Kind, Name)> {
+    let mut senders = Vec::new();
+    for name in after.routes.keys() {
+        let mut objects = check::references_of(after, Kind::Route, name, catalog);
+        objects.push((Kind::Route, name.clone()));
+        if objects.iter().any(|one| matches!(one.0, Kind::Route | Kind::Upstream) && changed.contains(one)) {
+            senders.extend(objects.into_iter().filter(|(kind, name)| {
+                matches!(kind, Kind::Route | Kind::Policy)
+                    && !check::forwarded_secrets(after, *kind, Some(name), catalog).is_empty()
+            }));
+        }
+    }
+    senders
+}
+
+/// Returns the names of the secrets that routes, policies and upstreams add to requests.
+pub fn forwarded(config: &Config, catalog: &dyn PolicyCatalog) -> BTreeSet<Name> {
+    let kinds = [Kind::Route, Kind::Policy, Kind::Upstream];
+    kinds.into_iter().flat_map(|kind| check::forwarded_secrets(config, kind, None, catalog)).collect()
 }
 
 /// Adds the addresses in the value of a field.
@@ -105,6 +132,18 @@ mod tests {
 
     fn put(kind: Kind, name: &str, spec: &Value) -> Op {
         Op::Put { kind, name: Name::new(name).unwrap(), doc: document::canonical(spec) }
+    }
+
+    #[test]
+    fn a_new_address_of_an_upstream_is_a_new_use_of_the_secrets_of_its_routes() {
+        let route = json!({"upstream": "u", "request": {"query": {"set": {"key": {"secret": "s"}}}}});
+        let mut config = Config::default();
+        config.apply(&Change { base: config.revision, ops: vec![put(Kind::Route, "r", &route)] });
+        let ops = vec![put(Kind::Upstream, "u", &json!({"targets": [{"address": "b:1"}]}))];
+        let change = Change { base: config.revision, ops };
+        config.apply(&change);
+        let found = uses(&config, &change, &TestCatalog);
+        assert_eq!((found[0].to_string(), found[0].is_new), ("route r uses secret s".to_owned(), true));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::CA_BYTES_MAX;
-use crate::{Name, defaults::is_default};
+use crate::{Name, TextOrSecret, defaults::is_default};
 
 /// An access token that the gateway gets from an identity provider for itself, and sends to the targets
 /// (OAuth 2.0, client credentials).
@@ -27,9 +27,10 @@ pub struct UpstreamToken {
     /// The audience of the token, for providers that require it, such as Auth0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<String>,
-    /// Further parameters of the request for a token, such as `resource`.
+    /// Further parameters of the request for a token, such as `resource`. A value is a text, or
+    /// `{secret: NAME}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub parameters: BTreeMap<String, String>,
+    pub parameters: BTreeMap<String, TextOrSecret>,
     /// TLS settings for connections to the provider.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tls: ProviderTls,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use formats::SoapVersion;
-use model::{Name, Violation};
+use model::{Name, Violation, policy::Reference};
 use policy::{BuildContext, BuildResult, PolicyType, Stage};
 use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -71,6 +71,10 @@ impl PolicyType for Soap {
     const STAGE: Stage = Stage::Transform;
     const IS_FOR_STEPS: bool = true;
     type Spec = Spec;
+
+    fn references(spec: &Spec) -> Vec<Reference> {
+        spec.request.iter().flat_map(RequestSpec::references).collect()
+    }
 
     fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let Spec { version, action, namespaces, request, response } = spec;

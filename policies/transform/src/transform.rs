@@ -16,7 +16,7 @@ use gateway_core::{
     support::helper,
 };
 use http::{HeaderValue, StatusCode, header};
-use model::{Code, Name};
+use model::{Code, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, DIAGNOSTIC, Error, FieldNames, Policy, PolicyType, Reason, Refusal,
     RequestUse, Stage, StartContext, Upload, Violations,
@@ -61,6 +61,10 @@ impl PolicyType for Transform {
         compile(name, spec, None, context)
     }
 
+    fn references(spec: &Spec) -> Vec<Reference> {
+        spec.request.iter().flat_map(RequestSpec::references).collect()
+    }
+
     fn request_use(fields: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
         if !fields.contains_key("request") {
             return RequestUse::default();
@@ -89,13 +93,21 @@ pub(super) fn compile(
         violations.add(path.clone(), "needs request, response or both".to_owned());
     }
     let stats: Arc<PolicyStats> = context.stats();
+    let secrets = context.config.map(|config| config.secrets.clone()).unwrap_or_default();
     let request = spec.request.map(|request| {
         let path = format!("{path}.request");
-        Mapping::compile(request.into(), facts::request_scope(), &path, &stats, &mut violations)
+        Mapping::compile(
+            request.into(),
+            facts::request_scope(),
+            Some(&secrets),
+            &path,
+            &stats,
+            &mut violations,
+        )
     });
     let response = spec.response.map(|response| {
         let path = format!("{path}.response");
-        Mapping::compile(response, facts::response_scope(), &path, &stats, &mut violations)
+        Mapping::compile(response, facts::response_scope(), None, &path, &stats, &mut violations)
     });
     violations.into_result()?;
     let description = context.fields_json();
@@ -200,6 +212,9 @@ impl Transform {
                 Some(upload) => upload.replace(body.into()).map_err(|_| refusal(MappingError::NoMemory))?,
                 None => *exchange.body = Some(Upload::from_bytes(body.into())),
             }
+        }
+        if let Some(mapping) = &self.request {
+            mapping.record_secrets(&mut exchange.hooks.secrets);
         }
         exchange.remove_headers(&headers.removed);
         headers.apply(exchange.headers);

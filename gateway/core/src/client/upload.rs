@@ -122,6 +122,11 @@ impl Progress {
         headers::remove_spellings(trailers, &self.withheld.borrow());
     }
 
+    /// Prevents trailers with these names from being forwarded.
+    pub fn withhold_trailers(&self, names: &[HeaderName]) {
+        self.withheld.borrow_mut().extend_from_slice(names);
+    }
+
     /// Returns the maximum size if the body has exceeded it.
     pub fn exceeded(&self) -> Option<u64> {
         self.bytes_max.get().filter(|max| self.bytes.get() > *max)
@@ -251,7 +256,7 @@ impl Upload {
 
     /// Prevents trailers with these names from being forwarded.
     pub fn withhold_trailers(&self, names: &[HeaderName]) {
-        self.progress.withheld.borrow_mut().extend_from_slice(names);
+        self.progress.withhold_trailers(names);
     }
 
     /// Lets a filter check or change the body that the target gets.

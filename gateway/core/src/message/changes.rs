@@ -6,11 +6,14 @@ use std::collections::BTreeMap;
 
 use expression::{Facts, Failure, Name, Scope, Template};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use model::{check::PROTECTED_HEADERS, route::HeaderChanges};
+use model::{TextOrSecret, check::PROTECTED_HEADERS, route::HeaderChanges};
 use serde::de::IgnoredAny;
 
 use crate::{
-    message::header_map::{self, AppendLine},
+    message::{
+        header_map::{self, AppendLine},
+        secrets::{self, Secrets},
+    },
     support::{DIAGNOSTIC, violations::Violations},
 };
 
@@ -49,8 +52,15 @@ pub struct RenderedHeaders {
 }
 
 impl CompiledHeaders {
-    /// Compiles changes whose values are templates with expressions in braces.
-    pub fn compile(spec: &HeaderChanges, scope: &Scope, path: &str, violations: &mut Violations) -> Self {
+    /// Compiles changes whose values are templates with expressions in braces, or secrets. Changes
+    /// to a response get no `stored` secrets, and must not name any.
+    pub fn compile(
+        spec: &HeaderChanges,
+        scope: &Scope,
+        stored: Option<&Secrets>,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Self {
         if *spec == HeaderChanges::default() {
             return Self(None);
         }
@@ -61,11 +71,21 @@ impl CompiledHeaders {
         for (index, name) in spec.remove.iter().enumerate() {
             remove.extend(header_name(name, format!("{path}.remove[{index}]"), violations));
         }
-        let mut pairs = |field: &str, from: &BTreeMap<String, String>| {
+        let mut pairs = |field: &str, from: &BTreeMap<String, TextOrSecret>| {
             let mut to = Vec::with_capacity(from.len());
             for (name, value) in from {
                 let path = format!("{path}.{field}.{name}");
-                let text = HeaderText::compile(value, scope, &path, violations);
+                let text = match (value, stored) {
+                    (TextOrSecret::Text(text), _) => HeaderText::compile(text, scope, &path, violations),
+                    (TextOrSecret::Secret(secret), Some(stored)) => {
+                        secrets::header_value(secret, stored, &path, violations).map(HeaderText::Fixed)
+                    }
+                    (TextOrSecret::Secret(_), None) => {
+                        let message = "can't be a secret, because clients would get it: write a text";
+                        violations.add(path.clone(), message.to_owned());
+                        None
+                    }
+                };
                 to.extend(header_name(name, path, violations).zip(text));
             }
             to.into_boxed_slice()
@@ -90,6 +110,12 @@ impl CompiledHeaders {
     /// True if a value has expressions.
     pub fn has_expressions(&self) -> bool {
         self.0.as_ref().is_some_and(|lists| lists.has_expressions)
+    }
+
+    /// Returns the names of the headers whose values are secrets.
+    pub(super) fn secret_names(&self) -> impl Iterator<Item = &HeaderName> {
+        let texts = self.0.iter().flat_map(|lists| lists.set.iter().chain(&lists.add));
+        texts.filter(|(_, text)| text.fixed().is_some_and(HeaderValue::is_sensitive)).map(|(name, _)| name)
     }
 
     /// Returns the variables that the expressions read.
@@ -262,7 +288,7 @@ pub fn header(
     Some((header_name(name, path, violations)?, value))
 }
 
-fn header_value(value: &str, path: &str, violations: &mut Violations) -> Option<HeaderValue> {
+pub(super) fn header_value(value: &str, path: &str, violations: &mut Violations) -> Option<HeaderValue> {
     let read = HeaderValue::from_str(value).ok();
     if read.is_none() {
         violations.add(path.to_owned(), format!("{value:?} is not a valid header value"));
@@ -281,6 +307,7 @@ mod tests {
         let compiled = CompiledHeaders::compile(
             &serde_json::from_str(text).unwrap(),
             &Scope::new(),
+            None,
             "h",
             &mut violations,
         );
@@ -294,9 +321,16 @@ mod tests {
             (values("a"), values("b"), values("c"), values("d")),
             (vec![], vec!["1"], vec!["1", "2"], vec!["0", "3"])
         );
-        let text = r#"{"remove":["a b","Content-Length"],"set":{"host":"x"},"add":{"x":"a\nb"}}"#;
-        CompiledHeaders::compile(&serde_json::from_str(text).unwrap(), &Scope::new(), "h", &mut violations);
+        let text =
+            r#"{"remove":["a b","Content-Length"],"set":{"host":"x"},"add":{"x":"a\nb","y":{"secret":"s"}}}"#;
+        CompiledHeaders::compile(
+            &serde_json::from_str(text).unwrap(),
+            &Scope::new(),
+            None,
+            "h",
+            &mut violations,
+        );
         let paths: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
-        assert_eq!(paths, ["h.remove[0]", "h.remove[1]", "h.set.host", "h.add.x"]);
+        assert_eq!(paths, ["h.remove[0]", "h.remove[1]", "h.set.host", "h.add.x", "h.add.y"]);
     }
 }

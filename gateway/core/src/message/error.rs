@@ -53,6 +53,8 @@ impl Error {
 /// The header `X-Request-Id`.
 pub const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
+/// The `Allow` header of [`ErrorResponse::NO_TRACE`] (RFC 9110, section 15.5.6).
+const WITHOUT_TRACE: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
 /// An error response of the gateway itself. Clients can read the text, so it contains no addresses,
@@ -130,6 +132,13 @@ impl ErrorResponse {
         Code::Unavailable,
         Reason::NoUpgrade,
         "The upstream speaks HTTP/2 and does not support this upgrade",
+    );
+    /// The target would show a credential of the gateway in its response to TRACE.
+    pub const NO_TRACE: Self = Self::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        Code::Invalid,
+        Reason::Invalid,
+        "The method TRACE is not allowed here",
     );
     /// The request has passed through too many Phalanx gateways.
     pub const LOOP: Self = Self::new(
@@ -282,6 +291,9 @@ impl ErrorResponse {
         let mut response = Response::new(ResponseBody::full(body));
         *response.status_mut() = self.status;
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        if *self == Self::NO_TRACE {
+            response.headers_mut().insert(header::ALLOW, WITHOUT_TRACE);
+        }
         self.mark(response.headers_mut(), request_id);
         response
     }

@@ -1,20 +1,30 @@
 //! Changes to the query of a request.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::borrow::Cow;
 
 use expression::{Facts, Name, Scope, Spelling, Template};
-use model::route::QueryChanges;
+use model::{TextOrSecret, cluster::Secret, route::QueryChanges};
 
 use crate::{
-    message::{changes, path, query_edit},
+    message::{
+        changes, path, query_edit,
+        secrets::{self, Secrets},
+    },
     support::{DIAGNOSTIC, violations::Violations},
 };
 
 /// The compiled changes to the query.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CompiledQuery {
     removed: Vec<String>,
-    added: Vec<(String, Template)>,
+    added: Vec<(String, QueryText)>,
+}
+
+/// The value of a parameter.
+#[derive(Debug)]
+enum QueryText {
+    Template(Template),
+    Secret(Secret<String>),
 }
 
 /// The changes to the query of one request.
@@ -27,29 +37,51 @@ pub struct ChangedQuery {
 }
 
 impl CompiledQuery {
-    /// Compiles changes whose values are templates with expressions in braces.
-    pub fn compile(spec: &QueryChanges, scope: &Scope, path: &str, violations: &mut Violations) -> Self {
+    /// Compiles changes whose values are templates with expressions in braces, or secrets.
+    pub fn compile(
+        spec: &QueryChanges,
+        scope: &Scope,
+        stored: &Secrets,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Self {
         let mut added = Vec::new();
-        let mut compile = |field: &str, texts: &BTreeMap<String, String>| {
-            for (name, text) in texts {
-                match Template::compile(text, scope) {
-                    Ok(template) => added.push((name.clone(), template)),
-                    Err(problems) => {
-                        let path = format!("{path}.{field}.{name}");
-                        violations.add_problems(&path, &problems);
+        for (field, values) in [("set", &spec.set), ("add", &spec.add)] {
+            for (name, value) in values {
+                let path = format!("{path}.{field}.{name}");
+                let text = match value {
+                    TextOrSecret::Text(text) => Template::compile(text, scope)
+                        .map_err(|problems| violations.add_problems(&path, &problems))
+                        .ok()
+                        .map(QueryText::Template),
+                    TextOrSecret::Secret(secret) => {
+                        secrets::text(secret, stored, &path, violations).map(Secret).map(QueryText::Secret)
                     }
-                }
+                };
+                added.extend(text.map(|text| (name.clone(), text)));
             }
-        };
-        compile("set", &spec.set);
-        compile("add", &spec.add);
+        }
         let removed = spec.remove.iter().chain(spec.set.keys()).cloned().collect();
         Self { removed, added }
     }
 
+    /// True if there are no changes.
+    pub fn is_empty(&self) -> bool {
+        self.removed.is_empty() && self.added.is_empty()
+    }
+
     /// Returns the variables that the expressions read.
     pub fn names(&self) -> impl Iterator<Item = &Name> {
-        self.added.iter().flat_map(|(_, template)| template.names())
+        self.added.iter().flat_map(|(_, text)| match text {
+            QueryText::Template(template) => template.names(),
+            QueryText::Secret(_) => &[][..],
+        })
+    }
+
+    /// Returns the names of the parameters whose values are secrets.
+    pub(super) fn secret_names(&self) -> impl Iterator<Item = &str> {
+        let with_secrets = self.added.iter().filter(|(_, text)| matches!(text, QueryText::Secret(_)));
+        with_secrets.map(|(name, _)| name.as_str())
     }
 
     /// Returns changes that only remove: every parameter that would be removed or set is dropped.
@@ -63,8 +95,12 @@ impl CompiledQuery {
         let mut failures = Vec::new();
         // Divide the cost limit among all expressions.
         let cost_max = cost_max / u64::try_from(self.added.len().max(1)).unwrap_or(u64::MAX);
-        for (name, template) in &self.added {
-            match changes::render_limited(template, facts, cost_max) {
+        for (name, text) in &self.added {
+            let values = match text {
+                QueryText::Template(template) => changes::render_limited(template, facts, cost_max),
+                QueryText::Secret(secret) => Ok(vec![secret.0.clone()]),
+            };
+            match values {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
                 Err(failure) => {
                     tracing::debug!(target: DIAGNOSTIC, parameter = name, %failure, "an expression has failed");

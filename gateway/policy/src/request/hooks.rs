@@ -8,7 +8,9 @@ use std::{
 };
 
 use gateway_core::{
-    message::{body::ResponseBody, error::ErrorResponse, forwarded::Overrides, headers},
+    message::{
+        body::ResponseBody, error::ErrorResponse, forwarded::Overrides, headers, secrets::AddedSecrets,
+    },
     observe::access::PolicyFields,
     support::{guard::Guard, memory::Memory, rate_limits::RateLimits},
 };
@@ -31,6 +33,9 @@ pub struct Hooks {
     pub log_fields: PolicyFields,
     /// The forwarding headers that policies have set or removed.
     pub overrides: Overrides,
+    /// The stored secrets that policies have added to the request. Mirrors don't get them, and TRACE
+    /// is refused.
+    pub secrets: AddedSecrets,
     guards: Vec<Box<dyn Guard>>,
     is_compressed: bool,
     origin_access: OriginAccess,

@@ -13,6 +13,7 @@
 mod message;
 mod problems;
 mod recorder;
+mod secrets;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -34,6 +35,7 @@ use tokio::{sync::watch, task::JoinSet};
 use self::{
     problems::Problems,
     recorder::{Log, Recorder},
+    secrets::SecretValues,
 };
 use super::Gateway;
 use crate::{plan::Plan, settings::Settings};
@@ -102,6 +104,7 @@ async fn run_untimed(
         compiling.await.map_err(failed)??
     };
     let mut config = config_with_only_route(&config, route.as_ref());
+    let secrets = SecretValues::new(&config, &catalog);
     let (log, mut recorders) = (Log::default(), JoinSet::new());
     let start_relay = |config: Config| start(&settings, &catalog, config, true);
     let relay = match &route {
@@ -119,7 +122,9 @@ async fn run_untimed(
     if let Some(relay) = relay {
         relay.drain(Duration::ZERO).await;
     }
-    Ok(Trial { route, calls: log.into_calls(), problems: problems.take(), response })
+    let mut trial = Trial { route, calls: log.into_calls(), problems: problems.take(), response };
+    secrets.hide_in(&mut trial);
+    Ok(trial)
 }
 
 /// Reads the request, and checks the headers of its responses. Returns `true` if its URL begins with `https`.

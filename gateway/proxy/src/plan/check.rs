@@ -10,7 +10,7 @@ use gateway_core::{
 use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation};
 use policy::{self, BuildContext, Catalog};
 use upstream::{
-    compiled::{TargetHost, token},
+    compiled::{TargetHost, headers::UpstreamHeaders, token},
     connection::transport,
 };
 
@@ -87,6 +87,7 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
         // Headers of sinks can contain secrets.
         Sinks::default().install(&after, catalog.log_fields(), &mut violations);
     }
+    check_users_of_secrets(catalog, &after, change, &mut violations);
     check_routes_of_policies(catalog, config, &after, change, &mut violations);
     let mut violations = violations.into_vec();
     violations.sort();
@@ -109,7 +110,29 @@ fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
     };
     violations.extend(transport::check(name, &entry.spec, certificate));
     if let Some(spec) = &entry.spec.token {
-        token::check(name, spec, violations);
+        token::check(name, spec, &after.secrets, violations);
+    }
+    if let Err(more) = UpstreamHeaders::compile(name, &entry.spec, &after.secrets) {
+        violations.extend(more);
+    }
+}
+
+/// Checks that upstreams and routes can send the new values of their secrets.
+fn check_users_of_secrets(catalog: &Catalog, after: &Config, change: &Change, violations: &mut Violations) {
+    let put = change.ops.iter().filter(|op| matches!(op, Op::Put { kind: Kind::Secret, .. }));
+    let put: BTreeSet<&Name> = put.map(|op| op.target().1).collect();
+    if put.is_empty() {
+        return;
+    }
+    for (name, entry) in &after.upstreams {
+        if install::names_any(&entry.spec.secret_references(), &put) {
+            check_upstream(after, name, violations);
+        }
+    }
+    for (name, entry) in install::routes_with_secrets(after, &put) {
+        if let Err(more) = install::compile_route(catalog, name, entry, after) {
+            violations.extend(more);
+        }
     }
 }
 
@@ -269,14 +292,64 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_refused_if_a_sink_can_not_send_it() {
-        let sink = r#"{"type":"otlp","upstream":"u","audit":true,"headers":{"x-key":{"secret":"s"}}}"#;
-        let ops = vec![put(Kind::Secret, "s", r#"{"value":"a"}"#), put(Kind::Sink, "logs", sink)];
-        let mut config = Config::default();
-        config.apply(&Change { base: config.revision, ops });
-        let ops = vec![put(Kind::Secret, "s", r#"{"value":"a\nb"}"#)];
-        let violations = check(&config, &Change { base: config.revision, ops });
-        assert_eq!(violations[0].path, "sinks.logs.headers.x-key");
+    fn a_secret_can_only_change_to_a_value_that_its_users_can_send_and_can_not_be_deleted() {
+        let set = r#""request":{"headers":{"set":{"k":{"secret":"s"}}}}"#;
+        let headers = r#""headers":{"k":{"secret":"s"}}"#;
+        let targets = r#""targets":[{"address":"10.0.0.1:80"}]"#;
+        for (kind, fields, path) in [
+            (Kind::Sink, format!(r#""type":"otlp","upstream":"u","audit":true,{headers}"#), "headers"),
+            (Kind::Upstream, format!("{targets},{headers}"), "headers"),
+            (Kind::Policy, format!(r#""type":"transform",{set}"#), "request.headers.set"),
+            (Kind::Policy, format!(r#""type":"soap",{set}"#), "request.headers.set"),
+            (Kind::Route, format!(r#""upstream":"u",{set}"#), "request.headers.set"),
+            (
+                Kind::Route,
+                format!(r#""upstreams":[{{"upstream":"u",{set}}}]"#),
+                "upstreams[0].request.headers.set",
+            ),
+            (
+                Kind::Route,
+                format!(r#""upstream":"u","mirror":[{{"upstream":"u",{set}}}]"#),
+                "mirror[0].request.headers.set",
+            ),
+            (
+                Kind::Route,
+                format!(r#""compose":{{"steps":{{"a":{{"upstream":"u",{headers}}}}}}}"#),
+                "compose.steps.a.headers",
+            ),
+        ] {
+            let ops = vec![
+                put(Kind::Secret, "s", r#"{"value":"a"}"#),
+                put(Kind::Upstream, "u", &format!("{{{targets}}}")),
+                put(kind, "x", &format!("{{{fields}}}")),
+            ];
+            let mut config = Config::default();
+            config.apply(&Change { base: config.revision, ops });
+            let path = format!("{}.x.{path}.k", kind.plural());
+            for value in [r#"{"value":"hush\nb"}"#, r#"{"value":"hush "}"#] {
+                let ops = vec![put(Kind::Secret, "s", value)];
+                let violations = check(&config, &Change { base: config.revision, ops });
+                assert!(violations.iter().any(|one| one.path == path), "{path}: {violations:?}");
+                assert!(violations.iter().all(|one| !one.message.contains("hush")), "{violations:?}");
+            }
+            let ops = vec![Op::Delete { kind: Kind::Secret, name: Name::new("s").unwrap() }];
+            let violations =
+                model::check::check(&config, &Change { base: config.revision, ops }, &policies::standard());
+            assert!(violations[0].message.contains(&format!("still used by {path}")), "{violations:?}");
+        }
+    }
+
+    #[test]
+    fn responses_can_not_have_secrets() {
+        let set = r#""response":{"headers":{"set":{"k":{"secret":"s"}}}}"#;
+        let ops = vec![
+            put(Kind::Secret, "s", r#"{"value":"a"}"#),
+            put(Kind::Policy, "p", &format!(r#"{{"type":"transform",{set}}}"#)),
+            put(Kind::Route, "r", &format!(r#"{{"upstreams":[{{"upstream":"u",{set}}}],{set}}}"#)),
+        ];
+        let violations = check(&Config::default(), &Change { base: Default::default(), ops });
+        assert_eq!(violations.len(), 3, "{violations:?}");
+        assert!(violations.iter().all(|one| one.message.contains("clients would get it")), "{violations:?}");
     }
 
     #[test]

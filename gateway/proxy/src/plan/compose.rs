@@ -166,7 +166,10 @@ impl Respond {
                 program.map(RespondStatus::Expression).unwrap_or_default()
             }
         };
-        let headers = reader.headers(path, &spec.headers);
+        let header = |(name, text): (&String, &String)| {
+            reader.header(path, name, &model::TextOrSecret::Text(text.clone()))
+        };
+        let headers = spec.headers.iter().filter_map(header).collect();
         let body = spec.body.as_ref().and_then(|text| reader.program(&format!("{path}.body"), text));
         Self { status, headers, body }
     }

@@ -12,6 +12,7 @@ use policy::{BuildContext, Catalog, GroupedPolicy};
 use upstream::compiled::CompiledUpstream;
 
 use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
+pub(super) use self::stale::{names_any, routes_with_secrets};
 use crate::plan::{
     Action, CompiledRoute, Plan, own_routes::OwnRoutes, required, route::PolicyKinds, tcp::CompiledTcpRoute,
 };
@@ -38,8 +39,8 @@ fn summary(violations: &[Violation]) -> String {
 impl Plan {
     /// Creates the Plan of `config`, and reuses everything that has not changed. The time is
     /// proportional to the changes, with two exceptions: all routes are examined if a policy or
-    /// upstream was deleted, a policy has a new type or stage, or a requirement has changed. All
-    /// upstreams are examined if a certificate has changed.
+    /// upstream was deleted, a policy has a new type or stage, or a requirement or secret has changed.
+    /// All upstreams are examined if a certificate or secret has changed.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
         let mut violations = Violations::default();
@@ -49,16 +50,7 @@ impl Plan {
         }
         let has_new_secrets = self.config.cluster_secrets != config.cluster_secrets;
         if has_new_secrets {
-            let peppers = config
-                .cluster_secrets
-                .iter()
-                .flat_map(|secrets| std::iter::once(&secrets.pepper).chain(&secrets.old_peppers));
-            next.peppers = peppers.map(|pepper| hmac::Key::new(hmac::HMAC_SHA256, pepper)).collect();
-            let derived =
-                |of: &[u8]| next.peppers.first().map(|pepper| derive_secret(pepper, of)).unwrap_or_default();
-            let (rates, choice) =
-                (derived(b"phalanx rate limits 1"), derived(b"phalanx choice of targets 1"));
-            (next.rate_secret, next.compile_context.secret) = (rates, choice);
+            next.install_cluster_secrets(config);
         }
         let old_secrets = std::mem::replace(&mut next.compile_context.secrets, config.secrets.clone());
         let renewed = next.install_certificates(config, &mut violations);
@@ -69,15 +61,20 @@ impl Plan {
         if has_new_secrets {
             next.recompile(|upstream| upstream.affinity.is_some());
         }
-        let has_same_secrets = old_secrets.ptr_eq(&config.secrets);
+        let changed_secrets: BTreeSet<&Name> =
+            old_secrets.diff(&config.secrets).map(|diff| diff.name()).collect();
+        let has_same_secrets = changed_secrets.is_empty();
         if !has_same_secrets {
-            next.recompile(|upstream| upstream.token.is_some());
+            next.recompile(|upstream| names_any(&upstream.spec.secret_references(), &changed_secrets));
         }
         if !has_same_secrets || !self.config.sinks.ptr_eq(&config.sinks) {
             next.sinks = self.sinks.install(config, self.catalog.log_fields(), &mut violations);
         }
         let has_reordered_policies = next.install_policies(config, &mut violations);
         next.install_routes(config, &mut violations);
+        for (name, entry) in routes_with_secrets(config, &changed_secrets) {
+            next.put_route(name, entry, config, &mut violations);
+        }
         let has_same_policies = self.config.policies.ptr_eq(&config.policies);
         if !has_same_policies || !self.config.rotating_keys.ptr_eq(&config.rotating_keys) {
             match OwnRoutes::compile(&self.catalog, config) {
@@ -111,6 +108,19 @@ impl Plan {
         }
         next.config = config.clone();
         Ok(next)
+    }
+
+    /// Installs the peppers, and the secrets that are derived from them.
+    fn install_cluster_secrets(&mut self, config: &Config) {
+        let peppers = config
+            .cluster_secrets
+            .iter()
+            .flat_map(|secrets| std::iter::once(&secrets.pepper).chain(&secrets.old_peppers));
+        self.peppers = peppers.map(|pepper| hmac::Key::new(hmac::HMAC_SHA256, pepper)).collect();
+        let derived =
+            |of: &[u8]| self.peppers.first().map(|pepper| derive_secret(pepper, of)).unwrap_or_default();
+        let (rates, choice) = (derived(b"phalanx rate limits 1"), derived(b"phalanx choice of targets 1"));
+        (self.rate_secret, self.compile_context.secret) = (rates, choice);
     }
 
     /// Returns a Plan that finds the routes of `config`, but can't serve requests. Routes that can't

@@ -13,6 +13,7 @@ use gateway_core::{
         header_map,
         matcher::CompiledMatch,
         redirect::CompiledRedirect,
+        secrets::AddedSecrets,
     },
     observe::access::{Condition, LogRule},
     support::violations::Violations,
@@ -25,10 +26,7 @@ use model::{
     requirement::RoutePolicies,
     route::{Mirror, RouteTimeout},
 };
-use policy::{
-    Stage,
-    facts::{self, FactSet},
-};
+use policy::{Stage, facts::FactSet};
 use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
 
@@ -39,8 +37,8 @@ use crate::plan::{
     required::{PartialRequirements, RequirementSet},
 };
 pub(crate) use kinds::PolicyKinds;
-use rare::RareParts;
 pub(crate) use rare::{NewPath, NewTarget, SplitChanges};
+use rare::{RareParts, compile_headers};
 pub(crate) use weighted::Weighted;
 
 /// A compiled route. It refers to policies and upstreams by name, so it need not be recompiled when
@@ -131,26 +129,11 @@ impl CompiledRoute {
         if matches.len() > usize::from(u16::MAX) {
             violations.add(format!("{path}.match"), "has more than 65,535".to_owned());
         }
-        let request = CompiledHeaders::compile(
-            &spec.request.headers,
-            facts::head_scope(),
-            &format!("{path}.request.headers"),
-            &mut violations,
-        );
-        let response = CompiledHeaders::compile(
-            &spec.response.headers,
-            facts::response_head_scope(),
-            &format!("{path}.response.headers"),
-            &mut violations,
-        );
-        let mut rare = RareParts::compile(
-            spec,
-            &path,
-            &matches,
-            [&request, &response],
-            kinds.catalog.log_fields(),
-            &mut violations,
-        );
+        let secrets = &kinds.config.secrets;
+        let [request, response] =
+            compile_headers(&spec.request, &spec.response, secrets, &path, &mut violations);
+        let mut rare =
+            RareParts::compile(spec, &path, &matches, [&request, &response], kinds, &mut violations);
         let effective = RoutePolicies::new(spec, requirements);
         kinds.check_list(&spec.policies, &format!("{path}.policies"), &mut violations);
         let policies = kinds.sort(effective.names());
@@ -189,7 +172,7 @@ impl CompiledRoute {
         self.request.is_personal() || self.rare.as_ref().is_some_and(|rare| rare.has_personal_requests())
     }
 
-    /// Returns the new path and host of forwarded requests.
+    /// Returns the new path, query and host of forwarded requests.
     pub(crate) fn new_target(&self) -> Option<&NewTarget> {
         Some(&self.rare.as_ref()?.target)
     }
@@ -289,6 +272,16 @@ impl CompiledRoute {
     /// Returns the upstreams that get copies of requests.
     pub(crate) fn mirrors(&self) -> &[Mirror] {
         if self.is_mirrored { &self.spec.mirror } else { &[] }
+    }
+
+    /// Returns the header changes of the mirror with this index.
+    pub(crate) fn mirror_headers(&self, index: usize) -> Option<&CompiledHeaders> {
+        self.rare.as_ref()?.mirrors.get(index)
+    }
+
+    /// Returns where the route adds secrets to forwarded requests.
+    pub(crate) fn secrets(&self) -> Option<&AddedSecrets> {
+        Some(&self.rare.as_ref()?.secrets)
     }
 
     /// Returns all upstreams to which the route refers.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gateway_core::{
-    message::header_map,
+    message::{header_map, secrets},
     observe::{
         access::{
             Condition, Field, Fields, LogField,
@@ -13,10 +13,10 @@ use gateway_core::{
     },
     support::{memory::Memory, violations::Violations},
 };
-use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, uri::PathAndQuery};
+use http::{HeaderMap, HeaderName, Uri, header, uri::PathAndQuery};
 use model::{
     Config, Name,
-    sink::{self, Sink, SinkHeader, SinkLogs, SinkType},
+    sink::{self, Sink, SinkLogs, SinkType},
 };
 
 /// Headers that the gateway sets itself, and that a sink therefore can't configure.
@@ -217,28 +217,16 @@ fn compile_headers(spec: &Sink, config: &Config, path: &str, violations: &mut Vi
     header_map::check_count(spec.headers.len(), sink::HEADERS_MAX, &format!("{path}.headers"), violations);
     let mut headers = HeaderMap::new();
     for (name, value) in spec.headers.iter().take(sink::HEADERS_MAX) {
-        let text = match value {
-            SinkHeader::Text(text) => text,
-            // Dangling references are found elsewhere.
-            SinkHeader::Secret { secret } => match config.secrets.get(secret) {
-                Some(entry) => &entry.spec.value.0,
-                None => continue,
-            },
+        let path = format!("{path}.headers.{name}");
+        let Some(name) = HeaderName::try_from(name.as_str()).ok().filter(|name| !RESERVED.contains(name))
+        else {
+            violations.add(path, "can't be set".to_owned());
+            continue;
         };
-        let parsed = HeaderName::try_from(name.as_str()).ok().filter(|name| !RESERVED.contains(name));
-        match (parsed, HeaderValue::try_from(text.as_str())) {
-            (Some(name), Ok(mut value)) => {
-                // Most of these headers carry credentials.
-                value.set_sensitive(true);
-                headers.insert(name, value);
-            }
-            (None, _) => violations.add(format!("{path}.headers.{name}"), "can't be set".to_owned()),
-            (_, Err(_)) => {
-                violations.add(
-                    format!("{path}.headers.{name}"),
-                    "has a character that no header may have".to_owned(),
-                );
-            }
+        if let Some(mut value) = secrets::fixed_header_value(value, &config.secrets, &path, violations) {
+            // Most of these headers carry credentials.
+            value.set_sensitive(true);
+            headers.insert(name, value);
         }
     }
     headers

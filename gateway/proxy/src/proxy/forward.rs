@@ -4,6 +4,7 @@ use std::{borrow::Cow, net::IpAddr};
 
 use base::clock;
 use bytes::Bytes;
+use expression::COST_ON_WORKER;
 use gateway_core::{
     client::{
         forged,
@@ -23,12 +24,13 @@ use gateway_core::{
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts};
 use http_body::Body;
 use model::{Code, route::Scheme};
+use policy::facts::{MessageFacts, NoFacts};
 use upstream::{
     self, TargetResponse, Timeouts,
     attempt::response::Lease,
     client::caller::Caller,
     connection::raw_body::RawBody,
-    forward::{body_timeout::BodyTimeout, mirror::Copies, response_body::TargetBody},
+    forward::{body_timeout::BodyTimeout, response_body::TargetBody},
 };
 
 use super::{
@@ -97,6 +99,7 @@ impl Flow<'_> {
                 (Cow::Owned(path), join_queries(new_query, query))
             }
         };
+        let query = self.change_query(to, query);
         let query = query.as_deref();
         let is_unchanged = query == head.uri.query()
             && head.uri.authority().is_none()
@@ -120,6 +123,21 @@ impl Flow<'_> {
             head.headers.insert(header::CONNECTION, TE);
         }
         Ok(version)
+    }
+
+    /// Applies the changes of the route and of its split to the query.
+    fn change_query<'q>(&self, to: &Forwarding<'_>, mut query: Option<Cow<'q, str>>) -> Option<Cow<'q, str>> {
+        let targets = to.matched.route.new_target().into_iter().chain(to.split.map(|split| &split.target));
+        for changes in targets.map(|target| &target.query).filter(|changes| !changes.is_empty()) {
+            let rendered = match &self.request {
+                Some(request) => changes.render(&MessageFacts::head(request.view()), COST_ON_WORKER),
+                None => changes.render(&NoFacts, COST_ON_WORKER),
+            };
+            if let Some(changed) = rendered.apply(query.as_deref()) {
+                query = changed.map(Cow::Owned);
+            }
+        }
+        query
     }
 
     /// Applies the route's changes to the request headers.
@@ -186,11 +204,8 @@ impl Flow<'_> {
         let upgrade = if found.upgrade { requested_upgrade(&mut request, version) } else { None };
         let timeout = self.call.as_ref().and_then(|call| call.timeout);
         let times = Timeouts::new(upstream, route.timeout()).capped_at(timeout);
-        let mut copies =
-            Copies::prepare(client, |name| self.plan.upstream(name), route.mirrors(), &mut request);
-        if let Some(copies) = copies.take_if(|copies| copies.is_ready()) {
-            copies.send(client, self.connection);
-        }
+        self.protect_secrets(route, &request)?;
+        let copies = self.mirror(route, upstream, &mut request);
         // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
         let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
         let caller = Caller::client(self.connection, address, version);
@@ -314,10 +329,11 @@ impl Flow<'_> {
             Some(NewPath::Rewrite(new)) => new.prefix(),
             _ => None,
         };
+        let upstream_host = to.upstream.headers.as_ref().and_then(|headers| headers.host());
         let urls = PublicUrls {
             scheme: to.scheme.as_str(),
             authority,
-            sent_host: &text(to.new_host().or(target.authority.as_ref())),
+            sent_host: &text(upstream_host.or(to.new_host()).or(target.authority.as_ref())),
             prefixes: new_prefix.zip(to.matched.route.prefix(to.matched.index)),
             is_complete,
         };

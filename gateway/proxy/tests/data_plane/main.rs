@@ -48,6 +48,7 @@ mod reasons;
 mod resilience;
 mod responses;
 mod retries;
+mod secrets;
 mod spellings;
 mod taps;
 mod tcp_routes;

@@ -45,6 +45,9 @@ examples:
       token: {issuer: "http://$ORIGIN", client: {id: a1, secret: a1}, tls: {ca: $CA}}
     - targets: [{address: "$ORIGIN"}]
       token: {issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
+    - {targets: [{address: "$ORIGIN"}], headers: {a1: {secret: a1}}}
+    - targets: [{address: "$ORIGIN"}]
+      token: {issuer: "http://$ORIGIN", client: {id: a1, secret: a1}, parameters: {a1: {secret: a1}}}
   groups:
     - policies: {limited: {max: 1KiB}}
   routes:
@@ -52,6 +55,16 @@ examples:
     - {upstream: a1, match: [{headers: {a1: {exact: "1"}}, query: {a1: {exact: "1"}}}]}
     - {upstream: a1, mirror: [{upstream: a1}]}
     - {upstreams: [{upstream: a1}], match: [{path: {prefix: /}}]}
+    - upstreams:
+        - upstream: a1
+          request:
+            headers: {set: {a1: {secret: a1}}, add: {a1: {secret: a1}}}
+            query: {set: {a1: {secret: a1}}, add: {a1: {secret: a1}}}
+      request:
+        headers: {set: {a1: {secret: a1}}, add: {a1: {secret: a1}}}
+        query: {set: {a1: {secret: a1}}, add: {a1: {secret: a1}}}
+      mirror: [{upstream: a1, request: {headers: {set: {a1: {secret: a1}}, add: {a1: {secret: a1}}}}}]
+    - compose: {steps: {a1: {upstream: a1, headers: {a1: {secret: a1}}, query: {a1: {secret: a1}}}}}
     - {redirect: {host: b1}, match: [{path: {prefix: /}}]}
     - respond: {status: 200}
     - compose: {steps: {a1: {upstream: a1, policies: [cached]}}, respond: {body: "1"}}
@@ -66,6 +79,7 @@ examples:
     - {policies: [limited], for: [a1/a], except: [a1/a/b]}
   sinks:
     - {type: otlp, upstream: a1, logs: {omit: [path]}, traces: {percent: 100}}
+    - {type: otlp, upstream: a1, logs: {}, headers: {a1: {secret: a1}}}
   policies:
     - {type: cors, origins: ["https://a1"]}
     - {type: cors, origins: [{regex: 'https://a1\.example'}]}
@@ -127,6 +141,15 @@ examples:
     - {type: transform, request: {body: body}, response: {body: body}}
     - {type: transform, request: {to: xml, xml: {root: a1}}, response: {to: xml, xml: {root: a1}}}
     - {type: transform, request: {to: json, form: {}}, response: {to: json, form: {}}}
+    - type: transform
+      request:
+        headers: {set: {a1: {secret: a1}}, add: {a1: {secret: a1}}}
+        query: {set: {a1: {secret: a1}}, add: {a1: {secret: a1}}}
+    - type: soap
+      request:
+        body: "{'a1': body}"
+        headers: {set: {a1: {secret: a1}}, add: {a1: {secret: a1}}}
+        query: {set: {a1: {secret: a1}}, add: {a1: {secret: a1}}}
     - {type: soap, request: {body: "{'a1': body}"}}
     - {type: soap, version: 1.1, request: {xml: {root: a1}}}
     - {type: fault, delay: {duration: 1ms}}

@@ -1,6 +1,6 @@
 //! Access tokens with which the gateway authenticates to upstreams.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use base::percent;
 use gateway_core::{
@@ -8,12 +8,13 @@ use gateway_core::{
         error::ErrorResponse,
         oauth::{TokenRequest, check_internal_url, encode_parameters, resolve_url},
         reason::Reason,
+        secrets::{self, Secrets},
     },
     support::violations::Violations,
     tls::roots,
 };
 use http::{HeaderValue, Request, header};
-use model::{Name, Violation, cluster::Secret};
+use model::{Name, TextOrSecret, Violation, cluster::Secret};
 use tokio::sync::watch;
 
 use super::{CompileContext, CompiledUpstream};
@@ -37,7 +38,7 @@ pub(crate) fn compile(
 ) -> Result<Option<Arc<Token>>, Vec<Violation>> {
     let Some(token) = &spec.token else { return Ok(None) };
     let mut violations = Violations::default();
-    let form = check(name, token, &mut violations);
+    let form = check(name, token, &context.secrets, &mut violations);
     if !violations.is_empty() {
         return Err(violations.into_vec());
     }
@@ -63,7 +64,12 @@ pub(crate) fn compile(
 }
 
 /// Validates an upstream's token config. Returns the encoded form of the token request.
-pub fn check(name: &Name, token: &model::upstream::UpstreamToken, violations: &mut Violations) -> String {
+pub fn check(
+    name: &Name,
+    token: &model::upstream::UpstreamToken,
+    stored: &Secrets,
+    violations: &mut Violations,
+) -> String {
     let internal_url = token.internal_url.as_deref();
     check_internal_url(internal_url, &format!("upstreams.{name}.token"), violations);
     if let Err(problem) = resolve_url(&token.issuer, &token.issuer, internal_url) {
@@ -80,8 +86,17 @@ pub fn check(name: &Name, token: &model::upstream::UpstreamToken, violations: &m
         form += &format!("&audience={}", percent::encode_component(audience));
     }
     let path = format!("upstreams.{name}.token.parameters");
-    form + encode_parameters(&token.parameters, &["audience", "grant_type", "scope"], &path, violations)
-        .as_str()
+    let mut parameters = BTreeMap::new();
+    for (name, value) in &token.parameters {
+        let value = match value {
+            TextOrSecret::Text(text) => Some(text.clone()),
+            TextOrSecret::Secret(secret) => {
+                secrets::text(secret, stored, &format!("{path}.{name}"), violations)
+            }
+        };
+        parameters.insert(name.clone(), value.unwrap_or_default());
+    }
+    form + encode_parameters(&parameters, &["audience", "grant_type", "scope"], &path, violations).as_str()
 }
 
 /// Adds the token of the upstream to a request.

@@ -33,9 +33,12 @@ impl<'a> Forwarding<'a> {
         &self,
         caller: &Caller<'_>,
         NextTarget { endpoint: target, fresh }: NextTarget<'a>,
-        request: Box<Request<RequestBody>>,
+        mut request: Box<Request<RequestBody>>,
     ) -> Result<TargetResponse, FailedAttempt> {
         let Self { client, upstream, .. } = self;
+        if let Some(headers) = &upstream.headers {
+            headers.add_to(request.headers_mut(), target);
+        }
         self.stats.attempts.add(1);
         let mut load = Load::begin(&upstream.spec.balance, target);
         let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);

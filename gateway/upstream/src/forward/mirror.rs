@@ -50,35 +50,47 @@ impl Drop for MirrorPermit {
 
 /// The copies of one request.
 pub struct Copies {
-    to: SmallVec<[Arc<CompiledUpstream>; 1]>,
+    to: SmallVec<[MirroredRequest; 1]>,
+    body: Option<Rc<Replay>>,
+}
+
+/// The copy for one mirror.
+struct MirroredRequest {
+    upstream: Arc<CompiledUpstream>,
     /// The request without its body.
     request: Box<Request<RequestBody>>,
-    body: Option<Rc<Replay>>,
 }
 
 impl Copies {
     /// Decides which of the route's mirrors get a copy, and starts to save the request's body for
-    /// them. Returns `None` if there is none.
+    /// them. Returns `None` if there is none. `change` gets each copy with the index of its mirror.
     pub fn prepare<'p>(
         client: &Client,
         upstream: impl Fn(&Name) -> Option<&'p Arc<CompiledUpstream>>,
         mirrors: &[Mirror],
         request: &mut Request<RequestBody>,
+        change: impl Fn(usize, &mut Request<RequestBody>),
     ) -> Option<Box<Self>> {
         if mirrors.is_empty() {
             return None;
         }
-        let is_selected = |mirror: &&Mirror| random::below(100) < u64::from(mirror.percent);
-        let selected = mirrors.iter().filter(is_selected);
-        let to: SmallVec<_> = selected.filter_map(|mirror| upstream(&mirror.upstream).cloned()).collect();
         // A login belongs to one connection to one target, so it is useless in a copy.
-        if to.is_empty()
-            || request.headers().contains_key(header::UPGRADE)
-            || connection_auth::is_sent(request.headers())
-        {
+        if request.headers().contains_key(header::UPGRADE) || connection_auth::is_sent(request.headers()) {
             return None;
         }
-        let copy = retry::without_body(request);
+        let mut to = SmallVec::<[MirroredRequest; 1]>::new();
+        for (at, mirror) in mirrors.iter().enumerate() {
+            if random::below(100) < u64::from(mirror.percent)
+                && let Some(upstream) = upstream(&mirror.upstream)
+            {
+                let mut request = retry::without_body(request);
+                change(at, &mut request);
+                to.push(MirroredRequest { upstream: upstream.clone(), request });
+            }
+        }
+        if to.is_empty() {
+            return None;
+        }
         let has_body = !matches!(request.body(), RequestBody::Empty);
         let body = has_body.then(|| {
             let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
@@ -89,7 +101,7 @@ impl Copies {
         if let Some(body) = body.clone().and_then(Replay::restart) {
             *request.body_mut() = body;
         }
-        Some(Box::new(Self { to, request: copy, body }))
+        Some(Box::new(Self { to, body }))
     }
 
     /// True if the copies can be sent before the request's body has ended.
@@ -101,7 +113,7 @@ impl Copies {
     /// counted.
     pub fn send(self, client: &Rc<Client>, connection: &Rc<Connection>) {
         let body = self.body.as_ref().map(|body| body.copy());
-        for upstream in self.to {
+        for MirroredRequest { upstream, mut request } in self.to {
             let body = match &body {
                 None => Some(RequestBody::Empty),
                 Some(Some(bytes)) => Some(RequestBody::Full(Some(bytes.clone()))),
@@ -111,7 +123,6 @@ impl Copies {
                 client.stats(&upstream).mirrors_dropped.add(1);
                 continue;
             };
-            let mut request = retry::without_body(&self.request);
             *request.body_mut() = body;
             client.stats(&upstream).mirrors.add(1);
             let (client, connection) = (client.clone(), connection.clone());

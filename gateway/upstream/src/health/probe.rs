@@ -16,7 +16,6 @@ use crate::{
         connect::{Offer, connect},
     },
     connection::raw_body::RawBody,
-    endpoint::Endpoint,
     retry::FailureKind,
 };
 
@@ -34,11 +33,14 @@ pub(super) type CheckFailure = Cow<'static, str>;
 pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(), CheckFailure>> {
     let checking = async {
         if let Some(check) = &active.http {
-            let request = http_request(check, to.target);
+            let mut request = http_request(check);
+            add_headers(request.headers_mut(), to, &check.host);
             check_response(to, request, async |response| check_status(check, response.status().as_u16()))
                 .await
         } else if let Some(check) = &active.grpc {
-            check_response(to, grpc_request(check, to.target), check_grpc_response).await
+            let mut request = grpc_request(check);
+            add_headers(request.headers_mut(), to, "");
+            check_response(to, request, check_grpc_response).await
         } else {
             check_connection(to).await
         }
@@ -80,19 +82,25 @@ async fn check_connection(to: Destination<'_>) -> Result<(), Option<CheckFailure
     connecting.await.map(drop).map_err(|reason| target_failure(FailureKind::from_reason(reason)))
 }
 
-fn host_header(target: &Endpoint, configured: &str) -> HeaderValue {
-    let host = if configured.is_empty() { &*target.authority } else { configured };
-    HeaderValue::from_str(host).unwrap_or(HeaderValue::from_static(""))
+/// Sets the headers that all checks of this target have. `host` is the check's own host, or empty.
+fn add_headers(headers: &mut HeaderMap, to: Destination<'_>, host: &str) {
+    let value = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""));
+    headers.insert(header::HOST, value(&to.target.authority));
+    headers.insert(header::USER_AGENT, USER_AGENT);
+    if let Some(of_upstream) = &to.upstream.headers {
+        of_upstream.add_to(headers, to.target);
+    }
+    if !host.is_empty() {
+        headers.insert(header::HOST, value(host));
+    }
 }
 
-fn http_request(check: &HttpCheck, target: &Endpoint) -> Box<Request<RequestBody>> {
+fn http_request(check: &HttpCheck) -> Box<Request<RequestBody>> {
     let mut request = Box::new(Request::new(RequestBody::Empty));
     if check.method == "HEAD" {
         *request.method_mut() = http::Method::HEAD;
     }
     *request.uri_mut() = check.path.parse().unwrap_or_default();
-    request.headers_mut().insert(header::HOST, host_header(target, &check.host));
-    request.headers_mut().insert(header::USER_AGENT, USER_AGENT);
     request
 }
 
@@ -107,7 +115,7 @@ fn check_status(check: &HttpCheck, status: u16) -> Result<(), CheckFailure> {
 
 /// Builds a `HealthCheckRequest` (grpc/doc/health-checking.md). Field 1 is the name of the service,
 /// a string.
-fn grpc_request(check: &GrpcCheck, target: &Endpoint) -> Box<Request<RequestBody>> {
+fn grpc_request(check: &GrpcCheck) -> Box<Request<RequestBody>> {
     let service = check.service.as_bytes();
     let mut message = BytesMut::new();
     if let (false, Ok(length)) = (service.is_empty(), u8::try_from(service.len())) {
@@ -127,8 +135,6 @@ fn grpc_request(check: &GrpcCheck, target: &Endpoint) -> Box<Request<RequestBody
     let mut request = Box::new(Request::new(RequestBody::Full(Some(body.freeze()))));
     *request.method_mut() = http::Method::POST;
     *request.uri_mut() = http::Uri::from_static(GRPC_PATH);
-    request.headers_mut().insert(header::HOST, host_header(target, ""));
-    request.headers_mut().insert(header::USER_AGENT, USER_AGENT);
     request.headers_mut().insert(header::CONTENT_TYPE, GRPC);
     request.headers_mut().insert(header::TE, TRAILERS);
     request
@@ -173,19 +179,10 @@ mod tests {
 
     #[test]
     fn grpc_messages_are_encoded_correctly() {
-        let target = Endpoint {
-            label: "a:1".into(),
-            authority: "a:1".into(),
-            address: ([127, 0, 0, 1], 1).into(),
-            weight: 1,
-            state: crate::endpoint::state::TargetState::new().into(),
-            rank: Default::default(),
+        let body = |service: &str| match grpc_request(&GrpcCheck { service: service.into() }).into_body() {
+            RequestBody::Full(Some(bytes)) => bytes.to_vec(),
+            other => panic!("{other:?}"),
         };
-        let body =
-            |service: &str| match grpc_request(&GrpcCheck { service: service.into() }, &target).into_body() {
-                RequestBody::Full(Some(bytes)) => bytes.to_vec(),
-                other => panic!("{other:?}"),
-            };
         assert_eq!(body(""), [0, 0, 0, 0, 0]);
         assert_eq!(body("ab"), [0, 0, 0, 0, 4, 0x0A, 2, b'a', b'b']);
         let long = body(&"s".repeat(200));

@@ -6,12 +6,13 @@ use serde_json::{Value, json};
 
 /// The ends of the paths of fields that hold names, addresses or pages for everybody. `[]` is an
 /// element of a list, and `*` a name that users choose.
-const PUBLIC: &str = "action addresses[] after[] aliases[] allow[] audience audience[] base booleans[] by[] ca \
-    claims[] client.id client_headers[] content_type cookie deny[] detail each.add expose[] header headers[] \
-    host http.path ignore[] issuer labels.* lists[] method methods[] name names[] namespaces.* numbers[] \
-    omit[] only[] origins[] origins[].regex pages.*.html pages.*.json pages.*.text path.regex pick[] query \
-    remove[] rename.* resource resource_scopes[] root scopes[] send[] service sni sticky.path subjects[] tag \
-    tags[] take[] target time_zone ttl.* types[] url zone";
+const PUBLIC: &str = "action addresses[] after after[] aliases[] allow[] audience audience[] base \
+    base64url booleans[] by[] ca claims[] client.id client_headers[] content_type cookie deny[] detail \
+    domain each.add expose[] header headers[] host http.path ignore[] internal_url issuer labels.* \
+    lists[] method methods[] name names[] namespaces.* numbers[] omit[] only[] origins[] origins[].regex \
+    pages.*.html pages.*.json pages.*.text path.regex pick[] prefix query remove[] rename.* resource \
+    resource_scopes[] root scopes[] send[] service sni sticky.path subjects[] tag tags[] take[] target \
+    time_zone ttl.* types[] url zone";
 
 /// Returns the path of each field that takes any text, and an object with a marker in this field.
 fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {

@@ -10,6 +10,7 @@ use gateway_core::{
         changes::{self, CompiledHeaders, RenderedHeaders},
         decoding::BodyEncoding,
         query_changes::{ChangedQuery, CompiledQuery},
+        secrets::{AddedSecrets, Secrets},
     },
     support::{
         budget::Budget,
@@ -153,9 +154,11 @@ impl InputBody {
 }
 
 impl Mapping {
+    /// Compiles a mapping. Mappings of responses get no `secrets`.
     pub(super) fn compile(
         spec: MappingSpec,
         scope: &Scope,
+        secrets: Option<&Secrets>,
         path: &str,
         stats: &PolicyStats,
         violations: &mut Violations,
@@ -177,8 +180,11 @@ impl Mapping {
         let edit = spec.edit.map(|edit| compile_edit(edit, scope, &format!("{path}.edit"), violations));
         let formats =
             Converter::compile(spec.xml, spec.form, spec.to.into_vec(), spec.soap, path, violations);
-        let headers = CompiledHeaders::compile(&spec.headers, scope, &format!("{path}.headers"), violations);
-        let query = CompiledQuery::compile(&spec.query, scope, &format!("{path}.query"), violations);
+        let headers =
+            CompiledHeaders::compile(&spec.headers, scope, secrets, &format!("{path}.headers"), violations);
+        let query = secrets.map_or_else(CompiledQuery::default, |secrets| {
+            CompiledQuery::compile(&spec.query, scope, secrets, &format!("{path}.query"), violations)
+        });
         let (reads_body, facts, is_personal) = {
             let programs = [&when, &status, &body].into_iter().flatten().flat_map(Program::names);
             let names = programs.chain(headers.names()).chain(query.names());
@@ -209,6 +215,11 @@ impl Mapping {
             passes_other: spec.other == Otherwise::Pass,
             counts: stats.extension(),
         })
+    }
+
+    /// Records the secrets that the mapping adds to requests.
+    pub(super) fn record_secrets(&self, added: &mut AddedSecrets) {
+        added.record(&self.headers, &self.query);
     }
 
     /// True if the mapping changes bodies.

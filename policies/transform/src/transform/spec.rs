@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use formats::SoapVersion;
-use model::route::{HeaderChanges, QueryChanges};
+use model::{
+    policy::Reference,
+    route::{HeaderChanges, QueryChanges, ResponseHeaderChanges},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -88,6 +91,7 @@ pub(crate) struct MappingSpec {
     pub(super) status: Option<String>,
     /// Changes to the headers, as in a route.
     #[serde(default)]
+    #[schemars(with = "ResponseHeaderChanges")]
     pub(super) headers: HeaderChanges,
     /// Only requests have a query.
     #[serde(skip)]
@@ -165,6 +169,11 @@ impl Otherwise {
 }
 
 impl RequestSpec {
+    /// Returns the references to secrets.
+    pub(crate) fn references(&self) -> Vec<Reference> {
+        [self.headers.references("request.headers"), self.query.references("request.query")].concat()
+    }
+
     /// Wraps request bodies in SOAP envelopes.
     pub(crate) fn wrap(&mut self, version: SoapVersion, namespaces: &BTreeMap<String, String>) {
         self.soap = Some(version);

@@ -24,8 +24,14 @@ fn run(response: &Value, body: &str) -> Result<Changes, MappingError> {
 fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, MappingError> {
     let spec: Spec = serde_json::from_value(json!({"response": response})).unwrap();
     let mut violations = Violations::default();
-    let mapping =
-        Mapping::compile(spec.response.unwrap(), response_scope(), "r", &Default::default(), &mut violations);
+    let mapping = Mapping::compile(
+        spec.response.unwrap(),
+        response_scope(),
+        None,
+        "r",
+        &Default::default(),
+        &mut violations,
+    );
     assert_eq!(violations.into_vec(), []);
     let headers = HeaderMap::from_iter([("x-a".parse().unwrap(), HeaderValue::from_static("1"))]);
     let request = RequestView {

@@ -11,6 +11,8 @@ use hyper_util::rt::TokioIo;
 use model::{api::TrialMessage, credential};
 use tokio::net::TcpStream;
 
+/// The placeholder for a credential.
+pub(super) const HIDDEN: &str = "(hidden)";
 /// The maximum size of a body in a trial, in bytes.
 const BODY_BYTES_MAX: usize = 16 << 20;
 /// A trial shows at most this many characters of a body.
@@ -71,7 +73,7 @@ pub(super) async fn record_response(response: Response<Incoming>) -> io::Result<
 pub(super) fn record(headers: &HeaderMap, body: &Bytes) -> TrialMessage {
     let shown = |(name, value): (&HeaderName, &HeaderValue)| {
         let value = match credential::is_credential(name.as_str()) {
-            true => "(hidden)".into(),
+            true => HIDDEN.into(),
             false => String::from_utf8_lossy(value.as_bytes()).into_owned(),
         };
         (name.to_string(), value)

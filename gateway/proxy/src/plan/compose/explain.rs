@@ -1,6 +1,6 @@
 //! Describes the steps of a composition for `gwctl route explain`.
 
-use model::{Compose, api::ExplainedStep, cluster::Role, credential};
+use model::{Compose, TextOrSecret, api::ExplainedStep, cluster::Role, credential};
 
 use super::{Composition, graph::StepSet};
 
@@ -28,7 +28,14 @@ impl Composition {
             let path = show(&spec.path, credential::hide_in_path);
             let query = spec.query.iter();
             let query: Vec<String> = query
-                .map(|(name, value)| format!("{name}={}", show(value, credential::hide_in_template)))
+                .map(|(name, value)| match value {
+                    TextOrSecret::Text(text) => {
+                        format!("{name}={}", show(text, credential::hide_in_template))
+                    }
+                    TextOrSecret::Secret(text) => {
+                        format!("{name}={}{{secret: {}}}", text.prefix, text.secret)
+                    }
+                })
                 .collect();
             let mark = if query.is_empty() { "" } else { "?" };
             explained.push(ExplainedStep {

@@ -1,11 +1,12 @@
 //! Compiles the expressions of a composition, and records which values they read.
 
-use std::collections::BTreeMap;
-
 use expression::{Name, Program, Scope, Template};
-use gateway_core::{message::changes::HeaderText, support::violations::Violations};
+use gateway_core::{
+    message::{changes::HeaderText, secrets},
+    support::violations::Violations,
+};
 use http::HeaderName;
-use model::Compose;
+use model::{Compose, SecretText, TextOrSecret};
 use policy::facts::Fact;
 
 use super::{
@@ -113,20 +114,32 @@ impl<'r, 'k> Reader<'r, 'k> {
         Some(template)
     }
 
-    /// Compiles the headers of the step or response at `path`.
-    pub(super) fn headers(
+    /// Compiles a header of the step or response at `path`.
+    pub(super) fn header(
         &mut self,
         path: &str,
-        spec: &BTreeMap<String, String>,
-    ) -> Box<[(HeaderName, HeaderText)]> {
-        let compile = |(name, text): (&String, &String)| {
-            let path = format!("{path}.headers.{name}");
-            // The name is checked with the other rules for routes.
-            let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-            let template = self.template(&path, text)?;
-            Some((name, HeaderText::from_template(template, &path, self.violations)?))
+        name: &str,
+        value: &TextOrSecret,
+    ) -> Option<(HeaderName, HeaderText)> {
+        let path = format!("{path}.headers.{name}");
+        // The name is checked with the other rules for routes.
+        let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
+        let text = match value {
+            TextOrSecret::Text(text) => {
+                let template = self.template(&path, text)?;
+                HeaderText::from_template(template, &path, self.violations)?
+            }
+            TextOrSecret::Secret(secret) => {
+                let stored = &self.kinds.config.secrets;
+                HeaderText::Fixed(secrets::header_value(secret, stored, &path, self.violations)?)
+            }
         };
-        spec.iter().filter_map(compile).collect()
+        Some((name, text))
+    }
+
+    /// Returns the prefix and the value of a secret. `path` is its path in the config.
+    pub(super) fn secret(&mut self, path: &str, secret: &SecretText) -> Option<String> {
+        secrets::text(secret, &self.kinds.config.secrets, path, self.violations)
     }
 
     /// Returns the policies of a step in the order in which they run.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use expression::{Program, Template, Value};
 use gateway_core::message::{changes::HeaderText, path};
 use http::{HeaderName, Method, Uri};
-use model::{Name, compose::Step, template};
+use model::{Name, TextOrSecret, cluster::Secret, compose::Step, template};
 use siphasher::sip::SipHasher13;
 
 use super::read::Reader;
@@ -17,6 +17,9 @@ pub(crate) struct PlannedStep {
     pub(crate) upstream: Name,
     pub(crate) method: Method,
     pub(crate) target: Target,
+    /// The encoded parameters with secrets. They are added after the policies, so that no cache key
+    /// contains them.
+    pub(crate) secret_query: Option<Secret<String>>,
     pub(crate) headers: Box<[(HeaderName, HeaderText)]>,
     pub(crate) body: RequestBody,
     /// The client's request headers that are forwarded to the target.
@@ -107,7 +110,9 @@ impl PlannedStep {
             }))
         });
         let target = compile_target(spec, path, reader);
-        let headers = reader.headers(path, &spec.headers);
+        let secret_query = compile_secret_query(spec, path, reader);
+        let headers: Box<[_]> =
+            spec.headers.iter().filter_map(|(name, value)| reader.header(path, name, value)).collect();
         let body = match spec.body.as_deref() {
             None => RequestBody::None,
             Some(text) if text.trim() == "body" => {
@@ -128,6 +133,7 @@ impl PlannedStep {
             // The method and the headers are checked with the other rules for routes.
             method: Method::from_bytes(spec.method.as_bytes()).ok()?,
             target: target?,
+            secret_query,
             headers,
             body,
             send,
@@ -150,11 +156,21 @@ fn version(name: &str, spec: &Step) -> u64 {
     SipHasher13::new().hash(&serde_json::to_vec(&(name, spec)).unwrap_or_default())
 }
 
+fn compile_secret_query(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Secret<String>> {
+    let pair = |(name, value): (&String, &TextOrSecret)| {
+        let value = reader.secret(&format!("{path}.query.{name}"), value.secret()?)?;
+        Some(format!("{}={}", path::encode(name), path::encode(&value)))
+    };
+    let pairs: Vec<String> = spec.query.iter().filter_map(pair).collect();
+    (!pairs.is_empty()).then(|| Secret(pairs.join("&")))
+}
+
 fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Target> {
     let location = format!("{path}.path");
     let template = reader.template_not_null(&location, &spec.path);
     let mut query = Vec::with_capacity(spec.query.len());
-    for (name, text) in &spec.query {
+    for (name, value) in &spec.query {
+        let TextOrSecret::Text(text) = value else { continue };
         let value = reader.template(&format!("{path}.query.{name}"), text)?;
         query.push((path::encode(name).into(), value));
     }

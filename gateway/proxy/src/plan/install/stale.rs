@@ -1,8 +1,9 @@
-//! Finds the policies that a new config makes stale, and the order in which to compile them.
+//! Finds the policies and routes that a new config makes stale, and the order in which to compile
+//! the policies.
 
 use std::collections::BTreeSet;
 
-use model::{Config, Entry, Kind, Name, PolicyCatalog, objects::Diff};
+use model::{Config, Entry, Kind, Name, PolicyCatalog, Route, objects::Diff, policy::Reference};
 use policy::Catalog;
 
 /// Returns the policies whose group overrides may have changed.
@@ -54,6 +55,22 @@ pub(super) fn dependent_policies<'a>(
         }
     }
     policies
+}
+
+/// True if a reference names a secret in `secrets`.
+pub(crate) fn names_any(references: &[Reference], secrets: &BTreeSet<&Name>) -> bool {
+    references.iter().any(|reference| secrets.contains(&reference.name))
+}
+
+/// Returns the routes that add a secret in `secrets` to requests.
+pub(crate) fn routes_with_secrets<'c>(
+    config: &'c Config,
+    secrets: &BTreeSet<&Name>,
+) -> Vec<(&'c Name, &'c Entry<Route>)> {
+    if secrets.is_empty() {
+        return Vec::new();
+    }
+    config.routes.iter().filter(|(_, entry)| names_any(&entry.spec.secret_references(), secrets)).collect()
 }
 
 /// Sorts policies topologically: each comes after the policies that it references and may embed.

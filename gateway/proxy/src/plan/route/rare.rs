@@ -6,7 +6,9 @@ use gateway_core::{
     message::{
         changes::{self, CompiledHeaders},
         matcher::CompiledMatch,
+        query_changes::CompiledQuery,
         redirect::{CompiledRedirect, CompiledRewrite},
+        secrets::{AddedSecrets, Secrets},
     },
     observe::access,
     support::violations::Violations,
@@ -14,16 +16,17 @@ use gateway_core::{
 use http::HeaderValue;
 use model::{
     Route,
-    route::{PathRewrite, RequestChanges, SplitUpstream},
+    route::{PathRewrite, RequestChanges, ResponseChanges, SplitUpstream},
 };
 use policy::facts::{self, FactSet};
 
+use super::PolicyKinds;
 use crate::plan::{new_path::NewPathTemplate, required::PartialRequirements};
 
 /// The rarely used parts of a route, boxed to keep the route small.
 #[derive(Debug, Default)]
 pub(super) struct RareParts {
-    /// The new path and host of forwarded requests.
+    /// The new path, query and host of forwarded requests.
     pub(super) target: NewTarget,
     /// The path of the redirect, if it has expressions or a query.
     pub(super) redirect_path: Option<NewPathTemplate>,
@@ -35,16 +38,21 @@ pub(super) struct RareParts {
     pub(super) public_urls: Option<bool>,
     /// The per-upstream changes of a traffic split. Empty if there are none.
     pub(super) splits: Box<[SplitChanges]>,
+    /// The header changes of each mirror. Empty if there are none.
+    pub(super) mirrors: Box<[CompiledHeaders]>,
+    /// Where the route and its splits add secrets.
+    pub(super) secrets: AddedSecrets,
     /// See [`CompiledRoute::version`](super::CompiledRoute::version). 0 if the route has no cache.
     pub(super) version: u64,
     /// The requirements that hold for only some requests.
     pub(super) partial: Option<PartialRequirements>,
 }
 
-/// The rewritten path and host for the upstream request.
+/// The rewritten path, query and host for the upstream request.
 #[derive(Debug, Default)]
 pub(crate) struct NewTarget {
     pub(crate) path: Option<NewPath>,
+    pub(crate) query: CompiledQuery,
     pub(crate) host: Option<HeaderValue>,
 }
 
@@ -73,12 +81,13 @@ impl RareParts {
         path: &str,
         matches: &[CompiledMatch],
         headers: [&CompiledHeaders; 2],
-        log_fields: &[access::LogField],
+        kinds: &PolicyKinds<'_>,
         violations: &mut Violations,
     ) -> Option<Box<Self>> {
+        let secrets = &kinds.config.secrets;
         let log_condition = access::condition(
             spec.access_log.as_ref(),
-            log_fields,
+            kinds.catalog.log_fields(),
             &format!("{path}.access_log"),
             violations,
         );
@@ -94,48 +103,109 @@ impl RareParts {
                 violations.add(format!("{path}.{field}.path.prefix"), message.to_owned());
             }
         }
-        let target = NewTarget::compile(&spec.request, spec.raw_path, &format!("{path}.request"), violations);
+        let target =
+            NewTarget::compile(&spec.request, spec.raw_path, secrets, &format!("{path}.request"), violations);
         let redirect_path = redirected.and_then(|to| {
             let location = format!("{path}.redirect.path");
             NewPathTemplate::compile(to, spec.raw_path, facts::head_scope(), &location, violations)
         });
         let has_splits = spec.upstreams.iter().any(SplitChanges::is_needed_for);
         let splits = spec.upstreams.iter().enumerate().filter(|_| has_splits).map(|(at, split)| {
-            SplitChanges::compile(split, spec.raw_path, &format!("{path}.upstreams[{at}]"), violations)
+            SplitChanges::compile(
+                split,
+                spec.raw_path,
+                secrets,
+                &format!("{path}.upstreams[{at}]"),
+                violations,
+            )
         });
         let (splits, public_urls) = (splits.collect(), spec.response.public_urls);
         let mut parts = Self { target, redirect_path, log_condition, public_urls, splits, ..Self::default() };
-        let of_splits = parts.splits.iter().flat_map(|split| [&split.request, &split.response]);
-        let headers: Vec<&CompiledHeaders> = headers.into_iter().chain(of_splits).collect();
-        if parts.texts().next().is_some() || headers.iter().any(|changes| changes.has_expressions()) {
-            let of_headers = headers.iter().flat_map(|changes| changes.names());
-            let facts = FactSet::of(parts.texts().flat_map(NewPathTemplate::names).chain(of_headers));
-            parts.facts = Some(facts);
+        let has_mirror_changes = spec.mirror.iter().any(|mirror| mirror.request != Default::default());
+        let mirrors = spec.mirror.iter().enumerate().filter(|_| has_mirror_changes).map(|(at, mirror)| {
+            let (changes, location) =
+                (&mirror.request.headers, format!("{path}.mirror[{at}].request.headers"));
+            CompiledHeaders::compile(changes, facts::head_scope(), Some(secrets), &location, violations)
+        });
+        parts.mirrors = mirrors.collect();
+        parts.facts = parts.facts_read(headers);
+        let [request, _] = headers;
+        parts.secrets.record(request, &parts.target.query);
+        for split in &parts.splits {
+            parts.secrets.record(&split.request, &split.target.query);
         }
         let has_parts = parts.target.path.is_some()
             || parts.target.host.is_some()
+            || !parts.target.query.is_empty()
             || parts.log_condition.is_some()
             || parts.facts.is_some()
+            || !parts.secrets.is_empty()
             || public_urls.is_some()
+            || has_mirror_changes
             || has_splits;
         has_parts.then(|| Box::new(parts))
     }
 
+    /// Returns the request facts that the expressions read, or `None` if there are no expressions.
+    /// `headers` are the route's own changes.
+    fn facts_read(&self, headers: [&CompiledHeaders; 2]) -> Option<FactSet> {
+        let of_splits = self.splits.iter().flat_map(|split| [&split.request, &split.response]);
+        let headers: Vec<&CompiledHeaders> =
+            headers.into_iter().chain(of_splits).chain(self.mirrors.iter()).collect();
+        let has_expressions = self.texts().next().is_some()
+            || self.url_names().next().is_some()
+            || headers.iter().any(|changes| changes.has_expressions());
+        let of_headers = headers.iter().flat_map(|changes| changes.names());
+        has_expressions.then(|| FactSet::of(self.url_names().chain(of_headers)))
+    }
+
+    fn targets(&self) -> impl Iterator<Item = &NewTarget> {
+        self.splits.iter().map(|split| &split.target).chain([&self.target])
+    }
+
     /// Returns all new paths that have expressions or a query.
     fn texts(&self) -> impl Iterator<Item = &NewPathTemplate> {
-        let targets = self.splits.iter().map(|split| &split.target).chain([&self.target]);
-        targets.filter_map(NewTarget::text).chain(&self.redirect_path)
+        self.targets().filter_map(NewTarget::text).chain(&self.redirect_path)
+    }
+
+    /// Returns the variables that the expressions in paths and queries read.
+    fn url_names(&self) -> impl Iterator<Item = &expression::Name> {
+        let of_queries = self.targets().flat_map(|target| target.query.names());
+        self.texts().flat_map(NewPathTemplate::names).chain(of_queries)
     }
 
     /// True if these parts put caller-specific data into upstream requests or redirects.
     pub(super) fn has_personal_requests(&self) -> bool {
-        self.texts().flat_map(NewPathTemplate::names).any(changes::is_personal)
+        self.url_names().any(changes::is_personal)
             || self.splits.iter().any(|split| split.request.is_personal())
     }
 }
 
+/// Compiles the changes to request headers and to response headers of the route or split at `location`.
+pub(super) fn compile_headers(
+    request: &RequestChanges,
+    response: &ResponseChanges,
+    secrets: &Secrets,
+    location: &str,
+    violations: &mut Violations,
+) -> [CompiledHeaders; 2] {
+    [
+        (&request.headers, facts::head_scope(), Some(secrets), "request"),
+        (&response.headers, facts::response_head_scope(), None, "response"),
+    ]
+    .map(|(changes, scope, secrets, part)| {
+        CompiledHeaders::compile(changes, scope, secrets, &format!("{location}.{part}.headers"), violations)
+    })
+}
+
 impl NewTarget {
-    fn compile(spec: &RequestChanges, is_raw: bool, location: &str, violations: &mut Violations) -> Self {
+    fn compile(
+        spec: &RequestChanges,
+        is_raw: bool,
+        secrets: &Secrets,
+        location: &str,
+        violations: &mut Violations,
+    ) -> Self {
         let path = spec.path.as_ref().and_then(|to| {
             let location = format!("{location}.path");
             if CompiledRedirect::is_fixed(to) {
@@ -153,7 +223,9 @@ impl NewTarget {
             }
             value
         });
-        Self { path, host }
+        let location = format!("{location}.query");
+        let query = CompiledQuery::compile(&spec.query, facts::head_scope(), secrets, &location, violations);
+        Self { path, query, host }
     }
 
     fn text(&self) -> Option<&NewPathTemplate> {
@@ -167,15 +239,17 @@ impl SplitChanges {
         *spec.request != RequestChanges::default() || *spec.response != Default::default()
     }
 
-    fn compile(spec: &SplitUpstream, is_raw: bool, location: &str, violations: &mut Violations) -> Self {
-        let headers = |changes, scope, part: &str, violations: &mut Violations| {
-            CompiledHeaders::compile(changes, scope, &format!("{location}.{part}.headers"), violations)
-        };
-        Self {
-            target: NewTarget::compile(&spec.request, is_raw, &format!("{location}.request"), violations),
-            request: headers(&spec.request.headers, facts::head_scope(), "request", violations),
-            response: headers(&spec.response.headers, facts::response_head_scope(), "response", violations),
-            public_urls: spec.response.public_urls,
-        }
+    fn compile(
+        spec: &SplitUpstream,
+        is_raw: bool,
+        secrets: &Secrets,
+        location: &str,
+        violations: &mut Violations,
+    ) -> Self {
+        let target =
+            NewTarget::compile(&spec.request, is_raw, secrets, &format!("{location}.request"), violations);
+        let [request, response] =
+            compile_headers(&spec.request, &spec.response, secrets, location, violations);
+        Self { target, request, response, public_urls: spec.response.public_urls }
     }
 }

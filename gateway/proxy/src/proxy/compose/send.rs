@@ -24,9 +24,10 @@ use super::{
     run::{Received, Targets},
 };
 use crate::{
-    plan::{CompiledRoute, compose::Composition},
+    plan::{CompiledRoute, compose::Composition, new_path::join_queries},
     proxy::{
         UpstreamRef,
+        forward::origin_form,
         services::{PinnedPlan, Services},
     },
 };
@@ -147,6 +148,11 @@ impl Upstreams<'_> {
         if let Some(rules) = &upstream.affinity {
             let affinity = rules.read(request.headers(), request.uri().query(), || self.client.nearest());
             request.extensions_mut().insert(affinity);
+        }
+        if let Some(secrets) = &self.composition.steps[sending.step].secret_query {
+            let uri = request.uri();
+            let uri = origin_form(uri.path(), join_queries(Some(secrets.0.clone()), uri.query()).as_deref())?;
+            *request.uri_mut() = uri;
         }
         let method = request.method().clone();
         sending.span = self.record.begin_step_request(sending.step, &method, request.headers_mut());

@@ -1,0 +1,142 @@
+//! Stored secrets in requests to targets: who gets them, and who does not.
+
+use gateway::trial;
+use model::{Kind, api::TrialRequest};
+use serde_json::{Value, json};
+
+use crate::support::{Origin, TestGateway, header, ok, settings, start, status, wait_until};
+
+fn upstream(origin: &Origin) -> Value {
+    json!({"targets": [{"address": origin.address.to_string()}]})
+}
+
+fn upstream_with_secret(origin: &Origin) -> Value {
+    let mut spec = upstream(origin);
+    spec["headers"] = json!({"x-key": {"secret": "s", "prefix": "Key "}, "x-team": "blue"});
+    spec
+}
+
+/// Starts a gateway with the secret `s`, and with the policy `add`, which sends it.
+fn start_with(upstream: Value, route: Value, more: &[(Kind, &str, Value)]) -> TestGateway {
+    let request =
+        json!({"headers": {"set": {"x-b": {"secret": "s"}}}, "query": {"set": {"b": {"secret": "s"}}}});
+    let mut objects = vec![
+        (Kind::Secret, "s", json!({"value": "hush/1"})),
+        (Kind::Policy, "add", json!({"type": "transform", "request": request})),
+        (Kind::Upstream, "u", upstream),
+        (Kind::Route, "r", route),
+    ];
+    objects.extend_from_slice(more);
+    start(settings(), &objects)
+}
+
+/// Returns routes that send the secret in a header and in the query, each with the name of the parameter.
+fn routes_with_secrets() -> [(Value, &'static str); 4] {
+    let (headers, query) = (json!({"x-a": {"secret": "s"}}), json!({"a": {"secret": "s"}}));
+    let request = json!({"headers": {"set": headers}, "query": {"set": query}});
+    [
+        (json!({"upstream": "u", "request": request}), "a"),
+        (json!({"upstreams": [{"upstream": "u", "request": request}]}), "a"),
+        (json!({"upstream": "u", "policies": ["add"]}), "b"),
+        (json!({"compose": {"steps": {"one": {"upstream": "u", "headers": headers, "query": query}}}}), "a"),
+    ]
+}
+
+async fn send(gateway: &TestGateway, line: &str, headers: &str) -> String {
+    gateway.send(format!("{line} HTTP/1.1\r\nHost: a\r\n{headers}Connection: close\r\n\r\n")).await
+}
+
+#[tokio::test]
+async fn the_headers_of_an_upstream_replace_all_others_in_each_attempt_and_follow_the_secret() {
+    let failing = Origin::with_response(|_| "HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n".to_owned()).await;
+    let origin = Origin::with_body("hello").await;
+    let mut spec = upstream_with_secret(&origin);
+    spec["targets"] =
+        json!([{"address": failing.address.to_string()}, {"address": origin.address.to_string()}]);
+    spec["retry"] = json!({"on": ["gateway_error"]});
+    let request = json!({"host": "other.example", "headers": {"add": {"x-key": "forged"}}});
+    let gateway = start_with(spec, json!({"upstream": "u", "request": request}), &[]);
+    for _ in 0..2 {
+        assert_eq!(status(&send(&gateway, "GET /", "X-Key: forged\r\nX-Team: forged\r\n").await), "200");
+    }
+    for target in [&failing, &origin] {
+        let head = target.last().head;
+        assert_eq!((header(&head, "x-key"), header(&head, "x-team")), (Some("Key hush/1"), Some("blue")));
+        assert_eq!(header(&head, "host"), Some(target.address.to_string().as_str()));
+        assert!(!head.contains("forged"), "{head}");
+    }
+    gateway.put(&[(Kind::Secret, "s", json!({"value": "new"}))]).await;
+    send(&gateway, "GET /", "").await;
+    assert_eq!(header(&origin.last().head, "x-key"), Some("Key new"));
+}
+
+#[tokio::test]
+async fn health_checks_have_the_headers_of_their_upstream() {
+    let origin = Origin::with_body("hello").await;
+    let mut spec = upstream_with_secret(&origin);
+    spec["headers"]["host"] = json!("inner.example");
+    spec["health"] = json!({"active": {"http": {}, "interval": "100ms", "timeout": "100ms"}});
+    let _gateway = start_with(spec, json!({"upstream": "u"}), &[]);
+    wait_until(|| origin.count() > 0).await;
+    let head = origin.last().head;
+    assert_eq!((header(&head, "x-key"), header(&head, "host")), (Some("Key hush/1"), Some("inner.example")));
+}
+
+#[tokio::test]
+async fn routes_splits_policies_and_steps_send_the_current_value_of_a_secret() {
+    let origin = Origin::with_body("{}").await;
+    for (route, name) in routes_with_secrets() {
+        let gateway = start_with(upstream(&origin), route, &[]);
+        for (value, encoded) in [("hush/1", "hush%2F1"), ("new", "new")] {
+            gateway.put(&[(Kind::Secret, "s", json!({"value": value}))]).await;
+            send(&gateway, &format!("GET /?{name}=forged"), &format!("X-{name}: forged\r\n")).await;
+            let head = origin.last().head;
+            assert!(head.starts_with(&format!("GET /?{name}={encoded} ")), "{head}");
+            assert_eq!(header(&head, &format!("x-{name}")), Some(value));
+        }
+    }
+}
+
+#[tokio::test]
+async fn trace_is_refused_wherever_a_secret_is_added() {
+    let origin = Origin::with_body("hello").await;
+    let forwarding = routes_with_secrets().into_iter().take(3).map(|(route, _)| (upstream(&origin), route));
+    for (spec, route) in forwarding.chain([(upstream_with_secret(&origin), json!({"upstream": "u"}))]) {
+        let gateway = start_with(spec, route, &[]);
+        for (line, headers) in [("TRACE /", ""), ("GET /", "X-HTTP-Method-Override: TRACE\r\n")] {
+            let response = send(&gateway, line, headers).await;
+            assert!(status(&response) == "405" && header(&response, "allow").is_some(), "{response}");
+        }
+    }
+    assert_eq!(origin.count(), 0);
+}
+
+#[tokio::test]
+async fn a_mirror_gets_its_own_changes_but_no_secrets_and_no_replaced_headers() {
+    let (origin, copies) = (Origin::with_body("hello").await, Origin::with_body("copied").await);
+    let [(mut route, _), ..] = routes_with_secrets();
+    let changes = json!({"remove": ["cookie"], "set": {"x-copy": "{request.method}"}});
+    route["mirror"] = json!([{"upstream": "copies", "request": {"headers": changes}}]);
+    route["policies"] = json!(["add"]);
+    let gateway =
+        start_with(upstream_with_secret(&origin), route, &[(Kind::Upstream, "copies", upstream(&copies))]);
+    send(&gateway, "GET /?c=1", "X-Key: personal\r\nCookie: a=personal\r\n").await;
+    wait_until(|| copies.count() == 1).await;
+    let (copy, real) = (copies.last().head, origin.last().head);
+    assert!(copy.starts_with("GET /?c=1 ") && !copy.contains("hush") && !copy.contains("personal"), "{copy}");
+    assert_eq!((header(&copy, "x-copy"), header(&real, "x-copy")), (Some("GET"), None));
+    assert_eq!((header(&real, "cookie"), real.matches("hush").count()), (Some("a=personal"), 5));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trial_sends_secrets_but_never_shows_them() {
+    let origin = Origin::with_response(|request| ok(&json!(request.head).to_string())).await;
+    let request = TrialRequest { method: "GET".into(), url: "http://a/".into(), ..TrialRequest::default() };
+    for (route, _) in routes_with_secrets() {
+        let gateway = start_with(upstream_with_secret(&origin), route, &[]);
+        let config = gateway.config.borrow().as_ref().clone();
+        let trial = trial::run(settings(), policies::standard(), config, &request).await.unwrap();
+        assert_eq!(origin.last().head.matches("hush").count(), 3);
+        assert!(!json!(trial).to_string().contains("hush"), "{trial:?}");
+    }
+}
