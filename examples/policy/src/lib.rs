@@ -6,17 +6,18 @@
 pub mod admin;
 mod deliveries;
 
-use std::{slice, sync::Arc};
+use std::sync::Arc;
 
 use aws_lc_rs::hmac;
 use data_encoding::HEXLOWER_PERMISSIVE;
 use http::{HeaderName, HeaderValue};
 use model::{Code, Kind, Name, Violation, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Error, Explain, LogField, Policy, PolicyType, Reason, Refusal, Stage,
-    StartContext, StateMap,
+    BuildContext, BuildResult, Content, Declaration, Error, Explain, LogField, Policy, PolicyType, Reason,
+    Refusal, Stage, StartContext, StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
+    credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
 };
 use schemars::JsonSchema;
@@ -132,8 +133,9 @@ impl Policy for WebhookSignature {
         Ok(Verdict::Pass)
     }
 
-    fn reads(&self) -> &[HeaderName] {
-        slice::from_ref(&self.header)
+    fn declare(&self) -> Declaration {
+        let credentials = vec![CredentialSource::Header(self.header.clone())];
+        Declaration { credentials, requires_credential: true, ..Declaration::default() }
     }
 }
 

@@ -69,6 +69,7 @@
 //! | `credentials` | [`credential_source`], [`csrf`] and [`authenticator`] |
 //! | [`facts`], [`refused`] | the values for expressions; configurable refusals and shadow mode |
 //! | `request` | [`exchange`], [`hooks`], [`remaining_chain`] and [`outbound`] |
+//! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
 //! | `identity` | [`caller`], [`directory`], [`known_keys`] and [`revocations`] |
 //! | [`stats`], `state`, [`sentence`] | counters of a policy; [`StateMap`]; texts for `route explain` |
 
@@ -78,6 +79,7 @@ pub mod admin;
 mod catalog;
 pub mod cluster;
 mod credentials;
+mod declaration;
 pub mod facts;
 mod identity;
 mod policy;
@@ -93,6 +95,7 @@ pub use gateway_core::{
     message::{
         body::ResponseBody,
         buffered::Missing,
+        changes::Dependence,
         error::{Error, ErrorResponse},
         reason::{AddedReason, Reason},
         refusal::{Form, Refusal},
@@ -115,6 +118,7 @@ pub use self::{
         start_context::{InstalledPolicies, StartContext},
     },
     credentials::{authenticator, credential_source, csrf},
+    declaration::Declaration,
     identity::{caller, directory, known_keys, revocations},
     policy::{FieldNames, Policy, RequestUse},
     request::{exchange, hooks, outbound, remaining_chain},

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use gateway_core::message::{pattern::Address, reason::Reason, refusal::Refusal};
-use http::HeaderName;
 use model::Name;
 use serde_json::{Map, Value};
 
 use crate::{
+    Declaration,
     authenticator::Authenticator,
     exchange::{Exchange, Verdict},
-    remaining_chain::Effect,
     stats::PolicyStats,
 };
 
@@ -23,16 +22,9 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     /// or refuses it. To change the response, the policy registers a hook in [`Exchange::hooks`].
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal>;
 
-    /// Returns the request headers that the policy reads. A `cors` policy of the same route permits
-    /// web pages to send them, and they are not dropped for an underscore in their name.
-    fn reads(&self) -> &[HeaderName] {
-        &[]
-    }
-
-    /// Returns the request headers that can have credentials, which taps hide. By default, these are all
-    /// headers that the policy reads.
-    fn credential_headers(&self) -> &[HeaderName] {
-        self.reads()
+    /// Declares what the policy reads, adds and removes. Called once, after the policy is compiled.
+    fn declare(&self) -> Declaration {
+        Declaration::default()
     }
 
     /// Returns the statistics from [`BuildContext::stats`](crate::BuildContext::stats), if the policy has any.
@@ -49,11 +41,6 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     /// Returns the interface for `any-of` policies, if the policy checks a credential.
     fn authenticator(&self) -> Option<&dyn Authenticator> {
         None
-    }
-
-    /// Returns how the policy changes messages, for policies that run before it.
-    fn effect(&self) -> Effect {
-        Effect::default()
     }
 
     /// Returns the operations that the policy offers, each with its name and all its addresses.

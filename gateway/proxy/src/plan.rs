@@ -36,7 +36,7 @@ use http::{HeaderMap, HeaderName};
 use imbl::{OrdMap, OrdSet};
 use model::{Config, Consumer, Name, Revision, key::StoredKey};
 use policy::{
-    BuildContext, Catalog, GroupedPolicy, Purpose, StateMap,
+    BuildContext, Catalog, Declaration, GroupedPolicy, Purpose, StateMap,
     caller::AccessToken,
     credential_source,
     directory::Directory,
@@ -241,6 +241,11 @@ impl Plan {
         route.policies.iter().map(|name| self.policies.get(name).map(|policy| &**policy))
     }
 
+    /// Returns the declarations of the policies that run for a request.
+    pub(crate) fn declarations<'p>(&'p self, matched: Matched<'p>) -> impl Iterator<Item = &'p Declaration> {
+        matched.policies().filter_map(|name| Some(&self.policies.get(name)?.declaration))
+    }
+
     /// Returns the counters of all policies that have them, with the policies' names.
     pub fn stats(&self) -> impl Iterator<Item = (&Name, &Arc<PolicyStats>)> {
         self.policies.iter().filter_map(|(name, policy)| Some((name, policy.stats()?)))
@@ -292,12 +297,6 @@ impl Directory for Plan {
 
     fn rate_secret(&self) -> (u64, u64) {
         self.rate_secret
-    }
-
-    fn read_headers(&self, route: &Name) -> Vec<HeaderName> {
-        let route = self.routes.get(route).into_iter();
-        let policies = route.flat_map(|route| self.policies(route)).flatten();
-        policies.flat_map(|policy| policy.reads()).cloned().collect()
     }
 }
 

@@ -454,7 +454,7 @@ impl<'a> Flow<'a> {
         changes
             .apply(response.headers_mut(), |changes, headers| self.render(changes, Some((status, headers))));
         if changes.is_personal() {
-            changed_body::make_personal(response);
+            changed_body::make_private(response);
         }
     }
 

@@ -9,7 +9,7 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
@@ -51,10 +51,8 @@ enum Otherwise {
 pub(crate) struct AnyOf {
     name: Name,
     members: Vec<Member>,
-    /// The headers that only members may set.
-    identity_headers: Arc<[HeaderName]>,
-    /// The headers in which clients send credentials.
-    reads: Vec<HeaderName>,
+    /// The credentials and identity headers of all members.
+    declaration: Declaration,
     otherwise: Otherwise,
     /// Counts the requests without a credential. The members count the others.
     stats: Arc<PolicyStats>,
@@ -69,7 +67,7 @@ struct Member {
     /// chosen.
     other_sources: Vec<CredentialSource>,
     /// The headers that only other members may set.
-    other_headers: Arc<[HeaderName]>,
+    other_headers: Vec<HeaderName>,
 }
 
 impl PolicyType for AnyOf {
@@ -94,28 +92,29 @@ impl PolicyType for AnyOf {
             }
         }
         violations.into_result()?;
-        let mut reads: Vec<HeaderName> = policies.iter().flat_map(|policy| policy.reads()).cloned().collect();
-        reads.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
-        reads.dedup();
-        let headers = |except: Option<usize>| -> Arc<[HeaderName]> {
-            let others = policies.iter().enumerate().filter(|(at, _)| Some(*at) != except);
-            let authenticators = others.filter_map(|(_, policy)| policy.authenticator());
-            authenticators.flat_map(|one| one.identity_headers()).cloned().collect()
+        let declared: Vec<Declaration> = policies.iter().map(|policy| policy.declare()).collect();
+        let headers = |except: Option<usize>| -> Vec<HeaderName> {
+            let others = declared.iter().enumerate().filter(|(at, _)| Some(*at) != except);
+            others.flat_map(|(_, one)| one.identity_headers.clone()).collect()
         };
-        let members = policies.iter().enumerate().map(|(at, policy)| {
-            let sources = |policy: &Arc<dyn Policy>| -> Vec<CredentialSource> {
-                authenticators(policy).flat_map(|one| one.sources()).cloned().collect()
-            };
-            let own = sources(policy);
+        let credentials: Vec<CredentialSource> =
+            declared.iter().flat_map(|one| one.credentials.clone()).collect();
+        let members = policies.iter().zip(&declared).enumerate().map(|(at, (policy, own))| {
+            let sources = own.credentials.clone();
             let other_sources =
-                policies.iter().flat_map(sources).filter(|source| !own.contains(source)).collect();
-            Member { policy: policy.clone(), sources: own, other_sources, other_headers: headers(Some(at)) }
+                credentials.iter().filter(|source| !sources.contains(source)).cloned().collect();
+            Member { policy: policy.clone(), sources, other_sources, other_headers: headers(Some(at)) }
         });
         Ok(Arc::new(AnyOf {
             name: name.clone(),
             members: members.collect(),
-            identity_headers: headers(None),
-            reads,
+            declaration: Declaration {
+                credentials,
+                requires_credential: spec.otherwise == Otherwise::Refuse,
+                hides_credential: declared.iter().all(|one| one.hides_credential),
+                identity_headers: headers(None),
+                ..Declaration::default()
+            },
             otherwise: spec.otherwise,
             stats: context.stats(),
         }))
@@ -173,8 +172,8 @@ impl Policy for AnyOf {
         member.policy.request(exchange)
     }
 
-    fn reads(&self) -> &[HeaderName] {
-        &self.reads
+    fn declare(&self) -> Declaration {
+        self.declaration.clone()
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
@@ -232,7 +231,7 @@ impl AnyOf {
 
     fn decide_without_credential(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if self.otherwise == Otherwise::Anonymous {
-            exchange.remove_headers(&self.identity_headers);
+            exchange.remove_headers(&self.declaration.identity_headers);
             self.stats.admit();
             return Ok(Verdict::Pass);
         }

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderValue, header};
 use model::{Code, Name, key, policy::CredentialUse};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     caller::Caller,
     credential_source::{self, CredentialSource, SourceSpec},
@@ -42,8 +42,6 @@ fn source_default() -> SourceSpec {
 #[derive(Debug)]
 pub(crate) struct ApiKey {
     sources: [CredentialSource; 1],
-    /// The header in which clients send the key.
-    reads: Option<HeaderName>,
     allow: Option<Allow>,
     identity: Identity,
 }
@@ -65,7 +63,7 @@ impl PolicyType for ApiKey {
         }
         let identity = shared.compile(name, context, &mut violations);
         let source = violations.require(source)?;
-        Ok(Arc::new(ApiKey { reads: source.header(), sources: [source], allow: spec.allow, identity }))
+        Ok(Arc::new(ApiKey { sources: [source], allow: spec.allow, identity }))
     }
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
@@ -94,8 +92,8 @@ impl Policy for ApiKey {
         }
     }
 
-    fn reads(&self) -> &[HeaderName] {
-        self.reads.as_slice()
+    fn declare(&self) -> Declaration {
+        self.identity.declare(&self.sources)
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
@@ -114,10 +112,6 @@ impl Policy for ApiKey {
 }
 
 impl Authenticator for ApiKey {
-    fn sources(&self) -> &[CredentialSource] {
-        &self.sources
-    }
-
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
         let is_key = |text: &str| text.starts_with(key::PREFIX) || exchange.directory.key(text).is_some();
         if credential_source::find(&self.sources, exchange).is_ok_and(|text| is_key(&text)) {

@@ -8,13 +8,13 @@ mod users;
 use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use http::{HeaderName, HeaderValue, header};
+use http::HeaderValue;
 use model::{
     Kind, Name,
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     caller::Caller,
     credential_source::{self, CredentialSource},
@@ -115,9 +115,8 @@ impl Policy for Basic {
         }
     }
 
-    fn reads(&self) -> &[HeaderName] {
-        static AUTHORIZATION: HeaderName = header::AUTHORIZATION;
-        std::slice::from_ref(&AUTHORIZATION)
+    fn declare(&self) -> Declaration {
+        self.identity.declare(&SOURCES)
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
@@ -140,10 +139,6 @@ impl Policy for Basic {
 }
 
 impl Authenticator for Basic {
-    fn sources(&self) -> &[CredentialSource] {
-        &SOURCES
-    }
-
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
         let Ok((user, password)) = find(exchange) else { return Fit::Foreign };
         match &self.users {

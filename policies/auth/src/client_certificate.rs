@@ -7,7 +7,7 @@ use gateway_core::tls::{ClientCertificate, distinguished_name};
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, Violation};
 use policy::{
-    BuildContext, BuildResult, Explain, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Explain, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
     csrf,
@@ -62,6 +62,8 @@ enum ConsumerBy {
     /// The SHA-256 fingerprint.
     Fingerprint,
 }
+
+const SOURCES: [CredentialSource; 1] = [CredentialSource::Certificate];
 
 #[derive(Debug)]
 pub(crate) struct ClientCertificatePolicy {
@@ -164,6 +166,10 @@ impl Policy for ClientCertificatePolicy {
         &self.name
     }
 
+    fn declare(&self) -> Declaration {
+        Declaration { credentials: SOURCES.to_vec(), requires_credential: true, ..Declaration::default() }
+    }
+
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let refuse = |reason| {
             let text = "The request needs a client certificate that is allowed for it.";
@@ -176,7 +182,7 @@ impl Policy for ClientCertificatePolicy {
         if self.allow.as_ref().is_some_and(|allow| !allow.matches(certificate)) {
             return Err(refuse(Reason::CertificateNotAllowed));
         }
-        csrf::check(self.sources(), exchange)?;
+        csrf::check(&SOURCES, exchange)?;
         let Some(by) = self.consumer else { return Ok(Verdict::Pass) };
         let text = match by {
             ConsumerBy::CommonName => certificate.common_name.as_deref(),
@@ -201,10 +207,6 @@ impl Policy for ClientCertificatePolicy {
 }
 
 impl Authenticator for ClientCertificatePolicy {
-    fn sources(&self) -> &[CredentialSource] {
-        &[CredentialSource::Certificate]
-    }
-
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
         let is_allowed = |certificate| self.allow.as_ref().is_none_or(|allow| allow.matches(certificate));
         if exchange.certificate.is_some_and(is_allowed) { Fit::Good } else { Fit::Foreign }

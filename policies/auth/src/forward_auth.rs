@@ -11,14 +11,15 @@ use gateway_core::{
     message::{header_map::AppendLine, headers},
     support::task,
 };
-use http::{HeaderName, HeaderValue, Response, StatusCode, Uri};
+use http::{HeaderName, HeaderValue, Response, StatusCode, Uri, header};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
 use model::{Kind, Name, policy::Reference};
 use panics::Operation;
 use policy::{
-    BuildContext, BuildResult, Explain, Policy, PolicyType, Reason, Refusal, RequestUse, ResponseBody, Stage,
-    Violations,
+    BuildContext, BuildResult, Declaration, Explain, Policy, PolicyType, Reason, Refusal, RequestUse,
+    ResponseBody, Stage, Violations,
+    credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
     facts,
     hooks::{ResponseFacts, ResponseHook},
@@ -97,6 +98,23 @@ impl PolicyType for ForwardAuthPolicy {
 impl Policy for ForwardAuthPolicy {
     fn name(&self) -> &Name {
         self.0.identity.name()
+    }
+
+    fn declare(&self) -> Declaration {
+        let Service { send, take, client_headers, .. } = &self.0.service;
+        let sent = send.clone().unwrap_or_else(|| vec![header::AUTHORIZATION, header::COOKIE]);
+        let (credentials, reads): (Vec<_>, _) = sent.into_iter().partition(headers::identifies_client);
+        let mut declaration = self.0.identity.declare(&[]);
+        declaration.identity_headers.extend(take.iter().cloned());
+        Declaration {
+            reads,
+            credentials: credentials.into_iter().map(CredentialSource::Header).collect(),
+            // The service decides which credentials it needs.
+            requires_credential: false,
+            hides_credential: false,
+            response_headers: client_headers.clone(),
+            ..declaration
+        }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

@@ -18,7 +18,7 @@ use expression::{Program, Template};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
 use policy::{
-    Reason, Refusal,
+    Declaration, Reason, Refusal,
     caller::Caller,
     credential_source::{self, CredentialSource},
     csrf,
@@ -64,9 +64,15 @@ impl Identity {
         &self.stats
     }
 
-    /// The identity headers that only this policy may set on forwarded requests.
-    pub(super) fn header_names(&self) -> &[HeaderName] {
-        &self.header_names
+    /// Declares a policy that needs a credential in one of these sources.
+    pub(super) fn declare(&self, sources: &[CredentialSource]) -> Declaration {
+        Declaration {
+            credentials: sources.to_vec(),
+            requires_credential: !self.is_shadow,
+            hides_credential: self.hides_credential,
+            identity_headers: self.header_names.to_vec(),
+            ..Declaration::default()
+        }
     }
 
     /// True in shadow mode, where refusals are only counted.

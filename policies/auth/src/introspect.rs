@@ -11,13 +11,14 @@ use std::sync::{
 
 use base::{log_limit::LogLimit, percent};
 use expression::Value;
-use http::{HeaderName, HeaderValue, StatusCode};
+use http::{HeaderValue, StatusCode};
 use model::{
     Name,
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Error, Policy, PolicyType, Reason, Refusal, Stage, StartContext, Violations,
+    BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, Reason, Refusal, Stage, StartContext,
+    Violations,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
@@ -45,7 +46,6 @@ struct Introspect {
     issuer: Box<str>,
     audience: Box<[Box<str>]>,
     sources: Box<[CredentialSource]>,
-    reads: Vec<HeaderName>,
     provider: Arc<Provider>,
     /// The introspection endpoint, if the config has one.
     url: Option<Box<str>>,
@@ -109,8 +109,8 @@ impl Policy for IntrospectPolicy {
         }
     }
 
-    fn reads(&self) -> &[HeaderName] {
-        &self.0.reads
+    fn declare(&self) -> Declaration {
+        self.0.identity.declare(&self.0.sources)
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
@@ -127,10 +127,6 @@ impl Policy for IntrospectPolicy {
 }
 
 impl Authenticator for Introspect {
-    fn sources(&self) -> &[CredentialSource] {
-        &self.sources
-    }
-
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
         let Ok(token) = credential_source::find(&self.sources, exchange) else { return Fit::Foreign };
         match token::issuer(&token) {
@@ -144,10 +140,6 @@ impl Authenticator for Introspect {
 
     fn challenge(&self) -> Option<HeaderValue> {
         Some(HeaderValue::from_static("Bearer"))
-    }
-
-    fn identity_headers(&self) -> &[HeaderName] {
-        self.identity.header_names()
     }
 }
 

@@ -13,14 +13,14 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderValue, header};
 use model::{
     Config, Name,
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Error, Policy, PolicyRoute, PolicyType, Reason, Refusal, Stage, StartContext,
-    Violations,
+    BuildContext, BuildResult, Declaration, Error, Policy, PolicyRoute, PolicyType, Reason, Refusal, Stage,
+    StartContext, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
@@ -57,8 +57,6 @@ struct Rules {
     expected: Expected,
     keys: Keys,
     sources: Box<[CredentialSource]>,
-    /// The request headers that may carry the token.
-    reads: Vec<HeaderName>,
     /// True if a policy of this cluster issues the tokens.
     is_own_issuer: bool,
     /// The challenge parameters that point clients to the protected resource metadata.
@@ -121,8 +119,8 @@ impl Policy for JwtPolicy {
         }
     }
 
-    fn reads(&self) -> &[HeaderName] {
-        &self.0.rules.reads
+    fn declare(&self) -> Declaration {
+        self.0.identity.declare(&self.0.rules.sources)
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
@@ -142,10 +140,6 @@ impl Policy for JwtPolicy {
 }
 
 impl Authenticator for Jwt {
-    fn sources(&self) -> &[CredentialSource] {
-        &self.rules.sources
-    }
-
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
         let Ok(text) = credential_source::find(&self.rules.sources, exchange) else { return Fit::Foreign };
         match Token::read(&text).and_then(|mut token| token.claims()) {
@@ -163,10 +157,6 @@ impl Authenticator for Jwt {
         let challenge = HeaderValue::from_static("Bearer");
         let extended = self.rules.metadata.as_deref().and_then(|with| resource::extend(&challenge, with));
         Some(extended.unwrap_or(challenge))
-    }
-
-    fn identity_headers(&self) -> &[HeaderName] {
-        self.identity.header_names()
     }
 }
 

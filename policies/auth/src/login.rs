@@ -38,8 +38,8 @@ use model::{
     rotating_key::KeyAlgorithm,
 };
 use policy::{
-    BuildContext, BuildResult, Error, Policy, PolicyRoute, PolicyType, Reason, Refusal, ResponseBody, Stage,
-    StartContext, StateMap, Violations,
+    BuildContext, BuildResult, Declaration, Error, Policy, PolicyRoute, PolicyType, Reason, Refusal,
+    ResponseBody, Stage, StartContext, StateMap, Violations,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     cluster::{Cluster, ControlPlane},
@@ -174,6 +174,10 @@ impl Policy for LoginPolicy {
         self.0.identity.name()
     }
 
+    fn declare(&self) -> Declaration {
+        self.0.identity.declare(&self.0.sources)
+    }
+
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let login = &self.0;
         let own =
@@ -229,20 +233,12 @@ impl SessionProblem {
 }
 
 impl Authenticator for Login {
-    fn sources(&self) -> &[CredentialSource] {
-        &self.sources
-    }
-
     fn fit(&self, _: &Exchange<'_>) -> Fit {
         Fit::Good
     }
 
     fn challenge(&self) -> Option<HeaderValue> {
         Some(NO_SESSION)
-    }
-
-    fn identity_headers(&self) -> &[HeaderName] {
-        self.identity.header_names()
     }
 
     fn asks_to_log_in(&self, exchange: &Exchange<'_>) -> bool {
@@ -418,6 +414,6 @@ impl ResponseHook for SetCookies {
         for cookie in self.0 {
             response.headers_mut().append_line(header::SET_COOKIE, cookie);
         }
-        changed_body::make_personal(response);
+        changed_body::make_private(response);
     }
 }

@@ -2,10 +2,14 @@
 
 pub(crate) mod query;
 
-use gateway_core::message::headers::is_same_for_some;
+use gateway_core::message::headers::{identifies_client, is_same_for_some};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use model::{Name, route::Scheme};
-use policy::{caller::CallerFact, exchange::Exchange};
+use policy::{
+    Dependence,
+    caller::CallerFact,
+    exchange::{CONSUMER_HEADER, Exchange},
+};
 use smallvec::SmallVec;
 
 /// Headers in which proxies pass on the original URL. Some targets copy them into links, or even
@@ -42,13 +46,6 @@ pub(crate) enum Owner {
     Header(HeaderName),
 }
 
-impl Owner {
-    /// True if the copy is for a known caller.
-    pub(crate) fn is_caller(&self) -> bool {
-        !matches!(self, Self::Header(_))
-    }
-}
-
 /// An encoded key. Each part is length-prefixed, so that different requests never collide.
 pub(crate) type KeyBytes = SmallVec<[u8; 256]>;
 
@@ -71,7 +68,7 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     // An empty query differs from no query.
     key.push(u8::from(exchange.query.is_some()));
     write(exchange.query.as_deref().unwrap_or_default().as_bytes(), &mut key);
-    write_headers(headers, is_original_url_header, &mut key);
+    write_headers(headers, |name| is_original_url_header(name.as_str()), &mut key);
     write_forwarded(headers, &mut key);
     for name in exchange.remaining.chosen_headers() {
         write_headers(headers, |sent| is_same_for_some(sent, name), &mut key);
@@ -91,6 +88,43 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
         }
     }
     Some(key)
+}
+
+/// Returns the request headers with credentials and identities that the policies of the route declare.
+pub(crate) fn declared_headers(exchange: &Exchange<'_>) -> SmallVec<[HeaderName; 4]> {
+    let mut names = SmallVec::new();
+    exchange.remaining.for_each_declaration(&mut |policy| {
+        names.extend(policy.credential_headers().chain(policy.identity_headers.iter().cloned()));
+    });
+    names
+}
+
+/// Appends everything about the caller that shapes the response. One consumer can stand for many people, and
+/// the gateway may name each of them to the target. `dependence` is that of the rest of the route.
+pub(crate) fn write_identity(
+    exchange: &Exchange<'_>,
+    owners: &[Owner],
+    dependence: Dependence,
+    key: &mut KeyBytes,
+) {
+    let reads_caller = dependence == Dependence::Caller;
+    // `by: group` states that it does not matter which member sends a request.
+    let names_member = reads_caller || !owners.contains(&Owner::Group);
+    let declared = declared_headers(exchange);
+    let identifies = |name: &HeaderName| match name.as_str() {
+        CONSUMER_HEADER => names_member,
+        // A request with cookies gets only public responses.
+        "cookie" => reads_caller,
+        _ => declared.contains(name) || identifies_client(name),
+    };
+    write_headers(exchange.headers, identifies, key);
+    let certificate = exchange.certificate.filter(|_| names_member);
+    write(certificate.map_or(&[], |certificate| certificate.info.fingerprint.as_bytes()), key);
+    if let Some(caller) = exchange.caller.as_ref().filter(|_| reads_caller) {
+        for fact in [CallerFact::Consumer, CallerFact::Groups, CallerFact::Key, CallerFact::Claims] {
+            write(&caller.fact(fact).map(|value| value.to_json()).unwrap_or_default(), key);
+        }
+    }
 }
 
 /// Appends the whole set of groups, since each can affect the response. Returns `None` if it is
@@ -150,9 +184,9 @@ fn is_original_url_header(name: &str) -> bool {
 
 /// Writes the names and lines of the headers that `is_wanted` accepts. Two spellings of a name get
 /// different keys, because only some targets treat them alike.
-fn write_headers(headers: &HeaderMap, is_wanted: impl Fn(&str) -> bool, key: &mut KeyBytes) {
-    let names = headers.keys().map(HeaderName::as_str);
-    let mut names: SmallVec<[&str; 8]> = names.filter(|name| is_wanted(name)).collect();
+fn write_headers(headers: &HeaderMap, is_wanted: impl Fn(&HeaderName) -> bool, key: &mut KeyBytes) {
+    let mut names: SmallVec<[&str; 8]> =
+        headers.keys().filter(|name| is_wanted(name)).map(HeaderName::as_str).collect();
     names.sort_unstable();
     for name in names {
         write(name.as_bytes(), key);

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use cache::status::CACHE_STATUS;
 use gateway_core::message::changed_body::ChangeVersion;
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Error, LogField, Policy, PolicyType, Refusal, Stage, StartContext, StateMap,
-    Violations,
+    BuildContext, BuildResult, Declaration, Error, LogField, Policy, PolicyType, Refusal, Stage,
+    StartContext, StateMap, Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
     exchange::{Exchange, Verdict},
@@ -15,6 +16,7 @@ use policy::{
 
 use crate::{
     admin::{self, invalidation},
+    key::Owner,
     node::NodeCache,
     serve::{Cache, OUTCOME},
     spec::{Spec, TYPE_NAME},
@@ -63,6 +65,22 @@ impl PolicyType for CachePolicy {
 impl Policy for CachePolicy {
     fn name(&self) -> &Name {
         &self.0.name
+    }
+
+    fn declare(&self) -> Declaration {
+        let settings = &self.0.settings;
+        let varies_by = settings.owners.iter().filter_map(|owner| match owner {
+            Owner::Header(name) => Some(name.clone()),
+            _ => None,
+        });
+        let varies_by: Vec<_> = varies_by.collect();
+        Declaration {
+            reads: varies_by.clone(),
+            varies_by,
+            response_headers: settings.has_status_header.then_some(CACHE_STATUS).into_iter().collect(),
+            dependence: settings.dependence(),
+            ..Declaration::default()
+        }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

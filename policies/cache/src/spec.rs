@@ -7,7 +7,7 @@ use std::time::Duration;
 use cache::{Cookies, Rules};
 use gateway_core::message::changes;
 use http::HeaderName;
-use policy::{OneOrList, Violations};
+use policy::{Dependence, OneOrList, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -42,6 +42,14 @@ pub(crate) struct Settings {
     /// Stored responses must be revalidated if the last config confirmation is older than this.
     pub(crate) confirmed_within: Option<Duration>,
     pub(crate) has_status_header: bool,
+}
+
+impl Settings {
+    /// Returns what stored responses may depend on, besides the URL.
+    pub(crate) fn dependence(&self) -> Dependence {
+        let is_caller = |owner: &Owner| !matches!(owner, Owner::Header(_));
+        if self.owners.iter().any(is_caller) { Dependence::Caller } else { Dependence::None }
+    }
 }
 
 /// Stores responses, and answers requests with them.

@@ -9,10 +9,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::Body;
 use model::{Code, Name, Violation};
 use policy::{
-    BuildContext, BuildResult, Content, Policy, PolicyType, Reason, Refusal, ResponseBody, Stage,
+    BuildContext, BuildResult, Content, Declaration, Policy, PolicyType, Reason, Refusal, ResponseBody,
+    Stage,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
-    remaining_chain::Effect,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -104,8 +104,9 @@ impl Policy for BodyDigest {
         Ok(Verdict::Pass)
     }
 
-    fn effect(&self) -> Effect {
-        Effect { version: u64::from(self.response), is_personal: false }
+    fn declare(&self) -> Declaration {
+        let response_headers = self.response.then_some(CONTENT_DIGEST).into_iter().collect();
+        Declaration { reads: vec![CONTENT_DIGEST], response_headers, ..Declaration::default() }
     }
 }
 

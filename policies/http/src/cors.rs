@@ -224,7 +224,11 @@ impl Preflight {
         let request = &*exchange.headers;
         let method = request.get(header::ACCESS_CONTROL_REQUEST_METHOD)?.clone();
         let headers = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
-        Some(Self { method, headers, read: exchange.directory.read_headers(exchange.route) })
+        let mut read = Vec::new();
+        exchange.remaining.for_each_declaration(&mut |policy| read.extend(policy.read_headers()));
+        // Pages can't set these headers.
+        read.retain(|name| name != header::COOKIE && !name.as_str().starts_with("sec-"));
+        Some(Self { method, headers, read })
     }
 }
 

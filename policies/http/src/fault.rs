@@ -27,8 +27,8 @@ use model::{
     route::{Match, ValueMatch},
 };
 use policy::{
-    BuildContext, BuildResult, Error, Policy, PolicyType, Purpose, Reason, Refusal, ResponseBody, Stage,
-    StartContext, Violations,
+    BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, Purpose, Reason, Refusal,
+    ResponseBody, Stage, StartContext, Violations,
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };
@@ -235,6 +235,10 @@ fn is_selected(percent: f64) -> bool {
 impl Policy for FaultInjection {
     fn name(&self) -> &Name {
         &self.name
+    }
+
+    fn declare(&self) -> Declaration {
+        Declaration { is_transparent: true, ..Declaration::default() }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

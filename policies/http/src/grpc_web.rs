@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use http_body::Body;
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Refusal, ResponseBody, Stage,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Stage,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };
@@ -108,12 +108,10 @@ impl Policy for GrpcWeb {
         Ok(Verdict::Pass)
     }
 
-    fn credential_headers(&self) -> &[HeaderName] {
-        &[]
-    }
-
-    fn reads(&self) -> &[HeaderName] {
-        &REQUEST_HEADERS
+    fn declare(&self) -> Declaration {
+        let response_headers =
+            vec![GRPC_STATUS, grpc::GRPC_MESSAGE, HeaderName::from_static("grpc-status-details-bin")];
+        Declaration { reads: REQUEST_HEADERS.to_vec(), response_headers, ..Declaration::default() }
     }
 }
 

@@ -7,7 +7,7 @@ use gateway_core::message::{changes, error::X_REQUEST_ID, forwarded};
 use http::{HeaderName, HeaderValue, Response};
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Refusal, ResponseBody, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Stage, Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };
@@ -85,8 +85,13 @@ impl Policy for RequestId {
         Ok(Verdict::Pass)
     }
 
-    fn reads(&self) -> &[HeaderName] {
-        if self.accept { slice::from_ref(&self.header) } else { &[] }
+    fn declare(&self) -> Declaration {
+        let header = |is_used: bool| is_used.then(|| self.header.clone()).into_iter().collect();
+        Declaration {
+            reads: header(self.accept),
+            response_headers: header(self.response),
+            ..Declaration::default()
+        }
     }
 }
 

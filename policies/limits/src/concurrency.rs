@@ -10,7 +10,7 @@ use http::{HeaderValue, header};
 use limits::{Acquired, Bounds, ConcurrencyLimit};
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
     refused::{self, CustomRefusal, RefusalSpec},
     stats::PolicyStats,
@@ -170,6 +170,10 @@ impl AdaptiveSpec {
 impl Policy for Concurrency {
     fn name(&self) -> &Name {
         &self.name
+    }
+
+    fn declare(&self) -> Declaration {
+        Declaration { is_transparent: true, ..Declaration::default() }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

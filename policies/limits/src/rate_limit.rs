@@ -17,7 +17,7 @@ use http::HeaderValue;
 use limits::{Decision, Rule};
 use model::{Code, Name, usage::period_key};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,
     refused::{self, CustomRefusal},
@@ -187,6 +187,15 @@ fn with_summary(mut schema: Schema, summary: &str) -> Schema {
 impl Policy for RateLimit {
     fn name(&self) -> &Name {
         &self.name
+    }
+
+    fn declare(&self) -> Declaration {
+        let names = self.policy_header.iter().flat_map(|_| [fields::RATELIMIT, fields::RATELIMIT_POLICY]);
+        let reads = self.by.iter().filter_map(|property| match property {
+            Property::Header(name) => Some(name.clone()),
+            _ => None,
+        });
+        Declaration { reads: reads.collect(), response_headers: names.collect(), ..Declaration::default() }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

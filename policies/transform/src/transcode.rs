@@ -9,8 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use gateway_core::{
     message::{
-        accept,
-        changed_body::{self, ChangeVersion},
+        accept, changed_body,
         decoding::{BodyEncoding, DecodeError},
         grpc::{
             self,
@@ -29,7 +28,6 @@ use policy::{
     BuildContext, BuildResult, Content, Policy, PolicyType, Reason, Refusal, RequestUse, Stage, Upload,
     Violations,
     exchange::{Exchange, Verdict},
-    remaining_chain::Effect,
     stats::PolicyStats,
 };
 use schemars::JsonSchema;
@@ -115,7 +113,6 @@ pub(crate) struct Transcode {
     options: Options,
     style: Style,
     bytes_max: usize,
-    version: ChangeVersion,
     stats: Arc<PolicyStats>,
 }
 
@@ -139,13 +136,13 @@ impl PolicyType for Transcode {
             );
         }
         let style = Style { has_defaults: spec.defaults, has_proto_names: spec.proto_names };
-        let compiled = compile(&spec.schema, style, context).unwrap_or_else(|problems| {
+        let compiled = compile(&spec.schema, context).unwrap_or_else(|problems| {
             for problem in problems {
                 violations.add(format!("policies.{name}.schema"), problem);
             }
             None
         });
-        let (schema, version) = violations.require(compiled)?;
+        let schema = violations.require(compiled)?;
         Ok(Arc::new(Transcode {
             name: name.clone(),
             addresses: Arc::new(addresses::collect(&schema, &spec.base)),
@@ -159,7 +156,6 @@ impl PolicyType for Transcode {
             },
             style,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
-            version,
             stats: context.stats(),
         }))
     }
@@ -187,21 +183,14 @@ fn sources(files: &Files) -> Vec<(&str, &str)> {
 
 /// Compiles the schema with this name. Returns `None` if it is missing, which is reported
 /// elsewhere.
-fn compile(
-    name: &Name,
-    style: Style,
-    context: BuildContext<'_>,
-) -> Result<Option<(Schema, ChangeVersion)>, Vec<String>> {
+fn compile(name: &Name, context: BuildContext<'_>) -> Result<Option<Schema>, Vec<String>> {
     let Some(set) = context.config.and_then(|config| config.schemas.get(name)) else { return Ok(None) };
     let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{name} {problem}")])?;
     let sources = sources(&files);
-    // Stored responses are valid as long as the files and the style are the same.
-    let mut all: String = sources.iter().flat_map(|(name, source)| [*name, *source]).collect();
-    all += &format!("{style:?}");
     let schema = Schema::compile(&sources).map_err(|problems| {
         problems.iter().map(|problem| format!("{name}: {problem}")).collect::<Vec<_>>()
     })?;
-    Ok(Some((schema, ChangeVersion::new(all.as_bytes()))))
+    Ok(Some(schema))
 }
 
 /// The messages for the gRPC service, or `None` if the conversion exceeds its work budget.
@@ -258,10 +247,6 @@ impl Policy for Transcode {
 
     fn bypasses(&self, name: &Name, other: RequestUse) -> Option<String> {
         self.describe_bypass(name, other)
-    }
-
-    fn effect(&self) -> Effect {
-        Effect { version: self.version.number(), is_personal: false }
     }
 }
 

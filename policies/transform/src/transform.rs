@@ -18,11 +18,10 @@ use gateway_core::{
 use http::{HeaderValue, StatusCode, header};
 use model::{Code, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, DIAGNOSTIC, Error, FieldNames, Policy, PolicyType, Reason, Refusal,
-    RequestUse, Stage, StartContext, Upload, Violations,
+    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, FieldNames, Policy, PolicyType,
+    Reason, Refusal, RequestUse, Stage, StartContext, Upload, Violations,
     exchange::{Exchange, Verdict},
     facts::{self, MessageFacts, RequestCopy},
-    remaining_chain::Effect,
     stats::PolicyStats,
 };
 
@@ -178,10 +177,18 @@ impl Policy for Transform {
         Some(&self.stats)
     }
 
-    fn effect(&self) -> Effect {
-        let is_personal = self.request.iter().chain(&self.response).any(|mapping| mapping.is_personal);
-        // The versions of all formats come from the same config.
-        Effect { version: self.version(None).number(), is_personal }
+    fn declare(&self) -> Declaration {
+        let mappings = self.request.iter().chain(&self.response);
+        Declaration {
+            response_headers: self
+                .response
+                .iter()
+                .flat_map(|mapping| mapping.written_headers())
+                .cloned()
+                .collect(),
+            dependence: mappings.map(|mapping| mapping.dependence).max().unwrap_or_default(),
+            ..Declaration::default()
+        }
     }
 }
 

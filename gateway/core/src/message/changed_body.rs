@@ -72,15 +72,15 @@ pub fn has_whole_body(method: &Method, status: StatusCode) -> bool {
 #[derive(Debug, Clone, Copy)]
 pub struct NotShared;
 
-/// Marks a response that depends on its caller.
-pub fn make_personal<B>(response: &mut Response<B>) {
-    response.extensions_mut().insert(NotShared);
-    make_private(response.headers_mut());
-}
+/// Marks a response that is `private` only because the gateway has made it depend on the caller. A cache
+/// with a copy for each caller may store it.
+#[derive(Debug, Clone, Copy)]
+pub struct AddedPrivate;
 
 /// Forbids shared caches to store a response that depends on the caller (RFC 9111, section
 /// 5.2.2.7).
-fn make_private(headers: &mut HeaderMap) {
+pub fn make_private<B>(response: &mut Response<B>) {
+    let headers = response.headers_mut();
     let lines = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|line| line.to_str().ok());
     let directives: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
     let has = |name: &str| directives.iter().any(|directive| directive.eq_ignore_ascii_case(name));
@@ -94,6 +94,7 @@ fn make_private(headers: &mut HeaderMap) {
     let kept: Vec<&str> = directives.iter().filter(is_kept).copied().chain(["private"]).collect();
     let value = HeaderValue::try_from(kept.join(", ")).unwrap_or(HeaderValue::from_static("private"));
     headers.insert(header::CACHE_CONTROL, value);
+    response.extensions_mut().insert(AddedPrivate);
 }
 
 /// Updates the headers of a request for a new body of this length.
@@ -281,9 +282,10 @@ mod tests {
             (&[("cache-control", "Private, max-age=1")], "Private, max-age=1"),
             (&[("cache-control", "no-store")], "no-store"),
         ] {
-            let mut headers = headers(lines);
-            make_private(&mut headers);
-            assert_eq!(headers[header::CACHE_CONTROL], want);
+            let mut response = Response::new(());
+            *response.headers_mut() = headers(lines);
+            make_private(&mut response);
+            assert_eq!(response.headers()[header::CACHE_CONTROL], want);
         }
     }
 

@@ -92,7 +92,7 @@ impl CompiledHeaders {
         };
         let (set, add) = (pairs("set", &spec.set), pairs("add", &spec.add));
         let has_expressions = set.iter().chain(&add).any(|(_, text)| text.fixed().is_none());
-        let is_personal = names(&set).chain(names(&add)).any(is_personal);
+        let is_personal = Dependence::of(names(&set).chain(names(&add))) != Dependence::None;
         remove.extend(set.iter().map(|(name, _)| name.clone()));
         Self(Some(Box::new(HeaderLists { removed: remove.into(), set, add, has_expressions, is_personal })))
     }
@@ -121,6 +121,11 @@ impl CompiledHeaders {
     /// Returns the variables that the expressions read.
     pub fn names(&self) -> impl Iterator<Item = &Name> {
         self.0.iter().flat_map(|lists| names(&lists.set).chain(names(&lists.add)))
+    }
+
+    /// Returns the headers that the changes set or add.
+    pub fn written(&self) -> impl Iterator<Item = &HeaderName> {
+        self.0.iter().flat_map(|lists| lists.set.iter().chain(&lists.add)).map(|(name, _)| name)
     }
 
     /// Returns the headers that the changes remove or set. The caller must remove their other
@@ -196,9 +201,28 @@ pub fn render_limited(template: &Template, facts: &dyn Facts, cost_max: u64) -> 
     Ok(values)
 }
 
-/// True if this variable can differ between clients that request the same URL.
-pub fn is_personal(name: &Name) -> bool {
-    name.root() == "caller" || matches!(name.as_str(), "request.headers" | "request.address" | "request.id")
+/// What makes messages differ between clients that request the same URL.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dependence {
+    /// Nothing.
+    #[default]
+    None,
+    /// The caller. A cache can store a copy for each caller.
+    Caller,
+    /// Request headers, or the client's address. No cache can store the response.
+    Request,
+}
+
+impl Dependence {
+    /// Returns the dependence of expressions that read these variables.
+    pub fn of<'n>(names: impl IntoIterator<Item = &'n Name>) -> Self {
+        let of_name = |name: &Name| match name.as_str() {
+            "request.headers" | "request.address" | "request.id" => Self::Request,
+            _ if name.root() == "caller" => Self::Caller,
+            _ => Self::None,
+        };
+        names.into_iter().map(of_name).max().unwrap_or_default()
+    }
 }
 
 impl RenderedHeaders {

@@ -2,11 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use http::HeaderName;
-use model::{Name, Violation};
+use gateway_core::message::changed_body::ChangeVersion;
+use model::{Name, PolicyCatalog, Violation};
 use serde_json::{Map, Value};
 
-use crate::{BuildContext, BuildResult, Policy, Stage, remaining_chain::Effect, stats::PolicyStats};
+use crate::{
+    BuildContext, BuildResult, Declaration, Policy, Stage, remaining_chain::Effect, stats::PolicyStats,
+};
 
 /// Fields that exclude each other: if a group overrides one, the other one is removed.
 const EXCLUSIVE_FIELDS: [(&str, &str); 2] = [("limit", "limits"), ("limits", "limit")];
@@ -15,7 +17,12 @@ const EXCLUSIVE_FIELDS: [(&str, &str); 2] = [("limit", "limits"), ("limits", "li
 #[derive(Debug)]
 pub struct GroupedPolicy {
     pub(super) base: Arc<dyn Policy>,
-    by_group: BTreeMap<Name, Arc<dyn Policy>>,
+    /// The variants, each with its version.
+    by_group: BTreeMap<Name, (Arc<dyn Policy>, u64)>,
+    /// A digest of the config, and of the objects that it references.
+    version: u64,
+    /// What the policy reads, adds and removes. Overrides of groups don't change this.
+    pub declaration: Declaration,
     /// When the policy runs.
     pub stage: Stage,
 }
@@ -30,11 +37,19 @@ impl GroupedPolicy {
     ) -> Result<Self, Vec<Violation>> {
         let previous_stats = before.and_then(|before| before.base.stats());
         let base = BuildContext { previous_stats, ..context }.build(name, policy)?;
+        let references = context.catalog.references(policy).unwrap_or_default();
+        let changed = references.iter().map(|one| Some(context.config?.get(one.kind, &one.name)?.changed));
+        let changed: Vec<_> = changed.collect();
+        let version = |overrides: Option<&Map<String, Value>>| {
+            ChangeVersion::new(&serde_json::to_vec(&(policy, &changed, overrides)).unwrap_or_default())
+                .number()
+        };
         let mut by_group = BTreeMap::new();
         for (group, entry) in context.config.iter().flat_map(|config| &config.groups) {
             if let Some(fields) = entry.spec.policies.get(name) {
                 let context = BuildContext { previous_stats: base.stats(), ..context };
-                by_group.insert(group.clone(), build_override(name, policy, group, fields, context)?);
+                let variant = build_override(name, policy, group, fields, context)?;
+                by_group.insert(group.clone(), (variant, version(Some(fields))));
             }
         }
         // The group, and so the variant, is known only after authentication.
@@ -42,7 +57,7 @@ impl GroupedPolicy {
             Some(kind) if !base.is_early_limit() || !by_group.is_empty() => kind.stage,
             _ => Stage::EarlyLimit,
         };
-        Ok(Self { base, by_group, stage })
+        Ok(Self { declaration: base.declare(), version: version(None), base, by_group, stage })
     }
 
     /// Returns the variant for the first of these groups that has one.
@@ -50,22 +65,19 @@ impl GroupedPolicy {
         if self.by_group.is_empty() {
             return &*self.base;
         }
-        &**groups.iter().find_map(|group| self.by_group.get(group)).unwrap_or(&self.base)
+        self.variant(groups).map_or(&*self.base, |(variant, _)| &**variant)
     }
 
-    /// Returns the request headers that the policy reads.
-    pub fn reads(&self) -> &[HeaderName] {
-        self.base.reads()
+    fn variant(&self, groups: &[Name]) -> Option<&(Arc<dyn Policy>, u64)> {
+        groups.iter().find_map(|group| self.by_group.get(group))
     }
 
-    /// Returns the request headers that can have credentials.
-    pub fn credential_headers(&self) -> &[HeaderName] {
-        self.base.credential_headers()
-    }
-
-    /// Returns how the policy changes messages.
-    pub fn effect(&self) -> Effect {
-        self.base.effect()
+    /// Returns how the policy changes messages for a caller in these groups, or `None` if it is
+    /// transparent.
+    pub fn effect(&self, groups: &[Name]) -> Option<Effect> {
+        let version = self.variant(groups).map_or(self.version, |(_, version)| *version);
+        let Declaration { dependence, is_transparent, .. } = self.declaration;
+        (!is_transparent).then_some(Effect { version, dependence })
     }
 
     /// Returns the policy's statistics.

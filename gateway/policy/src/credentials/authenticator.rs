@@ -1,25 +1,17 @@
 //! The interface between policies that check a credential and the policy `any-of`.
 
-use http::{HeaderName, HeaderValue};
+use http::HeaderValue;
 
-use crate::{credential_source::CredentialSource, exchange::Exchange};
+use crate::exchange::Exchange;
 
 /// A policy that checks a credential, and that `any-of` policies can reference.
 pub trait Authenticator {
-    /// Returns where clients send the credential.
-    fn sources(&self) -> &[CredentialSource];
-
     /// Returns whether the request's credential seems to be issued for this policy. Only called if
     /// several policies look for credentials in the same source.
     fn fit(&self, exchange: &Exchange<'_>) -> Fit;
 
     /// Returns the challenge for clients that send no credential (RFC 9110, section 11.6.1).
     fn challenge(&self) -> Option<HeaderValue>;
-
-    /// Returns the headers for targets that only this policy may set.
-    fn identity_headers(&self) -> &[HeaderName] {
-        &[]
-    }
 
     /// True if the policy answers this request with a redirect to a login page, instead of refusing it. Only
     /// called for requests without a credential.

@@ -1,6 +1,6 @@
 //! Where clients send credentials: finds the credential of a request, and removes it.
 
-use std::{borrow::Cow, fmt, slice};
+use std::{borrow::Cow, slice};
 
 use base::{cookie, percent};
 use expression::Spelling;
@@ -12,30 +12,11 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub use super::subprotocol::Subprotocol;
+pub use crate::declaration::source::{CredentialSource, Subprotocol};
 use crate::{exchange::Exchange, sentence::list};
 
 /// The maximum number of sources in a list.
 const SOURCES_MAX: usize = 64;
-
-/// The part of a request that carries a credential.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CredentialSource {
-    /// `Authorization: Bearer` (RFC 6750, section 2.1).
-    Bearer,
-    /// `Authorization: Basic` (RFC 7617).
-    Basic,
-    /// The header with this name.
-    Header(HeaderName),
-    /// The cookie with this name.
-    Cookie(Box<str>),
-    /// The query parameter with this name.
-    Query(Box<str>),
-    /// An entry of `Sec-WebSocket-Protocol`.
-    Subprotocol(Subprotocol),
-    /// The client's certificate in the TLS handshake.
-    Certificate,
-}
 
 /// Why a request has no credential that can be checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -164,17 +145,6 @@ impl SourcesSpec {
 }
 
 impl CredentialSource {
-    /// Returns the request header of this source. Cross-origin pages need CORS permission to send
-    /// it.
-    pub fn header(&self) -> Option<HeaderName> {
-        match self {
-            Self::Bearer | Self::Basic => Some(header::AUTHORIZATION),
-            Self::Header(name) => Some(name.clone()),
-            Self::Subprotocol(_) => Some(header::SEC_WEBSOCKET_PROTOCOL),
-            Self::Cookie(_) | Self::Query(_) | Self::Certificate => None,
-        }
-    }
-
     /// True if the request has a credential in this source, even an invalid one.
     pub fn has_credential(&self, exchange: &Exchange<'_>) -> bool {
         match self {
@@ -187,20 +157,6 @@ impl CredentialSource {
             Self::Query(name) => parameters(exchange.query.as_deref(), name).next().is_some(),
             Self::Subprotocol(entry) => !entry.credentials(exchange.headers).is_empty(),
             Self::Certificate => exchange.certificate.is_some(),
-        }
-    }
-}
-
-impl fmt::Display for CredentialSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bearer => f.write_str("`Authorization: Bearer`"),
-            Self::Basic => f.write_str("`Authorization: Basic`"),
-            Self::Header(name) => write!(f, "the header `{name}`"),
-            Self::Cookie(name) => write!(f, "the cookie `{name}`"),
-            Self::Query(name) => write!(f, "the query parameter `{name}`"),
-            Self::Subprotocol(entry) => write!(f, "{entry}"),
-            Self::Certificate => f.write_str("the client certificate"),
         }
     }
 }

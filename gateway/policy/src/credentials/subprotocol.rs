@@ -1,7 +1,7 @@
 //! Credentials in `Sec-WebSocket-Protocol`. It is the only header of a WebSocket handshake that a
 //! web page can set.
 
-use std::{borrow::Cow, fmt};
+use std::borrow::Cow;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use gateway_core::{
@@ -9,33 +9,11 @@ use gateway_core::{
     support::violations::Violations,
 };
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header::SEC_WEBSOCKET_PROTOCOL};
-use schemars::JsonSchema;
-use serde::Deserialize;
 
-use crate::hooks::{Hooks, ResponseFacts, ResponseHook};
-
-/// Which of the offered subprotocols has the credential.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-#[schemars(inline)]
-pub enum Subprotocol {
-    /// The subprotocol that begins with this text. The rest is the credential.
-    Prefix(String),
-    /// The subprotocol that begins with this text. The rest is the credential in base64url without
-    /// padding, as for Kubernetes.
-    Base64url(String),
-    /// The subprotocol after the one with this name.
-    After(String),
-}
-
-impl fmt::Display for Subprotocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Prefix(text) | Self::Base64url(text) => write!(f, "the WebSocket subprotocol `{text}…`"),
-            Self::After(text) => write!(f, "the WebSocket subprotocol after `{text}`"),
-        }
-    }
-}
+use crate::{
+    declaration::source::Subprotocol,
+    hooks::{Hooks, ResponseFacts, ResponseHook},
+};
 
 /// The subprotocols that a client offers, by their meaning.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Config look-ups for policies.
 
-use http::{HeaderMap, HeaderName};
+use http::HeaderMap;
 use model::{Consumer, Name, key::StoredKey};
 
 use super::{caller::AccessToken, known_keys::KnownKey};
@@ -33,7 +33,4 @@ pub trait Directory {
 
     /// The secret for hashing rate limit keys. It is the same on all nodes.
     fn rate_secret(&self) -> (u64, u64);
-
-    /// The request headers that the policies of this route read.
-    fn read_headers(&self, route: &Name) -> Vec<HeaderName>;
 }

@@ -27,7 +27,7 @@ use crate::{
 
 /// The header with the consumer's name for the target. If a client sends it, the header is removed,
 /// also under its aliases.
-const CONSUMER_HEADER: &str = "x-consumer";
+pub const CONSUMER_HEADER: &str = "x-consumer";
 
 /// A request after it was routed and before it is forwarded.
 ///

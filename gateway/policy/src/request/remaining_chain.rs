@@ -2,20 +2,19 @@
 
 use std::pin::Pin;
 
-use gateway_core::message::{matcher::Head, pattern::Address};
+use gateway_core::message::{changes::Dependence, matcher::Head, pattern::Address};
 use http::{HeaderMap, HeaderName};
 use model::Name;
 
-use crate::{caller::Caller, hooks::ResponseHook};
+use crate::{Declaration, caller::Caller, hooks::ResponseHook};
 
 /// How a policy or a chain changes messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Effect {
     /// A version that changes whenever a config change affects the responses.
     pub version: u64,
-    /// True if the gateway computes a part of a message from the caller or from request headers, so
-    /// that the response can depend on them.
-    pub is_personal: bool,
+    /// What the parts of messages that the gateway computes depend on.
+    pub dependence: Dependence,
 }
 
 impl Effect {
@@ -23,7 +22,7 @@ impl Effect {
     pub fn and(self, other: Self) -> Self {
         Self {
             version: self.version.rotate_left(5).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ other.version,
-            is_personal: self.is_personal || other.is_personal,
+            dependence: self.dependence.max(other.dependence),
         }
     }
 }
@@ -44,8 +43,11 @@ pub struct BackgroundRequest {
 
 /// The policies that run after a policy, and the action of the route.
 pub trait RemainingChain {
-    /// Returns how the chain changes messages after this policy.
-    fn effect(&self, after: &Name) -> Effect;
+    /// Returns how the chain changes messages after this policy, for a caller in these groups.
+    fn effect(&self, after: &Name, groups: &[Name]) -> Effect;
+
+    /// Calls `visit` for all policies that run for the client's request, also for the earlier ones.
+    fn for_each_declaration(&self, _visit: &mut dyn FnMut(&Declaration)) {}
 
     /// Returns the request headers that the config explicitly sets to per-request values. The
     /// response is assumed to depend on them, even if its `Vary` does not list them.
@@ -72,7 +74,7 @@ pub trait RemainingChain {
 pub(crate) struct EmptyChain;
 
 impl RemainingChain for EmptyChain {
-    fn effect(&self, _: &Name) -> Effect {
+    fn effect(&self, _: &Name, _: &[Name]) -> Effect {
         Effect::default()
     }
 

@@ -44,7 +44,7 @@ impl Gateway {
             // A policy can read keys and tokens from a header with any name.
             let policies = plan.policies.values().take_while(|_| has_headers);
             let credentials: Vec<HeaderName> =
-                policies.flat_map(|policy| policy.credential_headers()).cloned().collect();
+                policies.flat_map(|policy| policy.declaration.credential_headers()).collect();
             tap.read(&credentials)
         };
         async move {

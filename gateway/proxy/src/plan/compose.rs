@@ -20,6 +20,7 @@ use model::{
     Compose, Route,
     compose::{ComposedResponse, Status},
 };
+use policy::Dependence;
 
 use self::{
     counts::Counts,
@@ -45,8 +46,8 @@ pub struct Composition {
     pub(crate) variables: Box<[Box<str>]>,
     /// The source of each variable in expressions.
     pub(crate) sources: Box<[Source]>,
-    /// True if the response may depend on who sends the request.
-    pub(crate) is_private: bool,
+    /// What the response depends on, besides the URL and `vary`.
+    pub(crate) dependence: Dependence,
     /// The request headers on which the response depends.
     pub(crate) vary: Box<[HeaderName]>,
     pub(crate) counts: Arc<Counts>,
@@ -123,6 +124,7 @@ impl Composition {
         let mut vary: Vec<_> = sent.iter().filter(|name| !credentials(name)).cloned().collect();
         vary.sort_unstable_by(|one, other| one.as_str().cmp(other.as_str()));
         vary.dedup();
+        let of_sent = if sent.iter().any(credentials) { Dependence::Caller } else { Dependence::None };
         let counts = Arc::new(Counts::new(steps.len()));
         let compiled = Self {
             steps: steps.into(),
@@ -132,7 +134,7 @@ impl Composition {
             client_body: uses.client_body,
             variables: variables.names,
             sources: names.sources.into(),
-            is_private: uses.reads_client || sent.iter().any(credentials),
+            dependence: uses.dependence.max(of_sent),
             vary: vary.into(),
             counts,
         };

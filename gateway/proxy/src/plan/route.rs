@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use gateway_core::{
     message::{
-        changes::{self, CompiledHeaders},
+        changes::{self, CompiledHeaders, Dependence},
         header_map,
         matcher::CompiledMatch,
         redirect::CompiledRedirect,
@@ -167,9 +167,13 @@ impl CompiledRoute {
         }
     }
 
-    /// True if the route puts caller-specific data into upstream requests or redirects.
-    pub(crate) fn has_personal_requests(&self) -> bool {
-        self.request.is_personal() || self.rare.as_ref().is_some_and(|rare| rare.has_personal_requests())
+    /// Returns what the parts of messages that the route computes depend on, besides the URL.
+    pub(crate) fn dependence(&self) -> Dependence {
+        match (&self.action, &self.rare) {
+            (Action::Compose(composition), None) => composition.dependence,
+            (Action::Compose(composition), Some(rare)) => composition.dependence.max(rare.dependence),
+            (_, rare) => rare.as_ref().map_or(Dependence::None, |rare| rare.dependence),
+        }
     }
 
     /// Returns the new path, query and host of forwarded requests.

@@ -4,6 +4,7 @@
 use gateway_core::message::{grpc::Call, headers};
 use http::{HeaderMap, HeaderName, Method};
 use model::upstream::Protocol;
+use policy::Declaration;
 
 use crate::plan::{Action, CompiledRoute, Matched, Plan};
 
@@ -21,8 +22,7 @@ impl Plan {
         if Call::from_request(method, headers).is_some() && self.can_forward_grpc(route) {
             return Vec::new();
         }
-        let policies = matched.policies().filter_map(|name| self.policies.get(name));
-        let read: Vec<HeaderName> = policies.flat_map(|policy| policy.reads()).cloned().collect();
+        let read: Vec<HeaderName> = self.declarations(matched).flat_map(Declaration::read_headers).collect();
         let is_dropped = |name: &&HeaderName| {
             headers::has_punctuation(name.as_str()) && !read.contains(name) && !route.names_header(name)
         };

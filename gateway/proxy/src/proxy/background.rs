@@ -9,7 +9,10 @@ use gateway_core::{
 use http::{Method, Request, Version};
 use http_body_util::BodyExt;
 use model::Name;
-use policy::remaining_chain::{BackgroundRequest, Effect, RemainingChain};
+use policy::{
+    Declaration,
+    remaining_chain::{BackgroundRequest, Effect, RemainingChain},
+};
 
 use super::{
     Flow, ResponseForm, Start, Target,
@@ -31,13 +34,16 @@ pub(super) struct RouteChain<'f> {
 }
 
 impl RemainingChain for RouteChain<'_> {
-    fn effect(&self, after: &Name) -> Effect {
+    fn effect(&self, after: &Name, groups: &[Name]) -> Effect {
         let route = self.matched.route;
         let later = self.matched.policies().skip_while(|name| *name != after).skip(1);
         let later = later.chain(route.steps().iter().flat_map(|step| &step.policies));
-        let later = later.filter_map(|name| self.plan.policies.get(name)).map(|policy| policy.effect());
-        let of_route = Effect { version: self.matched.version(), is_personal: route.has_personal_requests() };
-        later.fold(of_route, Effect::and)
+        let later = later.filter_map(|name| self.plan.policies.get(name)?.effect(groups));
+        later.fold(Effect { version: self.matched.version(), dependence: route.dependence() }, Effect::and)
+    }
+
+    fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
+        self.plan.declarations(self.matched).for_each(visit);
     }
 
     fn owns(&self, address: &Address, head: &Head<'_>) -> bool {

@@ -139,7 +139,7 @@ impl Flow<'_> {
         };
         self.hooks.hold(reservation);
         let mut response = self.finish_route_response(route, response.map(ResponseBody::full));
-        if composition.is_private || response.headers().contains_key(INCOMPLETE_PARTS) {
+        if response.headers().contains_key(INCOMPLETE_PARTS) {
             response.extensions_mut().insert(NotShared);
         }
         Ok(response)

@@ -5,10 +5,7 @@ use std::{sync::atomic::AtomicBool, time::Duration};
 use base::log_limit::LogLimit;
 use gateway_core::message::oauth::{check_internal_url, resolve_url};
 use model::Name;
-use policy::{
-    BuildContext, Violations,
-    credential_source::{CredentialSource, SourcesSpec},
-};
+use policy::{BuildContext, Violations, credential_source::SourcesSpec};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -116,7 +113,7 @@ impl Spec {
             identity,
             issuer: self.issuer.into(),
             audience: self.audience.into_iter().map(Box::from).collect(),
-            reads: sources.iter().filter_map(CredentialSource::header).collect(),
+
             sources,
             provider: providers.watch(source),
             url: self.url.map(Box::from),

@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use gateway_core::message::oauth::{check_internal_url, replace_origin};
 use model::{Config, Kind, Name, policy::Reference};
-use policy::{
-    PolicyRoute, Violations,
-    credential_source::{CredentialSource, SourcesSpec},
-};
+use policy::{PolicyRoute, Violations, credential_source::SourcesSpec};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -216,7 +213,7 @@ impl Spec {
                 KeyOrigin::Config(keys) => Keys::Config(Arc::new(keys)),
                 KeyOrigin::Provider(source) => Keys::Provider(providers.watch(source)),
             },
-            reads: sources.iter().filter_map(CredentialSource::header).collect(),
+
             sources,
             is_own_issuer,
             metadata: self.resource.as_deref().and_then(|url| resource::challenge_parameters(url, scopes)),

@@ -1,6 +1,7 @@
 //! The response hook, which stores a target's response or substitutes a stored one.
 
 use std::{
+    borrow::Cow,
     mem,
     pin::Pin,
     sync::{Arc, atomic::AtomicU64},
@@ -13,16 +14,20 @@ use cache::{
 };
 use gateway_core::{
     message::{
-        body::Unframed, changed_body::NotShared, forwarded, header_map::AppendLine, headers::other_spellings,
+        body::Unframed,
+        changed_body::{AddedPrivate, NotShared},
+        forwarded,
+        header_map::AppendLine,
+        headers::other_spellings,
     },
     support::task,
 };
-use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Name;
 use panics::Operation;
 use policy::{
-    ResponseBody,
+    Dependence, ResponseBody,
     hooks::{ResponseFacts, ResponseHook},
 };
 
@@ -173,7 +178,12 @@ impl StoreResponse {
         let accepted = match response.extensions().get::<NotShared>() {
             _ if !is_confirmed => Err(Unstorable::Incomplete),
             Some(_) => Err(Unstorable::Personal),
-            None => self.accept(stale.status, &merged, Some(&stale), now_ms),
+            None => self.accept(
+                stale.status,
+                &self.without_added_private(response, &merged),
+                Some(&stale),
+                now_ms,
+            ),
         };
         let stored = accepted.as_ref().map(drop).map_err(|reason| *reason);
         let entry = match accepted {
@@ -240,13 +250,34 @@ impl StoreResponse {
         if response.extensions().get::<NotShared>().is_some() {
             return Err(Unstorable::Personal);
         }
-        let accepted = self.accept(response.status(), response.headers(), None, now_ms)?;
+        let headers = self.without_added_private(response, response.headers());
+        let accepted = self.accept(response.status(), &headers, None, now_ms)?;
         let was_unframed = response.extensions().get::<Unframed>().is_some();
         let body = response.body_mut();
         if body.size_hint().lower() > self.policy.settings.bytes_max {
             return Err(Unstorable::TooLarge);
         }
         if was_unframed || body.ends_with_connection() { Err(Unstorable::Unframed) } else { Ok(accepted) }
+    }
+
+    /// Returns the headers by which a response is judged. The gateway's own `private` is meant for caches
+    /// that don't know the caller.
+    fn without_added_private<'h>(
+        &self,
+        response: &Response<ResponseBody>,
+        headers: &'h HeaderMap,
+    ) -> Cow<'h, HeaderMap> {
+        let is_own_copy = self.policy.settings.dependence() == Dependence::Caller;
+        if !is_own_copy || response.extensions().get::<AddedPrivate>().is_none() {
+            return Cow::Borrowed(headers);
+        }
+        let lines = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|line| line.to_str().ok());
+        let kept: Vec<&str> =
+            lines.flat_map(|line| line.split(',')).filter(|word| word.trim() != "private").collect();
+        let mut headers = headers.clone();
+        headers
+            .extend(HeaderValue::try_from(kept.join(",")).map(|value| (Some(header::CACHE_CONTROL), value)));
+        Cow::Owned(headers)
     }
 
     /// Decides whether a response with this head may be stored. `confirmed` is the stored response if the

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cache::{Unstorable, condition, variant};
 use gateway_core::message::{headers, reading};
 use http::{HeaderValue, header};
-use policy::{exchange::Exchange, remaining_chain::Effect};
+use policy::{Dependence, exchange::Exchange, remaining_chain::Effect};
 
 use super::Cache;
 use crate::{
@@ -38,7 +38,10 @@ impl Cache {
     /// policy's own settings: once `public` is removed, the pages stored under it must not be
     /// served.
     pub(super) fn effect(&self, exchange: &Exchange<'_>) -> Effect {
-        exchange.remaining.effect(&self.name).and(Effect { version: self.version, is_personal: false })
+        exchange
+            .remaining
+            .effect(&self.name, exchange.groups())
+            .and(Effect { version: self.version, ..Effect::default() })
     }
 
     /// Prepares a request for the cache.
@@ -50,7 +53,7 @@ impl Cache {
         if !self.node.is_on() {
             return Err(Unstorable::Off);
         }
-        if effect.is_personal {
+        if effect.dependence > self.settings.dependence() {
             return Err(Unstorable::Personal);
         }
         if exchange.body.is_some()
@@ -77,9 +80,13 @@ impl Cache {
                 _ => drop(exchange.headers.remove(header::ACCEPT_ENCODING)),
             }
         }
+        let owners = &self.settings.owners;
+        let mut key = key::key(exchange, effect.version, owners).ok_or(Unstorable::UnknownCaller)?;
+        if self.settings.dependence() == Dependence::Caller {
+            key::write_identity(exchange, owners, effect.dependence, &mut key);
+        }
         Ok(Request {
-            key: key::key(exchange, effect.version, &self.settings.owners)
-                .ok_or(Unstorable::UnknownCaller)?,
+            key,
             needs_consent: self.needs_consent(exchange),
             waits_until_ms: exchange.now_us / 1000 + self.node.wait_ms,
             waits: 0,
@@ -97,13 +104,17 @@ impl Cache {
         if exchange.remaining.has_login() || has(header::COOKIE) {
             return true;
         }
-        let is_own_copy = self.settings.owners.iter().any(key::Owner::is_caller);
+        let is_own_copy = self.settings.dependence() == Dependence::Caller;
         match &exchange.caller {
             // The key includes the caller, but not an unverified `Authorization` meant for the
             // target.
             Some(caller) if is_own_copy => has(header::AUTHORIZATION) && !caller.has_checked_authorization,
             Some(_) => true,
-            None => exchange.certificate.is_some() || exchange.headers.keys().any(headers::identifies_client),
+            None => {
+                let declared = key::declared_headers(exchange);
+                let identifies = |name| headers::identifies_client(name) || declared.contains(name);
+                exchange.certificate.is_some() || exchange.headers.keys().any(identifies)
+            }
         }
     }
 }

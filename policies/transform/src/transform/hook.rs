@@ -15,7 +15,7 @@ use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Code, Name};
 use policy::{
-    DIAGNOSTIC, ErrorResponse, Reason, ResponseBody,
+    DIAGNOSTIC, Dependence, ErrorResponse, Reason, ResponseBody,
     facts::{MessageFacts, RequestCopy},
     hooks::{ResponseFacts, ResponseHook},
     stats::PolicyStats,
@@ -188,8 +188,8 @@ impl ResponseHook for TransformResponse {
         if self.mapping.formats.is_negotiated() {
             vary::add(response.headers_mut(), &header::ACCEPT);
         }
-        if self.mapping.is_personal {
-            changed_body::make_personal(response);
+        if self.mapping.dependence != Dependence::None {
+            changed_body::make_private(response);
         }
         changes.headers.apply(response.headers_mut());
         if let Some(status) = changes.status {

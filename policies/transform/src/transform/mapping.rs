@@ -7,7 +7,7 @@ use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, Problem, Program, Reason,
 use gateway_core::{
     message::{
         changed_body::ContentKind,
-        changes::{self, CompiledHeaders, RenderedHeaders},
+        changes::{CompiledHeaders, Dependence, RenderedHeaders},
         decoding::BodyEncoding,
         query_changes::{ChangedQuery, CompiledQuery},
         secrets::{AddedSecrets, Secrets},
@@ -52,8 +52,8 @@ pub(super) struct Mapping {
     pub(super) reads_body: bool,
     /// The request facts that the expressions read.
     pub(super) facts: FactSet,
-    /// True if the changes may depend on who sends the request.
-    pub(super) is_personal: bool,
+    /// What the changes depend on, besides the URL.
+    pub(super) dependence: Dependence,
     pub(super) bytes_max: usize,
     /// True if larger bodies pass unchanged.
     pub(super) passes_larger: bool,
@@ -185,14 +185,14 @@ impl Mapping {
         let query = secrets.map_or_else(CompiledQuery::default, |secrets| {
             CompiledQuery::compile(&spec.query, scope, secrets, &format!("{path}.query"), violations)
         });
-        let (reads_body, facts, is_personal) = {
+        let (reads_body, facts, dependence) = {
             let programs = [&when, &status, &body].into_iter().flatten().flat_map(Program::names);
             let names = programs.chain(headers.names()).chain(query.names());
             let names: Vec<_> = names.chain(edit.iter().flat_map(Edit::names)).collect();
             let reads_body = names.iter().any(|name| name.as_str() == "body");
-            let is_personal = names.iter().any(|name| changes::is_personal(name));
+            let dependence = Dependence::of(names.iter().copied());
             let changes_body = body.is_some() || edit.is_some() || formats.changes_format();
-            (reads_body || changes_body, FactSet::of(names), is_personal)
+            (reads_body || changes_body, FactSet::of(names), dependence)
         };
         let body = match (edit, body) {
             (Some(edit), _) => BodyChange::Edit(edit),
@@ -208,7 +208,7 @@ impl Mapping {
             query,
             reads_body,
             facts,
-            is_personal,
+            dependence,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             passes_larger: spec.larger == Otherwise::Pass,
             passes_invalid: spec.invalid == Otherwise::Pass,
@@ -220,6 +220,11 @@ impl Mapping {
     /// Records the secrets that the mapping adds to requests.
     pub(super) fn record_secrets(&self, added: &mut AddedSecrets) {
         added.record(&self.headers, &self.query);
+    }
+
+    /// Returns the headers that the mapping sets or adds.
+    pub(super) fn written_headers(&self) -> impl Iterator<Item = &http::HeaderName> {
+        self.headers.written()
     }
 
     /// True if the mapping changes bodies.

@@ -7,6 +7,7 @@ use gateway_core::{
 };
 use http::HeaderName;
 use model::{Compose, SecretText, TextOrSecret};
+use policy::Dependence;
 use policy::facts::Fact;
 
 use super::{
@@ -37,8 +38,8 @@ pub(super) struct Reader<'r, 'k> {
 #[derive(Debug, Default)]
 pub(super) struct Uses {
     pub(super) client_body: ClientBodyUse,
-    /// True if an expression reads request headers or the client's identity.
-    pub(super) reads_client: bool,
+    /// What the expressions depend on, besides the URL.
+    pub(super) dependence: Dependence,
 }
 
 impl<'r, 'k> Reader<'r, 'k> {
@@ -202,9 +203,7 @@ impl<'r, 'k> Reader<'r, 'k> {
                     self.needs.insert(step);
                 }
                 Source::Request(Fact::Body) => self.uses.client_body.is_json = true,
-                Source::Request(Fact::Headers | Fact::Address | Fact::Id | Fact::Caller(_)) => {
-                    self.uses.reads_client = true
-                }
+                Source::Request(_) => self.uses.dependence = self.uses.dependence.max(Dependence::of([name])),
                 _ => {}
             }
         }

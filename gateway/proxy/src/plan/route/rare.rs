@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use gateway_core::{
     message::{
-        changes::{self, CompiledHeaders},
+        changes::{CompiledHeaders, Dependence},
         matcher::CompiledMatch,
         query_changes::CompiledQuery,
         redirect::{CompiledRedirect, CompiledRewrite},
@@ -34,6 +34,8 @@ pub(super) struct RareParts {
     pub(super) log_condition: Option<Arc<access::Condition>>,
     /// The request facts that the path and header expressions read. `None` if there are none.
     pub(super) facts: Option<FactSet>,
+    /// What the expressions depend on, except for those of mirrors.
+    pub(super) dependence: Dependence,
     /// Whether the target's URLs are rewritten in responses.
     pub(super) public_urls: Option<bool>,
     /// The per-upstream changes of a traffic split. Empty if there are none.
@@ -129,6 +131,9 @@ impl RareParts {
         });
         parts.mirrors = mirrors.collect();
         parts.facts = parts.facts_read(headers);
+        let of_splits = parts.splits.iter().flat_map(|split| [&split.request, &split.response]);
+        let of_headers = headers.into_iter().chain(of_splits).flat_map(CompiledHeaders::names);
+        parts.dependence = Dependence::of(parts.url_names().chain(of_headers));
         let [request, _] = headers;
         parts.secrets.record(request, &parts.target.query);
         for split in &parts.splits {
@@ -172,12 +177,6 @@ impl RareParts {
     fn url_names(&self) -> impl Iterator<Item = &expression::Name> {
         let of_queries = self.targets().flat_map(|target| target.query.names());
         self.texts().flat_map(NewPathTemplate::names).chain(of_queries)
-    }
-
-    /// True if these parts put caller-specific data into upstream requests or redirects.
-    pub(super) fn has_personal_requests(&self) -> bool {
-        self.url_names().any(changes::is_personal)
-            || self.splits.iter().any(|split| split.request.is_personal())
     }
 }
 

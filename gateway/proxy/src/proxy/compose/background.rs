@@ -10,7 +10,10 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderName, Request};
 use model::Name;
-use policy::remaining_chain::{BackgroundRequest, Effect, RemainingChain};
+use policy::{
+    Declaration,
+    remaining_chain::{BackgroundRequest, Effect, RemainingChain},
+};
 
 use super::{
     budget::Budget,
@@ -34,13 +37,17 @@ pub(super) struct StepChain<'f> {
 }
 
 impl RemainingChain for StepChain<'_> {
-    fn effect(&self, after: &Name) -> Effect {
+    fn effect(&self, after: &Name, groups: &[Name]) -> Effect {
         let step = &self.upstreams.composition.steps[self.step];
         let later = step.policies_after(Some(after)).iter();
-        let later = later.filter_map(|name| self.upstreams.plan.policies.get(name));
+        let later = later.filter_map(|name| self.upstreams.plan.policies.get(name)?.effect(groups));
         // The step's expressions have already run, so the request contains all their results.
-        let of_step = Effect { version: step.version, is_personal: false };
-        later.map(|policy| policy.effect()).fold(of_step, Effect::and)
+        later.fold(Effect { version: step.version, ..Effect::default() }, Effect::and)
+    }
+
+    fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
+        let Upstreams { plan, route, .. } = self.upstreams;
+        plan.policies(route).flatten().for_each(|policy| visit(&policy.declaration));
     }
 
     fn chosen_headers(&self) -> &[HeaderName] {

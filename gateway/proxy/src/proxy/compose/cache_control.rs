@@ -5,7 +5,10 @@ use http::{HeaderMap, HeaderValue, header};
 /// The strictest directives of all parts of a response (RFC 9111, section 5.2.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MergedCacheControl {
+    /// A part is private.
     is_private: bool,
+    /// The parts may depend on the client's credentials.
+    is_personal: bool,
     /// The response must be revalidated before reuse.
     no_cache: bool,
     no_store: bool,
@@ -14,10 +17,15 @@ pub(super) struct MergedCacheControl {
 }
 
 impl MergedCacheControl {
-    /// Returns the initial directives, before any part is added. `is_private` is true if the parts
+    /// Returns the initial directives, before any part is added. `is_personal` is true if the parts
     /// may depend on the client's credentials.
-    pub(super) fn new(is_private: bool) -> Self {
-        Self { is_private, no_cache: false, no_store: false, max_age_s: Some(u64::MAX) }
+    pub(super) fn new(is_personal: bool) -> Self {
+        Self { is_private: false, is_personal, no_cache: false, no_store: false, max_age_s: Some(u64::MAX) }
+    }
+
+    /// True if the response is `private`, although no part is.
+    pub(super) fn adds_private(self) -> bool {
+        self.is_personal && !self.is_private
     }
 
     /// The response is incomplete, so it must not be stored.
@@ -59,7 +67,7 @@ impl MergedCacheControl {
         }
         let max_age = self.max_age_s.filter(|seconds| *seconds != u64::MAX);
         let words = [
-            self.is_private.then(|| "private".to_owned()),
+            (self.is_private || self.is_personal).then(|| "private".to_owned()),
             self.no_cache.then(|| "no-cache".to_owned()),
             max_age.map(|seconds| format!("max-age={seconds}")),
         ];

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use expression::Value;
-use gateway_core::message::{header_map::AppendLine, headers};
+use gateway_core::message::{changed_body::AddedPrivate, header_map::AppendLine, headers};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 use super::{
@@ -65,10 +65,14 @@ impl<T: Targets> Run<'_, T> {
             cache_control.forbid_storing();
         }
         // The config may choose another value, but an incomplete response is never stored.
-        if missing.is_some() || !to.contains_key(header::CACHE_CONTROL) {
+        let is_merged = missing.is_some() || !to.contains_key(header::CACHE_CONTROL);
+        if is_merged {
             to.extend(cache_control.header().map(|value| (header::CACHE_CONTROL, value)));
         }
         to.extend(missing.map(|missing| (INCOMPLETE_PARTS, missing)));
+        if is_merged && cache_control.adds_private() {
+            response.extensions_mut().insert(AddedPrivate);
+        }
         Ok(response)
     }
 

@@ -111,7 +111,7 @@ pub(crate) async fn run<T: Targets>(
         reports: RefCell::new(vec![StepReport::default(); steps]),
         // The response is private if there is a caller, because every target sees its identity.
         cache_control: Cell::new(MergedCacheControl::new(
-            composition.is_private || request.view.caller.is_some(),
+            composition.dependence != policy::Dependence::None || request.view.caller.is_some(),
         )),
     };
     let response = match run.steps().await {

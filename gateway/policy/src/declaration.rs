@@ -1,0 +1,48 @@
+//! What a policy does to requests and responses. See ADR 0102.
+
+pub(crate) mod source;
+
+use gateway_core::message::changes::Dependence;
+use http::HeaderName;
+
+use self::source::CredentialSource;
+
+/// What a policy reads, adds and removes. Other policies and the proxy derive their behavior from
+/// this, so that none of them must know the policy's type.
+#[derive(Debug, Clone, Default)]
+pub struct Declaration {
+    /// The request headers that the policy reads, besides credentials. `cors` allows them, and they are
+    /// not dropped for an underscore in their name.
+    pub reads: Vec<HeaderName>,
+    /// Where the policy looks for credentials. Their headers count as read. Taps hide them, and responses
+    /// vary by them.
+    pub credentials: Vec<CredentialSource>,
+    /// True if the policy refuses each request without such a credential.
+    pub requires_credential: bool,
+    /// True if the policy removes the credential that it has accepted.
+    pub hides_credential: bool,
+    /// The request headers in which the policy describes the caller to targets. The policy must remove
+    /// the client's values. They are part of a caller's cache key, and steps of compositions get them.
+    pub identity_headers: Vec<HeaderName>,
+    /// The headers that the policy writes into responses. `cors` exposes them.
+    pub response_headers: Vec<HeaderName>,
+    /// The request headers that distinguish all responses of the route. They are added to `Vary`.
+    pub varies_by: Vec<HeaderName>,
+    /// What the policy's changes to messages depend on, besides the URL.
+    pub dependence: Dependence,
+    /// True if the policy neither changes nor judges the content of messages. Otherwise, a change of
+    /// the policy invalidates the responses that an earlier cache has stored.
+    pub is_transparent: bool,
+}
+
+impl Declaration {
+    /// Returns the request headers that can have credentials.
+    pub fn credential_headers(&self) -> impl Iterator<Item = HeaderName> {
+        self.credentials.iter().filter_map(CredentialSource::header)
+    }
+
+    /// Returns all request headers that the policy reads.
+    pub fn read_headers(&self) -> impl Iterator<Item = HeaderName> {
+        self.reads.iter().cloned().chain(self.credential_headers())
+    }
+}
