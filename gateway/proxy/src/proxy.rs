@@ -8,6 +8,7 @@ mod compose;
 mod decoded_size;
 mod forward;
 mod outbound;
+mod outer_caches;
 pub(crate) mod owned_streams;
 mod public_urls;
 mod record;
@@ -161,6 +162,8 @@ struct Flow<'a> {
     /// The client's address, set once the policies run. `None` if many clients may share it.
     client: Option<IpAddr>,
     hooks: Hooks,
+    /// The route, once its policies or expressions have run.
+    matched: Option<Matched<'a>>,
     /// True if a policy has answered the request.
     is_from_policy: bool,
     /// The caller, if a policy has identified one.
@@ -209,6 +212,7 @@ impl<'a> Flow<'a> {
             call: None,
             client: None,
             hooks: Hooks::default(),
+            matched: None,
             is_from_policy: false,
             caller: None,
             request: None,
@@ -261,6 +265,7 @@ impl<'a> Flow<'a> {
         let mut query = target.query.map(Cow::Borrowed);
         let (mut caller, mut new_path) = (None, None);
         if !route.policies.is_empty() || route.expression_facts().is_some() {
+            self.matched = Some(matched);
             let authorized = self.authorize(&mut head, matched, target, client, start).await?;
             (caller, new_path) = (authorized.caller, authorized.new_path);
             if let Some(changed) = authorized.changed_query {
@@ -522,6 +527,9 @@ impl<'a> Flow<'a> {
                 (self.is_from_policy, is_failure) = (true, false);
             }
             self.hooks.log_fields.take_from(&mut facts.log_fields.borrow_mut());
+        }
+        if let Some(matched) = self.matched {
+            outer_caches::describe(self.plan, matched, &mut response);
         }
         self.ending.reason = reason;
         response

@@ -5,13 +5,17 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::message::header_map::AppendLine;
 
-/// Adds a request header to `Vary`, unless it is already there.
-pub fn add(response: &mut HeaderMap, name: &HeaderName) {
-    let is_listed = response.get_all(header::VARY).iter().any(|value| {
+/// True if `Vary` lists this request header, or is `*`.
+pub fn contains(response: &HeaderMap, name: &HeaderName) -> bool {
+    response.get_all(header::VARY).iter().any(|value| {
         let mut tokens = value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
         tokens.any(|token| token == b"*" || token.eq_ignore_ascii_case(name.as_str().as_bytes()))
-    });
-    if !is_listed {
+    })
+}
+
+/// Adds a request header to `Vary`, unless it is already there.
+pub fn add(response: &mut HeaderMap, name: &HeaderName) {
+    if !contains(response, name) {
         response.append_line(header::VARY, HeaderValue::from(name.clone()));
     }
 }
