@@ -6,8 +6,8 @@ mod load;
 mod slow_start;
 
 use base::random;
-use gateway_core::{message::header_map::AppendLine, support::timer};
-use http::{HeaderValue, Request, Response, header};
+use gateway_core::support::timer;
+use http::{HeaderValue, Request, Response};
 use model::upstream::Balance;
 use smallvec::SmallVec;
 
@@ -20,6 +20,11 @@ pub(crate) use load::Load;
 /// After this many draws of unavailable endpoints, the next available one is used regardless of its
 /// weight.
 const DRAWS_MAX: usize = 16;
+
+/// An extension of a response: the `Set-Cookie` value that binds the client to the target. It is no header
+/// yet, so that a cache can store the response for other clients.
+#[derive(Debug, Clone)]
+pub struct StickyCookie(pub HeaderValue);
 
 /// Chooses the endpoints for one request. Each attempt gets another endpoint.
 #[derive(Debug)]
@@ -98,12 +103,12 @@ impl<'u> Choice<'u> {
         (0..self.upstream.endpoints.count_in_levels()).any(|at| !self.tried.contains(&at))
     }
 
-    /// Adds this endpoint's sticky cookie to its response, if the upstream uses sticky cookies and
+    /// Adds this endpoint's [`StickyCookie`] to its response, if the upstream uses sticky cookies and
     /// the client lacks this one. A response that counts as a failure gets no cookie.
     pub(crate) fn bind<B>(&self, answered: &Endpoint, response: &mut Response<B>) {
         let is_failure = matches!(response.status().as_u16(), 502..=504);
         if let Some(cookie) = self.cookie(answered).filter(|_| !is_failure) {
-            response.headers_mut().append_line(header::SET_COOKIE, cookie);
+            response.extensions_mut().insert(StickyCookie(cookie));
         }
     }
 

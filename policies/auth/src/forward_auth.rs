@@ -22,7 +22,6 @@ use policy::{
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
     facts,
-    hooks::{ResponseFacts, ResponseHook},
     outbound::Outcome,
     stats::PolicyStats,
 };
@@ -191,7 +190,9 @@ impl ForwardAuth {
                 let of_client = of_client.filter(|(name, _)| self.service.client_headers.contains(name));
                 let added: Vec<_> = of_client.map(|(name, value)| (name.clone(), value.clone())).collect();
                 if !added.is_empty() {
-                    exchange.hooks.on_response(AddHeaders(added));
+                    added
+                        .into_iter()
+                        .for_each(|(name, value)| exchange.hooks.add_personal_header(name, value));
                 } else if let (Some(decisions), Some(digest)) = (&self.decisions, digest) {
                     decisions.insert(digest, approval.clone());
                 }
@@ -247,18 +248,6 @@ impl ForwardAuth {
 /// True if the status is a deliberate denial, such as a redirect to a login page.
 fn is_denial(status: StatusCode) -> bool {
     status.is_redirection() || status.is_client_error()
-}
-
-/// Adds headers of the service to the response of the target.
-#[derive(Debug)]
-struct AddHeaders(Vec<(HeaderName, HeaderValue)>);
-
-impl ResponseHook for AddHeaders {
-    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
-        for (name, value) in self.0 {
-            response.headers_mut().append_line(name, value);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -30,8 +30,8 @@ use std::{net::IpAddr, sync::Arc};
 use base::log_limit::LogLimit;
 use compact_str::CompactString;
 use expression::Value;
-use gateway_core::message::{changed_body, header_map::AppendLine};
-use http::{HeaderName, HeaderValue, Response, header};
+use gateway_core::message::header_map::AppendLine;
+use http::{HeaderValue, Response, header};
 use model::{
     Code, Config, Name,
     policy::{CredentialUse, Reference},
@@ -45,7 +45,6 @@ use policy::{
     cluster::{Cluster, ControlPlane},
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
-    hooks::{ResponseFacts, ResponseHook},
     stats::PolicyStats,
 };
 use prometheus::proto::MetricType;
@@ -290,7 +289,9 @@ impl Login {
         }
         if has_changed || session.needs_renewal(&self.rules, exchange.now_s()) {
             let cookies = self.store(exchange, &mut session, &return_url::requested(exchange))?;
-            exchange.hooks.on_response(SetCookies(cookies));
+            for cookie in cookies {
+                exchange.hooks.add_personal_header(header::SET_COOKIE, cookie);
+            }
         }
         Ok(Verdict::Pass)
     }
@@ -403,17 +404,4 @@ fn respond(mut response: Response<ResponseBody>, cookies: impl IntoIterator<Item
         response.headers_mut().append_line(header::SET_COOKIE, cookie);
     }
     Verdict::respond(response)
-}
-
-/// Adds the cookies of a session to the response of the target.
-#[derive(Debug)]
-struct SetCookies(Vec<HeaderValue>);
-
-impl ResponseHook for SetCookies {
-    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
-        for cookie in self.0 {
-            response.headers_mut().append_line(header::SET_COOKIE, cookie);
-        }
-        changed_body::make_private(response);
-    }
 }

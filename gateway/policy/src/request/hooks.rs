@@ -9,7 +9,8 @@ use std::{
 
 use gateway_core::{
     message::{
-        body::ResponseBody, error::ErrorResponse, forwarded::Overrides, headers, secrets::AddedSecrets,
+        body::ResponseBody, changed_body, error::ErrorResponse, forwarded::Overrides, header_map::AppendLine,
+        headers, secrets::AddedSecrets,
     },
     observe::access::PolicyFields,
     support::{guard::Guard, memory::Memory, rate_limits::RateLimits},
@@ -21,6 +22,8 @@ use smallvec::SmallVec;
 #[derive(Debug, Default)]
 pub struct Hooks {
     headers: SmallVec<[(HeaderName, HeaderValue); 2]>,
+    /// See [`add_personal_header`](Self::add_personal_header).
+    personal_headers: Vec<(HeaderName, HeaderValue)>,
     /// In the order in which they were registered.
     responses: Vec<Box<dyn ResponseHook>>,
     /// The number of hooks whose charges are final, because the request caused work after them.
@@ -125,6 +128,12 @@ impl Hooks {
         self.headers.push((name, value));
     }
 
+    /// Appends a header that no other client may get, such as a cookie, after all hooks. The response becomes
+    /// `private`. The gateway's own cache still stores it, without this header.
+    pub fn add_personal_header(&mut self, name: HeaderName, value: HeaderValue) {
+        self.personal_headers.push((name, value));
+    }
+
     /// Registers a hook for the response.
     pub fn on_response(&mut self, hook: impl ResponseHook + 'static) {
         self.on_boxed_response(Box::new(hook));
@@ -205,6 +214,12 @@ impl Hooks {
         if !is_shared && !self.has_added_headers {
             self.has_added_headers = true;
             self.add_headers(response);
+        }
+        if self.responses.is_empty() && !self.personal_headers.is_empty() {
+            for (name, value) in self.personal_headers.drain(..) {
+                response.headers_mut().append_line(name, value);
+            }
+            changed_body::make_private(response);
         }
         self.responses.pop()
     }

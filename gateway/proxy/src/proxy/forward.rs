@@ -28,6 +28,7 @@ use policy::facts::{MessageFacts, NoFacts};
 use upstream::{
     self, TargetResponse, Timeouts,
     attempt::response::Lease,
+    balance::StickyCookie,
     client::caller::Caller,
     connection::raw_body::RawBody,
     forward::{body_timeout::BodyTimeout, response_body::TargetBody},
@@ -225,8 +226,11 @@ impl Flow<'_> {
         if is_latency_sample(&forwarded, self.is_upload(began_ms)) {
             self.hooks.responded(clock::unix_us);
         }
-        let TargetResponse { response, lease, target: answered_by, .. } = forwarded?;
+        let TargetResponse { mut response, lease, target: answered_by, .. } = forwarded?;
         self.upload = None;
+        if let Some(StickyCookie(cookie)) = response.extensions_mut().remove() {
+            self.hooks.add_personal_header(header::SET_COOKIE, cookie);
+        }
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let response = self.switch_protocols(response, lease, upgrade, times.end_ms).await?;
             return Ok(self.finish_target_response(route, split, response));
