@@ -8,11 +8,16 @@ mod origin;
 
 use std::{sync::Arc, time::Duration};
 
-use gateway_core::message::vary;
+use gateway_core::message::{
+    error::X_REQUEST_ID,
+    grpc::{GRPC_MESSAGE, GRPC_STATUS},
+    vary,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, ResponseBody, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, ResponseBody, Stage,
+    Violations,
     csrf::{self, OriginAccess},
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
@@ -39,6 +44,16 @@ const CORS_HEADERS: [HeaderName; 6] = [
     header::ACCESS_CONTROL_MAX_AGE,
 ];
 
+/// The headers with which the gateway explains its errors. They are exposed if a response has them.
+const GATEWAY_HEADERS: [HeaderName; 6] = [
+    header::RETRY_AFTER,
+    header::WWW_AUTHENTICATE,
+    X_REQUEST_ID,
+    GRPC_STATUS,
+    GRPC_MESSAGE,
+    HeaderName::from_static("incomplete-parts"),
+];
+
 /// Lets web pages of other origins read responses (CORS).
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -57,8 +72,8 @@ pub(crate) struct Spec {
     #[serde(default)]
     #[schemars(length(max = NAMES_MAX))]
     headers: Vec<String>,
-    /// The response headers that pages may read. Common headers such as `Content-Type` are always
-    /// readable. `*` allows all.
+    /// The response headers that pages may read. Common headers such as `Content-Type`, and the
+    /// headers of the gateway and its policies, are always readable. `*` allows all.
     #[serde(default)]
     #[schemars(length(max = NAMES_MAX))]
     expose: Vec<String>,
@@ -182,6 +197,10 @@ impl Policy for Cors {
         &self.name
     }
 
+    fn declare(&self) -> Declaration {
+        Declaration { response_headers: CORS_HEADERS.to_vec(), ..Declaration::default() }
+    }
+
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let origin = exchange.headers.get(header::ORIGIN);
         let allowed = origin.filter(|origin| self.settings.origins.contains(origin)).cloned();
@@ -195,7 +214,13 @@ impl Policy for Cors {
         let asks = origin.is_some() && *exchange.method == Method::OPTIONS;
         let preflight = asks.then(|| Preflight::read(exchange)).flatten();
         let is_preflight = preflight.is_some();
-        let hook = AddCorsHeaders { settings: self.settings.clone(), origin: allowed, preflight };
+        let mut written = Vec::new();
+        if allowed.is_some() && !is_preflight {
+            exchange
+                .remaining
+                .for_each_declaration(&mut |policy| written.extend_from_slice(&policy.response_headers));
+        }
+        let hook = AddCorsHeaders { settings: self.settings.clone(), origin: allowed, preflight, written };
         exchange.hooks.on_response(hook);
         if self.foreign == Foreign::Refuse && is_unlisted && csrf::is_cross_origin(exchange) {
             let text = "Requests from this origin are not allowed.";
@@ -239,6 +264,8 @@ struct AddCorsHeaders {
     /// The request's origin, if it is permitted.
     origin: Option<HeaderValue>,
     preflight: Option<Preflight>,
+    /// The response headers that the policies of the route write.
+    written: Vec<HeaderName>,
 }
 
 impl ResponseHook for AddCorsHeaders {
@@ -247,7 +274,7 @@ impl ResponseHook for AddCorsHeaders {
         for name in CORS_HEADERS {
             headers.remove(name);
         }
-        let Self { settings, origin, preflight } = *self;
+        let Self { settings, origin, preflight, mut written } = *self;
         if settings.origins.any {
             // The same for all clients, so that caches can serve everyone (Fetch standard, section
             // 3.2.6).
@@ -264,8 +291,14 @@ impl ResponseHook for AddCorsHeaders {
         if let Some(names) = &settings.expose {
             headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, names.clone());
         }
-        if let Some(preflight) = preflight {
-            settings.answer_preflight(&preflight, headers);
+        match preflight {
+            Some(preflight) => settings.answer_preflight(&preflight, headers),
+            None if settings.expose.as_ref().is_some_and(|names| names == "*") => {}
+            None => {
+                written.retain(|name| !CORS_HEADERS.contains(name) && name != header::SET_COOKIE);
+                written.extend(GATEWAY_HEADERS.into_iter().filter(|name| headers.contains_key(name)));
+                extend_list(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, &written);
+            }
         }
     }
 }
@@ -300,18 +333,18 @@ impl CorsSettings {
             }
         }
         if !matches!(self.headers, Allowed::Requested) {
-            allow_policy_headers(&preflight.read, response);
+            // `*` does not include `Authorization` (Fetch standard, section 3.2.3).
+            extend_list(response, header::ACCESS_CONTROL_ALLOW_HEADERS, &preflight.read);
         }
         response.insert(header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
     }
 }
 
-/// Permits additional headers. `*` does not include `Authorization` (Fetch standard, section
-/// 3.2.3).
-fn allow_policy_headers(read: &[HeaderName], response: &mut HeaderMap) {
-    let allowed = response.get(header::ACCESS_CONTROL_ALLOW_HEADERS).and_then(|value| value.to_str().ok());
+/// Adds names to a response header that lists header names.
+fn extend_list(response: &mut HeaderMap, list: HeaderName, more: &[HeaderName]) {
+    let allowed = response.get(&list).and_then(|value| value.to_str().ok());
     let mut names: Vec<&str> = allowed.into_iter().flat_map(|names| names.split(", ")).collect();
-    for name in read {
+    for name in more {
         if !names.iter().any(|known| known.eq_ignore_ascii_case(name.as_str())) {
             names.push(name.as_str());
         }
@@ -319,7 +352,7 @@ fn allow_policy_headers(read: &[HeaderName], response: &mut HeaderMap) {
     if let Ok(names) = HeaderValue::try_from(names.join(", "))
         && !names.is_empty()
     {
-        response.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
+        response.insert(list, names);
     }
 }
 

@@ -35,14 +35,18 @@ impl PolicyRoute {
         own
     }
 
-    /// Creates a route that responds with a public JSON document.
+    /// Creates a route that responds with a public JSON document, and to CORS preflights for it.
     pub fn document(host: &str, paths: &[String], document: &Value) -> Self {
         let mut own = Self::not_found(Some(host), paths.iter().cloned().map(PathMatch::Exact));
-        own.route.matches.iter_mut().for_each(|one| one.methods = vec!["GET".into(), "HEAD".into()]);
+        own.route
+            .matches
+            .iter_mut()
+            .for_each(|one| one.methods = vec!["GET".into(), "HEAD".into(), "OPTIONS".into()]);
         let headers = [
             ("content-type", "application/json"),
             ("cache-control", "public, max-age=300"),
             ("access-control-allow-origin", "*"),
+            ("access-control-allow-headers", "*, authorization"),
         ];
         let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         own.route.respond = Some(Box::new(Respond { status: 200, headers, body: document.to_string() }));
