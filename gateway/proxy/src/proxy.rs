@@ -271,8 +271,9 @@ impl<'a> Flow<'a> {
             if let Some(changed) = authorized.changed_query {
                 query = changed.map(Cow::Owned);
             }
-            if let Some(response) = authorized.response {
+            if let Some(mut response) = authorized.response {
                 self.is_from_policy = true;
+                self.call.iter().for_each(|call| call.convert(&mut response));
                 return Ok(*response);
             }
         }

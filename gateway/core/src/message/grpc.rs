@@ -77,6 +77,29 @@ impl Call {
         StatusCode::from_u16(status).ok()
     }
 
+    /// Converts an HTTP redirect or error to a gRPC status, and keeps its other headers. A redirect counts as
+    /// a request to log in. Other responses stay unchanged.
+    pub fn convert(&self, response: &mut Response<ResponseBody>) {
+        let status = response.status();
+        let code = match status.as_u16() {
+            300..400 | 401 => Code::Unauthenticated,
+            429 => Code::Exhausted,
+            400..500 => Code::Denied,
+            504 => Code::Timeout,
+            500.. => Code::Unavailable,
+            _ => return,
+        };
+        (*response.status_mut(), *response.body_mut()) = (StatusCode::OK, ResponseBody::empty());
+        let headers = response.headers_mut();
+        headers.remove(header::CONTENT_LENGTH);
+        headers.remove(header::CONTENT_ENCODING);
+        headers.insert(header::CONTENT_TYPE, self.kind.clone());
+        headers.entry(GRPC_STATUS).or_insert(HeaderValue::from(u16::from(code.grpc_status())));
+        headers
+            .entry(GRPC_MESSAGE)
+            .or_insert_with(|| message(&format!("The call was refused with {status}.")));
+    }
+
     /// Returns an error response, which has only headers ("Trailers-Only").
     pub fn refusal(&self, error: &ErrorResponse, request_id: &HeaderValue) -> Response<ResponseBody> {
         let mut response = Response::new(ResponseBody::empty());
