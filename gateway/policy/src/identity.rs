@@ -2,5 +2,6 @@
 
 pub mod caller;
 pub mod directory;
+pub(crate) mod hidden;
 pub mod known_keys;
 pub mod revocations;

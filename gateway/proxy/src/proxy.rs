@@ -51,7 +51,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request
 use http_body::Body;
 use model::{Code, Name, route::Scheme};
 use policy::{
-    caller::{Caller, CallerId},
+    caller::{Caller, CallerId, HiddenCredentials},
     directory::Directory,
     facts::{MessageFacts, NoFacts, RequestCopy},
     hooks::{Hooks, ResponseFacts},
@@ -263,11 +263,11 @@ impl<'a> Flow<'a> {
         // Read the address before policies can change `X-Forwarded-For`.
         let client = client_address(self.services, self.connection, &head.headers);
         let mut query = target.query.map(Cow::Borrowed);
-        let (mut caller, mut new_path) = (None, None);
+        let (mut caller, mut new_path, mut hidden) = (None, None, HiddenCredentials::default());
         if !route.policies.is_empty() || route.expression_facts().is_some() {
             self.matched = Some(matched);
             let authorized = self.authorize(&mut head, matched, target, client, start).await?;
-            (caller, new_path) = (authorized.caller, authorized.new_path);
+            (caller, new_path, hidden) = (authorized.caller, authorized.new_path, authorized.hidden);
             if let Some(changed) = authorized.changed_query {
                 query = changed.map(Cow::Owned);
             }
@@ -308,7 +308,9 @@ impl<'a> Flow<'a> {
         let (upstream, split) = self.upstream(route, weighted).await?;
         let client = client.nearest();
         if let Some(rules) = &upstream.affinity {
-            let affinity = rules.read(&head.headers, query.as_deref(), || client);
+            let (headers, query) =
+                (hidden.restore_headers(&head.headers), hidden.restore_query(query.as_deref()));
+            let affinity = rules.read(&headers, query.as_deref(), || client);
             head.extensions.insert(affinity);
         }
         let scheme = self.connection.arrival().scheme(&head.headers);

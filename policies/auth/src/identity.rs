@@ -147,7 +147,7 @@ impl Identity {
         exchange.remove_headers(&self.header_names);
         credential_source::remove_lookalikes(sources, exchange);
         if self.hides_credential {
-            credential_source::remove(sources, exchange);
+            credential_source::hide(sources, exchange, &mut caller.hidden);
         } else {
             credential_source::forward(sources, exchange);
         }

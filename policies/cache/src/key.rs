@@ -76,7 +76,11 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     for owner in owners {
         let caller = exchange.caller.as_ref();
         match owner {
-            Owner::Header(name) => write_headers(headers, |sent| is_same_for_some(sent, name), &mut key),
+            Owner::Header(name) => write_headers(
+                &exchange.headers_with_credentials(),
+                |sent| is_same_for_some(sent, name),
+                &mut key,
+            ),
             Owner::Consumer => write(caller?.consumer.as_ref()?.as_str().as_bytes(), &mut key),
             Owner::Group => write_groups(&caller?.groups, &mut key)?,
             Owner::Subject => {
@@ -124,6 +128,8 @@ pub(crate) fn write_identity(
         for fact in [CallerFact::Consumer, CallerFact::Groups, CallerFact::Key, CallerFact::Claims] {
             write(&caller.fact(fact).map(|value| value.to_json()).unwrap_or_default(), key);
         }
+        // A step can send them.
+        caller.hidden.values().for_each(|value| write(value, key));
     }
 }
 

@@ -183,7 +183,12 @@ impl Property {
                 if let Some(body) = &*exchange.body {
                     body.withhold_trailers(slice::from_ref(name));
                 }
-                value.map(|value| Value::Header(name, value))
+                // Only the last word counts, because a scheme such as `Bearer` has many spellings.
+                let hidden = || {
+                    let line = exchange.caller.as_ref()?.hidden.header(name.as_str())?;
+                    line.rsplit(u8::is_ascii_whitespace).next().map(Cow::Borrowed)
+                };
+                value.or_else(hidden).map(|value| Value::Header(name, value))
             }
             Self::Expression(Computed { text, program }) => {
                 let value = exchange.measure(program, |value| value.to_text().map(Cow::into_owned))?;
@@ -307,16 +312,24 @@ pub(super) fn is_by_address(by: &[Property]) -> bool {
 /// Returns a human-readable description, for example `consumer acme, route orders`.
 pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
     let values = by.iter().filter_map(|property| property.value(exchange).ok());
+    let is_hidden = |value: &[u8]| {
+        let mut hidden = exchange.caller.iter().flat_map(|caller| caller.hidden.values());
+        let has = |whole: &[u8], part: &[u8]| whole.windows(part.len().max(1)).any(|at| at == part);
+        hidden.any(|credential| has(credential, value) || has(value, credential))
+    };
     let words = values.map(|value| match value {
         Value::Text(what, bytes) => format!("{what} {}", std::str::from_utf8(bytes).unwrap_or_default()),
         Value::Network(address @ IpAddr::V4(_), 32) | Value::Network(address, 128) => {
             format!("address {address}")
         }
         Value::Network(address, bits) => format!("network {address}/{bits}"),
-        Value::Header(name, _) if model::credential::is_credential(name.as_str()) => {
+        Value::Header(name, value)
+            if model::credential::is_credential(name.as_str()) || is_hidden(&value) =>
+        {
             format!("{name} (hidden)")
         }
         Value::Header(name, value) => format!("{name} {}", quote_value(&String::from_utf8_lossy(&value))),
+        Value::Computed(expression, value) if is_hidden(value.as_bytes()) => format!("{expression} (hidden)"),
         Value::Computed(expression, value) => format!("{expression} {}", quote_value(&value)),
     });
     words.collect::<Vec<_>>().join(", ")

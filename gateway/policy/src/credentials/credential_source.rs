@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 pub use crate::declaration::source::{CredentialSource, Subprotocol};
-use crate::{exchange::Exchange, sentence::list};
+use crate::{caller::HiddenCredentials, exchange::Exchange, sentence::list};
 
 /// The maximum number of sources in a list.
 const SOURCES_MAX: usize = 64;
@@ -286,7 +286,35 @@ pub fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
     }
 }
 
-/// Leaves the credential in the forwarded request. A policy calls either this or [`remove`].
+/// Moves a verified credential from the forwarded request to `hidden`.
+pub fn hide(sources: &[CredentialSource], exchange: &mut Exchange<'_>, hidden: &mut HiddenCredentials) {
+    for source in sources.iter().filter(|source| source.has_credential(exchange)) {
+        match source {
+            CredentialSource::Cookie(name) => {
+                let pair = cookie::pairs(exchange.headers).find(|pair| cookie_value(pair, name).is_some());
+                if let Some(value) = pair.and_then(|pair| HeaderValue::from_bytes(pair).ok()) {
+                    hidden.add_header(header::COOKIE, value);
+                }
+            }
+            CredentialSource::Query(name) => {
+                let pairs = exchange.query.as_deref().unwrap_or_default().split('&');
+                pairs
+                    .filter(|pair| query_edit::name(pair) == **name)
+                    .for_each(|pair| hidden.add_parameter(pair));
+            }
+            _ => {
+                if let Some(name) = source.header()
+                    && let Some(value) = exchange.headers.get(&name)
+                {
+                    hidden.add_header(name, value.clone());
+                }
+            }
+        }
+    }
+    remove(sources, exchange);
+}
+
+/// Leaves a verified credential in the forwarded request. A policy calls either this or [`hide`].
 pub fn forward(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
     for source in sources {
         if let CredentialSource::Subprotocol(entry) = source {

@@ -104,7 +104,12 @@ impl RequestView<'_> {
             Fact::Params => self.variable(key).and_then(|encoded| reading.variable(key, encoded)),
             _ => None,
         };
-        let Some(bytes) = bytes else { return Ok(None) };
+        let hidden = || match fact {
+            Fact::Query => self.caller?.hidden.parameter(key),
+            Fact::Headers => self.caller?.hidden.header(key).map(Into::into),
+            _ => None,
+        };
+        let Some(bytes) = bytes.or_else(hidden) else { return Ok(None) };
         let text = str::from_utf8(&bytes).map_err(|_| Failure::invalid("the value is not UTF-8"))?;
         Ok(Some(text.into()))
     }
@@ -213,7 +218,11 @@ impl RequestCopy {
             params,
             address: request.address,
             id: request.id.filter(|_| facts.id).cloned(),
-            caller: request.caller.filter(|_| facts.caller).map(Caller::detached),
+            // The caller has the hidden headers and parameters.
+            caller: request
+                .caller
+                .filter(|_| facts.caller || facts.headers || facts.query)
+                .map(Caller::detached),
             now_s: request.now_s,
         }
     }

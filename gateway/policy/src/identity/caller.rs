@@ -7,6 +7,7 @@ use expression::Value;
 use gateway_core::message::reason::Reason;
 use model::{Consumer, Name};
 
+pub use super::hidden::HiddenCredentials;
 use super::{
     directory::Directory,
     revocations::{self, TokenGroup},
@@ -29,6 +30,8 @@ pub struct Caller<'a> {
     pub found_by: Option<Name>,
     /// True if a policy has checked the credential in `Authorization`. Otherwise it is for the target.
     pub has_checked_authorization: bool,
+    /// The verified credentials that the target does not get.
+    pub hidden: HiddenCredentials,
 }
 
 /// The credentials with which a caller was accepted, so that an open stream can check them again.
@@ -148,6 +151,7 @@ impl<'a> Caller<'a> {
             token: self.token.clone(),
             found_by: self.found_by.clone(),
             has_checked_authorization: self.has_checked_authorization,
+            hidden: self.hidden.clone(),
         }
     }
 

@@ -172,7 +172,24 @@ impl<'a> Exchange<'a> {
     /// The gateway then adds no value of its own to these headers.
     pub fn remove_headers(&mut self, names: &[HeaderName]) {
         self.hooks.overrides.include(names);
+        self.caller.iter_mut().for_each(|caller| caller.hidden.forget(names));
         forged::remove(self.headers, self.body.as_ref(), names);
+    }
+
+    /// Returns the headers together with the credentials that policies have [hidden](Caller::hidden).
+    pub fn headers_with_credentials(&self) -> Cow<'_, HeaderMap> {
+        match &self.caller {
+            Some(caller) => caller.hidden.restore_headers(self.headers),
+            None => Cow::Borrowed(self.headers),
+        }
+    }
+
+    /// Returns the query together with the credentials that policies have [hidden](Caller::hidden).
+    pub fn query_with_credentials(&self) -> Option<Cow<'_, str>> {
+        match &self.caller {
+            Some(caller) => caller.hidden.restore_query(self.query.as_deref()),
+            None => self.query.as_deref().map(Cow::Borrowed),
+        }
     }
 
     /// Records that a policy has accepted this API key.

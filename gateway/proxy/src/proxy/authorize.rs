@@ -10,7 +10,7 @@ use http::{Response, request::Parts};
 use model::{Code, Name};
 use policy::{
     GroupedPolicy, Policy, Stage,
-    caller::{Caller, CallerId},
+    caller::{Caller, CallerId, HiddenCredentials},
     exchange::{Exchange, RoutedRequest, Verdict},
     facts::RequestCopy,
 };
@@ -36,6 +36,8 @@ pub(super) struct Authorized {
     pub(super) new_path: Option<String>,
     /// The caller, for the expressions of a composition.
     pub(super) caller: Option<Caller<'static>>,
+    /// The credentials that policies have removed, for session affinity.
+    pub(super) hidden: HiddenCredentials,
 }
 
 impl Flow<'_> {
@@ -89,6 +91,8 @@ impl Flow<'_> {
         self.ending.record_consumer(exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref()));
         let is_composed = matches!(route.action, Action::Compose(_));
         let caller = exchange.caller.as_ref().filter(|_| is_composed).map(Caller::detached);
+        let hidden =
+            exchange.caller.as_mut().map(|caller| std::mem::take(&mut caller.hidden)).unwrap_or_default();
         self.caller = exchange.caller.take().map(CallerId::from);
         let changed_query = changed_query(exchange.query.take(), target.query);
         let (new_method, new_path) = (exchange.new_method.take(), exchange.new_path.take());
@@ -96,7 +100,7 @@ impl Flow<'_> {
             head.extensions.insert(ClientMethod(std::mem::replace(&mut head.method, method)));
         }
         match outcome {
-            Ok(response) => Ok(Authorized { response, changed_query, new_path, caller }),
+            Ok(response) => Ok(Authorized { response, changed_query, new_path, caller, hidden }),
             Err(refused) => Err(Rejection::Refusal(refused.refusal)),
         }
     }

@@ -41,7 +41,7 @@ use gateway_core::{
     observe::access::{StepLine, StepTrace},
     support::DIAGNOSTIC,
 };
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, request::Parts};
 use model::Code;
 use policy::{
     caller::Caller,
@@ -83,8 +83,8 @@ impl Flow<'_> {
         composition: &Composition,
         request: ComposedRequest<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let ComposedRequest { matched: Matched { route, index, .. }, target, query, client, caller } =
-            request;
+        let ComposedRequest { matched, target, query, client, caller } = request;
+        let Matched { route, index, .. } = matched;
         let memory = || self.services.body_memory.reserve(client.single());
         let budget = Budget::reserve(memory(), composition.bytes_max)
             .ok_or_else(|| Rejection::Refusal(no_memory()))?;
@@ -113,6 +113,9 @@ impl Flow<'_> {
             now_s: clock::unix_s(),
         };
         let request = ClientRequest { view, body };
+        let client_headers = caller
+            .as_ref()
+            .map_or(Cow::Borrowed(&head.headers), |caller| caller.hidden.restore_headers(&head.headers));
         let upstreams = Upstreams {
             services: self.services,
             connection: self.connection,
@@ -122,8 +125,8 @@ impl Flow<'_> {
             id: self.id,
             client,
             caller: caller.as_ref(),
-            headers: self.headers_for_targets(head, target)?,
-            client_headers: &head.headers,
+            headers: self.headers_for_targets(head, matched, target)?,
+            client_headers: &client_headers,
             client_body,
             budget,
             record: &self.ending.record,
@@ -146,9 +149,20 @@ impl Flow<'_> {
     }
 
     /// Returns the headers that every target gets.
-    fn headers_for_targets(&self, head: &Parts, target: &Target<'_>) -> Result<HeaderMap, ErrorResponse> {
+    fn headers_for_targets(
+        &self,
+        head: &Parts,
+        matched: Matched<'_>,
+        target: &Target<'_>,
+    ) -> Result<HeaderMap, ErrorResponse> {
         let mut headers = header_map::with_capacity(16);
-        for (name, value) in head.headers.iter().filter(|(name, _)| headers::is_for_every_target(name)) {
+        // A step gets a credential only if its `send` names it.
+        let describes_caller = |name: &HeaderName| {
+            self.plan.declarations(matched).any(|policy| policy.identity_headers.contains(name))
+                && !model::credential::is_credential(name.as_str())
+        };
+        let is_sent = |name: &HeaderName| headers::is_for_every_target(name) || describes_caller(name);
+        for (name, value) in head.headers.iter().filter(|(name, _)| is_sent(name)) {
             headers.append_line(name, value.clone());
         }
         self.describe_client(&mut headers, self.hooks.overrides, target, head.version)?;

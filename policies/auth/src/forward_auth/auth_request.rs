@@ -77,12 +77,12 @@ impl Service {
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = self.uri.clone();
         let headers = request.headers_mut();
-        *headers = self.sent_headers(exchange.headers);
+        *headers = self.sent_headers(&exchange.headers_with_credentials());
         if !forwarded::add_via(headers, Version::HTTP_11) {
             let text = "The service that checks requests is behind the same policy.";
             return Err(identity::unavailable(Reason::Loop, text));
         }
-        let uri = match &exchange.query {
+        let uri = match exchange.query_with_credentials() {
             Some(query) => format!("{path}?{query}"),
             None => path,
         };

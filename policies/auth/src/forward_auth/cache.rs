@@ -70,10 +70,11 @@ impl Decisions {
         // The service always sees the scheme and host, so they are always part of the key.
         add(exchange.arrival.scheme(exchange.headers).as_str().as_bytes());
         add(exchange.host.as_bytes());
+        let headers = exchange.headers_with_credentials();
         for part in &self.by {
             match part {
                 KeyPart::Header(name) => {
-                    let values = exchange.headers.get_all(name);
+                    let values = headers.get_all(name);
                     has_header |= values.iter().next().is_some();
                     add(&values.iter().count().to_le_bytes());
                     values.iter().for_each(|value| add(value.as_bytes()));
@@ -81,7 +82,7 @@ impl Decisions {
                 KeyPart::Method => add(exchange.method.as_str().as_bytes()),
                 KeyPart::Path => {
                     add(exchange.path.as_bytes());
-                    add(exchange.query.as_deref().unwrap_or_default().as_bytes());
+                    add(exchange.query_with_credentials().as_deref().unwrap_or_default().as_bytes());
                 }
                 KeyPart::Address => add(exchange.client.exact()?.to_string().as_bytes()),
             }

@@ -16,6 +16,7 @@ use gateway_core::{
 use http::{Request, Response, header};
 use model::Name;
 use policy::{
+    caller::Caller,
     exchange::{Exchange, RoutedRequest},
     hooks::{Hooks, ResponseFacts},
 };
@@ -139,7 +140,9 @@ impl Upstreams<'_> {
             certificate: self.connection.certificate(),
         };
         let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut start.hooks);
-        (exchange.remaining, exchange.caller) = (&remaining, self.caller.cloned());
+        // The hidden credentials belong to the client's request, and not to that of the step.
+        let caller = self.caller.map(|caller| Caller { hidden: Default::default(), ..caller.clone() });
+        (exchange.remaining, exchange.caller) = (&remaining, caller);
         let names = self.composition.steps[step].policies_after(start.after.as_ref());
         let policies = names.iter().map(|name| self.plan.policies.get(name).map(|policy| &**policy));
         let answered = self.services.run_policies(policies, &mut exchange).await;

@@ -1,0 +1,86 @@
+//! The credentials that policies have verified, and then removed from a request.
+
+use std::{borrow::Cow, fmt};
+
+use gateway_core::message::matcher;
+use http::{HeaderMap, HeaderName, HeaderValue, header::COOKIE};
+use smallvec::SmallVec;
+
+/// The credentials that `hide` has removed. The target doesn't get them, but each part of the config that
+/// names one still finds it: a limit, a cache key, an expression, a step, or an auth service.
+#[derive(Clone, Default)]
+pub struct HiddenCredentials {
+    /// The header lines. Each cookie is a line of its own.
+    headers: SmallVec<[(HeaderName, HeaderValue); 1]>,
+    /// The parameters, as a query.
+    query: String,
+}
+
+impl fmt::Debug for HiddenCredentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HiddenCredentials").finish_non_exhaustive()
+    }
+}
+
+impl HiddenCredentials {
+    pub(crate) fn add_header(&mut self, name: HeaderName, value: HeaderValue) {
+        self.headers.push((name, value));
+    }
+
+    /// Adds a pair such as `a=1`.
+    pub(crate) fn add_parameter(&mut self, pair: &str) {
+        self.query.extend([if self.query.is_empty() { "" } else { "&" }, pair]);
+    }
+
+    /// Drops the headers that a later policy removes or replaces.
+    pub(crate) fn forget(&mut self, names: &[HeaderName]) {
+        self.headers.retain(|(name, _)| !names.contains(name));
+    }
+
+    /// Returns the value of a hidden header. Cookies are no such header.
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        let mut lines = self.headers.iter().filter(|(own, _)| own != COOKIE);
+        lines.find(|(own, _)| own.as_str().eq_ignore_ascii_case(name)).map(|(_, value)| value.as_bytes())
+    }
+
+    /// Returns the decoded value of a hidden query parameter.
+    pub fn parameter(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        matcher::parameter(Some(&self.query), name)
+    }
+
+    /// Returns all hidden values, which only equal requests have in common.
+    pub fn values(&self) -> impl Iterator<Item = &[u8]> {
+        let query = Some(self.query.as_bytes()).filter(|query| !query.is_empty());
+        self.headers.iter().map(|(_, value)| value.as_bytes()).chain(query)
+    }
+
+    /// Returns the headers of a request together with the hidden ones.
+    pub fn restore_headers<'h>(&self, headers: &'h HeaderMap) -> Cow<'h, HeaderMap> {
+        let mut restored = Cow::Borrowed(headers);
+        for (name, value) in &self.headers {
+            let value = match restored.get(name) {
+                None => Some(value.clone()),
+                Some(_) if name == COOKIE => {
+                    let lines = restored.get_all(COOKIE).iter().chain([value]).map(HeaderValue::as_bytes);
+                    HeaderValue::try_from(lines.collect::<Vec<_>>().join(&b"; "[..])).ok()
+                }
+                // A policy has set another value.
+                Some(_) => None,
+            };
+            if let Some(value) = value {
+                // A full map stays as it is.
+                let _ = restored.to_mut().try_insert(name, value);
+            }
+        }
+        restored
+    }
+
+    /// Returns the query of a request together with the hidden parameters.
+    pub fn restore_query<'q>(&'q self, query: Option<&'q str>) -> Option<Cow<'q, str>> {
+        match query {
+            _ if self.query.is_empty() => query.map(Cow::Borrowed),
+            Some(query) => Some(format!("{query}&{}", self.query).into()),
+            None => Some(self.query.as_str().into()),
+        }
+    }
+}
