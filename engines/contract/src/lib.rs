@@ -121,6 +121,12 @@ impl Contract {
         }
     }
 
+    /// Returns the names of the request headers that any operation describes.
+    pub fn header_names(&self) -> std::collections::BTreeSet<&str> {
+        let Kind::OpenApi(Compiled { operations, .. }) = &self.0 else { return Default::default() };
+        operations.iter().flat_map(|rules| rules.names(parameter::Location::Header)).collect()
+    }
+
     /// Returns the operation for a method and a path, without the query. Returns `None` if the document
     /// lacks it.
     pub fn find(&self, method: &str, path: &str) -> Option<Operation> {

@@ -63,6 +63,12 @@ pub struct Operation {
 }
 
 impl Rules {
+    /// Returns the names of the parameters at this location.
+    pub(crate) fn names(&self, location: Location) -> impl Iterator<Item = &str> {
+        let parameters = self.parameters.iter();
+        parameters.filter(move |own| own.location == location).map(|own| own.name.as_str())
+    }
+
     /// Returns the rules for bodies that all must match one schema.
     pub(crate) fn for_schema(schema: Validators) -> Self {
         Self {
@@ -111,17 +117,12 @@ impl Operation {
 
     /// Returns the names of the headers that the operation describes.
     pub fn header_names(&self) -> impl Iterator<Item = &str> {
-        self.names(Location::Header)
+        self.rules.names(Location::Header)
     }
 
     /// Returns the names of the cookies that the operation describes.
     pub fn cookie_names(&self) -> impl Iterator<Item = &str> {
-        self.names(Location::Cookie)
-    }
-
-    fn names(&self, location: Location) -> impl Iterator<Item = &str> {
-        let parameters = self.rules.parameters.iter();
-        parameters.filter(move |own| own.location == location).map(|own| own.name.as_str())
+        self.rules.names(Location::Cookie)
     }
 
     /// True if [`check_body`](Self::check_body) needs the content of a body with this `Content-Type`.

@@ -48,6 +48,8 @@ pub struct Registration {
     pub is_for_steps: bool,
     /// See [`PolicyType::IS_ONE_PER_ROUTE`].
     pub is_one_per_route: bool,
+    /// See [`PolicyType::READS_RECEIVED_REQUEST`].
+    pub reads_received_request: bool,
     /// See [`PolicyType::OFFERS_OPERATIONS`].
     pub offers_operations: bool,
     /// See [`PolicyType::NEEDS_NO_ROUTE`].
@@ -103,6 +105,7 @@ impl Catalog {
             overridable: T::OVERRIDABLE,
             is_for_steps: T::IS_FOR_STEPS,
             is_one_per_route: T::IS_ONE_PER_ROUTE,
+            reads_received_request: T::READS_RECEIVED_REQUEST,
             offers_operations: T::OFFERS_OPERATIONS,
             needs_no_route: T::NEEDS_NO_ROUTE,
             paths: T::PATHS,

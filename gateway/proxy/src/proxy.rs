@@ -47,12 +47,13 @@ use gateway_core::{
     },
     support::limits::Limit,
 };
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use http_body::Body;
 use model::{Code, Name, route::Scheme};
 use policy::{
     caller::{Caller, CallerId, HiddenCredentials},
     directory::Directory,
+    exchange::ReceivedRequest,
     facts::{MessageFacts, NoFacts, RequestCopy},
     hooks::{Hooks, ResponseFacts},
 };
@@ -181,6 +182,7 @@ struct Start {
     after: Option<Name>,
     caller: Option<Caller<'static>>,
     hop: headers::HopInfo,
+    received: Option<Rc<ReceivedRequest>>,
 }
 
 /// The parts of a request by which it is routed.
@@ -222,7 +224,8 @@ impl<'a> Flow<'a> {
 
     /// Returns the response to the request.
     async fn respond(&mut self, mut head: Box<Parts>) -> Result<Response<ResponseBody>, Rejection> {
-        let (RequestHost { authority, host }, found) = self.admit(&mut head)?;
+        let mut removed = Vec::new();
+        let (RequestHost { authority, host }, found) = self.admit(&mut head, &mut removed)?;
         if head.method == Method::OPTIONS && head.uri.path() == "*" {
             // The request is about the server as a whole, and not about a target (RFC 9112, section
             // 3.2.4).
@@ -240,6 +243,11 @@ impl<'a> Flow<'a> {
         let (matched, path) = self.route(&head, &host, uri.path(), query)?;
         let target = Target { authority, host, path, query };
         let route = matched.route;
+        let received = route.keeps_received_request().then(|| {
+            let mut headers = head.headers.clone();
+            headers.extend(removed);
+            Rc::new(ReceivedRequest { headers, query: query.map(Box::from) })
+        });
         if found.has_punctuation {
             self.drop_punctuated(matched, &mut head);
         }
@@ -248,7 +256,7 @@ impl<'a> Flow<'a> {
             let response = build_redirect(self.connection, matched, to_https, &head, &target, None)?;
             return Ok(self.finish_route_response(route, response));
         }
-        self.serve(head, matched, &target, Start { hop: found, ..Start::default() }).await
+        self.serve(head, matched, &target, Start { hop: found, received, ..Start::default() }).await
     }
 
     /// Runs the policies of the route, and then its action.
@@ -318,9 +326,13 @@ impl<'a> Flow<'a> {
         self.forward(head, target, query.as_deref(), forwarding).await
     }
 
-    /// Checks the head of the request, and removes the headers that clients may not send to
-    /// upstreams.
-    fn admit(&self, head: &mut Parts) -> Result<(RequestHost, headers::HopInfo), Rejection> {
+    /// Checks the head of the request, and moves the headers that clients may not send to
+    /// upstreams to `removed`.
+    fn admit(
+        &self,
+        head: &mut Parts,
+        removed: &mut Vec<(HeaderName, HeaderValue)>,
+    ) -> Result<(RequestHost, headers::HopInfo), Rejection> {
         let limits = &self.services.settings.limits;
         if head.headers.len() > limits.headers_max {
             return Err(ErrorResponse::headers_too_many().into());
@@ -328,7 +340,7 @@ impl<'a> Flow<'a> {
         let addressed = authority::read(head, limits.target_bytes_max, &self.connection.host)?;
         let trust =
             Trust { addresses: self.connection.trusted, identity: self.connection.is_identity_trusted };
-        let found = headers::clean_request(&mut head.headers, trust);
+        let found = headers::clean_request_into(&mut head.headers, trust, removed);
         if found.expects_more {
             return Err(ErrorResponse::expectation().into());
         }

@@ -3,13 +3,14 @@
 mod budget;
 mod response;
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 use contract::{Budget as _, Contract, Operation, Options, VIOLATIONS_MAX};
 use gateway_core::{
     message::{
         decoding::{BodyEncoding, DecodeError},
+        headers,
         reading::{Ambiguous, Reading},
     },
     support::packed,
@@ -17,8 +18,8 @@ use gateway_core::{
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, DIAGNOSTIC, FieldNames, Policy, PolicyType, Reason, Refusal,
-    RequestUse, Stage, Violations, credential_source,
+    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, FieldNames, Policy, PolicyType, Reason,
+    Refusal, RequestUse, Stage, Violations, credential_source,
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };
@@ -73,6 +74,7 @@ impl PolicyType for Validate {
     const NAME: &'static str = "validate";
     const STAGE: Stage = Stage::Inspect;
     const IS_FOR_STEPS: bool = true;
+    const READS_RECEIVED_REQUEST: bool = true;
     type Spec = Spec;
 
     fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
@@ -170,12 +172,13 @@ impl Policy for Validate {
         if !self.is_shadow {
             remove_lookalikes(exchange, &operation);
         }
-        let (query, headers) = (exchange.query.as_deref(), &*exchange.headers);
-        let check = |budget: &Budget<'_>| reject_if_violated(&operation.check_head(query, headers, budget));
+        let query = exchange.received.map_or(exchange.query.as_deref(), |received| received.query.as_deref());
+        let headers = headers_as_sent(exchange, &operation);
+        let check = |budget: &Budget<'_>| reject_if_violated(&operation.check_head(query, &headers, budget));
         if let Some(outcome) = budget::try_here(exchange.memory, check) {
             return self.after_head(exchange, operation, outcome);
         }
-        let (checked, query, headers) = (operation.clone(), query.map(str::to_owned), headers.clone());
+        let (checked, query, headers) = (operation.clone(), query.map(str::to_owned), headers.into_owned());
         let checking = budget::run_on_helper(exchange.memory.clone(), move |budget| {
             reject_if_violated(&checked.check_head(query.as_deref(), &headers, budget))
         });
@@ -185,6 +188,12 @@ impl Policy for Validate {
             let outcome = checking.await;
             move |exchange: &mut Exchange<'_>| policy.after_head(exchange, operation, outcome)
         }))
+    }
+
+    fn declare(&self) -> Declaration {
+        let reads = self.contract.header_names().into_iter().filter_map(|name| name.parse().ok());
+        // In shadow mode, a header with an underscore stays as it would be without the policy.
+        Declaration { reads: reads.filter(|_| !self.is_shadow).collect(), ..Declaration::default() }
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
@@ -199,6 +208,23 @@ fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
     credential_source::remove_header_lookalikes(exchange, &headers);
     let cookies: Vec<&str> = operation.cookie_names().collect();
     credential_source::remove_cookie_lookalikes(exchange.headers, &cookies);
+}
+
+/// Returns the headers to check. The document describes the request that clients send, so the client's values
+/// count, even if the gateway has removed or replaced them. A header that only the gateway sets counts too.
+fn headers_as_sent<'e>(exchange: &'e Exchange<'_>, operation: &Operation) -> Cow<'e, HeaderMap> {
+    let mut headers = Cow::Borrowed(&*exchange.headers);
+    let Some(received) = exchange.received else { return headers };
+    let cookies: Vec<&str> = operation.cookie_names().collect();
+    let names = operation.header_names().chain((!cookies.is_empty()).then_some("cookie"));
+    for name in names.filter_map(|name| name.parse::<HeaderName>().ok()) {
+        let sent = received.headers.get_all(&name);
+        if sent.iter().next().is_some() && sent != headers.get_all(&name) {
+            headers::replace(headers.to_mut(), sent.iter().map(|value| (name.clone(), value.clone())));
+            credential_source::remove_cookie_lookalikes(headers.to_mut(), &cookies);
+        }
+    }
+    headers
 }
 
 /// True if a request has a `Range` in bytes. APIs use other units for pagination.

@@ -92,15 +92,24 @@ pub fn identifies_client(name: &HeaderName) -> bool {
 
 /// Removes hop-by-hop headers, and protected headers unless the peer is trusted to send them.
 pub fn clean_request(headers: &mut HeaderMap, trust: Trust) -> HopInfo {
+    clean_request_into(headers, trust, &mut Vec::new())
+}
+
+/// Like [`clean_request`], and moves the protected headers to `removed`.
+pub fn clean_request_into(
+    headers: &mut HeaderMap,
+    trust: Trust,
+    removed: &mut Vec<(HeaderName, HeaderValue)>,
+) -> HopInfo {
     let mut hop = false;
     let mut found = HopInfo::default();
-    let mut removed: Vec<HeaderName> = Vec::new();
+    let mut has_expect = false;
     for name in headers.keys() {
         match name {
             &header::EXPECT => {
                 let known = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"100-continue");
                 found.expects_more = !headers.get_all(header::EXPECT).iter().all(known);
-                removed.push(header::EXPECT);
+                has_expect = true;
             }
             // Fast path for the most common headers.
             &header::HOST
@@ -115,12 +124,17 @@ pub fn clean_request(headers: &mut HeaderMap, trust: Trust) -> HopInfo {
             | &header::REFERER
             | &header::USER_AGENT => {}
             name if is_hop_by_hop(name) => hop = true,
-            name if must_not_send(name.as_str(), trust) => removed.push(name.clone()),
+            name if must_not_send(name.as_str(), trust) => {
+                removed.extend(headers.get_all(name).iter().map(|value| (name.clone(), value.clone())));
+            }
             name => found.has_punctuation |= has_punctuation(name.as_str()),
         }
     }
-    for name in removed {
-        headers.remove(name);
+    if has_expect {
+        headers.remove(header::EXPECT);
+    }
+    for (name, _) in removed {
+        headers.remove(&*name);
     }
     if !hop {
         return found;

@@ -35,6 +35,8 @@ pub trait PolicyType: 'static {
     const IS_FOR_STEPS: bool = false;
     /// True if a route can have at most one such policy.
     const IS_ONE_PER_ROUTE: bool = false;
+    /// True if such policies need [`Exchange::received`](crate::exchange::Exchange::received).
+    const READS_RECEIVED_REQUEST: bool = false;
     /// True if such policies have [`Policy::operations`] and [`Policy::bypasses`].
     const OFFERS_OPERATIONS: bool = false;
     /// The fields that such policies add to log lines. Their names consist of `a` to `z` and `_`.

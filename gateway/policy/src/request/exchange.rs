@@ -54,6 +54,9 @@ pub struct Exchange<'a> {
     pub query: Option<Cow<'a, str>>,
     /// The headers as they will be forwarded.
     pub headers: &'a mut HeaderMap,
+    /// The request as the client has sent it, if a policy of the route
+    /// [needs that](crate::PolicyType::READS_RECEIVED_REQUEST). Always `None` in steps.
+    pub received: Option<&'a ReceivedRequest>,
     /// The body, if the request has one.
     pub body: &'a mut Option<Upload>,
     /// The listener and connection by which the request arrived.
@@ -81,6 +84,16 @@ pub struct Exchange<'a> {
     pub caller: Option<Caller<'a>>,
     /// The response hooks, and guards that are held until the exchange ends.
     pub hooks: &'a mut Hooks,
+}
+
+/// The head of a request before the gateway has changed it. It may have forged identity headers, so it must
+/// never decide who the caller is.
+#[derive(Debug)]
+pub struct ReceivedRequest {
+    /// All headers except the hop-by-hop headers.
+    pub headers: HeaderMap,
+    /// The query, without the `?`.
+    pub query: Option<Box<str>>,
 }
 
 /// The parts of an [`Exchange`] that belong to the node and its config.
@@ -140,6 +153,7 @@ impl<'a> Exchange<'a> {
             pattern: request.pattern,
             query: request.query.map(Cow::Borrowed),
             headers: request.headers,
+            received: None,
             body: request.body,
             arrival: request.arrival,
             id: request.id,

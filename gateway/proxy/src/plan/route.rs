@@ -141,6 +141,9 @@ impl CompiledRoute {
         if policies.iter().filter_map(|name| kinds.get(name)).any(|kind| kind.stage == Stage::Cache) {
             rare.get_or_insert_default().version = version(spec, &effective);
         }
+        if policies.iter().filter_map(|name| kinds.get(name)).any(|kind| kind.reads_received_request) {
+            rare.get_or_insert_default().keeps_received_request = true;
+        }
         if partial.is_some() {
             rare.get_or_insert_default().partial = partial;
         }
@@ -174,6 +177,11 @@ impl CompiledRoute {
             (Action::Compose(composition), Some(rare)) => composition.dependence.max(rare.dependence),
             (_, rare) => rare.as_ref().map_or(Dependence::None, |rare| rare.dependence),
         }
+    }
+
+    /// True if a policy needs the request as the client has sent it.
+    pub(crate) fn keeps_received_request(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.keeps_received_request)
     }
 
     /// Returns the new path, query and host of forwarded requests.

@@ -59,6 +59,7 @@ impl Flow<'_> {
             matched,
             target,
             version: head.version,
+            received: start.received,
         };
         let request = RoutedRequest {
             route: &route.name,
@@ -76,6 +77,7 @@ impl Flow<'_> {
         };
         let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut self.hooks);
         (exchange.remaining, exchange.caller) = (&remaining, start.caller);
+        exchange.received = remaining.received.as_deref();
         let policies = policies_to_run(self.plan, matched, start.after.as_ref(), &exchange);
         let outcome = self.services.run_policies(policies, &mut exchange).await;
         if let Err(Refused { policy: Some(policy), .. }) = &outcome {

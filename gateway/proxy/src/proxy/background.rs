@@ -11,6 +11,7 @@ use http_body_util::BodyExt;
 use model::Name;
 use policy::{
     Declaration,
+    exchange::ReceivedRequest,
     remaining_chain::{BackgroundRequest, Effect, RemainingChain},
 };
 
@@ -31,6 +32,7 @@ pub(super) struct RouteChain<'f> {
     pub(super) target: &'f Target<'f>,
     /// The version of HTTP that the client speaks.
     pub(super) version: Version,
+    pub(super) received: Option<Rc<ReceivedRequest>>,
 }
 
 impl RemainingChain for RouteChain<'_> {
@@ -71,6 +73,7 @@ impl RemainingChain for RouteChain<'_> {
                 query: None,
             },
             version: self.version,
+            received: self.received.clone(),
         };
         Box::pin(detached.run(request))
     }
@@ -87,11 +90,12 @@ struct Detached {
     exempt: RequirementSet,
     target: Target<'static>,
     version: Version,
+    received: Option<Rc<ReceivedRequest>>,
 }
 
 impl Detached {
     async fn run(self, request: BackgroundRequest) {
-        let Self { services, connection, plan, route, index, exempt, target, version } = self;
+        let Self { services, connection, plan, route, index, exempt, target, version, received } = self;
         let BackgroundRequest { after, headers, query, caller, hook } = request;
         let target = Target { query: query.as_deref(), ..target };
         let Ok(uri) = origin_form(&target.path, target.query) else { return };
@@ -101,7 +105,7 @@ impl Detached {
         let mut flow = Flow::new(&services, &connection, &plan, &id, ending);
         flow.hooks.share_response();
         flow.hooks.on_boxed_response(hook);
-        let start = Start { after: Some(after), caller, ..Start::default() };
+        let start = Start { after: Some(after), caller, received, ..Start::default() };
         let outcome =
             flow.serve(Box::new(head), Matched { route: &route, index, exempt }, &target, start).await;
         let form = ResponseForm { is_websocket: false, is_http2_head: false };

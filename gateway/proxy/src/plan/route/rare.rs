@@ -46,6 +46,8 @@ pub(super) struct RareParts {
     pub(super) secrets: AddedSecrets,
     /// See [`CompiledRoute::version`](super::CompiledRoute::version). 0 if the route has no cache.
     pub(super) version: u64,
+    /// True if a policy needs the request as the client has sent it.
+    pub(super) keeps_received_request: bool,
     /// The requirements that hold for only some requests.
     pub(super) partial: Option<PartialRequirements>,
 }
