@@ -46,8 +46,8 @@ pub struct Registration {
     overridable: &'static [&'static str],
     /// See [`PolicyType::IS_FOR_STEPS`].
     pub is_for_steps: bool,
-    /// See [`PolicyType::IS_ONE_PER_ROUTE`].
-    pub is_one_per_route: bool,
+    /// See [`PolicyType::ONE_PER_ROUTE`].
+    pub one_per_route: Option<&'static str>,
     /// See [`PolicyType::READS_RECEIVED_REQUEST`].
     pub reads_received_request: bool,
     /// See [`PolicyType::OFFERS_OPERATIONS`].
@@ -104,7 +104,7 @@ impl Catalog {
             stage: T::STAGE,
             overridable: T::OVERRIDABLE,
             is_for_steps: T::IS_FOR_STEPS,
-            is_one_per_route: T::IS_ONE_PER_ROUTE,
+            one_per_route: T::ONE_PER_ROUTE,
             reads_received_request: T::READS_RECEIVED_REQUEST,
             offers_operations: T::OFFERS_OPERATIONS,
             needs_no_route: T::NEEDS_NO_ROUTE,

@@ -2,6 +2,7 @@
 //! Plan.
 
 pub(crate) mod check;
+mod combinations;
 pub(crate) mod compose;
 pub(crate) mod explain;
 pub(crate) mod install;
@@ -32,7 +33,7 @@ use gateway_core::{
     support::{Map, limits::Limits},
     tls::{certificates::Certificates, tickets::Tickets},
 };
-use http::{HeaderMap, HeaderName};
+use http::HeaderMap;
 use imbl::{OrdMap, OrdSet};
 use model::{Config, Consumer, Name, Revision, key::StoredKey};
 use policy::{

@@ -30,7 +30,7 @@ impl PolicyType for CachePolicy {
     const NAME: &'static str = TYPE_NAME;
     const STAGE: Stage = Stage::Cache;
     const IS_FOR_STEPS: bool = true;
-    const IS_ONE_PER_ROUTE: bool = true;
+    const ONE_PER_ROUTE: Option<&'static str> = Some("of type cache");
     const LOG_FIELDS: &'static [LogField] = &[OUTCOME];
     type Spec = Spec;
 

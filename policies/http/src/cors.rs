@@ -136,6 +136,7 @@ enum Allowed {
 impl PolicyType for Cors {
     const NAME: &'static str = "cors";
     const STAGE: Stage = Stage::Edge;
+    const ONE_PER_ROUTE: Option<&'static str> = Some("of type cors");
     type Spec = Spec;
 
     fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {

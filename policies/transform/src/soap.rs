@@ -70,6 +70,7 @@ impl PolicyType for Soap {
     const NAME: &'static str = "soap";
     const STAGE: Stage = Stage::Transform;
     const IS_FOR_STEPS: bool = true;
+    const ONE_PER_ROUTE: Option<&'static str> = Some("that converts requests to another protocol");
     type Spec = Spec;
 
     fn references(spec: &Spec) -> Vec<Reference> {

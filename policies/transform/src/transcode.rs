@@ -121,6 +121,7 @@ impl PolicyType for Transcode {
     const STAGE: Stage = Stage::Transform;
     const IS_FOR_STEPS: bool = true;
     const OFFERS_OPERATIONS: bool = true;
+    const ONE_PER_ROUTE: Option<&'static str> = Some("that converts requests to another protocol");
     type Spec = Spec;
 
     fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {

@@ -33,8 +33,9 @@ pub trait PolicyType: 'static {
     const OVERRIDABLE: &'static [&'static str] = &[];
     /// True if steps of a composition can have such policies.
     const IS_FOR_STEPS: bool = false;
-    /// True if a route can have at most one such policy.
-    const IS_ONE_PER_ROUTE: bool = false;
+    /// Set if a route can have at most one policy of all types with the same text. It continues the message
+    /// "has more than one policy", as in "of type cache".
+    const ONE_PER_ROUTE: Option<&'static str> = None;
     /// True if such policies need [`Exchange::received`](crate::exchange::Exchange::received).
     const READS_RECEIVED_REQUEST: bool = false;
     /// True if such policies have [`Policy::operations`] and [`Policy::bypasses`].

@@ -14,7 +14,7 @@ use upstream::{
     connection::transport,
 };
 
-use crate::plan::{install, own_routes::OwnRoutes, required, route::PolicyKinds, sinks::Sinks};
+use crate::plan::{combinations, install, own_routes::OwnRoutes, required, route::PolicyKinds, sinks::Sinks};
 
 /// Returns all violations that `change` would add to `config` and that only the data plane can
 /// detect: in policies and their overrides by groups, patterns, rewrites, header names and
@@ -89,6 +89,7 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
     }
     check_users_of_secrets(catalog, &after, change, &mut violations);
     check_routes_of_policies(catalog, config, &after, change, &mut violations);
+    combinations::check(catalog, &after, change, &mut violations);
     let mut violations = violations.into_vec();
     violations.sort();
     violations.dedup();

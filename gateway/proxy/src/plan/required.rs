@@ -54,9 +54,9 @@ impl PartialRequirements {
             let set: RequirementSet = requiring.map(|(_, bit)| *bit).sum();
             compiled.policies.push((name.clone(), set));
         }
-        for (kind, one, other) in kinds.conflicts(&names) {
+        for (role, one, other) in kinds.conflicts(&names) {
             if policies.can_meet(one, other) {
-                let message = describe_conflict(kind, &policies.describe(one), &policies.describe(other));
+                let message = describe_conflict(role, &policies.describe(one), &policies.describe(other));
                 violations.add(format!("{path}.policies"), message);
             } else if let (Some(one), Some(other)) = (compiled.requiring(one), compiled.requiring(other)) {
                 compiled.conflicts.push([one, other]);
@@ -94,8 +94,8 @@ fn with_readings<T>(path: &str, decide: impl FnOnce(&[&str]) -> T) -> Result<T, 
     Ok(decide(&readings))
 }
 
-fn describe_conflict(kind: &str, one: &str, other: &str) -> String {
-    format!("has more than one policy of type {kind}: {one} and {other}. A request can have only one")
+fn describe_conflict(role: &str, one: &str, other: &str) -> String {
+    format!("has more than one policy {role}: {one} and {other}. A request can have only one")
 }
 
 /// Returns the old and the new version of each requirement that differs between two configs.
@@ -114,8 +114,8 @@ pub(super) fn check(kinds: &PolicyKinds<'_>, violations: &mut Violations) {
         kinds.check_list(&entry.spec.policies, &path, violations);
         kinds.check_need_routes(&entry.spec.policies, &path, violations);
         let names: Vec<&Name> = entry.spec.policies.iter().collect();
-        for (kind, one, other) in kinds.conflicts(&names) {
-            violations.add(path.clone(), describe_conflict(kind, one.as_str(), other.as_str()));
+        for (role, one, other) in kinds.conflicts(&names) {
+            violations.add(path.clone(), describe_conflict(role, one.as_str(), other.as_str()));
         }
     }
 }

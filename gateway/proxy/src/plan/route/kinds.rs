@@ -47,13 +47,15 @@ impl<'k> PolicyKinds<'k> {
         names.into_iter().cloned().collect()
     }
 
-    /// Returns the pairs of policies that must not run for the same request, each with their type.
+    /// Returns the pairs of policies that must not run for the same request, each with the text of
+    /// [`ONE_PER_ROUTE`](policy::PolicyType::ONE_PER_ROUTE).
     pub(crate) fn conflicts<'n>(&self, names: &[&'n Name]) -> Vec<(&'k str, &'n Name, &'n Name)> {
+        let role_of = |name: &Name| self.get(name)?.one_per_route;
         let mut pairs = Vec::new();
         for (at, &one) in names.iter().enumerate() {
-            let Some(kind) = self.get(one).filter(|kind| kind.is_one_per_route) else { continue };
-            let others = names[at + 1..].iter().copied().filter(|other| self.name(other) == Some(kind.name));
-            pairs.extend(others.map(|other| (kind.name, one, other)));
+            let Some(role) = role_of(one) else { continue };
+            let others = names[at + 1..].iter().copied().filter(|other| role_of(other) == Some(role));
+            pairs.extend(others.map(|other| (role, one, other)));
         }
         pairs
     }

@@ -1,0 +1,163 @@
+//! Refuses combinations of policies that can't work, by their declarations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gateway_core::support::violations::Violations;
+use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Route};
+use policy::{BuildContext, Catalog, Declaration, Stage, credential_source::CredentialSource};
+
+use crate::plan::route::PolicyKinds;
+
+/// Checks the routes that a change puts, and the routes of the policies and requirements that it puts.
+pub(super) fn check(catalog: &Catalog, after: &Config, change: &Change, violations: &mut Violations) {
+    let put = change.ops.iter().filter(|op| matches!(op, Op::Put { .. })).map(Op::target);
+    let put: BTreeSet<(Kind, &Name)> = put.collect();
+    let has = |kind| put.iter().any(|(own, _)| *own == kind);
+    let has_requirement = has(Kind::Requirement);
+    let mut checker = Checker { kinds: PolicyKinds { catalog, config: after }, declared: BTreeMap::new() };
+    if has_requirement || has(Kind::Policy) {
+        for (name, entry) in &after.routes {
+            let is_new = has_requirement
+                || put.contains(&(Kind::Route, name))
+                || after
+                    .policies_of(&entry.spec)
+                    .names()
+                    .iter()
+                    .any(|own| put.contains(&(Kind::Policy, *own)));
+            if is_new {
+                checker.check_route(name, &entry.spec, violations);
+            }
+        }
+        return;
+    }
+    let routes = put.iter().filter(|(kind, _)| *kind == Kind::Route);
+    for (name, entry) in routes.filter_map(|(_, name)| after.routes.get_key_value(*name)) {
+        checker.check_route(name, &entry.spec, violations);
+    }
+}
+
+struct Checker<'c> {
+    kinds: PolicyKinds<'c>,
+    /// Each policy is compiled at most once.
+    declared: BTreeMap<Name, Declaration>,
+}
+
+impl Checker<'_> {
+    fn check_route(&mut self, name: &Name, route: &Route, violations: &mut Violations) {
+        let policies = self.kinds.config.policies_of(route);
+        let names = self.kinds.sort(policies.names());
+        let in_stage = |stage| -> Vec<&Name> {
+            names.iter().filter(|name| self.kinds.get(name).is_some_and(|kind| kind.stage == stage)).collect()
+        };
+        let (authenticating, at_edge) = (in_stage(Stage::Authenticate), in_stage(Stage::Edge));
+        for (at, first) in authenticating.iter().enumerate() {
+            for second in authenticating[at + 1..].iter().filter(|second| policies.can_meet(first, second)) {
+                if let Some(problem) = self.compete_for_credential(first, second) {
+                    let (first, second) = (policies.describe(first), policies.describe(second));
+                    let message = format!(
+                        "{first} and {second} would refuse every request: {problem}. To accept either \
+                         credential, combine them with a policy of type any-of"
+                    );
+                    violations.add(format!("routes.{name}.policies"), message);
+                }
+            }
+        }
+        let changes = &route.response.headers;
+        for (field, headers) in [("set", &changes.set), ("add", &changes.add)] {
+            for header in headers.keys() {
+                // These policies change a response last.
+                for policy in at_edge.iter().filter(|policy| policies.always_runs(policy)) {
+                    let written = self.declaration(policy).response_headers;
+                    if written.iter().any(|own| own.as_str().eq_ignore_ascii_case(header)) {
+                        let message = format!(
+                            "has no effect, because policy {} writes this header",
+                            policies.describe(policy)
+                        );
+                        violations.add(format!("routes.{name}.response.headers.{field}.{header}"), message);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Says why no request can pass both policies. `first` runs before `second`.
+    fn compete_for_credential(&mut self, first: &Name, second: &Name) -> Option<String> {
+        let (one, other) = (self.declaration(first), self.declaration(second));
+        let source = other.credentials.first().filter(|_| other.requires_credential)?;
+        let is_covered = other.credentials.iter().all(|source| one.credentials.contains(source));
+        let issuer = |name: &Name| {
+            self.kinds.catalog.credentials(name, &self.kinds.config.policies.get(name)?.spec)?.issuer
+        };
+        if is_covered
+            && one.requires_credential
+            && issuer(first).zip(issuer(second)).is_some_and(|(a, b)| a != b)
+        {
+            return Some(format!("both need their token in {source}, but from different issuers"));
+        }
+        if is_covered && one.hides_credential {
+            return Some(format!(
+                "{first} removes the credential in {source} that {second} needs, unless it has `hide: false`"
+            ));
+        }
+        let is_other_scheme = matches!(
+            (&one.credentials[..], &other.credentials[..]),
+            ([CredentialSource::Basic], [CredentialSource::Bearer])
+                | ([CredentialSource::Bearer], [CredentialSource::Basic])
+        );
+        (is_other_scheme && one.requires_credential)
+            .then(|| "both need the header `Authorization`, but with different schemes".to_owned())
+    }
+
+    /// An invalid policy declares nothing. It is reported elsewhere.
+    fn declaration(&mut self, name: &Name) -> Declaration {
+        let context = BuildContext::check(self.kinds.catalog, self.kinds.config);
+        let declare = || context.policy(name).map(|policy| policy.declare()).unwrap_or_default();
+        self.declared.entry(name.clone()).or_insert_with(declare).clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Config, document::Document};
+    use serde_json::{Value, json};
+
+    fn check(policies: &Value, response: &Value) -> String {
+        let names: Vec<&String> = policies.as_object().unwrap().keys().collect();
+        let route = json!({"policies": names, "respond": {"status": 200}, "response": response});
+        let document = json!({"version": 1, "policies": policies, "routes": {"r": route}});
+        let change = Document::read(&document.to_string()).unwrap().change(&Config::default(), false);
+        let violations = crate::check(&policies::standard(), &Config::default(), &change);
+        violations.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn policies_that_need_the_same_credential_are_refused_with_the_reason() {
+        let jwt = |issuer: &str, hide: bool| json!({"type": "jwt", "issuer": issuer, "audience": ["a"], "hide": hide});
+        let (one, other) = ("https://one.example", "https://other.example");
+        for (a, b, expected) in [
+            (json!({"type": "basic"}), jwt(one, true), "different schemes"),
+            (jwt(one, false), jwt(other, false), "different issuers"),
+            (
+                jwt(one, true),
+                jwt(one, true),
+                "a removes the credential in `Authorization: Bearer` that b needs",
+            ),
+            (json!({"type": "api-key", "in": "bearer"}), jwt(one, true), "removes the credential"),
+            (jwt(one, false), jwt(one, true), ""),
+            (json!({"type": "api-key"}), jwt(one, true), ""),
+            (json!({"type": "basic", "shadow": true}), jwt(one, true), ""),
+        ] {
+            let found = check(&json!({"a": a, "b": b}), &json!({}));
+            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{a} {b}: {found}");
+        }
+    }
+
+    #[test]
+    fn a_response_header_that_a_policy_replaces_is_refused() {
+        let response = json!({"headers": {"set": {"Access-Control-Allow-Origin": "*", "x-a": "1"}}});
+        assert_eq!(
+            check(&json!({"a": {"type": "cors", "origins": ["https://a.example"]}}), &response),
+            "routes.r.response.headers.set.Access-Control-Allow-Origin: has no effect, because policy a writes this header"
+        );
+    }
+}
