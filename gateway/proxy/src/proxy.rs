@@ -323,6 +323,9 @@ impl<'a> Flow<'a> {
         }
         let scheme = self.connection.arrival().scheme(&head.headers);
         let forwarding = Forwarding { matched, upstream: &upstream, split, new_path, client, scheme, found };
+        if self.hooks.needs_whole_body(None) && head.headers.contains_key(header::RANGE) {
+            return Box::pin(self.forward_range(head, target, query.as_deref(), forwarding)).await;
+        }
         self.forward(head, target, query.as_deref(), forwarding).await
     }
 

@@ -15,7 +15,7 @@ use gateway_core::{
     message::changed_body::{self, ChangeVersion},
     support::helper,
 };
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, FieldNames, Policy, PolicyType,
@@ -255,7 +255,12 @@ impl Transform {
             // The client gets another format than the target sends.
             exchange.headers.insert(header::ACCEPT, ACCEPT_CONVERTIBLE);
         }
-        exchange.hooks.on_response(TransformResponse::new(self, mapping, request, version, to));
+        if *exchange.method == Method::HEAD && (mapping.head_needs_body || self.soap.is_some()) {
+            // HEAD must get the status and the headers of GET (RFC 9110, section 9.3.2). The server omits the body.
+            exchange.new_method.get_or_insert(Method::GET);
+        }
+        let method = exchange.new_method.as_ref().unwrap_or(exchange.method).clone();
+        exchange.hooks.on_response(TransformResponse::new(self, mapping, request, method, version, to));
     }
 }
 

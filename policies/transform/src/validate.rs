@@ -325,12 +325,14 @@ impl Validate {
             }
         }
         if let Some(operation) = operation.filter(|_| self.checks_responses) {
-            if !self.is_shadow && has_byte_range(exchange.headers) && operation.needs_whole_response() {
-                // The target then sends the whole body (RFC 9110, section 14.2).
-                exchange.headers.remove(header::RANGE);
-                exchange.headers.remove(header::IF_RANGE);
-            }
-            exchange.hooks.on_response(CheckResponse::new(self, operation, exchange.method));
+            let needs_whole_body =
+                !self.is_shadow && has_byte_range(exchange.headers) && operation.needs_whole_response();
+            exchange.hooks.on_response(CheckResponse::new(
+                self,
+                operation,
+                exchange.method,
+                needs_whole_body,
+            ));
         }
         Ok(Verdict::Pass)
     }

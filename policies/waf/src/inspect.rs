@@ -34,9 +34,6 @@ use crate::{
     log,
 };
 
-/// Request headers that are stripped, because ranges or charsets could hide a leak from the rules.
-const HIDING_HEADERS: [header::HeaderName; 3] = [header::RANGE, header::IF_RANGE, header::ACCEPT_CHARSET];
-
 /// The log field with the first matching rule.
 pub(crate) const RULE: LogField = LogField::Number("waf");
 /// The log field with the score of the request.
@@ -232,7 +229,8 @@ impl Waf {
     /// Lets a request pass, and arranges the inspection of its response.
     fn pass(&self, exchange: &mut Exchange<'_>) -> Verdict {
         if let (true, Engine::Rules(program)) = (self.inspects_responses, &self.engine) {
-            HIDING_HEADERS.iter().for_each(|name| drop(exchange.headers.remove(name)));
+            // Another charset could hide a leak from the rules.
+            exchange.headers.remove(header::ACCEPT_CHARSET);
             exchange.hooks.on_response(InspectResponse::new(self, program, exchange));
         }
         Verdict::Pass

@@ -68,6 +68,12 @@ pub fn has_whole_body(method: &Method, status: StatusCode) -> bool {
         )
 }
 
+/// Makes a request ask for the whole body (RFC 9110, section 14.2).
+pub fn remove_range(request: &mut HeaderMap) {
+    request.remove(header::RANGE);
+    request.remove(header::IF_RANGE);
+}
+
 /// Marks a response that must not be served to other requests, regardless of its headers.
 #[derive(Debug, Clone, Copy)]
 pub struct NotShared;
@@ -101,6 +107,7 @@ pub fn make_private<B>(response: &mut Response<B>) {
 pub fn correct_request(headers: &mut HeaderMap, length: usize) {
     remove_charset(headers);
     headers.remove(header::CONTENT_ENCODING);
+    headers.remove(header::TRAILER);
     DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
     headers.insert(header::CONTENT_LENGTH, length.into());
 }
@@ -133,15 +140,14 @@ impl ChangeVersion {
         u64::from_le_bytes(self.0)
     }
 
-    /// Prepares a request whose response will be changed: asks for the whole body without
+    /// Prepares a request whose response will be changed: asks for the body without
     /// compression, and restores the target's original ETags.
     pub fn prepare_request(self, headers: &mut HeaderMap) {
         headers.insert(header::ACCEPT_ENCODING, IDENTITY);
-        for name in [header::RANGE, header::IF_RANGE, header::IF_MODIFIED_SINCE] {
-            headers.remove(name);
-        }
-        self.restore_tags(headers, &header::IF_NONE_MATCH, false);
-        self.restore_tags(headers, &header::IF_MATCH, true);
+        headers.remove(header::IF_MODIFIED_SINCE);
+        // ETags of other versions must not validate a stored copy, and must make a precondition fail.
+        map_tags(headers, &header::IF_NONE_MATCH, |tag| self.original_tag(tag));
+        map_tags(headers, &header::IF_MATCH, |tag| self.original_tag(tag).or_else(|| Some(tag.to_owned())));
     }
 
     /// Adjusts the headers of a response that the transformation left unchanged: range requests are
@@ -156,7 +162,8 @@ impl ChangeVersion {
     /// length.
     pub fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
         remove_charset(headers);
-        for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::LAST_MODIFIED] {
+        for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::LAST_MODIFIED, header::TRAILER]
+        {
             headers.remove(name);
         }
         DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
@@ -166,7 +173,8 @@ impl ChangeVersion {
         self.mark_unchanged(headers);
     }
 
-    fn change_tag(self, headers: &mut HeaderMap) {
+    /// Gives the ETag of a response the form that [`prepare_request`](Self::prepare_request) expects.
+    pub fn change_tag(self, headers: &mut HeaderMap) {
         if let Some(tag) = headers.remove(header::ETAG)
             && let Some(changed) = tag.to_str().ok().and_then(|tag| self.changed_tag(tag))
             && let Ok(changed) = HeaderValue::try_from(changed)
@@ -193,24 +201,19 @@ impl ChangeVersion {
             _ => None,
         }
     }
+}
 
-    /// Restores the original ETags in a conditional header. ETags from other versions of the change
-    /// are retained if `keeps_others` is true, so that the precondition fails.
-    fn restore_tags(self, headers: &mut HeaderMap, name: &HeaderName, keeps_others: bool) {
-        let lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
-        let tags: Vec<String> = lines.flat_map(tags).map(str::to_owned).collect();
-        if tags.is_empty() || tags.iter().any(|tag| tag == "*") {
-            return;
-        }
-        let restored = tags.into_iter().filter_map(|tag| {
-            let original = self.original_tag(&tag);
-            original.or_else(|| keeps_others.then_some(tag))
-        });
-        let restored: Vec<String> = restored.collect();
-        match HeaderValue::try_from(restored.join(", ")) {
-            Ok(value) if !restored.is_empty() => drop(headers.insert(name, value)),
-            _ => drop(headers.remove(name)),
-        }
+/// Replaces each ETag in a conditional header, or removes it if `map` returns `None`.
+pub fn map_tags(headers: &mut HeaderMap, name: &HeaderName, mut map: impl FnMut(&str) -> Option<String>) {
+    let lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
+    let tags: Vec<&str> = lines.flat_map(tags).collect();
+    if tags.is_empty() || tags.contains(&"*") {
+        return;
+    }
+    let mapped: Vec<String> = tags.into_iter().filter_map(&mut map).collect();
+    match HeaderValue::try_from(mapped.join(", ")) {
+        Ok(value) if !mapped.is_empty() => drop(headers.insert(name, value)),
+        _ => drop(headers.remove(name)),
     }
 }
 
@@ -302,14 +305,14 @@ mod tests {
         let [one, two] = ["\"1\"", "W/\"2,2\""].map(|tag| version.changed_tag(tag).unwrap());
         let foreign = other.changed_tag("\"3\"").unwrap();
         let all = format!("{one}, {foreign},{two}");
-        let mut request = headers(&[("range", "bytes=0-1"), ("accept-encoding", "gzip")]);
+        let mut request = headers(&[("accept-encoding", "gzip")]);
         request.insert(header::IF_NONE_MATCH, HeaderValue::try_from(&all).unwrap());
         request.insert(header::IF_MATCH, HeaderValue::try_from(&all).unwrap());
         version.prepare_request(&mut request);
         let text = |name| request.get(name).map(|value: &HeaderValue| value.to_str().unwrap().to_owned());
         assert_eq!(text("if-none-match").as_deref(), Some("\"1\", W/\"2,2\""));
         assert_eq!(text("if-match"), Some(format!("\"1\", {foreign}, W/\"2,2\"")));
-        assert_eq!((text("range"), text("accept-encoding")), (None, Some("identity".into())));
+        assert_eq!(text("accept-encoding").as_deref(), Some("identity"));
         let mut stale = headers(&[("if-none-match", "\"plain\""), ("if-match", "*")]);
         version.prepare_request(&mut stale);
         assert_eq!((stale.get("if-none-match"), stale.get("if-match").is_some()), (None, true));

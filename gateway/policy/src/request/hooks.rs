@@ -15,7 +15,7 @@ use gateway_core::{
     observe::access::PolicyFields,
     support::{guard::Guard, memory::Memory, rate_limits::RateLimits},
 };
-use http::{HeaderName, HeaderValue, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use smallvec::SmallVec;
 
 /// Work that policies defer until the response arrives or the exchange ends.
@@ -65,6 +65,12 @@ pub trait ResponseHook: std::fmt::Debug {
     /// a stream.
     fn reads_body(&self, _response: &Response<ResponseBody>) -> Option<usize> {
         None
+    }
+
+    /// True if the hook can't do its work on a part of the body. `partial` has the headers of a 206, or is
+    /// `None` while the type of the body is unknown. The proxy then asks the target for the whole body.
+    fn needs_whole_body(&self, _partial: Option<&HeaderMap>) -> bool {
+        false
     }
 
     /// Prepares the change of the response, before [`respond`](Self::respond). Returns a future if
@@ -142,6 +148,12 @@ impl Hooks {
     /// Registers a hook that is already in a box.
     pub fn on_boxed_response(&mut self, hook: Box<dyn ResponseHook>) {
         self.responses.push(hook);
+    }
+
+    /// True if [any hook](ResponseHook::needs_whole_body) needs the whole body.
+    #[inline]
+    pub fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
+        self.responses.iter().any(|hook| hook.needs_whole_body(partial))
     }
 
     /// Records that the response may be compressed.

@@ -12,6 +12,7 @@ use gateway_core::{
     },
     message::{
         body::ResponseBody,
+        changed_body,
         changes::CompiledHeaders,
         error::{ErrorResponse, X_REQUEST_ID},
         forwarded::{self, Overrides},
@@ -21,7 +22,9 @@ use gateway_core::{
     },
     support::timer,
 };
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts};
+use http::{
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header, request::Parts,
+};
 use http_body::Body;
 use model::{Code, route::Scheme};
 use policy::facts::{MessageFacts, NoFacts};
@@ -56,6 +59,7 @@ const SHORT_BODY_BYTES_MAX: u64 = 1024 * 1024;
 const CALL_UPLOAD_MS_MAX: u64 = 20;
 
 /// Where a request is forwarded, and for whom.
+#[derive(Clone)]
 pub(super) struct Forwarding<'f> {
     pub(super) matched: Matched<'f>,
     pub(super) upstream: &'f UpstreamRef<'f>,
@@ -177,6 +181,31 @@ impl Flow<'_> {
             headers.insert(X_REQUEST_ID, self.id.clone());
         }
         Ok(())
+    }
+
+    /// Forwards a range request for which a policy may need the whole body. That depends on the type of the
+    /// body, so the target first gets the range: a video must not be fetched from its start.
+    pub(super) async fn forward_range(
+        &mut self,
+        head: Box<Parts>,
+        target: &Target<'_>,
+        query: Option<&str>,
+        to: Forwarding<'_>,
+    ) -> Result<Response<ResponseBody>, Rejection> {
+        let mut whole = head.clone();
+        changed_body::remove_range(&mut whole.headers);
+        if head.method == Method::GET && self.upload.is_none() {
+            let caller = self.caller.clone();
+            let response = self.forward(head, target, query, to.clone()).await?;
+            // Several ranges have the type `multipart/byteranges`, and no `Content-Range`.
+            let partial =
+                Some(response.headers()).filter(|headers| headers.contains_key(header::CONTENT_RANGE));
+            if response.status() != StatusCode::PARTIAL_CONTENT || !self.hooks.needs_whole_body(partial) {
+                return Ok(response);
+            }
+            self.caller = caller;
+        }
+        self.forward(whole, target, query, to).await
     }
 
     /// Forwards the request with this query, and returns the response of the target.

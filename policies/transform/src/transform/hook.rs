@@ -36,6 +36,8 @@ pub(super) struct TransformResponse {
     stats: Arc<PolicyStats>,
     mapping: Arc<Mapping>,
     request: RequestCopy,
+    /// The method that the target gets.
+    method: Method,
     /// Set if the mapping may depend on the body.
     version: Option<ChangeVersion>,
     /// The format that the client gets, or `None` if it does not change.
@@ -48,11 +50,12 @@ impl TransformResponse {
         policy: &Transform,
         mapping: &Arc<Mapping>,
         request: RequestCopy,
+        method: Method,
         version: Option<ChangeVersion>,
         to: Option<Format>,
     ) -> Self {
         let (stats, mapping) = (policy.stats.clone(), mapping.clone());
-        Self { policy: policy.name.clone(), stats, mapping, request, version, to, outcome: None }
+        Self { policy: policy.name.clone(), stats, mapping, request, method, version, to, outcome: None }
     }
 
     /// True if the mapping may apply to the response. Evaluates its condition if that is already
@@ -70,7 +73,7 @@ impl TransformResponse {
     /// True if the response has a body that the mapping reads.
     fn reads(&self, response: &Response<ResponseBody>) -> bool {
         self.mapping.reads_body
-            && changed_body::has_whole_body(self.request.view().method, response.status())
+            && changed_body::has_whole_body(&self.method, response.status())
             && self.mapping.formats.readable(response.headers()).is_some()
             && self.may_apply(response)
     }
@@ -87,7 +90,7 @@ impl TransformResponse {
             Some(Err(Missing::Broken)) => return Err(MappingError::Incomplete),
         };
         let format = self.mapping.formats.readable(response.headers());
-        let has_body = changed_body::has_whole_body(self.request.view().method, response.status());
+        let has_body = changed_body::has_whole_body(&self.method, response.status());
         if has_body && !response.body().is_end_stream() && self.mapping.refuses(format) {
             return Err(MappingError::Type);
         }
@@ -103,6 +106,12 @@ fn head_facts<'r>(request: &'r RequestCopy, response: (StatusCode, &'r HeaderMap
 impl ResponseHook for TransformResponse {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
         self.reads(response).then_some(self.mapping.bytes_max)
+    }
+
+    fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
+        let format = partial.map(|headers| self.mapping.formats.readable(headers));
+        self.mapping.reads_body
+            && format.is_none_or(|format| format.is_some() || self.mapping.refuses(format))
     }
 
     fn prepare<'h>(
@@ -166,8 +175,7 @@ impl ResponseHook for TransformResponse {
             _ => Changes::default(),
         };
         if let Some(version) = self.version.filter(|_| self.mapping.changes_body()) {
-            let has_other_length = *self.request.view().method == Method::HEAD
-                && self.mapping.formats.readable(response.headers()).is_some();
+            let is_readable = self.mapping.formats.readable(response.headers()).is_some();
             match changes.body {
                 Some(body) => {
                     version.correct_response(response.headers_mut(), Some(body.len()));
@@ -176,13 +184,14 @@ impl ResponseHook for TransformResponse {
                     }
                     response.body_mut().replace(body.into());
                 }
-                None if has_other_length && is_taken => {
+                None if self.method == Method::HEAD && is_readable && is_taken => {
                     version.correct_response(response.headers_mut(), None);
                     if let Some(format) = self.to {
                         response.headers_mut().insert(header::CONTENT_TYPE, format.content_type());
                     }
                 }
-                None => version.mark_unchanged(response.headers_mut()),
+                None if is_readable => version.mark_unchanged(response.headers_mut()),
+                None => version.change_tag(response.headers_mut()),
             }
         }
         if self.mapping.formats.is_negotiated() {

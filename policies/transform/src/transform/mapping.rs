@@ -50,6 +50,8 @@ pub(super) struct Mapping {
     query: CompiledQuery,
     /// True if the body is changed, or an expression reads it.
     pub(super) reads_body: bool,
+    /// True if the status, the headers or the condition read the body.
+    pub(super) head_needs_body: bool,
     /// The request facts that the expressions read.
     pub(super) facts: FactSet,
     /// What the changes depend on, besides the URL.
@@ -185,6 +187,12 @@ impl Mapping {
         let query = secrets.map_or_else(CompiledQuery::default, |secrets| {
             CompiledQuery::compile(&spec.query, scope, secrets, &format!("{path}.query"), violations)
         });
+        let head_needs_body = [&when, &status]
+            .into_iter()
+            .flatten()
+            .flat_map(Program::names)
+            .chain(headers.names())
+            .any(|name| name.as_str() == "body");
         let (reads_body, facts, dependence) = {
             let programs = [&when, &status, &body].into_iter().flatten().flat_map(Program::names);
             let names = programs.chain(headers.names()).chain(query.names());
@@ -207,6 +215,7 @@ impl Mapping {
             headers,
             query,
             reads_body,
+            head_needs_body,
             facts,
             dependence,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),

@@ -22,13 +22,19 @@ pub(super) struct CheckResponse {
     policy: Validate,
     operation: Operation,
     method: Method,
+    needs_whole_body: bool,
     /// Why the response is invalid.
     problem: Option<String>,
 }
 
 impl CheckResponse {
-    pub(super) fn new(policy: &Validate, operation: Operation, method: &Method) -> Self {
-        Self { policy: policy.clone(), operation, method: method.clone(), problem: None }
+    pub(super) fn new(
+        policy: &Validate,
+        operation: Operation,
+        method: &Method,
+        needs_whole_body: bool,
+    ) -> Self {
+        Self { policy: policy.clone(), operation, method: method.clone(), needs_whole_body, problem: None }
     }
 
     fn reads(&self, response: &Response<ResponseBody>) -> bool {
@@ -44,6 +50,10 @@ fn overloaded(_: Overloaded) -> Option<String> {
 impl ResponseHook for CheckResponse {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
         self.reads(response).then_some(self.policy.bytes_max)
+    }
+
+    fn needs_whole_body(&self, _: Option<&HeaderMap>) -> bool {
+        self.needs_whole_body
     }
 
     fn prepare<'h>(

@@ -234,6 +234,10 @@ impl ResponseHook for InspectResponse {
         (self.has_text(response) && !self.must_flow(response)).then_some(self.policy.bytes_max)
     }
 
+    fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
+        partial.is_none_or(is_text)
+    }
+
     fn prepare<'h>(
         &'h mut self,
         response: &Response<ResponseBody>,
