@@ -14,13 +14,13 @@ use std::{mem, sync::Arc};
 
 use gateway_core::{
     message::{
-        changed_body::{DIGEST_HEADERS, has_whole_body},
+        changed_body::{DIGEST_HEADERS, has_whole_body, map_tags},
         encoded::Form,
         vary,
     },
     observe::metrics::Exported,
 };
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Name;
 use policy::{
@@ -129,11 +129,12 @@ impl Policy for Compress {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        restore_etags(exchange.headers, &header::IF_MATCH);
         let hook = CompressResponse {
             settings: self.settings.clone(),
             accepted: accept::accepted_encodings(exchange.headers, &self.settings.encodings),
             is_head: *exchange.method == Method::HEAD,
-            has_weak_etag: has_weak_etag(exchange.headers),
+            has_compressed_copy: restore_etags(exchange.headers, &header::IF_NONE_MATCH),
         };
         exchange.hooks.on_response(hook);
         exchange.hooks.set_compressed();
@@ -141,12 +142,20 @@ impl Policy for Compress {
     }
 }
 
-/// True if the client has cached a response with a weak ETag, which may be a compressed one.
-fn has_weak_etag(request: &HeaderMap) -> bool {
-    request
-        .get_all(header::IF_NONE_MATCH)
-        .iter()
-        .any(|tags| tags.as_bytes().windows(3).any(|at| at == b"W/\""))
+/// The end of an ETag that was strong before the body was compressed.
+const ETAG_END: &str = ";compressed\"";
+
+/// Restores the target's ETags in a conditional header. Returns `true` if it had any of a compressed response.
+fn restore_etags(request: &mut HeaderMap, name: &HeaderName) -> bool {
+    let is_marked = |line: &HeaderValue| line.to_str().is_ok_and(|line| line.contains(ETAG_END));
+    let has_any = request.get_all(name).iter().any(is_marked);
+    if has_any {
+        map_tags(request, name, |tag| {
+            let original = tag.strip_prefix("W/").unwrap_or(tag).strip_suffix(ETAG_END);
+            Some(original.map_or_else(|| tag.to_owned(), |start| format!("{start}\"")))
+        });
+    }
+    has_any
 }
 
 /// Compresses the response to one request, if the client supports it.
@@ -155,7 +164,8 @@ struct CompressResponse {
     settings: Arc<Settings>,
     accepted: Accepted,
     is_head: bool,
-    has_weak_etag: bool,
+    /// True if the client validates a compressed response.
+    has_compressed_copy: bool,
 }
 
 impl ResponseHook for CompressResponse {
@@ -166,20 +176,26 @@ impl ResponseHook for CompressResponse {
             if headers.get(header::CONTENT_TYPE).is_none_or(|kind| self.settings.types.matches(kind)) {
                 vary::add(headers, &header::ACCEPT_ENCODING);
             }
-            if self.has_weak_etag {
+            if self.has_compressed_copy {
                 weaken_etag(headers);
             }
             return;
         }
-        if !self.settings.should_compress(response) {
+        if !self.settings.should_compress(response, self.is_head) {
             return;
         }
         vary::add(response.headers_mut(), &header::ACCEPT_ENCODING);
-        if self.is_head || response.body().is_end_stream() {
-            return;
-        }
-        let Some(encoders) = self.settings.budgets.0.get(facts.worker) else { return };
-        let Some(encoding) = self.compress(response.body_mut(), encoders) else { return };
+        let encoding = match self.settings.budgets.0.get(facts.worker) {
+            // HEAD gets the headers of GET (RFC 9110, section 9.3.2).
+            _ if self.is_head => {
+                self.accepted.first().copied().inspect(|_| *response.body_mut() = ResponseBody::empty())
+            }
+            Some(encoders) if !response.body().is_end_stream() => {
+                self.compress(response.body_mut(), encoders)
+            }
+            _ => None,
+        };
+        let Some(encoding) = encoding else { return };
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(encoding.name()));
         headers.remove(header::CONTENT_LENGTH);
@@ -217,10 +233,11 @@ impl CompressResponse {
 }
 
 /// Makes a strong ETag weak, because the compressed response has other bytes with the same meaning
-/// (RFC 9110, section 8.8.1).
+/// (RFC 9110, section 8.8.1). The new ETag differs from those that the target itself makes weak.
 fn weaken_etag(headers: &mut HeaderMap) {
-    let Some(tag) = headers.get(header::ETAG).filter(|tag| tag.as_bytes().starts_with(b"\"")) else { return };
-    let weak = [b"W/", tag.as_bytes()].concat();
+    let tag = headers.get(header::ETAG).map(HeaderValue::as_bytes).filter(|tag| tag.starts_with(b"\""));
+    let Some(start) = tag.map(|tag| tag.strip_suffix(b"\"").unwrap_or(tag)) else { return };
+    let weak = [b"W/", start, ETAG_END.as_bytes()].concat();
     match HeaderValue::from_maybe_shared(bytes::Bytes::from(weak)) {
         Ok(weak) => drop(headers.insert(header::ETAG, weak)),
         Err(_) => drop(headers.remove(header::ETAG)),
@@ -229,23 +246,23 @@ fn weaken_etag(headers: &mut HeaderMap) {
 
 impl Settings {
     /// True if the response should be compressed for clients that support it.
-    fn should_compress(&self, response: &Response<ResponseBody>) -> bool {
+    fn should_compress(&self, response: &Response<ResponseBody>, is_head: bool) -> bool {
         let headers = response.headers();
         // The response to HEAD gets the same headers as the response to GET.
         has_whole_body(&Method::GET, response.status())
             && !headers.contains_key(header::CONTENT_ENCODING)
             && !headers.contains_key(header::CONTENT_RANGE)
             && headers.get(header::CONTENT_TYPE).is_some_and(|kind| self.types.matches(kind))
-            && length(response).is_none_or(|length| length >= self.min_size)
+            && length(response, is_head).is_none_or(|length| length >= self.min_size)
             && !forbids_transformation(headers)
     }
 }
 
 /// Returns the length of the body, if it is known.
-fn length(response: &Response<ResponseBody>) -> Option<u64> {
+fn length(response: &Response<ResponseBody>, is_head: bool) -> Option<u64> {
     match response.headers().get(header::CONTENT_LENGTH) {
         Some(length) => length.to_str().ok()?.parse().ok(),
-        None => response.body().size_hint().exact(),
+        None => response.body().size_hint().exact().filter(|length| !is_head || *length > 0),
     }
 }
 

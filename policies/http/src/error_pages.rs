@@ -9,7 +9,7 @@ mod page;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use gateway_core::message::vary;
+use gateway_core::message::{changed_body::DIGEST_HEADERS, vary};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use model::Name;
 use policy::{
@@ -28,7 +28,7 @@ const PAGES_MAX: usize = 64;
 /// The value of `{{code}}` for errors of targets.
 const UPSTREAM_CODE: &str = "upstream";
 /// Headers that describe the replaced body.
-const BODY_HEADERS: [HeaderName; 11] = [
+const BODY_HEADERS: [HeaderName; 10] = [
     header::CONTENT_DISPOSITION,
     header::ACCEPT_RANGES,
     header::CONTENT_ENCODING,
@@ -38,8 +38,7 @@ const BODY_HEADERS: [HeaderName; 11] = [
     header::CONTENT_RANGE,
     header::ETAG,
     header::LAST_MODIFIED,
-    HeaderName::from_static("content-digest"),
-    HeaderName::from_static("repr-digest"),
+    header::TRAILER,
 ];
 
 /// Replaces the bodies of errors with your own pages.
@@ -165,7 +164,7 @@ fn has_configured_body(response: &Response<ResponseBody>) -> bool {
 
 fn replace(response: &mut Response<ResponseBody>, format: page::Format, text: String) {
     let headers: &mut HeaderMap = response.headers_mut();
-    BODY_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
+    BODY_HEADERS.iter().chain(&DIGEST_HEADERS).for_each(|name| drop(headers.remove(name)));
     headers.insert(header::CONTENT_TYPE, format.content_type());
     *response.body_mut() = ResponseBody::full(Bytes::from(text));
 }

@@ -6,7 +6,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::body::{BodyError, BodyStream};
+use gateway_core::message::{
+    body::{BodyError, BodyStream},
+    changed_body::DIGEST_HEADERS,
+};
 use http_body::{Body, Frame};
 use policy::ResponseBody;
 
@@ -128,7 +131,10 @@ impl Body for CompressedBody {
             match Pin::new(&mut this.source).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => this.input = data,
-                    Err(trailers) => {
+                    Err(mut trailers) => {
+                        if let Some(fields) = trailers.trailers_mut() {
+                            DIGEST_HEADERS.iter().for_each(|name| drop(fields.remove(name)));
+                        }
                         this.trailers = Some(trailers);
                         let last = this.finish()?;
                         return this.emit(last);
