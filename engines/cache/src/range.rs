@@ -31,6 +31,16 @@ pub fn requested(request: &HeaderMap, response: &HeaderMap, length: u64) -> Part
     line.to_str().ok().and_then(|line| parse(line, length)).unwrap_or(Part::Whole)
 }
 
+/// Returns the bytes that a 206 has, and the length of the whole body (RFC 9110, section 14.4). Returns `None`
+/// for several ranges, and if the length is unknown.
+#[must_use]
+pub fn received(response: &HeaderMap) -> Option<(Range<u64>, u64)> {
+    let text = response.get(header::CONTENT_RANGE)?.to_str().ok()?.strip_prefix("bytes ")?;
+    let (range, length) = text.split_once('/')?;
+    let (first, last) = range.split_once('-')?;
+    Some((first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?, length.parse().ok()?))
+}
+
 /// Parses `bytes=FIRST-LAST`, `bytes=FIRST-` or `bytes=-LENGTH`. Returns `None` for everything else.
 fn parse(line: &str, length: u64) -> Option<Part> {
     let (unit, range) = line.split_once('=')?;

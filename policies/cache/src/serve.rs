@@ -5,6 +5,7 @@ mod bypass;
 mod encoded;
 mod hook;
 mod lookup;
+mod partial;
 mod repeat;
 mod request;
 mod wait;

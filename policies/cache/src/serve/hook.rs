@@ -68,7 +68,8 @@ pub(super) struct StoreResponse {
     pub(super) why: Forwarded,
     /// The shared fetch that other requests may be waiting for.
     pub(super) fetch: Option<Fetch>,
-    /// The unconditional retry, in case a 304 does not match the stored response.
+    /// The request without conditions and range, in case a 304 does not match the stored response, or a 206
+    /// has only a part of the body.
     pub(super) repeat: Option<Repeat>,
     pub(super) repeated: Option<Repeated>,
     /// True for a background refresh, which has no client.
@@ -76,7 +77,7 @@ pub(super) struct StoreResponse {
 }
 
 /// The metadata of a storable response.
-struct Accepted {
+pub(super) struct Accepted {
     storable: Storable,
     vary: Vec<HeaderName>,
     marks: Arc<[Mark]>,
@@ -89,7 +90,7 @@ impl ResponseHook for StoreResponse {
         response: &Response<ResponseBody>,
         _: &ResponseFacts<'_>,
     ) -> Option<Pin<Box<dyn Future<Output = ()> + 'h>>> {
-        let repeat = self.repeat.take()?;
+        let repeat = self.repeat.take_if(|_| self.is_validation)?;
         let stale = self.stale.as_ref()?;
         let is_other = response.status() == StatusCode::NOT_MODIFIED
             && !update::confirms(&stale.headers, response.headers());
@@ -119,7 +120,10 @@ impl ResponseHook for StoreResponse {
         } else if is_from_target && self.is_validation && response.status() == StatusCode::NOT_MODIFIED {
             self.confirm(response, facts, now_ms);
         } else if is_from_target && self.method == Method::GET {
-            self.receive(response, facts, now_ms);
+            if response.status() == StatusCode::PARTIAL_CONTENT {
+                self.complete(response, now_ms);
+            }
+            self.receive(response, Some(facts), now_ms);
         } else {
             self.notify(Progress::NotShared);
             tags::remove(response.headers_mut(), &self.policy.settings.tags);
@@ -210,14 +214,14 @@ impl StoreResponse {
         self.finish(response, facts, CacheOutcome::Revalidated, Some(StatusCode::NOT_MODIFIED), Some(stored));
     }
 
-    /// Stores a new response, if that is allowed.
-    fn receive(
+    /// Stores a new response, if that is allowed. Without `facts`, the outcome is not recorded.
+    pub(super) fn receive(
         self: Box<Self>,
         response: &mut Response<ResponseBody>,
-        facts: &ResponseFacts<'_>,
+        facts: Option<&ResponseFacts<'_>>,
         now_ms: u64,
     ) {
-        let accepted = self.judge(response, now_ms);
+        let accepted = self.judge(response.status(), response, now_ms);
         let settings = &self.policy.settings;
         // An uncached response keeps its cookies, or logins would break.
         if accepted.is_ok() && settings.rules.cookies == Cookies::Strip {
@@ -225,7 +229,9 @@ impl StoreResponse {
         }
         tags::remove(response.headers_mut(), &settings.tags);
         let stored = accepted.as_ref().map(drop).map_err(|reason| *reason);
-        self.finish(response, facts, CacheOutcome::Miss, None, Some(stored));
+        if let Some(facts) = facts {
+            self.finish(response, facts, CacheOutcome::Miss, None, Some(stored));
+        }
         match accepted {
             Ok(accepted) => self.store(response, accepted, now_ms),
             Err(reason) => {
@@ -245,13 +251,18 @@ impl StoreResponse {
         }
     }
 
-    /// Decides whether a new response may be stored.
-    fn judge(&self, response: &mut Response<ResponseBody>, now_ms: u64) -> Result<Accepted, Unstorable> {
+    /// Decides whether a new response may be stored with this status.
+    pub(super) fn judge(
+        &self,
+        status: StatusCode,
+        response: &mut Response<ResponseBody>,
+        now_ms: u64,
+    ) -> Result<Accepted, Unstorable> {
         if response.extensions().get::<NotShared>().is_some() {
             return Err(Unstorable::Personal);
         }
         let headers = self.without_added_private(response, response.headers());
-        let accepted = self.accept(response.status(), &headers, None, now_ms)?;
+        let accepted = self.accept(status, &headers, None, now_ms)?;
         let was_unframed = response.extensions().get::<Unframed>().is_some();
         let body = response.body_mut();
         if body.size_hint().lower() > self.policy.settings.bytes_max {

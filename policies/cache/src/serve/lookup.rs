@@ -252,7 +252,8 @@ impl Cache {
             _ if fetch.is_some() => update::remove_conditions(exchange.headers),
             _ => {}
         }
-        let repeat = stale.as_deref().is_some_and(|stale| is_validation && is_strong(stale));
+        let is_partial = *exchange.method == Method::GET && exchange.headers.contains_key(header::RANGE);
+        let repeat = is_partial || stale.as_deref().is_some_and(|stale| is_validation && is_strong(stale));
         let repeat = repeat.then(|| Repeat::prepare(self, exchange));
         exchange.hooks.share_response();
         exchange.hooks.on_response(StoreResponse {

@@ -71,6 +71,13 @@ impl Cache {
                 exchange.query = (!counted.is_empty()).then(|| counted.into_owned().into());
             }
         }
+        if let Some(host) = exchange.headers.get_mut(header::HOST)
+            && host.as_bytes().iter().any(u8::is_ascii_uppercase)
+            && let Ok(lower) = HeaderValue::try_from(host.as_bytes().to_ascii_lowercase())
+        {
+            // The target gets this spelling too, because it may put the host into links.
+            *host = lower;
+        }
         if exchange.headers.contains_key(header::ACCEPT_ENCODING) {
             // Forward the normalized value too, so that the response depends only on what is keyed.
             match HeaderValue::try_from(&*variant::common_encodings(exchange.headers)) {

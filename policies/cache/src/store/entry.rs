@@ -11,7 +11,7 @@ use cache::{
     status::CACHE_STATUS,
     variant,
 };
-use gateway_core::message::{header_map, headers};
+use gateway_core::message::{changed_body::DIGEST_HEADERS, header_map, headers};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use policy::ResponseBody;
 
@@ -143,6 +143,12 @@ impl Entry {
                     body = Some(ResponseBody::stream(self.content.reader(part.start, Some(part.end))?));
                 }
             }
+        }
+        if status != self.status && status != StatusCode::NOT_MODIFIED {
+            // Only these two describe the whole representation (RFC 9530, sections 2 and 3).
+            let of_content =
+                DIGEST_HEADERS.into_iter().filter(|name| !matches!(name.as_str(), "repr-digest" | "digest"));
+            of_content.for_each(|name| drop(headers.remove(name)));
         }
         let body = match body {
             Some(body) => body,
