@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that can not go on has failed")]
 
 mod fields;
+mod pairs;
 mod rig;
 mod values;
 

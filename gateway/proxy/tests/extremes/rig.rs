@@ -78,12 +78,7 @@ impl Rig {
                 }
             }));
         });
-        let ca = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap().cert.pem();
-        let text = std::fs::read_to_string("tests/extremes/examples.yaml").unwrap();
-        let text = text.replace("$ORIGIN", &start_origin().await.to_string());
-        let file = document::parse(&text.replace("$CA", &json!(ca).to_string())).unwrap();
-        let key = model::key::generate(&[1; 40]).unwrap();
-        let base = shared_objects(&file, &key);
+        let (file, base, key) = load(start_origin().await);
         let mut settings = Settings::new("127.0.0.1:0".parse().unwrap());
         settings.options.workers = 1;
         settings.listen_tcp = vec![(Name::new(NAME).unwrap(), settings.listen)];
@@ -171,6 +166,26 @@ impl Rig {
     }
 }
 
+/// Returns the content of `examples.yaml`, a config with its shared objects, and an API key.
+pub(crate) fn load(origin: SocketAddr) -> (Value, Config, String) {
+    let ca = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap().cert.pem();
+    let text = std::fs::read_to_string("tests/extremes/examples.yaml").unwrap();
+    let text = text.replace("$ORIGIN", &origin.to_string());
+    let file = document::parse(&text.replace("$CA", &json!(ca).to_string())).unwrap();
+    let key = model::key::generate(&[1; 40]).unwrap();
+    let base = shared_objects(&file, &key);
+    (file, base, key)
+}
+
+/// Returns a token for this subject, which is signed with the shared secret.
+pub(crate) fn token(subject: &str) -> String {
+    let claims = json!({"iss": NAME, "aud": NAME, "azp": NAME, "sub": subject, "exp": 4_000_000_000_u64});
+    let [head, claims] =
+        [json!({"alg": "HS256"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+    let signature = URL_SAFE_NO_PAD.encode(sign(SECRET.as_bytes(), &format!("{head}.{claims}")));
+    format!("{head}.{claims}.{signature}")
+}
+
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -213,11 +228,7 @@ fn shared_objects(file: &Value, key: &str) -> Config {
 
 /// Returns pipelined requests, with the credentials for all policies.
 fn requests(key: &str) -> String {
-    let claims = json!({"iss": NAME, "aud": NAME, "sub": NAME, "exp": 4_000_000_000_u64});
-    let [head, claims] =
-        [json!({"alg": "HS256"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
-    let signature = URL_SAFE_NO_PAD.encode(sign(SECRET.as_bytes(), &format!("{head}.{claims}")));
-    let bearer = format!("Authorization: Bearer {head}.{claims}.{signature}");
+    let bearer = format!("Authorization: Bearer {}", token(NAME));
     let basic = format!("Authorization: Basic {}", STANDARD.encode(format!("{NAME}:{key}")));
     let common = format!(
         "HTTP/1.1\r\nHost: {NAME}\r\nX-Api-Key: {key}\r\nOrigin: https://{NAME}\r\nAccept: text/html, */*\r\n\
