@@ -7,6 +7,7 @@ mod fetches;
 mod matrix;
 mod messages;
 mod poisoning;
+mod ranges;
 mod reported;
 mod steps;
 mod validation;
