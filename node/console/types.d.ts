@@ -188,6 +188,7 @@ export type ExplainedPolicy = {
   caller?: ExplainedCaller;
   name: string;
   reason?: string;
+  required_by?: string;
   result: PolicyResult;
   status?: number;
   type: string;
@@ -232,9 +233,15 @@ export type FoundProblem = {
 };
 
 export type HeaderChanges = {
-  add?: Record<string, string>;
+  add?: Record<string, string | number | boolean | {
+    prefix?: string;
+    secret: string;
+  }>;
   remove?: Array<string>;
-  set?: Record<string, string>;
+  set?: Record<string, string | number | boolean | {
+    prefix?: string;
+    secret: string;
+  }>;
 };
 
 export type HistoryReport = {
@@ -260,7 +267,7 @@ export type Key = {
   pepper?: number;
 };
 
-export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink";
+export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement";
 
 export type LimitReport = {
   cut_off: boolean;
@@ -320,7 +327,12 @@ export type MemberStatus = {
 
 export type Mirror = {
   percent?: number;
+  request?: MirrorChanges;
   upstream: string;
+};
+
+export type MirrorChanges = {
+  headers?: HeaderChanges;
 };
 
 export type NewAdminToken = {
@@ -500,6 +512,17 @@ export type RequestChanges = {
   headers?: HeaderChanges;
   host?: string;
   path?: PathRewrite;
+  query?: {
+    add?: Record<string, string | number | boolean | {
+      prefix?: string;
+      secret: string;
+    }>;
+    remove?: Array<string>;
+    set?: Record<string, string | number | boolean | {
+      prefix?: string;
+      secret: string;
+    }>;
+  };
 };
 
 export type Reroute = {
@@ -528,8 +551,14 @@ export type Respond = {
 };
 
 export type ResponseChanges = {
-  headers?: HeaderChanges;
+  headers?: ResponseHeaderChanges;
   public_urls?: boolean;
+};
+
+export type ResponseHeaderChanges = {
+  add?: Record<string, string | number | boolean>;
+  remove?: Array<string>;
+  set?: Record<string, string | number | boolean>;
 };
 
 export type Revision = number;
@@ -591,14 +620,20 @@ export type Step = {
   body?: string;
   default?: unknown;
   each?: Each;
-  headers?: Record<string, string | number | boolean>;
+  headers?: Record<string, string | number | boolean | {
+    prefix?: string;
+    secret: string;
+  }>;
   method?: string;
   optional?: boolean;
   pass_errors?: boolean;
   path?: string;
   pick?: Array<string>;
   policies?: Array<string>;
-  query?: Record<string, string | number | boolean>;
+  query?: Record<string, string | number | boolean | {
+    prefix?: string;
+    secret: string;
+  }>;
   safe?: boolean;
   send?: Array<string>;
   timeout?: string;

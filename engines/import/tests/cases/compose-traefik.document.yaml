@@ -1,4 +1,5 @@
 # Imported from compose-traefik.yml. To see the changes: gwctl plan -f FILE
+# - compose-traefik.yml:7: targets no longer get `X-Forwarded-Server`, the host name of Traefik (and in 1 other location)
 # - compose-traefik.yml:9: the users in `login` need new passwords, because it has only digests: gwctl key create --consumer NAME
 version: 1
 
@@ -46,6 +47,11 @@ routes:
           prefix: /api
       - path:
           regex: "/api[^/].*"
+    request:
+      headers:
+        set:
+          x-forwarded-port: "{request.port}"
+          x-real-ip: "{request.address}"
     upstream: api
   # compose-traefik.yml:7
   blog:
@@ -57,4 +63,9 @@ routes:
     policies:
       - basic
       - only-login
+    request:
+      headers:
+        set:
+          x-forwarded-port: "{request.port}"
+          x-real-ip: "{request.address}"
     upstream: blog

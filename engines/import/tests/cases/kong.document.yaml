@@ -1,5 +1,7 @@
 # Imported from kong.yml. To see the changes: gwctl plan -f FILE
+# - kong.yml:10: these options of the plugin `rate-limiting` are left out: `policy`
 # - kong.yml:12: a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…`
+# - kong.yml:12: targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and `X-Kong-Request-Id`. If they need them, set them in `request.headers`, with `request.path` or `request.id` (and in 6 other locations)
 # - kong.yml:31: a path such as `/a/` did not take `/a`. Here it does
 # - kong.yml:39: plugins for logs, metrics and traces are left out. Nodes have Prometheus metrics, an access log, and sinks for OpenTelemetry
 # - kong.yml:42: the consumer `Acme` is now `acme`, also in the header `X-Consumer-Username`
@@ -151,6 +153,8 @@ routes:
         set:
           x-consumer-groups: "{caller.groups.join(', ')}"
           x-consumer-username: "{caller.consumer}"
+          x-forwarded-port: "{request.port}"
+          x-real-ip: "{request.address}"
       host: billing-backend
       path:
         full: "/v2{request.params['1']}"
@@ -186,7 +190,9 @@ routes:
         remove:
           - x-debug
         set:
+          x-forwarded-port: "{request.port}"
           x-from: "{request.headers[?'x-from'].orValue('kong')}"
+          x-real-ip: "{request.address}"
       host: shop.internal
     upstream: shop
   # kong.yml:13
@@ -207,6 +213,8 @@ routes:
         set:
           x-consumer-groups: "{caller.groups.join(', ')}"
           x-consumer-username: "{caller.consumer}"
+          x-forwarded-port: "{request.port}"
+          x-real-ip: "{request.address}"
       host: billing-backend
       path:
         full: "/v2{request.params['rest']}"
@@ -224,7 +232,9 @@ routes:
         remove:
           - x-debug
         set:
+          x-forwarded-port: "{request.port}"
           x-from: "{request.headers[?'x-from'].orValue('kong')}"
+          x-real-ip: "{request.address}"
       host: shop.internal
     upstream: shop
   # kong.yml:23
@@ -244,7 +254,9 @@ routes:
         remove:
           - x-debug
         set:
+          x-forwarded-port: "{request.port}"
           x-from: "{request.headers[?'x-from'].orValue('kong')}"
+          x-real-ip: "{request.address}"
       host: shop.internal
     upstream: shop
   # kong.yml:31
@@ -260,6 +272,8 @@ routes:
       headers:
         set:
           x-consumer-username: "{caller.consumer}"
+          x-forwarded-port: "{request.port}"
+          x-real-ip: "{request.address}"
       host: reports.internal:8080
       path:
         prefix: /
@@ -277,7 +291,9 @@ routes:
         remove:
           - x-debug
         set:
+          x-forwarded-port: "{request.port}"
           x-from: "{request.headers[?'x-from'].orValue('kong')}"
+          x-real-ip: "{request.address}"
     upstream: shop
   # kong.yml:14
   # Closed: the plugin `hmac-auth` has no equivalent. Use API keys, or let the service check the signatures (kong.yml:17)
@@ -287,6 +303,8 @@ routes:
   #       set:
   #         x-consumer-groups: "{caller.groups.join(', ')}"
   #         x-consumer-username: "{caller.consumer}"
+  #         x-forwarded-port: "{request.port}"
+  #         x-real-ip: "{request.address}"
   #     host: billing-backend
   #     path:
   #       prefix: /v2

@@ -1,7 +1,6 @@
 # Imported from nginx.conf. To see the changes: gwctl plan -f FILE
 # - nginx.conf:10: nginx gives requests for unknown hosts to this server. Here they get 404
 # - nginx.conf:13: a path such as `/a/` did not take `/a`. Here it does
-# - sites/status.conf:3: targets find the client's address in `X-Forwarded-For`, not in `X-Real-IP` and the like
 # - nginx.conf:1: keys and certificates (1) are not part of the document: write them to a script with `--credentials FILE`, and run it after `gwctl apply`
 # - nginx.conf:27: the users in `htpasswd` need new passwords, because it has only digests: gwctl key create --consumer NAME
 version: 1
@@ -103,8 +102,8 @@ routes:
       - body-10m
     request:
       headers:
-        remove:
-          - x-real-ip
+        set:
+          x-real-ip: "{request.address}"
       host: status.internal:3000
     upstream: status.internal
   # nginx.conf:22

@@ -1,4 +1,5 @@
 # Imported from traefik.yml. To see the changes: gwctl plan -f FILE
+# - traefik.yml:4: targets no longer get `X-Forwarded-Server`, the host name of Traefik (and in 3 other locations)
 # - traefik.yml:9: a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…`
 version: 1
 
@@ -42,6 +43,11 @@ routes:
   # traefik.yml:23
   # Closed: the middleware `plugin` has no equivalent (traefik.yml:41)
   # When this is solved, replace `respond` by:
+  #   request:
+  #     headers:
+  #       set:
+  #         x-forwarded-port: "{request.port}"
+  #         x-real-ip: "{request.address}"
   #   upstream: orders
   lua:
     hosts:
@@ -77,6 +83,11 @@ routes:
     policies:
       - ip
       - orders-limit
+    request:
+      headers:
+        set:
+          x-forwarded-port: "{request.port}"
+          x-real-ip: "{request.address}"
     upstream: orders
   # traefik.yml:14
   rest:
@@ -86,6 +97,11 @@ routes:
       - path:
           regex: "/.*"
         scheme: https
+    request:
+      headers:
+        set:
+          x-forwarded-port: "{request.port}"
+          x-real-ip: "{request.address}"
     upstream: orders
   # traefik.yml:9
   strip:
@@ -98,7 +114,9 @@ routes:
     request:
       headers:
         set:
+          x-forwarded-port: "{request.port}"
           x-forwarded-prefix: /old
+          x-real-ip: "{request.address}"
       path:
         prefix: /
     upstreams:
