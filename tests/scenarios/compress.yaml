@@ -31,13 +31,13 @@ config:
 steps:
   - send: GET /page
     headers: {accept-encoding: "gzip, deflate, br, zstd"}
-    expect: {status: 200, body: *long, headers: {content-encoding: zstd, content-length: null, etag: 'W/"v1"', accept-ranges: null, vary: accept-encoding}}
+    expect: {status: 200, body: *long, headers: {content-encoding: zstd, content-length: null, etag: 'W/"v1;compressed"', accept-ranges: null, vary: accept-encoding}}
   - {send: GET /page, headers: {accept-encoding: "gzip, br"}, expect: {body: *long, headers: {content-encoding: br, vary: accept-encoding}}}
   - {send: GET /page, headers: {accept-encoding: "gzip;q=1, br;q=0.5"}, expect: {body: *long, headers: {content-encoding: gzip}}}
   - send: GET /page
     expect: {status: 200, body: *long, headers: {content-encoding: null, content-length: "*", etag: '"v1"', accept-ranges: bytes, vary: accept-encoding}}
   - {send: GET /page, headers: {accept-encoding: "identity, gzip;q=0.5"}, expect: {body: *long, headers: {content-encoding: null, vary: accept-encoding}}}
-  - {send: HEAD /page, headers: {accept-encoding: gzip}, expect: {status: 200, headers: {content-encoding: null, vary: accept-encoding}}}
+  - {send: HEAD /page, headers: {accept-encoding: gzip}, expect: {status: 200, headers: {content-encoding: gzip, content-length: null, vary: accept-encoding}}}
   # These responses pass unchanged.
   - {send: GET /image, headers: {accept-encoding: gzip}, expect: {body: *long, headers: {content-encoding: null, vary: null}}}
   - {send: GET /coded, headers: {accept-encoding: gzip}, expect: {headers: {content-encoding: x-own, vary: null}}}

@@ -33,6 +33,7 @@ impl Answer {
     /// Returns the body after decoding its `Content-Encoding`.
     pub fn decoded(&self) -> io::Result<Vec<u8>> {
         let mut decoder: Box<dyn Read + '_> = match self.header("content-encoding") {
+            _ if self.body.is_empty() => return Ok(Vec::new()),
             Some("gzip") => Box::new(flate2::read::GzDecoder::new(&self.body[..])),
             Some("br") => Box::new(brotli::Decompressor::new(&self.body[..], 4096)),
             Some("zstd") => Box::new(zstd::stream::read::Decoder::new(&self.body[..])?),

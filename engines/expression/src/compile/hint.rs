@@ -20,7 +20,9 @@ impl Compiler<'_> {
         }
         let names = self.scope.names();
         let roots = names.iter().map(Name::root);
-        let member = names.iter().map(Name::as_str).find(|full| full.rsplit('.').next() == Some(name));
+        // A bare `id` is more often a variable of the path than the id of the request.
+        let is_member = |full: &&str| full.rsplit('.').next() == Some(name) && *full != "request.id";
+        let member = names.iter().map(Name::as_str).find(is_member);
         if let Some(meant) = nearest(name, self.variables.iter().copied().chain(roots)).or(member) {
             return format!("unknown name `{name}`; did you mean `{meant}`?");
         }

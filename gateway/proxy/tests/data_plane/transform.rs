@@ -269,7 +269,7 @@ async fn unchanged_files_of_the_route_can_be_validated_and_personal_responses_ar
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let first = client.response().await;
-    assert_eq!(header(&first.head, "accept-ranges"), None);
+    assert_eq!(header(&first.head, "accept-ranges"), Some("bytes"));
     assert_eq!(header(&first.head, "cache-control"), Some("max-age=9, private"));
     let tag = header(&first.head, "etag").unwrap();
     client.write(format!("GET / HTTP/1.1\r\nHost: a\r\nIf-None-Match: {tag}\r\n\r\n")).await;

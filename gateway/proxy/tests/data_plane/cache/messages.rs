@@ -123,7 +123,7 @@ async fn a_hit_is_not_compressed_again() {
         assert_eq!(header(&head, "content-encoding"), Some("gzip"));
         assert_eq!(
             (header(&head, "etag"), header(&head, "vary")),
-            (Some("W/\"a\""), Some("accept-encoding"))
+            (Some("W/\"a;compressed\""), Some("accept-encoding"))
         );
         let mut compressed = Vec::new();
         match header(&head, "content-length") {
@@ -157,10 +157,10 @@ async fn callers_with_the_same_groups_share_a_copy() {
     let origin = counting("Cache-Control: max-age=60\r\n").await;
     let auth = Origin::with_response(|got| {
         let user = header(&got.head, "x-name").unwrap();
-        format!("HTTP/1.1 200 OK\r\nX-User: {user}\r\nContent-Length: 0\r\n\r\n")
+        format!("HTTP/1.1 200 OK\r\nX-Consumer: {user}\r\nContent-Length: 0\r\n\r\n")
     })
     .await;
-    let asks = json!({"type": "forward-auth", "upstream": "auth", "take": ["x-user"], "consumer": "claims['x-user']"});
+    let asks = json!({"type": "forward-auth", "upstream": "auth", "take": ["x-consumer"], "consumer": "claims['x-consumer']"});
     let objects = [
         (Kind::Upstream, "auth", json!({"targets": [{"address": auth.address.to_string()}]})),
         (Kind::Policy, "asks", asks),
