@@ -188,7 +188,7 @@ impl ResponseHook for CompressResponse {
         let encoding = match self.settings.budgets.0.get(facts.worker) {
             // HEAD gets the headers of GET (RFC 9110, section 9.3.2).
             _ if self.is_head => {
-                self.accepted.first().copied().inspect(|_| *response.body_mut() = ResponseBody::empty())
+                self.accepted.first().copied().inspect(|_| *response.body_mut() = ResponseBody::omitted())
             }
             Some(encoders) if !response.body().is_end_stream() => {
                 self.compress(response.body_mut(), encoders)

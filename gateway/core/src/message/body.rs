@@ -130,6 +130,11 @@ impl ResponseBody {
         Self::full(Bytes::new())
     }
 
+    /// Creates the body of a response to HEAD, if the length for GET is unknown.
+    pub fn omitted() -> Self {
+        Self::stream(Omitted)
+    }
+
     /// Creates a complete body.
     pub fn full(bytes: Bytes) -> Self {
         Self(Source::Full(bytes))
@@ -260,6 +265,24 @@ impl Body for ResponseBody {
             Source::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Source::Stream(body) => body.size_hint(),
         }
+    }
+}
+
+/// A body without bytes that does not claim a length.
+struct Omitted;
+
+impl BodyStream for Omitted {}
+
+impl Body for Omitted {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> FramePoll {
+        Poll::Ready(None)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        true
     }
 }
 
