@@ -357,6 +357,7 @@ impl Body for InMemory {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        // In HTTP/1.1, a body with a length can't have trailers.
+        if self.body.trailers().is_some() { SizeHint::default() } else { self.body.size_hint() }
     }
 }
