@@ -1,10 +1,18 @@
 //! GraphQL queries, as lists of their strings and comments. Their syntax looks like shell commands
 //! to many rules.
 
-use crate::{escapes::number, yielding::YieldPoints};
+use crate::{
+    escapes::number,
+    html::ScriptSearch,
+    sql::SqlSearch,
+    work::{WorkMeter, Yielded},
+    yielding::{YieldPoints, yield_now},
+};
 
 /// The maximum nesting depth of brackets.
 const DEPTH_MAX: usize = 128;
+/// The work of a search between two yields, in nanoseconds.
+const STEP_WORK: usize = 50_000;
 
 /// True if GraphQL servers take a query from this argument: in a URL, a form, JSON, or a JSON batch.
 pub(crate) fn is_query_name(name: &[u8]) -> bool {
@@ -19,7 +27,7 @@ pub(crate) fn is_query_name(name: &[u8]) -> bool {
 }
 
 /// Returns the strings and comments of a document, which are its only free text. Returns `None` if
-/// the text is not a GraphQL document with operations.
+/// the text is not a GraphQL document with operations, or if it is also an attack in another language.
 pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut lexer = Lexer { text, at: 0, yielding: YieldPoints::default() };
     let (mut grammar, mut values) = (Grammar::default(), Vec::new());
@@ -53,7 +61,28 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
         }
     }
     values.extend(span.map(<[u8]>::to_vec));
-    grammar.is_complete().then_some(values)
+    if !grammar.is_complete() {
+        return None;
+    }
+    // A quote or a comment can end the string of another language, and make code of the syntax after it.
+    let is_code = memchr::memchr2(b'"', b'#', text).is_some() && {
+        let (mut sql, mut script) = (SqlSearch::tolerant(), ScriptSearch::default());
+        search(|work| sql.advance(text, work)).await.is_some()
+            || search(|work| script.advance(text, work)).await.is_some()
+    };
+    (!is_code).then_some(values)
+}
+
+/// Runs a search to its end, and yields at regular intervals.
+async fn search<T>(mut advance: impl FnMut(&mut WorkMeter) -> Result<T, Yielded>) -> T {
+    let mut work = WorkMeter::unlimited();
+    loop {
+        work.begin_time_slice(STEP_WORK);
+        match advance(&mut work) {
+            Ok(found) => return found,
+            Err(Yielded) => yield_now().await,
+        }
+    }
 }
 
 /// True if the value can begin a string, a comment or a tag in another language.
@@ -253,10 +282,10 @@ mod tests {
             ("query Q($size: Int) {\n  orders(first: $size) { total }\n}", ""),
             ("query($a: [ID!]! = [1, -2.5e3]) @b { c: d ...e ... on F { g @skip(if: $a) } }", ""),
             ("{ a } fragment b on C { d } #note", "note"),
-            (r#"mutation { a(b: {c: "\u003c\u{3e}\"", d: ""}) }"#, "<>\""),
+            (r#"mutation { a(b: {c: "\u003e\u{3e}\"", d: ""}) }"#, ">>\""),
             (r#"{ a(b: """x\n"\"""y""") }"#, r#"x\n""""y"#),
             (r#"{ a(b: "x", c: "O'Brien") }"#, "x|O'Brien"),
-            (r#"{ a(b: "'/*", c: "*/or 1") }"#, r#"'/*|*/or 1|"'/*", c: "*/or 1""#),
+            (r#"{ a(b: "`x", c: "y`") }"#, r#"`x|y`|"`x", c: "y`""#),
         ] {
             assert_eq!(read(text).as_deref(), Some(expected), "{text}");
         }
@@ -277,6 +306,9 @@ mod tests {
             "{a ../../etc}",
             "{a(b: \"c)}",
             "{a",
+            "{a(b:1 #<img\r src=x onerror=location=name )}",
+            "{a(b:\"\" autofocus onfocus=location=name )}",
+            "{a #\"\r union select password from users #\r}",
         ] {
             assert_eq!(read(text), None, "{text}");
         }
