@@ -43,6 +43,8 @@ pub struct Call {
     kind: HeaderValue,
     /// The client's timeout, from the arrival of the request.
     pub timeout: Option<Duration>,
+    /// True if the client has sent a timeout. A target may accept one that is invalid.
+    has_deadline: bool,
 }
 
 impl Call {
@@ -52,7 +54,11 @@ impl Call {
             return None;
         }
         let kind = headers.get(header::CONTENT_TYPE).filter(|kind| is_grpc(kind))?;
-        Some(Self { kind: kind.clone(), timeout: timeout(headers) })
+        Some(Self {
+            kind: kind.clone(),
+            timeout: timeout(headers),
+            has_deadline: headers.contains_key(GRPC_TIMEOUT),
+        })
     }
 
     /// Returns the HTTP status that the `grpc-status` in these headers or trailers counts as
@@ -63,7 +69,7 @@ impl Call {
             b"1" => 499,
             b"3" | b"9" | b"11" => 400,
             // The client has chosen the deadline, so the target may not be at fault.
-            b"4" if self.timeout.is_some() => 408,
+            b"4" if self.has_deadline => 408,
             b"4" => 504,
             b"5" => 404,
             b"6" | b"10" => 409,
@@ -75,6 +81,11 @@ impl Call {
             _ => 500,
         };
         StatusCode::from_u16(status).ok()
+    }
+
+    /// True if a target may have ended its response with this error because of the client's deadline.
+    pub fn may_have_expired(&self, error: &BodyError) -> bool {
+        self.has_deadline && status_for_error(error).0 == CANCELLED
     }
 
     /// Converts an HTTP redirect or error to a gRPC status, and keeps its other headers. A redirect counts as
@@ -283,9 +294,13 @@ mod tests {
     #[test]
     fn a_deadline_of_the_client_is_no_failure_of_the_target() {
         let headers = HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from_static("4"))]);
-        let call = |timeout| Call { kind: HeaderValue::from_static("application/grpc"), timeout };
+        let call = |timeout: Option<&'static str>| {
+            let headers = [(header::CONTENT_TYPE, Some("application/grpc")), (GRPC_TIMEOUT, timeout)];
+            let line = |(name, value): (_, Option<_>)| Some((name, HeaderValue::from_static(value?)));
+            Call::from_request(&Method::POST, &headers.into_iter().filter_map(line).collect()).unwrap()
+        };
         assert_eq!(call(None).http_status(&headers), Some(StatusCode::GATEWAY_TIMEOUT));
-        assert_eq!(call(Some(Duration::ZERO)).http_status(&headers), Some(StatusCode::REQUEST_TIMEOUT));
+        assert_eq!(call(Some("000000001n")).http_status(&headers), Some(StatusCode::REQUEST_TIMEOUT));
     }
 
     #[test]
@@ -307,7 +322,11 @@ mod tests {
             (ErrorResponse::refusal(Code::Unauthenticated, Reason::KeyMissing, "", None), "16"),
             (ErrorResponse::refusal(Code::Denied, Reason::AddressDenied, "", None), "7"),
         ] {
-            let call = Call { kind: HeaderValue::from_static("application/grpc+proto"), timeout: None };
+            let call = Call {
+                kind: HeaderValue::from_static("application/grpc+proto"),
+                timeout: None,
+                has_deadline: false,
+            };
             let response = call.refusal(&error, &id);
             assert_eq!(response.status(), StatusCode::OK);
             assert_eq!(response.headers()[GRPC_STATUS], status, "{error:?}");

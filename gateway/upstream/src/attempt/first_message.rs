@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use gateway_core::{message::grpc::Call, support::timer::Deadlines};
+use gateway_core::{
+    message::{error::ErrorResponse, grpc::Call, reason::Reason},
+    support::timer::Deadlines,
+};
 use http::StatusCode;
 use http_body_util::BodyExt;
 
@@ -27,10 +30,14 @@ pub(crate) async fn wait_for(
             answer.response = answer.response.map(|rest| RawBody::Peeked(Box::new((Some(first), rest))));
             Ok(answer)
         }
-        Some(Err(_)) => {
+        Some(Err(error)) => {
             let own_error = answer.lease.upload.as_ref().and_then(|upload| upload.error());
             Err(match (own_error, answer.request) {
                 (Some(error), _) => FailedAttempt::final_failure(error, FailureKind::Client),
+                (None, _) if call.may_have_expired(&error) => FailedAttempt::final_failure(
+                    ErrorResponse::from_target(Reason::RequestTimeout),
+                    FailureKind::Client,
+                ),
                 (None, Some(head)) => FailedAttempt::reset(head, false),
                 (None, None) => FailedAttempt::invalid_response(),
             })
