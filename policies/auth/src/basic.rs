@@ -177,7 +177,7 @@ impl Basic {
         user: String,
         password: String,
     ) -> Result<Verdict, Refusal> {
-        if let Some(is_right) = users.check_quickly(&user, &password) {
+        if let Some(is_right) = users.check_quickly(&user, &password, exchange.client.single()) {
             return decide(&self.identity, exchange, users, &user, is_right);
         }
         let Some(checking) = users.check_hash(user.clone(), password, exchange.client.single()) else {

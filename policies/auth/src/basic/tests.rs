@@ -26,6 +26,8 @@ fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
     let policy = build(&format!("# staff\r\nann:{HASH}\r\n\r\nbob:a:b")).unwrap();
     let plan = KIT.plan().install(&config(&[])).unwrap();
     assert!(waits(&*policy, |exchange| log_in(exchange, "ann:open-sesame")));
+    run_in(&plan, &*policy, |exchange| log_in(exchange, "ann:open-sesame"), |_| ()).unwrap();
+    assert!(!waits(&*policy, |exchange| log_in(exchange, "ann:open-sesame")));
     for (credential, user) in [
         ("ann:open-sesame", Some("ann")),
         ("bob:a:b", Some("bob")),
@@ -43,7 +45,7 @@ fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
         let refusal = run_in(&plan, &*policy, |exchange| log_in(exchange, credential), seen).err();
         assert_eq!(refusal.map(|one| one.reason), user.is_none().then_some(Reason::PasswordWrong));
     }
-    assert!(!waits(&*policy, |exchange| log_in(exchange, "ann:open-sesame")));
+    assert!(waits(&*policy, |exchange| log_in(exchange, "ann:open-sesame")), "after a wrong password");
 }
 
 #[test]

@@ -3,12 +3,16 @@
 use std::{
     collections::HashMap,
     fmt,
+    hash::{BuildHasher, RandomState},
     net::IpAddr,
-    sync::{Arc, LazyLock, OnceLock},
+    sync::{
+        Arc, LazyLock, OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use aws_lc_rs::constant_time;
-use base::budget::Budget;
+use base::{address, budget::Budget, clock};
 use expression::Value;
 use gateway_core::support::helper;
 use model::{Config, Name};
@@ -34,6 +38,9 @@ static WAITING: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(256, 32));
 /// A node computes one hash at a time, so wrong passwords can't occupy all helper threads.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
+/// After a wrong password, a user's requests from that network wait for their turn for this time.
+const PENALTY_MS: u64 = 10_000;
+
 /// Where the users are stored.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -51,6 +58,9 @@ pub(super) struct Users {
     /// The hash of any user. Other names are checked against it, so that the time of a refusal does
     /// not show which users exist.
     decoy: Option<Box<str>>,
+    /// When each penalty ends, in Unix milliseconds, by the hash of user and network.
+    penalties: OnceLock<Box<[AtomicU64; 512]>>,
+    hasher: RandomState,
 }
 
 struct User {
@@ -140,12 +150,28 @@ impl Users {
     }
 
     /// Returns whether the password is right, or `None` if that needs [`check_hash`](Self::check_hash).
-    pub(super) fn check_quickly(&self, name: &str, password: &str) -> Option<bool> {
+    ///
+    /// After a wrong password, the right one must wait too. Otherwise a client could guess at full speed,
+    /// and take any answer that is not immediate for a refusal.
+    pub(super) fn check_quickly(&self, name: &str, password: &str, client: Option<IpAddr>) -> Option<bool> {
+        let is_right = self.matches_digest(name, password);
+        if self.decoy.is_none() {
+            return Some(is_right == Some(true));
+        }
+        let penalties = self.penalties.get_or_init(|| Box::new([const { AtomicU64::new(0) }; _]));
+        let slot = self.hasher.hash_one((name, client.map(address::network))) % penalties.len() as u64;
+        let (penalty, now_ms) = (penalties.get(usize::try_from(slot).ok()?)?, clock::unix_ms());
+        if is_right == Some(false) {
+            penalty.store(now_ms + PENALTY_MS, Relaxed);
+        }
+        is_right.filter(|_| now_ms >= penalty.load(Relaxed))
+    }
+
+    /// Returns whether the password is right, or `None` if the user's digest is unknown.
+    fn matches_digest(&self, name: &str, password: &str) -> Option<bool> {
         let sent = token::digest(password);
-        let known = self.by_name.get(name).and_then(|user| user.digest.get());
-        let is_right =
-            known.is_some_and(|known| constant_time::verify_slices_are_equal(known, &sent).is_ok());
-        (is_right || self.decoy.is_none()).then_some(is_right)
+        let known = self.by_name.get(name)?.digest.get()?;
+        Some(constant_time::verify_slices_are_equal(known, &sent).is_ok())
     }
 
     /// Returns a future that yields whether the password is right, or `None` if too many requests wait.
@@ -164,7 +190,7 @@ impl Users {
             let compute = move || {
                 let _turn = turn;
                 // An earlier request in the queue may have had the same password.
-                users.check_quickly(&name, &password).unwrap_or_else(|| users.verify(&name, &password))
+                users.matches_digest(&name, &password) == Some(true) || users.verify(&name, &password)
             };
             helper::run(compute).await.unwrap_or(false)
         })
