@@ -1,6 +1,8 @@
 //! Combines the `Cache-Control` headers of all steps into the strictest one.
 
-use http::{HeaderMap, HeaderValue, header};
+use gateway_core::message::vary;
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use policy::exchange::CONSUMER_HEADER;
 
 /// The strictest directives of all parts of a response (RFC 9111, section 5.2.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,6 +11,8 @@ pub(super) struct MergedCacheControl {
     is_private: bool,
     /// The parts may depend on the client's credentials.
     is_personal: bool,
+    /// A part varies by the consumer.
+    pub(super) is_per_consumer: bool,
     /// The response must be revalidated before reuse.
     no_cache: bool,
     no_store: bool,
@@ -20,7 +24,14 @@ impl MergedCacheControl {
     /// Returns the initial directives, before any part is added. `is_personal` is true if the parts
     /// may depend on the client's credentials.
     pub(super) fn new(is_personal: bool) -> Self {
-        Self { is_private: false, is_personal, no_cache: false, no_store: false, max_age_s: Some(u64::MAX) }
+        Self {
+            is_private: false,
+            is_personal,
+            is_per_consumer: false,
+            no_cache: false,
+            no_store: false,
+            max_age_s: Some(u64::MAX),
+        }
     }
 
     /// True if the response is `private`, although no part is.
@@ -53,6 +64,7 @@ impl MergedCacheControl {
         // Such a response never matches another request (RFC 9111, section 4.1).
         self.no_cache |=
             headers.get_all(header::VARY).iter().any(|value| value.as_bytes().trim_ascii() == b"*");
+        self.is_per_consumer |= vary::contains(headers, &HeaderName::from_static(CONSUMER_HEADER));
         // The time that the part has spent in intermediate caches (RFC 9111, section 5.1).
         let age = headers.get(header::AGE).and_then(|age| age.to_str().ok()?.trim().parse().ok());
         let max_age_s = max_age_s.map(|seconds| seconds.min(shared_max_age_s.unwrap_or(seconds)));

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use expression::Value;
 use gateway_core::message::{changed_body::AddedPrivate, header_map::AppendLine, headers};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+use policy::exchange::CONSUMER_HEADER;
 
 use super::{
     call::write_headers,
@@ -60,6 +61,9 @@ impl<T: Targets> Run<'_, T> {
             to.append_line(header::VARY, HeaderValue::from(name.clone()));
         }
         let mut cache_control = self.cache_control.get();
+        if cache_control.is_per_consumer {
+            to.append_line(header::VARY, HeaderValue::from_static(CONSUMER_HEADER));
+        }
         let missing = self.missing_parts();
         if missing.is_some() {
             cache_control.forbid_storing();
