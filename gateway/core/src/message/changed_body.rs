@@ -16,6 +16,10 @@ pub const DIGEST_HEADERS: [HeaderName; 6] = [
     HeaderName::from_static("signature-input"),
 ];
 
+/// The headers that replace `Cache-Control` for CDNs (RFC 9213, and the Edge Architecture Specification).
+pub const CDN_DIRECTIVES: [HeaderName; 2] =
+    [HeaderName::from_static("cdn-cache-control"), HeaderName::from_static("surrogate-control")];
+
 const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
 
 /// The kind of content in a body, by its `Content-Type`.
@@ -87,6 +91,7 @@ pub struct AddedPrivate;
 /// 5.2.2.7).
 pub fn make_private<B>(response: &mut Response<B>) {
     let headers = response.headers_mut();
+    CDN_DIRECTIVES.iter().for_each(|name| drop(headers.remove(name)));
     let lines = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|line| line.to_str().ok());
     let directives: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
     let has = |name: &str| directives.iter().any(|directive| directive.eq_ignore_ascii_case(name));

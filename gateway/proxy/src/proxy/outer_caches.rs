@@ -1,7 +1,10 @@
 //! Tells the caches in front of the gateway, such as a CDN, what a response depends on. They see the
 //! client's request, and not the request that the target has answered.
 
-use gateway_core::message::{changed_body::make_private, vary};
+use gateway_core::message::{
+    changed_body::{CDN_DIRECTIVES, make_private},
+    vary,
+};
 use http::{HeaderMap, HeaderName, Response, header};
 use policy::{Dependence, credential_source::CredentialSource, exchange::CONSUMER_HEADER};
 
@@ -18,7 +21,10 @@ enum Audience {
 }
 
 impl Audience {
-    fn of(headers: &HeaderMap) -> Self {
+    fn from_headers(headers: &HeaderMap) -> Self {
+        if CDN_DIRECTIVES.iter().any(|name| headers.contains_key(name)) {
+            return Self::Unstated;
+        }
         let lines = headers.get_all(header::CACHE_CONTROL).iter();
         let mut directives = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).peekable();
         // With `Last-Modified`, a cache can choose a lifetime itself (RFC 9111, section 4.2.2).
@@ -42,7 +48,7 @@ impl Audience {
 /// that the gateway has computed, no other cache can compare that header, so the response becomes `private`.
 pub(super) fn describe<B>(plan: &Plan, matched: Matched<'_>, response: &mut Response<B>) {
     let (route, headers) = (matched.route, response.headers_mut());
-    let audience = Audience::of(headers);
+    let audience = Audience::from_headers(headers);
     if audience == Audience::Nobody {
         return;
     }
