@@ -92,7 +92,7 @@ impl CompiledHeaders {
         };
         let (set, add) = (pairs("set", &spec.set), pairs("add", &spec.add));
         let has_expressions = set.iter().chain(&add).any(|(_, text)| text.fixed().is_none());
-        let is_personal = Dependence::of(names(&set).chain(names(&add))) != Dependence::None;
+        let is_personal = Dependence::from_names(names(&set).chain(names(&add))) != Dependence::None;
         remove.extend(set.iter().map(|(name, _)| name.clone()));
         Self(Some(Box::new(HeaderLists { removed: remove.into(), set, add, has_expressions, is_personal })))
     }
@@ -215,7 +215,7 @@ pub enum Dependence {
 
 impl Dependence {
     /// Returns the dependence of expressions that read these variables.
-    pub fn of<'n>(names: impl IntoIterator<Item = &'n Name>) -> Self {
+    pub fn from_names<'n>(names: impl IntoIterator<Item = &'n Name>) -> Self {
         let of_name = |name: &Name| match name.as_str() {
             "request.headers" | "request.address" | "request.id" => Self::Request,
             _ if name.root() == "caller" => Self::Caller,

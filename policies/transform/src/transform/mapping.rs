@@ -198,7 +198,7 @@ impl Mapping {
             let names = programs.chain(headers.names()).chain(query.names());
             let names: Vec<_> = names.chain(edit.iter().flat_map(Edit::names)).collect();
             let reads_body = names.iter().any(|name| name.as_str() == "body");
-            let dependence = Dependence::of(names.iter().copied());
+            let dependence = Dependence::from_names(names.iter().copied());
             let changes_body = body.is_some() || edit.is_some() || formats.changes_format();
             (reads_body || changes_body, FactSet::of(names), dependence)
         };

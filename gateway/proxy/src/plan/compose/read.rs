@@ -203,7 +203,9 @@ impl<'r, 'k> Reader<'r, 'k> {
                     self.needs.insert(step);
                 }
                 Source::Request(Fact::Body) => self.uses.client_body.is_json = true,
-                Source::Request(_) => self.uses.dependence = self.uses.dependence.max(Dependence::of([name])),
+                Source::Request(_) => {
+                    self.uses.dependence = self.uses.dependence.max(Dependence::from_names([name]))
+                }
                 _ => {}
             }
         }

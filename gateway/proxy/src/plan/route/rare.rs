@@ -135,7 +135,7 @@ impl RareParts {
         parts.facts = parts.facts_read(headers);
         let of_splits = parts.splits.iter().flat_map(|split| [&split.request, &split.response]);
         let of_headers = headers.into_iter().chain(of_splits).flat_map(CompiledHeaders::names);
-        parts.dependence = Dependence::of(parts.url_names().chain(of_headers));
+        parts.dependence = Dependence::from_names(parts.url_names().chain(of_headers));
         let [request, _] = headers;
         parts.secrets.record(request, &parts.target.query);
         for split in &parts.splits {
