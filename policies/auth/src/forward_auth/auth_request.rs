@@ -34,6 +34,9 @@ const LEFT_OUT: [HeaderName; 14] = [
     header::IF_UNMODIFIED_SINCE,
     header::IF_RANGE,
 ];
+/// Headers in which other proxies describe the request. A service may prefer them to `X-Forwarded-*`.
+const OF_OTHER_PROXIES: [&str; 4] =
+    ["x-original-uri", "x-original-method", "x-original-host", "x-replaced-path"];
 const NO_HOST: HeaderValue = HeaderValue::from_static("");
 const X_FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
@@ -111,6 +114,9 @@ impl Service {
         let Some(send) = &self.send else {
             let mut headers = client.clone();
             for name in LEFT_OUT {
+                headers.remove(name);
+            }
+            for name in OF_OTHER_PROXIES {
                 headers.remove(name);
             }
             return headers;
