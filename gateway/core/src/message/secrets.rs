@@ -3,7 +3,7 @@
 //! Errors name the secret, but never contain its value. A missing secret gives no value and no
 //! error, because `model` reports dangling references.
 
-use http::{HeaderName, HeaderValue, Request, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, header};
 use model::{NamedSecret, Objects, SecretText, TextOrSecret};
 
 use crate::{
@@ -110,11 +110,55 @@ impl AddedSecrets {
             copy.headers_mut().remove(name);
         }
         if !self.parameters.is_empty() {
-            let is_secret = |name: &str| self.parameters.iter().any(|secret| secret == name);
-            let query = query_edit::without(copy.uri().query().unwrap_or_default(), is_secret).join("&");
-            let mark = if query.is_empty() { "" } else { "?" };
-            let target = format!("{}{mark}{query}", copy.uri().path());
+            let target =
+                self.without_parameters(copy.uri().path_and_query().map_or("/", |target| target.as_str()));
             *copy.uri_mut() = Uri::try_from(target).unwrap_or_default();
+        }
+    }
+
+    /// Removes the parameters with secrets from the URLs in the headers of a response. Redirects and links
+    /// to further pages often repeat the query.
+    pub fn remove_from_urls(&self, response: &mut HeaderMap) {
+        const WITH_URLS: [HeaderName; 4] =
+            [header::LOCATION, header::CONTENT_LOCATION, header::LINK, header::REFRESH];
+        if self.parameters.is_empty() {
+            return;
+        }
+        for (_, value) in response.iter_mut().filter(|(name, _)| WITH_URLS.contains(name)) {
+            let text = String::from_utf8_lossy(value.as_bytes());
+            let kept: String =
+                text.split_inclusive(['>', '#']).map(|url| self.without_parameters(url)).collect();
+            if kept != text {
+                *value = HeaderValue::try_from(kept).unwrap_or(HeaderValue::from_static(""));
+            }
+        }
+    }
+
+    /// Removes the parameters with secrets from a text that ends with a query, and maybe a delimiter.
+    fn without_parameters(&self, text: &str) -> String {
+        let Some((start, rest)) = text.split_once('?') else { return text.to_owned() };
+        let (query, end) = rest.split_at(rest.trim_end_matches(['>', '#']).len());
+        let is_secret = |name: &str| self.parameters.iter().any(|secret| secret == name);
+        let kept = query_edit::without(query, is_secret).join("&");
+        let mark = if kept.is_empty() { "" } else { "?" };
+        format!("{start}{mark}{kept}{end}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_in_a_response_lose_their_secrets() {
+        let added = AddedSecrets { headers: Vec::new(), parameters: vec!["key".to_owned()] };
+        for (name, sent, expected) in [
+            (header::LOCATION, "/a/?key=s#b", "/a/#b"),
+            (header::LINK, "</a?p=2&key=s>; rel=next, </a?key=s&p=9>", "</a?p=2>; rel=next, </a?p=9>"),
+        ] {
+            let mut headers = HeaderMap::from_iter([(name.clone(), HeaderValue::from_static(sent))]);
+            added.remove_from_urls(&mut headers);
+            assert_eq!(headers[name], expected);
         }
     }
 }

@@ -234,7 +234,7 @@ impl Flow<'_> {
         let upgrade = if found.upgrade { requested_upgrade(&mut request, version) } else { None };
         let timeout = self.call.as_ref().and_then(|call| call.timeout);
         let times = Timeouts::new(upstream, route.timeout()).capped_at(timeout);
-        self.protect_secrets(route, &request)?;
+        let has_secrets = self.protect_secrets(route, &request)?;
         let copies = self.mirror(route, upstream, &mut request);
         // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
         let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
@@ -266,6 +266,9 @@ impl Flow<'_> {
         }
         let (mut head, body) = response.into_parts();
         clean_head(&mut head, version);
+        if has_secrets {
+            self.added_secrets(route).for_each(|added| added.remove_from_urls(&mut head.headers));
+        }
         if public_urls::may_need_rewrite(head.status, public_urls) {
             let (headers, is_complete) = (&mut head.headers, public_urls == Some(true));
             self.rewrite_public_urls(headers, (&to, answered_by), target, reported_host, is_complete);

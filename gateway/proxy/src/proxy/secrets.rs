@@ -16,20 +16,25 @@ use crate::plan::CompiledRoute;
 
 impl Flow<'_> {
     /// Returns the secrets that the route and its policies have added to the request.
-    fn added_secrets<'s>(&'s self, route: &'s CompiledRoute) -> impl Iterator<Item = &'s AddedSecrets> {
+    pub(super) fn added_secrets<'s>(
+        &'s self,
+        route: &'s CompiledRoute,
+    ) -> impl Iterator<Item = &'s AddedSecrets> {
         route.secrets().into_iter().chain([&self.hooks.secrets]).filter(|added| !added.is_empty())
     }
 
-    /// Refuses a request whose response could show the secrets of the route or its policies.
+    /// Refuses a request whose response could show the secrets of the route or its policies. Returns
+    /// `true` if the request has any.
     pub(super) fn protect_secrets(
         &self,
         route: &CompiledRoute,
         request: &Request<RequestBody>,
-    ) -> Result<(), ErrorResponse> {
-        if self.added_secrets(route).next().is_some() {
+    ) -> Result<bool, ErrorResponse> {
+        let has_secrets = self.added_secrets(route).next().is_some();
+        if has_secrets {
             secrets::refuse_trace(request)?;
         }
-        Ok(())
+        Ok(has_secrets)
     }
 
     /// Sends copies of a request for `upstream` to the route's mirrors. Returns the copies that must
