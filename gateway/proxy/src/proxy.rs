@@ -322,7 +322,16 @@ impl<'a> Flow<'a> {
             head.extensions.insert(affinity);
         }
         let scheme = self.connection.arrival().scheme(&head.headers);
-        let forwarding = Forwarding { matched, upstream: &upstream, split, new_path, client, scheme, found };
+        let forwarding = Forwarding {
+            matched,
+            upstream: &upstream,
+            split,
+            new_path,
+            client,
+            scheme,
+            found,
+            is_repeated: false,
+        };
         if self.hooks.needs_whole_body(None) && head.headers.contains_key(header::RANGE) {
             return Box::pin(self.forward_range(head, target, query.as_deref(), forwarding)).await;
         }

@@ -73,6 +73,8 @@ pub(super) struct Forwarding<'f> {
     pub(super) scheme: Scheme,
     /// The options from the client's hop-by-hop headers.
     pub(super) found: headers::HopInfo,
+    /// True if the mirrors have got their copies already.
+    pub(super) is_repeated: bool,
 }
 
 /// True if a body may take a long time to transfer.
@@ -190,7 +192,7 @@ impl Flow<'_> {
         head: Box<Parts>,
         target: &Target<'_>,
         query: Option<&str>,
-        to: Forwarding<'_>,
+        mut to: Forwarding<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
         let mut whole = head.clone();
         changed_body::remove_range(&mut whole.headers);
@@ -203,7 +205,7 @@ impl Flow<'_> {
             if response.status() != StatusCode::PARTIAL_CONTENT || !self.hooks.needs_whole_body(partial) {
                 return Ok(response);
             }
-            self.caller = caller;
+            (self.caller, to.is_repeated) = (caller, true);
         }
         self.forward(whole, target, query, to).await
     }
@@ -235,7 +237,7 @@ impl Flow<'_> {
         let timeout = self.call.as_ref().and_then(|call| call.timeout);
         let times = Timeouts::new(upstream, route.timeout()).capped_at(timeout);
         let has_secrets = self.protect_secrets(route, &request)?;
-        let copies = self.mirror(route, upstream, &mut request);
+        let copies = if to.is_repeated { None } else { self.mirror(route, upstream, &mut request) };
         // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
         let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
         let caller = Caller::client(self.connection, address, version);
