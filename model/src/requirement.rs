@@ -64,6 +64,11 @@ impl Requirement {
         self.route_coverage(route) != Coverage::None
     }
 
+    /// Returns the host of each share in `for` and `except`.
+    pub fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.shares.iter().chain(&self.except).map(|text| Share::parse(text).host)
+    }
+
     /// True if both requirements may hold for a request whose path has only one reading.
     fn overlaps(&self, other: &Self) -> bool {
         let reaches = |one: &Self, other: &Self| {

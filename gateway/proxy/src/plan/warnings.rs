@@ -7,13 +7,15 @@ use gateway_core::message::{
     pattern::Address,
 };
 use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
-use model::{Config, Kind, Name, Op, PolicyCatalog};
+use model::{Config, Kind, Name, Op, PolicyCatalog, Route};
 use policy::{BuildContext, Policy};
 
 use crate::plan::{Matched, Plan, route::PolicyKinds, shared_keys};
 
 /// At most this many routes are examined for each policy.
 const ROUTES_MAX: usize = 100;
+/// At most this many hosts of a route are examined, and as many of its requirements.
+const HOSTS_MAX: usize = 16;
 
 impl Plan {
     /// Returns warning messages for a valid change. `after` is the config with the change applied.
@@ -48,12 +50,12 @@ impl Plan {
                     });
                     warnings.extend(found.map(|sentence| format!("route {route}: {sentence}")));
                 }
-                // A wildcard matches itself.
-                let host = entry.spec.hosts.first().map_or("", String::as_str);
-                warnings.extend(routed.find_guarded_grpc_route(&*policy, host, route, &is_new));
-                for (operation, addresses) in policy.operations().filter(|(_, all)| all.len() > 1) {
-                    let found = routed.find_less_protected_address(&*policy, host, addresses, &is_new);
-                    warnings.extend(found.map(|sentence| format!("{operation} {sentence}")));
+                for host in hosts_to_examine(after, &entry.spec) {
+                    warnings.extend(routed.find_guarded_grpc_call(&*policy, host, route, &is_new));
+                    for (operation, addresses) in policy.operations().filter(|(_, all)| all.len() > 1) {
+                        let found = routed.find_less_protected_address(&*policy, host, addresses, &is_new);
+                        warnings.extend(found.map(|sentence| format!("{operation} {sentence}")));
+                    }
                 }
             }
         }
@@ -95,10 +97,10 @@ impl Plan {
         })
     }
 
-    /// Describes a gRPC route that has access control which the JSON route `name` lacks, although
-    /// both call the same method of the same upstream. `is_new` selects the routes that are worth a
-    /// warning.
-    fn find_guarded_grpc_route(
+    /// Describes a method whose gRPC calls have access control that its JSON requests on the route
+    /// `name` lack, although both reach the same upstream. `is_new` selects the routes that are
+    /// worth a warning.
+    fn find_guarded_grpc_call(
         &self,
         policy: &dyn Policy,
         host: &str,
@@ -106,30 +108,38 @@ impl Plan {
         is_new: &dyn Fn(&Name) -> bool,
     ) -> Option<String> {
         let json = &self.config.routes.get(name)?.spec;
-        let of_json = self.config.policies_of(json);
+        let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))]);
-        let is_offered = |address: &Address| {
-            let method = address.method.as_ref().unwrap_or(&Method::POST);
-            self.route_for(host, method, &address.paths, &HeaderMap::new())
-                .is_some_and(|matched| matched.route.name == *name)
-        };
         policy.operations().find_map(|(operation, addresses)| {
             let called = self.route_for(host, &Method::POST, operation, &headers)?;
             let other = &called.route.name;
             let grpc = &self.config.routes.get(other)?.spec;
-            let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
-            let mut missing = called.policies().filter(|own| !of_json.always_runs(own));
-            let missing =
-                missing.find(|own| kinds.get(own).is_some_and(|kind| kind.stage.controls_access()))?;
-            let is_bypassed = !runs(called, policy.name())
-                && grpc.calls().any(|call| json.calls().any(|own| own == call))
-                && addresses.iter().any(is_offered);
-            (is_bypassed && (is_new(name) || is_new(other))).then(|| {
-                format!(
-                    "{operation} has policy {missing} for gRPC calls (route {other}), but not for JSON \
-                     requests (route {name}): clients can choose the protocol"
-                )
-            })
+            let has_same_upstream = grpc.calls().any(|call| json.calls().any(|own| own == call));
+            if !(has_same_upstream && (is_new(name) || is_new(other))) {
+                return None;
+            }
+            let required_at = |own: &Name, path: &str| self.required_by(called, own, host, path);
+            // A catch-all route for JSON requests also gets the gRPC path. Then only a requirement
+            // for that path shows that the operator wants to protect the method.
+            let is_meant = |own: &Name| {
+                !runs(called, policy.name())
+                    || (required_at(own, operation).is_some() && required_at(own, "/").is_none())
+            };
+            let is_guard =
+                |own: &Name| kinds.get(own).is_some_and(|kind| kind.stage.controls_access()) && is_meant(own);
+            let (missing, paths) = addresses.iter().find_map(|address| {
+                let method = address.method.as_ref().unwrap_or(&Method::POST);
+                let asked = self.route_for(host, method, &address.paths, &HeaderMap::new())?;
+                let missing = called.policies().find(|own| !runs(asked, own) && is_guard(own))?;
+                (asked.route.name == *name && runs(asked, policy.name())).then_some((missing, &address.paths))
+            })?;
+            let cause = required_at(missing, operation)
+                .map(|requirement| format!(", because requirement {requirement} does not cover {paths}"))
+                .unwrap_or_default();
+            Some(format!(
+                "{operation} has policy {missing} for gRPC calls (route {other}), but not for JSON \
+                 requests (route {name}){cause}: clients can choose the protocol"
+            ))
         })
     }
 
@@ -138,6 +148,15 @@ impl Plan {
         let head = Head { method, host, path, query: None, headers, arrival: Arrival::PLAIN };
         self.route(&head)?.with_exemptions(host, path).ok()
     }
+}
+
+/// Returns the hosts on which the requests of a route may get different policies. A wildcard matches
+/// itself, and the empty name stands for all other hosts.
+fn hosts_to_examine<'c>(config: &'c Config, route: &'c Route) -> BTreeSet<&'c str> {
+    let own = route.hosts.iter().map(String::as_str).chain(route.hosts.is_empty().then_some(""));
+    let partial = config.policies_of(route).requirements.into_iter().filter(|one| one.is_partial);
+    let required: BTreeSet<&str> = partial.flat_map(|one| one.spec.hosts()).collect();
+    own.take(HOSTS_MAX).chain(required.into_iter().take(HOSTS_MAX)).collect()
 }
 
 /// True if the policy runs for the request.

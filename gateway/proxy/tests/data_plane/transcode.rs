@@ -340,6 +340,19 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
         assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
     }
+    for (shares, except, expected) in [
+        (vec!["a/shop.Shop/Get"], vec![], Some("because requirement k does not cover /items/")),
+        (vec!["a/shop.Shop/Get", "a/items"], vec![], None),
+        (vec!["a"], vec!["a/items"], None),
+        (vec!["a/admin"], vec![], Some("/shop.Shop/Wipe has policy gold at /admin/wipe")),
+    ] {
+        let spec = json!({"for": shares, "except": except, "policies": ["gold"]});
+        let (kind, doc) = (Kind::Requirement, model::document::canonical(&spec));
+        let op = Op::Put { kind, name: Name::new("k").unwrap(), doc };
+        let warnings = plan.warnings(&with(&config, &[(kind, "k", spec)]), &[op]);
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
+        assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
+    }
 }
 
 #[tokio::test]

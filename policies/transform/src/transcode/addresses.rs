@@ -54,7 +54,8 @@ impl Transcode {
                 Ok(())
             }
             Some(_) => denied(
-                "The JSON path of this method belongs to another route, so it accepts no gRPC calls here.",
+                "This method accepts no gRPC calls here, because another route or a requirement covers \
+                 its JSON path.",
             ),
             None if STANDARD_METHODS.contains(&exchange.path) => Ok(()),
             None => Err(super::unknown_method()),
