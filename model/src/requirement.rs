@@ -64,6 +64,25 @@ impl Requirement {
         self.route_coverage(route) != Coverage::None
     }
 
+    /// Describes each share that has no effect, which is often a typing error.
+    pub fn unused_shares(&self, routes: &Objects<Route>) -> Vec<String> {
+        let mut found = Vec::new();
+        for text in &self.shares {
+            let share = Share::parse(text);
+            let mut regions = routes.values().flat_map(|route| Region::of_route(&route.spec));
+            if !regions.any(|region| share.overlaps(region)) {
+                found.push(format!("{text} in `for` matches no route yet: check its spelling"));
+            }
+        }
+        for text in &self.except {
+            let region = Share::parse(text).region();
+            if !self.for_shares().any(|share| share.overlaps(region)) {
+                found.push(format!("{text} in `except` lies outside `for`, so it exempts nothing"));
+            }
+        }
+        found
+    }
+
     /// Returns the host of each share in `for` and `except`.
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
         self.shares.iter().chain(&self.except).map(|text| Share::parse(text).host)

@@ -1,4 +1,5 @@
-//! Warns about changes that expose an operation at a second, less protected address.
+//! Warns about changes that expose an operation at a second, less protected address, and about
+//! requirements that miss their requests.
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
@@ -59,7 +60,15 @@ impl Plan {
                 }
             }
         }
-        warnings.into_iter().collect()
+        // These come last, because callers show only the first warnings.
+        let mut warnings = Vec::from_iter(warnings);
+        for (name, entry) in &after.requirements {
+            if put.contains(&(Kind::Requirement, name)) {
+                let unused = entry.spec.unused_shares(&after.routes);
+                warnings.extend(unused.iter().map(|sentence| format!("requirement {name}: {sentence}")));
+            }
+        }
+        warnings
     }
 
     /// Describes an address of an operation whose route lacks a policy that guards another address.

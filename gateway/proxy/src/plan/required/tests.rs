@@ -84,6 +84,26 @@ fn a_required_policy_can_not_be_deleted_or_get_a_type_that_needs_no_route() {
     assert_eq!(violations[0].path, "requirements.all.policies[0]");
 }
 
+#[test]
+fn shares_without_effect_get_a_warning() {
+    let route = json!({"hosts": ["a.x"], "match": [{"path": {"prefix": "/api"}}], "upstream": "u"});
+    let before = config(json!({"r": route}), json!({}));
+    let plan = Plan::empty().install(&before).unwrap();
+    for (shares, except, expected) in [
+        (vec![], vec!["b.x"], vec![]),
+        (vec!["*.x", "a.x/api/admin"], vec!["a.x/api/open"], vec![]),
+        (vec!["a.x/api", "a.x/apj"], vec![], vec!["a.x/apj in `for`"]),
+        (vec!["a.y/api"], vec!["z.x"], vec!["a.y/api in `for`", "z.x in `except`"]),
+    ] {
+        let spec = json!({"for": shares, "except": except, "policies": ["ip"]});
+        let (change, mut after) = (change(&before, json!({}), json!({"q": spec})), before.clone());
+        after.apply(&change);
+        let warnings = plan.warnings(&after, &change.ops);
+        assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
+        assert!(warnings.iter().zip(expected).all(|(warning, text)| warning.contains(text)), "{warnings:?}");
+    }
+}
+
 fn path(segments: &'static [&'static str]) -> impl Strategy<Value = String> {
     let segments = prop::collection::vec(select(segments), 0..3);
     segments.prop_map(|all| all.iter().map(|segment| format!("/{segment}")).collect::<Vec<_>>().concat())
