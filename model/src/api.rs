@@ -60,6 +60,10 @@ pub struct Object {
     /// any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<TrafficRow>,
+    /// In a list of routes: the policies that requirements add to some or all requests of this
+    /// route.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub required_policies: Vec<Name>,
 }
 
 /// A page of objects, ordered by name unless the parameter `sort` names another field.

@@ -5,7 +5,7 @@ pub(crate) mod edit;
 mod list;
 mod put;
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use clap::{Args, Subcommand};
 use model::{
@@ -19,6 +19,7 @@ use crate::{
     command::{Wait, changes::report, object::put::Put},
     failure::{Failure, NOT_FOUND},
     global::Global,
+    input::field,
     output::{self, table::Table},
 };
 
@@ -145,9 +146,20 @@ pub(crate) async fn delete(
 pub(crate) fn table<S: Spec>(items: &[api::Object]) -> String {
     let mut table = Table::new(&[&["NAME"], S::COLUMNS].concat());
     for item in items {
-        table.row(std::iter::once(item.name.to_string()).chain(S::cells(&item.spec)));
+        table.row(row::<S>(item));
     }
     table.text()
+}
+
+/// Returns the name and the cells of an object. The required policies of a route follow its own.
+fn row<S: Spec>(item: &api::Object) -> Vec<String> {
+    let mut spec = Cow::Borrowed(&item.spec);
+    if !item.required_policies.is_empty() {
+        let own = item.spec["policies"].as_array().into_iter().flatten().cloned();
+        let required = item.required_policies.iter().map(|name| Value::from(format!("{name} (required)")));
+        field::put(spec.to_mut(), &["policies"], Value::Array(own.chain(required).collect()));
+    }
+    std::iter::once(item.name.to_string()).chain(S::cells(&spec)).collect()
 }
 
 /// Fetches all objects of a kind.

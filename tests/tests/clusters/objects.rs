@@ -51,6 +51,11 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
     gwctl.fails("route set orders --remove hosts=json.example", 2, "the last value of hosts");
     let list = gwctl.must("route list");
     assert!(list.contains("orders  json.example") && list.contains("/orders"), "{list}");
+
+    gwctl.must("policy add staff --type body-limit --set max=1MiB");
+    gwctl.must("requirement add internal --policy staff --policy keys --for json.example/orders/admin");
+    let list = gwctl.must("route list --filter policy=staff");
+    assert!(list.contains("  keys, staff (required)  "), "{list}");
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn table_with_traffic<S: Spec>(items: &[Object]) -> String {
     let unused = TrafficRow::default();
     for item in items {
         let traffic = columns.iter().map(|column| cell(item.traffic.as_ref().unwrap_or(&unused), column));
-        table.row(std::iter::once(item.name.to_string()).chain(S::cells(&item.spec)).chain(traffic));
+        table.row(super::row::<S>(item).into_iter().chain(traffic));
     }
     table.text()
 }

@@ -53,7 +53,15 @@ pub(super) fn show(caller: &Caller, kind: Kind, name: &Name, stored: &model::con
         credential::hide(kind, &mut spec);
     }
     hide_secrets(kind, &mut spec);
-    Object { kind, name: name.clone(), created: stored.created, changed: stored.changed, spec, traffic: None }
+    let (created, changed) = (stored.created, stored.changed);
+    Object { kind, name: name.clone(), created, changed, spec, traffic: None, required_policies: Vec::new() }
+}
+
+/// Returns the policies that only requirements add to an object. Only routes have any.
+fn required_policies(config: &Config, kind: Kind, name: &Name) -> Vec<Name> {
+    let Some(route) = config.routes.get(name).filter(|_| kind == Kind::Route) else { return Vec::new() };
+    let names = config.policies_of(&route.spec).names();
+    names.into_iter().filter(|policy| !route.spec.policies.contains(policy)).cloned().collect()
 }
 
 /// Returns this node's config, or the latest committed one with `consistency=linearizable`.
@@ -110,7 +118,8 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let count = memory::count_fitting(names.iter().take(limit).map(bytes));
     let object = |name: &Name| {
         let object = show(&call.caller, kind, name, &config.get(kind, name)?);
-        Some(Object { traffic: used.remove(name.as_str()), ..object })
+        let required_policies = required_policies(&config, kind, name);
+        Some(Object { traffic: used.remove(name.as_str()), required_policies, ..object })
     };
     let mut items: Vec<Object> = names.iter().take(count).filter_map(object).collect();
     let has_next = names.len() > count && !search.is_sorted();
