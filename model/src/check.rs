@@ -12,11 +12,11 @@ mod health;
 mod overlap;
 mod path;
 mod references;
+mod replaced;
 mod requirement;
 mod route;
 mod tcp_route;
 mod text;
-mod token;
 mod transport;
 mod upstream;
 
@@ -129,7 +129,7 @@ pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> V
         check_object(&after, *kind, name, &mut violations);
     }
     references::check(&after, change, catalog, &mut violations);
-    token::check(&after, change, &mut violations);
+    replaced::check(&after, change, &mut violations);
     tcp_route::check_upstreams(&after, change, &mut violations);
     overlap::check(&after, change, &mut violations);
     alias::check(&after, change, &mut violations);
