@@ -31,6 +31,7 @@ use model::{
 use policy::Catalog;
 use serde_json::json;
 use tokio::{sync::watch, task::JoinSet};
+use upstream::compiled::headers::UpstreamHeaders;
 
 use self::{
     problems::Problems,
@@ -235,10 +236,14 @@ async fn divert_to_recorders(
     };
     for (step, upstream) in spec.calls_mut() {
         let response = request.responses.get(step);
-        let real = config.upstreams.get(upstream).and_then(|entry| entry.spec.targets.first());
+        let real = config.upstreams.get(upstream).map(|entry| &*entry.spec);
+        let target = real.and_then(|real| real.targets.first());
+        let headers = real.and_then(|real| UpstreamHeaders::compile(upstream, real, &config.secrets).ok()?);
         let recorder = Recorder {
             writes: writes(step),
-            host: real.and_then(|target| HeaderValue::from_str(&target.address).ok()),
+            host: target.and_then(|target| HeaderValue::from_str(&target.address).ok()),
+            headers: headers.map(Arc::from),
+            has_token: real.is_some_and(|real| real.token.is_some()),
             step: step.to_owned(),
             upstream: upstream.clone(),
             response: response.cloned(),

@@ -55,7 +55,9 @@ async fn the_headers_of_an_upstream_replace_all_others_in_each_attempt_and_follo
         json!([{"address": failing.address.to_string()}, {"address": origin.address.to_string()}]);
     spec["retry"] = json!({"on": ["gateway_error"]});
     let request = json!({"host": "other.example", "headers": {"add": {"x-key": "forged"}}});
-    let gateway = start_with(spec, json!({"upstream": "u", "request": request}), &[]);
+    // Without a second upstream, the changes would be refused.
+    let route = json!({"upstreams": [{"upstream": "u"}, {"upstream": "v", "weight": 0}], "request": request});
+    let gateway = start_with(spec, route, &[(Kind::Upstream, "v", upstream(&origin))]);
     for _ in 0..2 {
         assert_eq!(status(&send(&gateway, "GET /", "X-Key: forged\r\nX-Team: forged\r\n").await), "200");
     }
@@ -138,5 +140,13 @@ async fn a_trial_sends_secrets_but_never_shows_them() {
         let trial = trial::run(settings(), policies::standard(), config, &request).await.unwrap();
         assert_eq!(origin.last().head.matches("hush").count(), 3);
         assert!(!json!(trial).to_string().contains("hush"), "{trial:?}");
+        let (shown, real) = (&trial.calls[0].sent.headers, origin.last().head);
+        for name in ["host", "x-team", "x-key"] {
+            let (_, value) = shown.iter().find(|(own, _)| own == name).unwrap();
+            assert!(
+                value.ends_with("(hidden)") || header(&real, name) == Some(value.as_str()),
+                "{name}: {value}"
+            );
+        }
     }
 }

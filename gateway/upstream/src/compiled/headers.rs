@@ -13,8 +13,6 @@ use gateway_core::{
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use model::{Name, Upstream, Violation};
 
-use crate::endpoint::Endpoint;
-
 /// The compiled `headers` of an upstream.
 #[derive(Debug)]
 pub struct UpstreamHeaders {
@@ -82,11 +80,11 @@ impl UpstreamHeaders {
         Ok(())
     }
 
-    /// Sets the headers for an attempt at this target. With secrets, the request never keeps its own
-    /// `Host`, which could lead them to another virtual host.
-    pub(crate) fn add_to(&self, headers: &mut HeaderMap, target: &Endpoint) {
+    /// Sets the headers for an attempt at the target with this authority. With secrets, the request
+    /// never keeps its own `Host`, which could lead them to another virtual host.
+    pub fn add_to(&self, headers: &mut HeaderMap, authority: &str) {
         if self.has_secrets {
-            let address = HeaderValue::from_str(&target.authority);
+            let address = HeaderValue::from_str(authority);
             headers.insert(header::HOST, address.unwrap_or(HeaderValue::from_static("")));
         }
         for (name, value) in &self.values {

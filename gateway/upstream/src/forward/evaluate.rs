@@ -37,7 +37,7 @@ impl<'a> Forwarding<'a> {
     ) -> Result<TargetResponse, FailedAttempt> {
         let Self { client, upstream, .. } = self;
         if let Some(headers) = &upstream.headers {
-            headers.add_to(request.headers_mut(), target);
+            headers.add_to(request.headers_mut(), &target.authority);
         }
         self.stats.attempts.add(1);
         let mut load = Load::begin(&upstream.spec.balance, target);

@@ -88,7 +88,7 @@ fn add_headers(headers: &mut HeaderMap, to: Destination<'_>, host: &str) {
     headers.insert(header::HOST, value(&to.target.authority));
     headers.insert(header::USER_AGENT, USER_AGENT);
     if let Some(of_upstream) = &to.upstream.headers {
-        of_upstream.add_to(headers, to.target);
+        of_upstream.add_to(headers, &to.target.authority);
     }
     if !host.is_empty() {
         headers.insert(header::HOST, value(host));

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use gateway_core::message::{h1, header_map};
-use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::Full;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -19,6 +19,7 @@ use model::{
     api::{TrialCall, TrialMessage, TrialResponse, TrialSource},
 };
 use tokio::{net::TcpListener, task::JoinSet};
+use upstream::compiled::headers::UpstreamHeaders;
 
 use super::{RELAY_HEADER, message, relay_header_value};
 
@@ -61,6 +62,10 @@ pub(super) struct Recorder {
     pub(super) writes: Option<bool>,
     /// The target's host. Compositions send it unless the config sets another.
     pub(super) host: Option<HeaderValue>,
+    /// The headers that the real upstream sets.
+    pub(super) headers: Option<Arc<UpstreamHeaders>>,
+    /// True if the real upstream sends a token.
+    pub(super) has_token: bool,
     /// True if requests with side effects are forwarded.
     pub(super) write: bool,
     pub(super) log: Log,
@@ -109,7 +114,7 @@ impl Recorder {
             step: self.step.clone(),
             upstream: self.upstream.clone(),
             target: format!("{} {target}", head.method),
-            sent: message::record(&head.headers, &body),
+            sent: message::record(&self.headers_at_target(&head.headers), &body),
             source,
             received: None,
             duration_ms: 0.0,
@@ -128,6 +133,20 @@ impl Recorder {
         });
         // The body stays empty, or policies would report a body that the target never sent.
         response.unwrap_or_else(|| error("")).map(Full::new)
+    }
+
+    /// Returns the headers of a request after the changes that the real upstream makes.
+    fn headers_at_target(&self, headers: &HeaderMap) -> HeaderMap {
+        let mut headers = headers.clone();
+        if let Some(of_upstream) = &self.headers {
+            let authority = self.host.as_ref().and_then(|host| host.to_str().ok());
+            of_upstream.remove_replaced(&mut headers);
+            of_upstream.add_to(&mut headers, authority.unwrap_or_default());
+        }
+        if self.has_token {
+            headers.insert(header::AUTHORIZATION, HeaderValue::from_static(message::HIDDEN));
+        }
+        headers
     }
 
     /// Sends the request to the real upstream.
