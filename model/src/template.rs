@@ -101,6 +101,14 @@ pub fn without_expressions(text: &str) -> String {
     literal
 }
 
+/// True if a fixed text has something like `{request.id}` or `{now()}`. JSON and GUIDs don't count.
+pub fn seems_to_have_expression(text: &str) -> bool {
+    text.split('{').skip(1).map(str::trim_start).any(|inside| {
+        let rest = inside.trim_start_matches(|char: char| char.is_ascii_alphabetic() || char == '_');
+        rest.len() < inside.len() && rest.starts_with(['.', '[', '(']) && rest.contains('}')
+    })
+}
+
 /// Splits a template at the first `?` outside an expression.
 pub fn split_query(text: &str) -> (&str, Option<&str>) {
     match brace_depths(text).find(|(_, char, level)| (*char, *level) == ('?', 0)) {
@@ -145,6 +153,16 @@ mod tests {
         assert_eq!(without_expressions(text), "/a/x.json?b=x&d");
         assert_eq!(split_query(text), ("/a/{x ? '/a?}' : \"{\"}.json", Some("b={c}&d")));
         assert_eq!(split_query("/a/{m['b']}-{c}"), ("/a/{m['b']}-{c}", None));
+    }
+
+    #[test]
+    fn other_texts_in_braces_do_not_seem_to_be_expressions() {
+        for text in ["{request.address}", "a { claims['b'] }", "{string(1)}"] {
+            assert!(seems_to_have_expression(text), "{text}");
+        }
+        for text in ["a.b", r#"{"a.b": [1.5]}"#, "{ab12-cd34}", "{1.5}", "{a.b"] {
+            assert!(!seems_to_have_expression(text), "{text}");
+        }
     }
 
     #[test]

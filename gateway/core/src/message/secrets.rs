@@ -64,6 +64,12 @@ pub fn fixed_header_value(
     violations: &mut Violations,
 ) -> Option<HeaderValue> {
     match spec {
+        TextOrSecret::Text(text) if model::template::seems_to_have_expression(text) => {
+            let message = "can't have expressions, because it is the same for all requests: \
+                           write a fixed text, or use `request.headers.set` of a route";
+            violations.add(path.to_owned(), message.to_owned());
+            None
+        }
         TextOrSecret::Text(text) => changes::header_value(text, path, violations),
         TextOrSecret::Secret(secret) => header_value(secret, secrets, path, violations),
     }
