@@ -114,7 +114,7 @@ impl Violations {
 /// The cost is proportional to the size of the change, with these exceptions: if an object is
 /// deleted, all possible references to it are checked; a new route is compared with the routes that
 /// may take the same requests; if an upstream uses TLS, all TCP routes are checked; and if it has a
-/// token, all routes.
+/// token or headers, all routes.
 pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
     let mut after = config.clone();
     after.apply(&Change { base: config.revision, ops: change.ops.clone() });

@@ -1,51 +1,102 @@
-//! Finds routes whose `Authorization` header would be replaced by the token of an upstream.
+//! Finds headers and hosts of routes that have no effect, because an upstream replaces them.
 
 use super::Violations;
-use crate::{Change, Config, Kind, Name, Op, Route, route::HeaderChanges};
+use crate::{Change, Config, Kind, Name, Op, Route, Upstream, route::HeaderChanges};
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
-    let has_token = |name: &Name| after.upstreams.get(name).is_some_and(|entry| entry.spec.token.is_some());
+    let replaces_any = |name: &Name| {
+        after
+            .upstreams
+            .get(name)
+            .is_some_and(|entry| entry.spec.token.is_some() || !entry.spec.headers.is_empty())
+    };
     let put = |wanted: Kind| {
         change.ops.iter().filter_map(move |op| match op {
             Op::Put { kind, name, .. } if *kind == wanted => Some(name),
             _ => None,
         })
     };
-    let names: Vec<&Name> = if put(Kind::Upstream).any(has_token) {
+    let names: Vec<&Name> = if put(Kind::Upstream).any(replaces_any) {
         after.routes.keys().collect()
     } else {
         put(Kind::Route).collect()
     };
     for name in names {
         let Some(entry) = after.routes.get(name) else { continue };
-        for location in replaced_headers(&entry.spec, &has_token) {
-            violations.set_object(Kind::Route, name);
-            violations.add(
-                location,
-                "has Authorization, which the token of the upstream replaces: delete the header, or `token` of the upstream",
-            );
+        for (location, header, upstreams) in settings(&entry.spec) {
+            let reason = |upstream: &Name| {
+                let reason = replacement(&after.upstreams.get(upstream)?.spec, header)?;
+                Some(format!("the upstream {upstream} {reason}"))
+            };
+            let reasons: Option<Vec<String>> = upstreams.into_iter().map(reason).collect();
+            if let Some(reason) = reasons.unwrap_or_default().first() {
+                violations.set_object(Kind::Route, name);
+                violations.add(location, format!("has no effect, because {reason}"));
+            }
         }
     }
 }
 
-/// Returns the locations at which a route sends `Authorization` only to upstreams with a token.
-fn replaced_headers(route: &Route, has_token: &dyn Fn(&Name) -> bool) -> Vec<String> {
-    let is_authorization = |name: &String| name.eq_ignore_ascii_case("authorization");
-    let sets = |changes: &HeaderChanges| changes.set.keys().chain(changes.add.keys()).any(is_authorization);
-    let mut locations = Vec::new();
-    let mut upstreams = route.upstream.iter().chain(route.upstreams.iter().map(|split| &split.upstream));
-    if sets(&route.request.headers) && upstreams.clone().next().is_some() && upstreams.all(has_token) {
-        locations.push("request.headers".to_owned());
+/// Says why an upstream replaces this header, and what to do. Returns `None` if it does not.
+fn replacement(upstream: &Upstream, header: &str) -> Option<String> {
+    let spelling =
+        |name: &str| name.to_ascii_lowercase().replace(|char: char| !char.is_ascii_alphanumeric(), "-");
+    let header = spelling(header);
+    if let Some(name) = upstream.headers.keys().find(|name| spelling(name) == header) {
+        return Some(format!("replaces it with its `headers.{name}`: remove one of them"));
+    }
+    let reason = match header.as_str() {
+        "authorization" if upstream.token.is_some() => "replaces it with its `token`: remove one of them",
+        "host" if upstream.headers.values().any(|value| value.secret().is_some()) => {
+            "has a secret in `headers`, and so sends the address of the target as Host: \
+             set `headers.host` of the upstream instead"
+        }
+        _ => return None,
+    };
+    Some(reason.to_owned())
+}
+
+/// A location at which a route sets a header, the header, and the upstreams that the value is for.
+type Setting<'r> = (String, &'r str, Vec<&'r Name>);
+
+/// Returns all headers that a route sets for targets, including `Host`.
+fn settings(route: &Route) -> Vec<Setting<'_>> {
+    let splits = route.upstreams.iter().map(|split| &split.upstream);
+    let mut all: Vec<&Name> = route.upstream.iter().chain(splits).collect();
+    let mut settings = header_settings("request", &route.request.headers, &all);
+    if route.request.host.is_some() {
+        // Copies keep the host, but not the other headers that the upstream replaces.
+        all.extend(route.mirror.iter().map(|mirror| &mirror.upstream));
+        settings.push(("request.host".to_owned(), "host", all));
     }
     for (at, split) in route.upstreams.iter().enumerate() {
-        if sets(&split.request.headers) && has_token(&split.upstream) {
-            locations.push(format!("upstreams[{at}].request.headers"));
+        let (field, mut own) = (format!("upstreams[{at}].request"), vec![&split.upstream]);
+        settings.extend(header_settings(&field, &split.request.headers, &own));
+        if split.request.host.is_some() {
+            own.extend(route.mirror.iter().map(|mirror| &mirror.upstream));
+            settings.push((format!("{field}.host"), "host", own));
         }
+    }
+    for (at, mirror) in route.mirror.iter().enumerate() {
+        let field = format!("mirror[{at}].request");
+        settings.extend(header_settings(&field, &mirror.request.headers, &[&mirror.upstream]));
     }
     for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
-        if step.headers.keys().chain(step.send.iter()).any(is_authorization) && has_token(&step.upstream) {
-            locations.push(format!("compose.steps.{name}"));
+        let set = step.headers.keys().map(|header| (format!("headers.{header}"), header));
+        let sent = step.send.iter().enumerate().map(|(at, header)| (format!("send[{at}]"), header));
+        for (field, header) in set.chain(sent) {
+            settings.push((format!("compose.steps.{name}.{field}"), header.as_str(), vec![&step.upstream]));
         }
     }
-    locations
+    settings
+}
+
+fn header_settings<'r>(field: &str, changes: &'r HeaderChanges, upstreams: &[&'r Name]) -> Vec<Setting<'r>> {
+    let mut settings = Vec::new();
+    for (verb, values) in [("set", &changes.set), ("add", &changes.add)] {
+        for header in values.keys() {
+            settings.push((format!("{field}.headers.{verb}.{header}"), header.as_str(), upstreams.to_vec()));
+        }
+    }
+    settings
 }
