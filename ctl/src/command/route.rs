@@ -161,7 +161,9 @@ Examples:
         {
             for header in headers {
                 let (name, value) = split(header)?;
-                field::put_option(spec, &[changes, "headers", "set", name], value);
+                let secret = field::pair(header).ok().filter(|(_, read)| read.get("secret").is_some());
+                let value = secret.map_or_else(|| Value::from(value), |(_, secret)| secret);
+                field::put(spec, &[changes, "headers", "set", name], value);
             }
         }
         self.change_action(name, spec)

@@ -1,5 +1,7 @@
 //! `gwctl secret`: stores secrets, and lists their names.
 
+use std::path::Path;
+
 use base::secret::Form;
 use clap::Subcommand;
 use model::{
@@ -56,7 +58,7 @@ impl Command {
         match self {
             Self::Set { name, file, wait } => {
                 let put = PutObject { kind: Kind::Secret, name: parse_name(&name)? };
-                let value = secret(&file, Form::Text)?;
+                let value = read_value(&name, &file)?;
                 let spec = ObjectSpec(json!({"value": value}));
                 let applied = client.send(Call::new(&put, &spec, &wait.parameters(global))).await?;
                 report(global, &applied)
@@ -72,5 +74,28 @@ impl Command {
             }
             Self::Delete { name, wait } => delete(global, &client, (Kind::Secret, &name), None, &wait).await,
         }
+    }
+}
+
+/// Reads the value of a secret. A `file` that does not exist may be the value, so no error repeats it.
+fn read_value(name: &str, file: &str) -> Result<String, Failure> {
+    if file != "-" && !Path::new(file).exists() {
+        return Err(Failure::usage("the argument after the name must be a file, but there is no such file")
+            .hint(format!(
+                "pass the value on standard input: printf %s \"$VALUE\" | gwctl secret set {name}"
+            )));
+    }
+    secret(file, Form::Text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_in_place_of_the_file_is_not_repeated() {
+        let failure = read_value("a", "hush/1").unwrap_err();
+        let text = format!("{} {}", failure.text, failure.hint.unwrap());
+        assert!(!text.contains("hush") && text.contains("standard input"), "{text}");
     }
 }

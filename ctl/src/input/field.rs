@@ -54,18 +54,26 @@ fn fields(value: &mut Value) -> &mut Value {
     value
 }
 
-/// Parses `FIELD=VALUE`. A value that is not valid JSON is taken as a string.
+/// Parses `FIELD=VALUE`. A value is JSON, a YAML map such as `{secret: NAME}`, or else a string.
 pub(crate) fn pair(text: &str) -> Result<(&str, Value), Failure> {
     let (field, value) = text
         .split_once('=')
         .ok_or_else(|| Failure::usage(format!("{text:?} must have the form FIELD=VALUE")))?;
     let read: Value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
-    if read.is_object() || read.is_array() {
+    if read.is_object() || read.is_array() || is_yaml_map(value) {
         // This parser also refuses duplicate keys.
         let strict = model::document::parse(value);
-        strict.map_err(|violation| Failure::usage(format!("{field}: {}", violation.message)))?;
+        let strict = strict.map_err(|violation| Failure::usage(format!("{field}: {}", violation.message)))?;
+        return Ok((field, strict));
     }
     Ok((field, read))
+}
+
+/// True if a text is in braces and begins with a plain key, unlike a text with an expression.
+fn is_yaml_map(text: &str) -> bool {
+    let inside = text.strip_prefix('{').and_then(|text| text.strip_suffix('}'));
+    let is_plain = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
+    inside.and_then(|inside| inside.split_once(':')).is_some_and(|(key, _)| key.trim().chars().all(is_plain))
 }
 
 /// Sets the field at `path`.
@@ -228,6 +236,10 @@ mod tests {
         assert_eq!(pair("path=/b=c").unwrap(), ("path", json!("/b=c")));
         assert_eq!(pair("regex=[a-z]+").unwrap(), ("regex", json!("[a-z]+")));
         assert_eq!(pair(r#"a={"b":1}"#).unwrap(), ("a", json!({"b": 1})));
+        assert_eq!(pair("a={secret: s, prefix: 'B '}").unwrap().1, json!({"secret": "s", "prefix": "B "}));
+        for text in ["{request.id}", "{a ? b : c}", "{'a': body.a}", "{a}:{b}"] {
+            assert_eq!(pair(&format!("a={text}")).unwrap().1, json!(text));
+        }
         for bad in [r#"a={"b":1,"b":2}"#, "a"] {
             assert!(pair(bad).is_err(), "{bad}");
         }
