@@ -81,6 +81,8 @@ macro_rules! reasons {
 reasons! {
     /// The status is never stored.
     Status => "status", "responses with this status are not stored";
+    /// The response is a range, and another request gets the whole body.
+    Filling => "filling", "the response is a range, and the cache has asked the target for the whole body";
     /// The target forbids it.
     NoStore => "no-store", "the target sends `Cache-Control: no-store`";
     /// The response is for one caller.

@@ -120,9 +120,6 @@ impl ResponseHook for StoreResponse {
         } else if is_from_target && self.is_validation && response.status() == StatusCode::NOT_MODIFIED {
             self.confirm(response, facts, now_ms);
         } else if is_from_target && self.method == Method::GET {
-            if response.status() == StatusCode::PARTIAL_CONTENT {
-                self.complete(response, now_ms);
-            }
             self.receive(response, Some(facts), now_ms);
         } else {
             self.notify(Progress::NotShared);
@@ -216,12 +213,13 @@ impl StoreResponse {
 
     /// Stores a new response, if that is allowed. Without `facts`, the outcome is not recorded.
     pub(super) fn receive(
-        self: Box<Self>,
+        mut self: Box<Self>,
         response: &mut Response<ResponseBody>,
         facts: Option<&ResponseFacts<'_>>,
         now_ms: u64,
     ) {
-        let accepted = self.judge(response.status(), response, now_ms);
+        let accepted =
+            self.complete(response, now_ms).and_then(|()| self.judge(response.status(), response, now_ms));
         let settings = &self.policy.settings;
         // An uncached response keeps its cookies, or logins would break.
         if accepted.is_ok() && settings.rules.cookies == Cookies::Strip {
@@ -393,7 +391,9 @@ impl StoreResponse {
 }
 
 /// True if this unstorable response makes the stored page obsolete. Server errors don't, and
-/// neither do errors that a single request can cause, such as 400 and 429.
+/// neither do ranges, or errors that a single request can cause, such as 400 and 429.
 fn obsoletes_page(status: StatusCode, reason: Unstorable) -> bool {
-    !status.is_server_error() && (reason != Unstorable::Status || status == StatusCode::UNAUTHORIZED)
+    !status.is_server_error()
+        && status != StatusCode::PARTIAL_CONTENT
+        && (reason != Unstorable::Status || status == StatusCode::UNAUTHORIZED)
 }

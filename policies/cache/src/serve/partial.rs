@@ -1,7 +1,7 @@
 //! Lets range requests fill the cache. The target gets the client's range, so that a client never waits for
 //! the start of a large body. Its 206 shows whether the whole body is worth storing.
 
-use cache::{range, update};
+use cache::{Unstorable, range, update};
 use gateway_core::support::task;
 use http::{Response, StatusCode, header};
 use http_body::Body;
@@ -12,35 +12,47 @@ use super::{hook::StoreResponse, repeat::Repeated};
 use crate::store::{entry::Page, fetch::FetchRole};
 
 impl StoreResponse {
-    /// Handles a 206 whose whole body can be stored. If it has all bytes, it becomes a 200. Otherwise the
-    /// whole body is fetched in the background.
-    pub(super) fn complete(&mut self, response: &mut Response<ResponseBody>, now_ms: u64) {
-        let Some((repeat, (part, length))) = self.repeat.take().zip(range::received(response.headers()))
-        else {
-            return;
-        };
+    /// Handles a 206. If its whole body can be stored and it has all bytes, it becomes a 200. If bytes are
+    /// missing, the whole body is fetched in the background.
+    ///
+    /// # Errors
+    /// The reason why a response that remains a 206 is not stored.
+    pub(super) fn complete(
+        &mut self,
+        response: &mut Response<ResponseBody>,
+        now_ms: u64,
+    ) -> Result<(), Unstorable> {
+        if response.status() != StatusCode::PARTIAL_CONTENT {
+            return Ok(());
+        }
+        let (repeat, (part, length)) =
+            self.repeat.take().zip(range::received(response.headers())).ok_or(Unstorable::Status)?;
+        self.judge(StatusCode::OK, response, now_ms)?;
+        if length > self.policy.settings.bytes_max {
+            return Err(Unstorable::TooLarge);
+        }
         let node = self.policy.node.clone();
         let page = node.store.get(&self.request.key);
-        let has_failed = matches!(page.as_deref(), Some(Page::Unstorable { until_ms, is_for_all: true, .. }) if now_ms < *until_ms);
-        if has_failed
-            || length > self.policy.settings.bytes_max
-            || self.judge(StatusCode::OK, response, now_ms).is_err()
+        if let Some(Page::Unstorable { reason, until_ms, is_for_all: true }) = page.as_deref()
+            && now_ms < *until_ms
         {
-            return;
+            return Err(*reason);
         }
         // From here, other requests wait for this fetch.
         let FetchRole::First(fetch) =
             node.fetches.join(&self.request.fetch_key(page.as_deref(), &self.headers))
         else {
-            return;
+            return Err(Unstorable::Filling);
         };
-        if part == (0..length) && response.body().size_hint().exact() == Some(length) {
+        // After `If-Range`, a 206 may lack headers such as `Content-Type` (RFC 9110, section 15.3.7).
+        let has_all_headers = !self.headers.contains_key(header::IF_RANGE);
+        if has_all_headers && part == (0..length) && response.body().size_hint().exact() == Some(length) {
             *response.status_mut() = StatusCode::OK;
             response.headers_mut().remove(header::CONTENT_RANGE);
             self.fetch = Some(fetch);
-            return;
+            return Ok(());
         }
-        let Ok(permit) = node.refreshes.clone().try_acquire_owned() else { return };
+        let Ok(permit) = node.refreshes.clone().try_acquire_owned() else { return Err(Unstorable::Status) };
         let mut headers = self.headers.clone();
         update::remove_conditions(&mut headers);
         let whole = Box::new(Self {
@@ -66,5 +78,6 @@ impl StoreResponse {
                 whole.receive(&mut response, None, base::clock::unix_ms());
             }
         });
+        Err(Unstorable::Filling)
     }
 }

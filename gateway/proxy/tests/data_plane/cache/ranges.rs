@@ -8,7 +8,7 @@ const BODY: &str = r#"{"secret":1}"#;
 async fn with_ranges() -> Origin {
     Origin::with_response(|request| {
         let kind = request.head.split(' ').nth(1).unwrap().trim_start_matches('/');
-        let fields = format!("Content-Type: {kind}\r\nCache-Control: max-age=60\r\nAccept-Ranges: bytes\r\n");
+        let fields = format!("Content-Type: {kind}\r\nETag: \"a\"\r\nCache-Control: max-age=60\r\nAccept-Ranges: bytes\r\n");
         let Some((first, last)) = header(&request.head, "range").and_then(|range| range[6..].split_once('-')) else {
             return format!("HTTP/1.1 200 OK\r\n{fields}Content-Length: 12\r\n\r\n{BODY}");
         };
@@ -22,15 +22,20 @@ async fn with_ranges() -> Origin {
 
 #[tokio::test]
 async fn a_range_request_fills_the_cache_unless_the_body_is_too_large() {
-    for (range, part, max, requests) in
-        [("0-", BODY, "12B", 1), ("2-7", "secret", "12B", 2), ("0-", BODY, "11B", 5)]
-    {
+    for (range, part, max, first, requests) in [
+        ("0-", BODY, "12B", "stored", 1),
+        ("0-\r\nIf-Range: \"a\"", BODY, "12B", "detail=filling", 2),
+        ("2-7", "secret", "12B", "detail=filling", 2),
+        ("0-", BODY, "11B", "detail=too-large", 5),
+        ("2-7", "secret", "11B", "detail=too-large", 5),
+    ] {
         let origin = with_ranges().await;
         let gateway = cached(&origin, json!({"max": max}));
         let mut client = gateway.client().await;
-        for _ in 0..5 {
+        for turn in 0..5 {
             let response = get(&mut client, "/video/mp4", &format!("Range: bytes={range}\r\n")).await;
             assert_eq!((response.status, &*response.body), (206, part), "{response:?}");
+            assert!(turn > 0 || cache_status(&response).ends_with(first), "{response:?}");
         }
         assert_eq!(origin.count(), requests, "{range} {max}");
     }
