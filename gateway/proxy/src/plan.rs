@@ -5,6 +5,7 @@ pub(crate) mod check;
 mod combinations;
 pub(crate) mod compose;
 pub(crate) mod explain;
+mod idle_caches;
 pub(crate) mod install;
 pub(crate) mod metrics;
 pub(crate) mod new_path;

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{Config, Kind, Name, Op, PolicyCatalog, Route};
 use policy::{BuildContext, Policy};
 
-use crate::plan::{Matched, Plan, route::PolicyKinds, shared_keys};
+use crate::plan::{Matched, Plan, idle_caches, route::PolicyKinds, shared_keys};
 
 /// At most this many routes are examined for each policy.
 const ROUTES_MAX: usize = 100;
@@ -27,6 +27,7 @@ impl Plan {
             .collect();
         let has_new_requirement = put.iter().any(|(kind, _)| *kind == Kind::Requirement);
         let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &put));
+        warnings.extend(idle_caches::warnings(self, after, &put).into_iter().take(ROUTES_MAX));
         let routed = LazyCell::new(|| self.with_routes_of(after));
         let policies = after.policies.iter().take_while(|_| !put.is_empty());
         for (name, entry) in policies.filter(|(_, entry)| {
