@@ -383,6 +383,7 @@ export type Object = {
   created: Revision;
   kind: Kind;
   name: string;
+  required_policies?: Array<string>;
   spec: unknown;
   traffic?: TrafficRow;
 };
