@@ -7,10 +7,17 @@ use crate::message::header_map::AppendLine;
 
 /// True if `Vary` lists this request header, or is `*`.
 pub fn contains(response: &HeaderMap, name: &HeaderName) -> bool {
-    response.get_all(header::VARY).iter().any(|value| {
-        let mut tokens = value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
-        tokens.any(|token| token == b"*" || token.eq_ignore_ascii_case(name.as_str().as_bytes()))
-    })
+    tokens(response).any(|token| token == b"*" || token.eq_ignore_ascii_case(name.as_str().as_bytes()))
+}
+
+/// True if `Vary` is `*`. Such a response never matches another request (RFC 9111, section 4.1).
+pub fn is_wildcard(response: &HeaderMap) -> bool {
+    tokens(response).any(|token| token == b"*")
+}
+
+fn tokens(response: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    let lines = response.get_all(header::VARY).into_iter();
+    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
 
 /// Adds a request header to `Vary`, unless it is already there.

@@ -49,7 +49,7 @@ impl Audience {
 pub(super) fn describe<B>(plan: &Plan, matched: Matched<'_>, response: &mut Response<B>) {
     let (route, headers) = (matched.route, response.headers_mut());
     let audience = Audience::from_headers(headers);
-    if audience == Audience::Nobody {
+    if audience == Audience::Nobody || vary::is_wildcard(headers) {
         return;
     }
     let mut is_private = vary::contains(headers, &HeaderName::from_static(CONSUMER_HEADER))

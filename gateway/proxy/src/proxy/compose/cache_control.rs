@@ -61,9 +61,7 @@ impl MergedCacheControl {
                 _ => {}
             }
         }
-        // Such a response never matches another request (RFC 9111, section 4.1).
-        self.no_cache |=
-            headers.get_all(header::VARY).iter().any(|value| value.as_bytes().trim_ascii() == b"*");
+        self.no_cache |= vary::is_wildcard(headers);
         self.is_per_consumer |= vary::contains(headers, &HeaderName::from_static(CONSUMER_HEADER));
         // The time that the part has spent in intermediate caches (RFC 9111, section 5.1).
         let age = headers.get(header::AGE).and_then(|age| age.to_str().ok()?.trim().parse().ok());
