@@ -64,32 +64,8 @@ struct CheckContext<'a> {
     now_ms: u64,
 }
 
-/// A problem that a check has found.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Finding {
-    problem: ProblemKind,
-    /// Distinguishes several problems of the same kind.
-    subject: String,
-    what: String,
-    clients: String,
-    next: String,
-}
-
-impl Finding {
-    fn new(
-        problem: ProblemKind,
-        subject: impl ToString,
-        what: impl Into<String>,
-        clients: impl Into<String>,
-        next: impl Into<String>,
-    ) -> Self {
-        let (what, clients, next) = (what.into(), clients.into(), next.into());
-        Self { problem, subject: subject.to_string(), what, clients, next }
-    }
-}
-
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<Finding>; 9] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 9] = [
     members::check,
     config::check,
     targets::check,
@@ -102,7 +78,7 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<Finding>; 9] = [
 ];
 
 /// The result of running all checks on one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CheckReport {
     pub(crate) problems: Vec<FoundProblem>,
     /// The settings that should be the same on all nodes, as text.
@@ -167,7 +143,7 @@ impl Doctor {
     }
 
     /// Updates the metric, and adds the first-seen time to each problem.
-    fn remember(&self, found: Vec<Finding>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
+    fn remember(&self, found: Vec<FoundProblem>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
         let mut since = self.since_ms.lock().unwrap_or_else(PoisonError::into_inner);
         let is_found = |(problem, subject): &(ProblemKind, String)| {
             found.iter().any(|one| one.problem == *problem && one.subject == *subject)
@@ -178,9 +154,8 @@ impl Doctor {
             self.gauge.with_label_values(&[problem.as_str()]).set(i64::from(is_present));
         }
         let problems = found.into_iter().map(|one| {
-            let Finding { problem, subject, what, clients, next } = one;
-            let since_ms = *since.entry((problem, subject.clone())).or_insert(now_ms);
-            FoundProblem { problem, subject, what, clients, next, since_ms, nodes: vec![me] }
+            let since_ms = *since.entry((one.problem, one.subject.clone())).or_insert(now_ms);
+            FoundProblem { since_ms, nodes: vec![me], ..one }
         });
         problems.collect()
     }
@@ -222,7 +197,7 @@ mod tests {
     fn a_problem_keeps_its_first_time_until_it_is_gone() {
         let registry = Registry::new();
         let doctor = Doctor::new(&registry).unwrap();
-        let found = || vec![Finding::new(ProblemKind::TargetsOut, "orders", "", "", "")];
+        let found = || vec![FoundProblem::new(ProblemKind::TargetsOut, "orders", "", "", "")];
         let metric = || {
             let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
             text.contains("phalanx_problem{problem=\"TargetsOut\"} 1")

@@ -70,13 +70,14 @@ mod tests {
     #[test]
     fn a_report_says_what_to_do_next() {
         let found = FoundProblem {
-            problem: ProblemKind::TargetsOut,
-            subject: "orders".into(),
-            what: "1 of 3 targets of upstream orders is unavailable".into(),
-            clients: "not affected".into(),
-            next: "gwctl targets --upstream orders".into(),
-            since_ms: 0,
             nodes: vec![NodeId(1), NodeId(2)],
+            ..FoundProblem::new(
+                ProblemKind::TargetsOut,
+                "orders",
+                "1 of 3 targets of upstream orders is unavailable",
+                "not affected",
+                "gwctl targets --upstream orders",
+            )
         };
         let mut report = ProblemReport {
             problems: vec![found],

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::NodeId;
+use crate::{Name, NodeId, Revision};
 
 crate::operations! {
     /// List the problems of the cluster, each with the next step.
@@ -47,11 +47,34 @@ problems! {
     SettingsDiffer "The settings of two members differ.";
 }
 
-/// A problem, and what to do about it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+/// How urgent a problem is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// The problem harms clients, or the cluster has lost a node or its quorum.
+    Critical,
+    /// Clients are not affected yet.
+    Warning,
+}
+
+/// The share of the requests to a problem's routes that fail, are refused or are slow, from 0 to 1.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Impact {
+    /// The share before the problem.
+    pub usual: f64,
+    /// The share now.
+    pub share: f64,
+    /// The highest share so far.
+    pub peak: f64,
+}
+
+/// A problem with one cause, and what to do about it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct FoundProblem {
     /// The kind of problem.
     pub problem: ProblemKind,
+    /// How urgent the problem is, or was.
+    pub severity: Severity,
     /// The affected part, for example the name of an upstream. Empty if there is only one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub subject: String,
@@ -63,15 +86,59 @@ pub struct FoundProblem {
     pub next: String,
     /// When a node found the problem first, in milliseconds since the Unix epoch.
     pub since_ms: u64,
+    /// When the routes recovered. Such a problem stays in the list for 15 minutes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_ms: Option<u64>,
+    /// The affected routes. With `impact`, the route with the most harmed requests comes first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<Name>,
+    /// Set if the traffic of the routes has become worse.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impact: Option<Impact>,
+    /// The revision that has caused the problem. Reverting it should help.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<Revision>,
     /// The nodes that have found it.
     #[serde(default)]
     pub nodes: Vec<NodeId>,
 }
 
+impl FoundProblem {
+    /// Creates a warning without routes, time and nodes. `subject` distinguishes problems of one kind.
+    pub fn new(
+        problem: ProblemKind,
+        subject: impl ToString,
+        what: impl Into<String>,
+        clients: impl Into<String>,
+        next: impl Into<String>,
+    ) -> Self {
+        Self {
+            problem,
+            severity: Severity::Warning,
+            subject: subject.to_string(),
+            what: what.into(),
+            clients: clients.into(),
+            next: next.into(),
+            since_ms: 0,
+            ended_ms: None,
+            routes: Vec::new(),
+            impact: None,
+            revision: None,
+            nodes: Vec::new(),
+        }
+    }
+
+    /// Makes the problem critical.
+    #[must_use]
+    pub fn critical(self) -> Self {
+        Self { severity: Severity::Critical, ..self }
+    }
+}
+
 /// The problems that the nodes have found.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ProblemReport {
-    /// The problems, the most urgent first.
+    /// The problems, the most urgent first. Problems that have ended come last.
     pub problems: Vec<FoundProblem>,
     /// The number of kinds of problems that were looked for.
     pub checks: usize,

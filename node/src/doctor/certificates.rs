@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 
 use gateway::CertificateInfo;
-use model::{Name, api::ProblemKind};
+use model::{
+    Name,
+    api::{FoundProblem, ProblemKind},
+};
 
-use super::{CheckContext, Finding};
+use super::CheckContext;
 use crate::tasks::{acme, certificates};
 
 /// Warn if the node certificate expires within this many milliseconds. Renewal is due much earlier.
@@ -13,7 +16,7 @@ const NODE_EXPIRY_WARNING_MS: u64 = 5 * 86_400_000;
 /// The maximum number of certificates that are reported.
 const REPORTED_MAX: usize = 20;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let config = visit.member.consensus.config().borrow().clone();
     let expiring = certificates::expiring(&config, visit.now_ms / 1_000);
     let (cluster, now_s) = (visit.member.consensus.cluster().borrow().clone(), visit.now_ms / 1_000);
@@ -24,13 +27,13 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
         let is_valid = !acme::is_provisional(&leaf) && leaf.not_after_s > now_s;
         Some((name, describe_order(name, &error, is_valid, wait_s)))
     });
-    let failed: BTreeMap<&Name, Finding> = failed.take(REPORTED_MAX).collect();
+    let failed: BTreeMap<&Name, FoundProblem> = failed.take(REPORTED_MAX).collect();
     let expiring = expiring.into_iter().filter(|(name, _)| !failed.contains_key(name));
     let expiring = expiring.map(|(name, days_left)| describe(name.as_str(), days_left));
-    let mut found: Vec<Finding> = failed.values().cloned().chain(expiring).take(REPORTED_MAX).collect();
+    let mut found: Vec<FoundProblem> = failed.values().cloned().chain(expiring).take(REPORTED_MAX).collect();
     let expires_ms = visit.member.identity.certificate_expires_at_ms();
     if expires_ms < visit.now_ms + NODE_EXPIRY_WARNING_MS {
-        found.push(Finding::new(
+        found.push(FoundProblem::new(
             ProblemKind::CertificateEnds,
             "",
             "the node's own certificate expires soon, and could not be renewed",
@@ -41,14 +44,14 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     found
 }
 
-fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> Finding {
+fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> FoundProblem {
     let next = match wait_s.div_ceil(60) {
         0 => format!(
             "remove the cause. The cluster tries again within an hour, or now: gwctl certificate renew {name}"
         ),
         minutes => format!("the authority has asked for a wait. The cluster tries again in {minutes} min"),
     };
-    Finding::new(
+    FoundProblem::new(
         ProblemKind::CertificateEnds,
         name,
         format!("the order of certificate {name} has failed: {error}"),
@@ -61,7 +64,7 @@ fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> Find
     )
 }
 
-fn describe(name: &str, days_left: i64) -> Finding {
+fn describe(name: &str, days_left: i64) -> FoundProblem {
     let (what, clients) = match days_left {
         ..0 => (format!("certificate {name} has expired"), "reject the certificate"),
         0 => (format!("certificate {name} expires within a day"), "not affected yet"),
@@ -69,7 +72,7 @@ fn describe(name: &str, days_left: i64) -> Finding {
         days => (format!("certificate {name} expires in {days} days"), "not affected yet"),
     };
     let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
-    Finding::new(ProblemKind::CertificateEnds, name, what, clients, next)
+    FoundProblem::new(ProblemKind::CertificateEnds, name, what, clients, next)
 }
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
 //! Checks whether the clocks of the members agree.
 
-use model::api::ProblemKind;
+use model::api::{FoundProblem, ProblemKind};
 
-use super::{CheckContext, Finding};
+use super::CheckContext;
 use crate::tasks::clocks::OFFSET_MAX_MS;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let offsets = visit.node.clocks.borrow().offsets.clone();
     let differing = offsets.into_iter().filter(|(_, ahead_ms)| ahead_ms.unsigned_abs() > OFFSET_MAX_MS);
     let found = differing.map(|(id, ahead_ms)| {
         let word = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let seconds = ahead_ms.unsigned_abs() / 1_000;
-        Finding::new(
+        FoundProblem::new(
             ProblemKind::ClockOff,
             id,
             format!("the clock of node {id} is {seconds} s {word} the one of this node"),

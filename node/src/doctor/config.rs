@@ -5,9 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{Revision, api::ProblemKind};
+use model::{
+    Revision,
+    api::{FoundProblem, ProblemKind},
+};
 
-use super::{CheckContext, Doctor, Finding};
+use super::{CheckContext, Doctor};
 use crate::{cluster::member::Member, node::Node};
 
 /// How long a node may take to use a new revision.
@@ -38,7 +41,7 @@ pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option
     lag.update(installed, newest, Instant::now()).map(|_| newest)
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let (newest, installed) =
         (track_lag(visit.doctor, visit.node, visit.member), *visit.node.installed.borrow());
     let (what, next) = match (panic_location(visit.node), newest) {
@@ -62,7 +65,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
         (None, None) => return Vec::new(),
     };
     let clients = "get the answers of the old config from this node";
-    vec![Finding::new(ProblemKind::ConfigStuck, "", what, clients, next)]
+    vec![FoundProblem::new(ProblemKind::ConfigStuck, "", what, clients, next)]
 }
 
 /// Returns where the installation of the newest config has panicked, if it has.

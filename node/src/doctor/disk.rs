@@ -3,10 +3,10 @@
 
 use std::{path::PathBuf, sync::PoisonError, time::Duration};
 
-use model::api::ProblemKind;
+use model::api::{FoundProblem, ProblemKind};
 use raft::{Fault, SyncCounts};
 
-use super::{CheckContext, Doctor, Finding};
+use super::{CheckContext, Doctor};
 use crate::cluster::member::Member;
 
 /// A problem is reported below this many free bytes.
@@ -49,7 +49,7 @@ pub(super) async fn measure_space(data: PathBuf) -> Option<(u64, u64)> {
 }
 
 /// Finds the faults of all members, because a node whose disk hangs may not answer.
-fn find_faults(member: &Member) -> Vec<Finding> {
+fn find_faults(member: &Member) -> Vec<FoundProblem> {
     let cluster = member.consensus.cluster().borrow().clone();
     let found = cluster.nodes.iter().filter_map(|(id, node)| {
         let fault = member.consensus.fault(*id)?;
@@ -66,18 +66,18 @@ fn find_faults(member: &Member) -> Vec<Finding> {
         let what = format!("node {id} ({}) can't store changes, because {fault}", node.name);
         let clients =
             "not affected if the load balancer checks /readyz, which fails once the node lacks a change";
-        Some(Finding::new(ProblemKind::DiskFault, id, what, clients, next))
+        Some(FoundProblem::new(ProblemKind::DiskFault, id, what, clients, next))
     });
     found.collect()
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let data = &visit.node.settings.data;
     let mut found = find_faults(visit.member);
     if let Some((free, total)) = visit.space
         && is_full(free, total)
     {
-        found.push(Finding::new(
+        found.push(FoundProblem::new(
             ProblemKind::DiskFull,
             "",
             format!("only {} MiB of {} MiB are free at {}", free >> 20, total >> 20, data.display()),
@@ -87,7 +87,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     }
     let window = visit.doctor.syncs.lock().unwrap_or_else(PoisonError::into_inner);
     if window.is_slow(visit.member.consensus.syncs()) || visit.member.consensus.disk_delay() >= DELAY_MAX {
-        found.push(Finding::new(
+        found.push(FoundProblem::new(
             ProblemKind::DiskSlow,
             "",
             "at least 1 % of the writes to the disk take over 100 ms",

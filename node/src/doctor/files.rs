@@ -1,16 +1,16 @@
 //! Checks whether the file descriptor limit is high enough for the connection limit.
 
-use model::api::ProblemKind;
+use model::api::{FoundProblem, ProblemKind};
 
-use super::{CheckContext, Finding};
+use super::CheckContext;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let wanted = visit.node.settings.limits.connections_max;
     let possible = visit.node.descriptors.clients_max;
     if possible >= wanted {
         return Vec::new();
     }
-    vec![Finding::new(
+    vec![FoundProblem::new(
         ProblemKind::FewFiles,
         "",
         format!(

@@ -2,9 +2,13 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use model::{NodeId, api::ProblemKind, cluster};
+use model::{
+    NodeId,
+    api::{FoundProblem, ProblemKind},
+    cluster,
+};
 
-use super::{CheckContext, Finding};
+use super::CheckContext;
 
 /// A member that was silent for longer has a problem. Tests shorten the time in debug builds.
 static SILENCE_MAX: LazyLock<Duration> = LazyLock::new(|| {
@@ -12,7 +16,7 @@ static SILENCE_MAX: LazyLock<Duration> = LazyLock::new(|| {
     Duration::from_secs(shortened.and_then(|seconds| seconds.parse().ok()).unwrap_or(60))
 });
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let member = visit.member;
     let status = member.consensus.status();
     // An election takes a few seconds.
@@ -21,7 +25,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     // A node with a fault may not notice the leader of the others.
     let has_fault = member.consensus.fault(member.identity.node_id).is_some();
     if member.consensus.is_blocked_by_faults(visit.followers.as_ref()) {
-        found.push(Finding::new(
+        found.push(FoundProblem::new(
             ProblemKind::NoQuorum,
             "",
             "no majority of the nodes can store changes, so the config can't be changed",
@@ -29,7 +33,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
             "gwctl cluster status shows which disks are faulty",
         ));
     } else if !status.quorum && !has_fault && without_quorum > Duration::from_secs(15) {
-        found.push(Finding::new(
+        found.push(FoundProblem::new(
             ProblemKind::NoQuorum,
             "",
             "no majority of the voters answers, so the config can't be changed",
@@ -56,18 +60,23 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
 
 /// `gossip` is the time since the last datagram of the member arrived. `answers` says whether the
 /// leader reaches it.
-fn diagnose(id: NodeId, node: &cluster::Node, gossip: Duration, answers: Option<bool>) -> Option<Finding> {
+fn diagnose(
+    id: NodeId,
+    node: &cluster::Node,
+    gossip: Duration,
+    answers: Option<bool>,
+) -> Option<FoundProblem> {
     let cluster::Node { name, address, .. } = node;
     match (gossip > *SILENCE_MAX, answers) {
         (false, _) => None,
-        (true, Some(true)) => Some(Finding::new(
+        (true, Some(true)) => Some(FoundProblem::new(
             ProblemKind::LimitsCutOff,
             id,
             format!("no datagrams arrive from node {id} ({name}), mostly because UDP is blocked"),
             "rate limits may let more requests pass than they should",
             format!("allow UDP from {address} to the peer port of this node"),
         )),
-        (true, _) => Some(Finding::new(
+        (true, _) => Some(FoundProblem::new(
             ProblemKind::NodeDown,
             id,
             format!("node {id} ({name}) has not been heard for a minute"),

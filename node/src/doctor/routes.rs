@@ -1,18 +1,18 @@
 //! Checks whether the error rate or latency of a route has risen.
 
-use model::api::ProblemKind;
+use model::api::{FoundProblem, ProblemKind};
 use traffic::{Trace, Worse};
 
-use super::{CheckContext, Finding};
+use super::CheckContext;
 
 /// The maximum number of routes that are reported.
 const ROUTES_MAX: usize = 20;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     visit.worse.iter().take(ROUTES_MAX).map(|Trace { route, worse, .. }| describe(route, *worse)).collect()
 }
 
-fn describe(route: &str, worse: Worse) -> Finding {
+fn describe(route: &str, worse: Worse) -> FoundProblem {
     let (what, clients) = match worse {
         Worse::Errors { from, to } => {
             let percent = |share: f64| format!("{:.1} %", share * 100.0);
@@ -28,7 +28,7 @@ fn describe(route: &str, worse: Worse) -> Finding {
         }
     };
     let next = "gwctl traffic says since when, and after which change";
-    Finding::new(ProblemKind::ErrorsUp, route, what, clients, next)
+    FoundProblem::new(ProblemKind::ErrorsUp, route, what, clients, next)
 }
 
 #[cfg(test)]

@@ -49,15 +49,14 @@ pub(crate) fn compare(examined: &BTreeMap<NodeId, CheckReport>, now_ms: u64) -> 
             format!("node {}", ids.join(", "))
         });
         let groups = groups.collect::<Vec<_>>().join(" and ");
-        Some(FoundProblem {
-            problem: ProblemKind::SettingsDiffer,
-            subject: name.clone(),
-            what: format!("the setting {name} differs between {groups}"),
-            clients: "may get another answer from each node".to_owned(),
-            next: format!("set {name} to the same value on all nodes, and restart them"),
-            since_ms: now_ms,
-            nodes: by_value.into_values().flatten().collect(),
-        })
+        let problem = FoundProblem::new(
+            ProblemKind::SettingsDiffer,
+            name,
+            format!("the setting {name} differs between {groups}"),
+            "may get another answer from each node",
+            format!("set {name} to the same value on all nodes, and restart them"),
+        );
+        Some(FoundProblem { since_ms: now_ms, nodes: by_value.into_values().flatten().collect(), ..problem })
     });
     found.collect()
 }

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use gateway::{Gateway, SinkState};
-use model::api::ProblemKind;
+use model::api::{FoundProblem, ProblemKind};
 
-use super::{CheckContext, Finding};
+use super::CheckContext;
 
 /// A sink is behind if data has waited this long.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 /// How long a loss of data is still reported as a problem.
 const DROP_REPORT_WINDOW: Duration = Duration::from_secs(300);
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     visit.node.with_gateway(Gateway::sinks).unwrap_or_default().iter().filter_map(describe).collect()
 }
 
-fn describe(sink: &SinkState) -> Option<Finding> {
+fn describe(sink: &SinkState) -> Option<FoundProblem> {
     let SinkState { name, delay, failure, .. } = sink;
     let minutes = delay.as_secs() / 60;
     let what = match (*delay > DELAY_MAX, sink.dropped_ago.is_some_and(|ago| ago < DROP_REPORT_WINDOW)) {
@@ -29,7 +29,7 @@ fn describe(sink: &SinkState) -> Option<Finding> {
         Some(failure) => (format!("{what}: {failure}"), format!("check the receiver: gwctl sink get {name}")),
         None => (what, format!("send less, or let more data wait: gwctl sink set {name} --spool 1GiB")),
     };
-    Some(Finding::new(ProblemKind::SinkBehind, name, what, "not affected", next))
+    Some(FoundProblem::new(ProblemKind::SinkBehind, name, what, "not affected", next))
 }
 
 #[cfg(test)]

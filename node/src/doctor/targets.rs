@@ -9,11 +9,11 @@ use base::clock;
 use gateway::Catalog;
 use model::{
     Config, Kind, Name, PolicyCatalog, Revision, Route, Upstream,
-    api::{ProblemKind, TargetHealth},
+    api::{FoundProblem, ProblemKind, TargetHealth},
 };
 use raft::Past;
 
-use super::{CheckContext, Finding};
+use super::CheckContext;
 
 /// The maximum number of upstreams that are reported.
 const UPSTREAMS_MAX: usize = 20;
@@ -21,7 +21,7 @@ const UPSTREAMS_MAX: usize = 20;
 /// suggest a revert.
 const RECENT_MS: u64 = 24 * 3_600_000;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let gateway = visit.node.gateway.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(gateway) = gateway.as_ref() else { return Vec::new() };
     let mut out: BTreeMap<Name, Vec<TargetHealth>> = BTreeMap::new();
@@ -39,7 +39,13 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<Finding> {
     found.collect()
 }
 
-fn describe(catalog: &Catalog, past: &Past, upstream: &Name, out: &[TargetHealth], total: usize) -> Finding {
+fn describe(
+    catalog: &Catalog,
+    past: &Past,
+    upstream: &Name,
+    out: &[TargetHealth],
+    total: usize,
+) -> FoundProblem {
     let is_one = out.len() == 1;
     let reasons: BTreeSet<&str> = out.iter().filter_map(|target| target.why.as_deref()).collect();
     let reasons = reasons.into_iter().collect::<Vec<_>>().join(", ");
@@ -70,7 +76,7 @@ fn describe(catalog: &Catalog, past: &Past, upstream: &Name, out: &[TargetHealth
     };
     let verb = if is_one { "is" } else { "are" };
     let what = format!("{which} of upstream {upstream} {verb} unavailable{reasons}");
-    Finding::new(ProblemKind::TargetsOut, upstream, what, clients, next)
+    FoundProblem::new(ProblemKind::TargetsOut, upstream, what, clients, next)
 }
 
 fn calls(route: &Route, upstream: &Name) -> bool {

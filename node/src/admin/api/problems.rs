@@ -59,13 +59,9 @@ mod tests {
     #[test]
     fn a_problem_that_several_nodes_find_is_reported_once() {
         let problem = |node, since_ms, what: &str| FoundProblem {
-            problem: ProblemKind::TargetsOut,
-            subject: "orders".into(),
-            what: what.into(),
-            clients: String::new(),
-            next: String::new(),
             since_ms,
             nodes: vec![NodeId(node)],
+            ..FoundProblem::new(ProblemKind::TargetsOut, "orders", what, "", "")
         };
         let examined = |problem| CheckReport { problems: vec![problem], settings: BTreeMap::new() };
         let answers = BTreeMap::from([
