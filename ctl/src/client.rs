@@ -7,6 +7,7 @@ pub(crate) mod context;
 mod hint;
 pub(crate) mod local;
 pub(crate) mod members;
+mod node_names;
 mod progress;
 
 use std::{fmt::Display, path::PathBuf, sync::Arc, time::Duration};
@@ -23,8 +24,11 @@ use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 
-pub(crate) use self::call::{Call, RawCall};
 use self::{addresses::Addresses, context::Context, progress::Progress};
+pub(crate) use self::{
+    call::{Call, RawCall},
+    node_names::NodeNames,
+};
 use crate::{failure::Failure, input::clean_secret};
 
 /// The connect timeout for one node.

@@ -46,6 +46,7 @@ pub mod settings;
 pub mod sink;
 pub mod size;
 pub mod status;
+pub mod suggest;
 pub mod tcp_route;
 pub mod template;
 mod text_or_secret;

@@ -5,6 +5,8 @@ use std::fmt;
 use serde::de::{self, Expected, Unexpected};
 use serde_json::Value;
 
+use crate::suggest::most_similar;
+
 /// The maximum length of a quoted string in a message, in characters.
 const QUOTED_MAX: usize = 60;
 
@@ -90,7 +92,7 @@ impl de::Error for ReadError<'_> {
 /// Returns the message for a word that is not in `known`.
 pub fn unknown_word(word: &str, known: &[&str]) -> String {
     let word = shorten(word);
-    match most_similar(&word, known) {
+    match most_similar(&word, known.iter().copied()) {
         Some(similar) => format!("{word:?} is not known: did you mean {similar}?"),
         None => format!("{word:?} is not known: write one of {}", list(known)),
     }
@@ -98,7 +100,7 @@ pub fn unknown_word(word: &str, known: &[&str]) -> String {
 
 /// Returns the message for an unknown field.
 pub fn unknown_field(name: &str, known: &[&str]) -> String {
-    match most_similar(name, known) {
+    match most_similar(name, known.iter().copied()) {
         Some(similar) => format!("there is no such field: did you mean {similar}?"),
         None if known.is_empty() => "there is no such field".to_owned(),
         None => format!("there is no such field: there are {}", list(known)),
@@ -155,42 +157,5 @@ fn list(words: &[&str]) -> String {
         [] => "none".to_owned(),
         [one] => (*one).to_owned(),
         [first @ .., last] => format!("{} and {last}", first.join(", ")),
-    }
-}
-
-/// Returns the known word that is most similar to a misspelled word.
-fn most_similar<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
-    let word = word.to_lowercase().replace('-', "_");
-    // Longer words are not typos.
-    if word.is_empty() || word.len() > QUOTED_MAX {
-        return None;
-    }
-    let close = known.iter().filter_map(|known| {
-        let common = word.chars().zip(known.chars()).take_while(|(a, b)| a == b).count();
-        let most = if common >= 4 { known.len() / 2 } else { (word.chars().count() / 3).clamp(1, 3) };
-        let distance = strsim::osa_distance(&word, known);
-        (distance <= most).then_some((distance, *known))
-    });
-    close.min().map(|(_, known)| known)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_probable_word_is_suggested() {
-        let known = ["hosts", "match", "policies", "request", "respond", "timeout", "upstream", "upstreams"];
-        for (word, meant) in [
-            ("host", Some("hosts")),
-            ("timeot", Some("timeout")),
-            ("policy", Some("policies")),
-            ("Upstream", Some("upstream")),
-            ("response_headers", None),
-            ("colour", None),
-            ("", None),
-        ] {
-            assert_eq!(most_similar(word, &known), meant, "{word}");
-        }
     }
 }

@@ -1,0 +1,51 @@
+//! Suggestions for mistyped words and names.
+
+/// The maximum length of a typo in bytes. It limits the cost of the comparison.
+const WORD_BYTES_MAX: usize = 80;
+
+/// Returns the known word that is most similar to a misspelled word.
+pub fn most_similar<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
+    if word.is_empty() || word.len() > WORD_BYTES_MAX {
+        return None;
+    }
+    let normalize = |text: &str| text.to_lowercase().replace('-', "_");
+    let word = normalize(word);
+    let close = known.into_iter().filter_map(|known| {
+        let other = normalize(known);
+        let common = word.chars().zip(other.chars()).take_while(|(a, b)| a == b).count();
+        let most = if common >= 4 { other.len() / 2 } else { (word.chars().count() / 3).clamp(1, 3) };
+        let distance = strsim::osa_distance(&word, &other);
+        (distance <= most).then_some((distance, known))
+    });
+    close.min().map(|(_, known)| known)
+}
+
+/// Returns the error message for an unknown name, with the most similar known name. `what` is the
+/// kind of the name, such as `route`.
+pub fn unknown_name<'k>(what: &str, name: &str, known: impl IntoIterator<Item = &'k str>) -> String {
+    match most_similar(name, known) {
+        Some(similar) => format!("there is no {what} {name}: did you mean {similar}?"),
+        None => format!("there is no {what} {name}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_probable_word_is_suggested() {
+        let known = ["hosts", "match", "policies", "request", "respond", "timeout", "upstream", "upstreams"];
+        for (word, meant) in [
+            ("host", Some("hosts")),
+            ("timeot", Some("timeout")),
+            ("policy", Some("policies")),
+            ("Upstream", Some("upstream")),
+            ("response_headers", None),
+            ("colour", None),
+            ("", None),
+        ] {
+            assert_eq!(most_similar(word, known), meant, "{word}");
+        }
+    }
+}
