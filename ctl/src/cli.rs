@@ -46,6 +46,9 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     command: Command,
+    /// True for `-o wide`.
+    #[arg(skip)]
+    is_wide: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -191,11 +194,15 @@ impl Cli {
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<Self, clap::Error> {
         let arguments = without_empty_variables(Self::command()).try_get_matches_from(words)?;
-        Self::from_arg_matches(&arguments)
+        let is_wide = arguments.get_raw("output").into_iter().flatten().any(|format| format == "wide");
+        Ok(Self { is_wide, ..Self::from_arg_matches(&arguments)? })
     }
 
     /// Runs the command.
     pub(crate) async fn run(self) -> Result<(), Failure> {
+        if !self.is_wide {
+            output::fit::use_terminal_width();
+        }
         let global = &self.global;
         match self.command {
             Command::Route(command) => command.run(global).await,
@@ -329,6 +336,16 @@ mod tests {
         let (own, global) = help.split_once("Global options:").unwrap();
         assert!(own.starts_with("Examples:\n") && own.contains("--host "), "{help}");
         assert!(!own.contains("--timeout ") && global.contains("--timeout "), "{help}");
+    }
+
+    #[test]
+    fn wide_is_a_table_that_is_not_fitted() {
+        for (line, is_wide) in
+            [("gwctl route list -o wide", true), ("gwctl -o wide top", true), ("gwctl top", false)]
+        {
+            let cli = Cli::from_line(line.split(' ')).unwrap();
+            assert_eq!((cli.global.output, cli.is_wide), (output::Format::Table, is_wide), "{line}");
+        }
     }
 
     #[test]

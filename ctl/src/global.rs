@@ -40,7 +40,7 @@ pub(crate) struct Global {
     /// Use the local socket of a node on this machine, which needs no token.
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) socket: Option<PathBuf>,
-    /// Output format.
+    /// Output format. Tables fit the terminal; `wide` shows them whole.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub(crate) output: Format,
     /// Timeout for a response. Time in which data is transferred does not count.

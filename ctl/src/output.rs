@@ -1,6 +1,7 @@
 //! Prints results: tables for people, and JSON or YAML for programs.
 
 pub(crate) mod diff;
+pub(crate) mod fit;
 pub(crate) mod table;
 
 use std::io::Write;
@@ -17,6 +18,7 @@ pub(crate) enum Format {
     // These are not doc comments, because a help text for each value would double the length of
     // every help page.
     #[default]
+    #[value(alias = "wide")]
     Table,
     Json,
     Yaml,

@@ -21,6 +21,15 @@ pub(crate) fn join(items: impl IntoIterator<Item: ToString>, separator: &str) ->
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(separator)
 }
 
+/// Cuts a text to at most `width` characters, and marks the cut with `…`.
+pub(crate) fn shorten(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        text.to_owned()
+    } else {
+        text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
+    }
+}
+
 /// The line width for wrapped text.
 pub(crate) const LINE_WIDTH: usize = 100;
 

@@ -64,6 +64,7 @@ fn describe(report: &AuditReport, now_ms: u64) -> String {
         .column("REQUEST", |event| &event.action.request)
         .column("OBJECTS", subject)
         .column("REVISION", |event| optional(event.revision))
+        .with_optional(&["FROM"])
         .wrapped_text(&[4, 5])
 }
 

@@ -101,7 +101,8 @@ fn describe(found: &StoredPages) -> String {
         "BYTES",
         "VARIES BY",
         "TAGS",
-    ]);
+    ])
+    .with_optional(&["VARIES BY", "PUBLIC", "BYTES", "TAGS", "ROUTE"]);
     let (mut rows, mut missing, mut empty) = (0, String::new(), Vec::new());
     for (node, pages) in &found.nodes {
         for page in pages {

@@ -163,6 +163,7 @@ Examples:
   gwctl certificate set shop --chain fullchain.pem --key privkey.pem --wait all
   gwctl certificate set shop --client-ca partners.pem";
     const COLUMNS: &'static [&'static str] = &["HOSTS", "EXPIRES", "DEFAULT", "SUBJECT"];
+    const OPTIONAL_COLUMNS: &'static [&'static str] = &["SUBJECT"];
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
         if self.chain.is_some() {

@@ -205,6 +205,7 @@ fn format_table(items: &[Object], now_s: u64) -> String {
             (None, Some(since_s)) => format!("not since {}", format_date(since_s)),
             (None, None) => String::new(),
         })
+        .with_optional(&["CREATED", "ENDS WITH", "LABEL"])
         .text()
 }
 

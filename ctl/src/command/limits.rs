@@ -92,6 +92,7 @@ fn rate_table(items: &[LimitReportItem]) -> String {
         .column("REMAINING", |item| item.remaining)
         .column("REFUSED HERE", |item| item.refused)
         .column("BY NODE", |item| format_nodes(&item.nodes))
+        .with_optional(&["BY NODE", "ADMITTED"])
         .text()
 }
 

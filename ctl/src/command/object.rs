@@ -33,6 +33,8 @@ pub(crate) trait Spec: Args {
     const SET: &'static str;
     /// The headings of the list, without the name of the object.
     const COLUMNS: &'static [&'static str];
+    /// The columns that a narrow terminal hides first.
+    const OPTIONAL_COLUMNS: &'static [&'static str] = &[];
 
     /// Applies the options to `spec`, keeping all other fields. `spec` is empty for a new object.
     fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure>;
@@ -144,7 +146,7 @@ pub(crate) async fn delete(
 
 /// Formats the objects as a table.
 pub(crate) fn table<S: Spec>(items: &[api::Object]) -> String {
-    let mut table = Table::new(&[&["NAME"], S::COLUMNS].concat());
+    let mut table = Table::new(&[&["NAME"], S::COLUMNS].concat()).with_optional(S::OPTIONAL_COLUMNS);
     for item in items {
         table.row(row::<S>(item));
     }

@@ -140,6 +140,7 @@ Examples:
   gwctl route set orders --add policies=keys --set timeout.request=5s
   gwctl route get orders -o yaml | gwctl route set orders -f -";
     const COLUMNS: &'static [&'static str] = &["HOSTS", "PATHS", "METHODS", "POLICIES", "GOES TO"];
+    const OPTIONAL_COLUMNS: &'static [&'static str] = &["METHODS", "POLICIES"];
 
     fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
         field::put_option(spec, &["hosts"], &self.host);

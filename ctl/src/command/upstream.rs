@@ -105,6 +105,7 @@ Examples:
   gwctl upstream set orders --add targets=10.0.1.13:8080
   gwctl upstream set orders --set targets.10.0.1.11:8080.weight=3";
     const COLUMNS: &'static [&'static str] = &["TARGETS", "PROTOCOL", "BALANCE", "HEALTH CHECK"];
+    const OPTIONAL_COLUMNS: &'static [&'static str] = &["BALANCE", "PROTOCOL"];
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
         set_targets(spec, &self.to)?;

@@ -77,7 +77,8 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
         WafOutcome::Passed => "let pass by",
     };
     let age = format_span(clock::unix_ms().saturating_sub(report.at_ms) / 1_000);
-    let mut table = Table::new(&["RULE", "TARGET", "VALUE", "MATCHED", "SCORE", "FINDS"]);
+    let mut table = Table::new(&["RULE", "TARGET", "VALUE", "MATCHED", "SCORE", "FINDS"])
+        .with_optional(&["VALUE", "SCORE"]);
     let mut exceptions: Vec<SuggestedException> = Vec::new();
     for finding in &report.findings {
         let (rule, target) = (finding.rule, finding.target.clone());

@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use serde_json::Value;
 
-use crate::text::{LINE_WIDTH, sanitize, wrap};
+use super::fit::{Column, GAP, fit, terminal_width};
+use crate::text::{LINE_WIDTH, sanitize, shorten, wrap};
 
 /// The maximum number of list items in a table cell.
 const ITEMS_MAX: usize = 4;
@@ -43,7 +44,7 @@ pub(crate) struct Columns<'i, T> {
 impl<'i, T> Columns<'i, T> {
     /// Starts a table without columns.
     pub(crate) fn new(items: &'i [T]) -> Self {
-        Self { items, table: Table { rows: vec![Vec::new(); 1 + items.len()], numbers: 0..0 } }
+        Self { items, table: Table { rows: vec![Vec::new(); 1 + items.len()], ..Table::default() } }
     }
 
     /// Adds a column. `cell` returns the value of an item.
@@ -53,6 +54,11 @@ impl<'i, T> Columns<'i, T> {
             row.push(cell);
         }
         self
+    }
+
+    /// See [`Table::with_optional`].
+    pub(crate) fn with_optional(self, headings: &'static [&'static str]) -> Self {
+        Self { table: self.table.with_optional(headings), ..self }
     }
 
     /// See [`Table::text`].
@@ -73,23 +79,33 @@ fn format_cell(cell: String) -> String {
 /// The minimum width of a wrapped column.
 const WRAPPED_WIDTH_MIN: usize = 16;
 
-/// A table with headings. Each column is as wide as its widest cell.
+/// The headings of columns that identify a row, besides the first column.
+const KEYS: [&str; 4] = ["ID", "NAME", "REQUEST ID", "TARGET"];
+
+/// A table with headings. Each column is as wide as its widest cell, if the terminal has room.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
     /// The range of right-aligned columns.
     numbers: Range<usize>,
+    /// The headings of the columns that a narrow terminal hides first.
+    optional: &'static [&'static str],
 }
 
 impl Table {
     /// Creates a table with these headings.
     pub(crate) fn new(head: &[&str]) -> Self {
-        Self { rows: vec![head.iter().map(|&cell| cell.to_owned()).collect()], numbers: 0..0 }
+        Self { rows: vec![head.iter().map(|&cell| cell.to_owned()).collect()], ..Self::default() }
     }
 
     /// Aligns these columns to the right, so that their numbers can be compared at a glance.
     pub(crate) fn with_numbers(self, numbers: Range<usize>) -> Self {
         Self { numbers, ..self }
+    }
+
+    /// Hides these columns, in this order, if the terminal is too narrow.
+    pub(crate) fn with_optional(self, optional: &'static [&'static str]) -> Self {
+        Self { optional, ..self }
     }
 
     /// Adds a row. An empty cell is shown as `-`.
@@ -107,29 +123,69 @@ impl Table {
         (0..columns).map(width).collect()
     }
 
-    /// Formats the table. If it is too wide for a terminal, the cells in `columns` wrap onto
-    /// further lines.
+    /// Formats the table. If it is too wide, the cells in `columns` wrap onto further lines.
     pub(crate) fn wrapped_text(&self, columns: &[usize]) -> String {
+        if let Some(width) = terminal_width() {
+            return self.fitted_text(width, columns);
+        }
         let mut widths = self.widths();
-        while widths.iter().map(|width| width + 2).sum::<usize>() > LINE_WIDTH + 2
+        while widths.iter().map(|width| width + GAP).sum::<usize>() > LINE_WIDTH + GAP
             && let Some(widest) = columns.iter().copied().max_by_key(|column| widths[*column])
             && widths[widest] > WRAPPED_WIDTH_MIN
         {
             widths[widest] -= 1;
         }
+        let shown: Vec<usize> = (0..widths.len()).collect();
+        self.select(&shown, |column, cell| wrap(cell, widths[column])).whole_text()
+    }
+
+    /// Formats the table. If it is too wide for the terminal, columns are cut or hidden, and the
+    /// last column wraps onto further lines.
+    pub(crate) fn text(&self) -> String {
+        terminal_width().map_or_else(|| self.whole_text(), |width| self.fitted_text(width, &[]))
+    }
+
+    /// Formats the table with lines of at most `width` characters.
+    fn fitted_text(&self, width: usize, wrapped: &[usize]) -> String {
+        let (mut widths, head) = (self.widths(), self.rows.first().map_or(&[][..], Vec::as_slice));
+        let columns = head.iter().zip(&widths).enumerate().map(|(index, (heading, &width))| Column {
+            index,
+            width,
+            width_min: if self.numbers.contains(&index) { width } else { heading.chars().count() },
+            is_key: index == 0 || KEYS.contains(&heading.as_str()),
+        });
+        let position = |heading: &&str| head.iter().position(|known| known == heading);
+        let optional: Vec<usize> = self.optional.iter().filter_map(position).collect();
+        let mut shown = Vec::new();
+        for column in fit(columns.collect(), &optional, width) {
+            widths[column.index] = column.width;
+            shown.push(column.index);
+        }
+        let lines = |column: usize, cell: &str| {
+            let is_wrapped = wrapped.contains(&column) || column + 1 == head.len();
+            let lines = if is_wrapped { wrap(cell, widths[column]) } else { vec![cell.to_owned()] };
+            lines.iter().map(|line| shorten(line, widths[column])).collect::<Vec<String>>()
+        };
+        let note = if shown.len() < head.len() { "More columns: -o wide\n" } else { "" };
+        self.select(&shown, lines).whole_text() + note
+    }
+
+    /// Returns a table with only these columns. `lines` splits a cell of a column into lines.
+    fn select(&self, columns: &[usize], lines: impl Fn(usize, &str) -> Vec<String>) -> Self {
         let mut rows: Vec<Vec<String>> = Vec::new();
         for row in &self.rows {
-            let cells: Vec<Vec<String>> =
-                row.iter().zip(&widths).map(|(cell, width)| wrap(cell, *width)).collect();
+            let cell = |column: &usize| lines(*column, row.get(*column).map_or("", String::as_str));
+            let cells: Vec<Vec<String>> = columns.iter().map(cell).collect();
             for line in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
                 rows.push(cells.iter().map(|cell| cell.get(line).cloned().unwrap_or_default()).collect());
             }
         }
-        Self { rows, numbers: self.numbers.clone() }.text()
+        let position = |old: usize| columns.partition_point(|column| *column < old);
+        Self { rows, numbers: position(self.numbers.start)..position(self.numbers.end), optional: &[] }
     }
 
-    /// Formats the table.
-    pub(crate) fn text(&self) -> String {
+    /// Formats the table without cutting anything.
+    fn whole_text(&self) -> String {
         let widths = self.widths();
         let mut text = String::new();
         for row in &self.rows {
@@ -139,7 +195,7 @@ impl Table {
                 let space = " ".repeat(width - cell.chars().count());
                 let parts = if self.numbers.contains(&column) { [&space, cell] } else { [cell, &space] };
                 line.extend(parts.map(String::as_str));
-                line.push_str("  ");
+                line.push_str(&" ".repeat(GAP));
             }
             text.push_str(line.trim_end());
             text.push('\n');
@@ -168,6 +224,27 @@ mod tests {
         assert!(lines.iter().all(|line| line.len() <= LINE_WIDTH), "{text}");
         assert!(lines[1].ends_with("word  42") && lines[2].starts_with("     word"), "{text}");
         assert_eq!(text.matches("word").count(), 30);
+    }
+
+    #[test]
+    fn a_narrow_terminal_keeps_names_and_numbers() {
+        let head = ["NAME", "REQUESTS", "METHODS", "HOSTS", "WHY"];
+        let mut table = Table::new(&head).with_numbers(1..2).with_optional(&["METHODS"]);
+        let (name, host) = ("checkout-payments-europe", "payments.europe.internal.example.com");
+        table.row([name, "1,234", "GET, POST, PUT", host, "the connection was refused"].map(str::to_owned));
+        assert_eq!(table.fitted_text(200, &[]), table.text());
+        let expected = "\
+NAME                      REQUESTS  HOSTS                  WHY
+checkout-payments-europe     1,234  payments.europe.inte…  the connection was
+                                                           refused
+More columns: -o wide
+";
+        assert_eq!(table.fitted_text(79, &[]), expected);
+        for width in 24..130 {
+            let text = table.fitted_text(width, &[]);
+            assert!(text.lines().all(|line| line.chars().count() <= width), "{width}:\n{text}");
+            assert!(width < 48 || text.contains(name) && text.contains("1,234"), "{width}:\n{text}");
+        }
     }
 
     #[test]

@@ -69,11 +69,14 @@ impl List {
 fn table_with_traffic<S: Spec>(items: &[Object]) -> String {
     let time = if S::KIND == model::Kind::Route { "P99" } else { "AVERAGE" };
     let columns = ["REQUESTS", "4XX", "ERRORS", time, "LAST"];
-    let mut table = Table::new(&[&["NAME"][..], S::COLUMNS, &columns[..]].concat());
+    let mut table =
+        Table::new(&[&["NAME"][..], &columns[..], S::COLUMNS].concat()).with_optional(S::OPTIONAL_COLUMNS);
     let unused = TrafficRow::default();
     for item in items {
         let traffic = columns.iter().map(|column| cell(item.traffic.as_ref().unwrap_or(&unused), column));
-        table.row(super::row::<S>(item).into_iter().chain(traffic));
+        let mut cells = super::row::<S>(item);
+        let rest = cells.split_off(1);
+        table.row(cells.into_iter().chain(traffic).chain(rest));
     }
     table.text()
 }

@@ -1,0 +1,73 @@
+//! Chooses the columns of a table, and their widths, so that the table fits the terminal.
+
+use std::{io::IsTerminal, sync::OnceLock};
+
+/// The number of spaces between two columns.
+pub(super) const GAP: usize = 2;
+/// An optional column is hidden rather than making a text narrower than this.
+const COMFORTABLE_WIDTH: usize = 18;
+/// Any column is hidden rather than making a text narrower than this.
+const WIDTH_MIN: usize = 12;
+
+static WIDTH: OnceLock<Option<usize>> = OnceLock::new();
+
+/// Makes all further tables fit `COLUMNS`, or else the terminal. Does nothing for a pipe without
+/// `COLUMNS`.
+pub(crate) fn use_terminal_width() {
+    WIDTH.get_or_init(|| {
+        let given = std::env::var("COLUMNS").ok().and_then(|text| text.parse::<usize>().ok());
+        let measured = || {
+            let size = ratatui::termion::terminal_size().ok().filter(|_| std::io::stdout().is_terminal());
+            size.map(|(columns, _)| usize::from(columns))
+        };
+        given.or_else(measured).filter(|width| *width > 0)
+    });
+}
+
+/// The maximum width of a table. `None` if nothing may be cut.
+pub(crate) fn terminal_width() -> Option<usize> {
+    WIDTH.get().copied().flatten()
+}
+
+/// A column of a table.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Column {
+    /// The position in the whole table.
+    pub(super) index: usize,
+    pub(super) width: usize,
+    /// The column is never narrower than this.
+    pub(super) width_min: usize,
+    /// True for names and ids that other commands take. They are cut last, and never hidden.
+    pub(super) is_key: bool,
+}
+
+/// Returns the columns that fit into `width`. `optional` has the indexes of the columns to hide
+/// first. After them, columns are hidden from the right.
+pub(super) fn fit(mut columns: Vec<Column>, optional: &[usize], width: usize) -> Vec<Column> {
+    let narrowed = |column: &Column, text_width: usize| {
+        let wanted = if column.is_key { text_width.max(width / 2) } else { text_width };
+        column.width.min(wanted.max(column.width_min))
+    };
+    let is_too_wide = |columns: &[Column], text_width: usize| {
+        columns.iter().map(|column| narrowed(column, text_width) + GAP).sum::<usize>() > width + GAP
+    };
+    for index in optional {
+        if is_too_wide(&columns, COMFORTABLE_WIDTH) {
+            columns.retain(|column| column.index != *index);
+        }
+    }
+    while is_too_wide(&columns, WIDTH_MIN)
+        && let Some(last) = columns.iter().rposition(|column| !column.is_key)
+    {
+        columns.remove(last);
+    }
+    let mut excess =
+        columns.iter().map(|column| column.width + GAP).sum::<usize>().saturating_sub(width + GAP);
+    while excess > 0 {
+        let reducible = columns.iter_mut().filter(|column| column.width > WIDTH_MIN.max(column.width_min));
+        let Some(widest) = reducible.max_by_key(|column| (!column.is_key, column.width)) else { break };
+        widest.width -= 1;
+        excess -= 1;
+    }
+    columns
+}
