@@ -1,6 +1,7 @@
 //! The command line: all commands.
 
 pub(crate) mod complete;
+mod help;
 
 use std::{ffi::OsString, path::PathBuf};
 
@@ -191,9 +192,12 @@ Examples:
 impl Cli {
     /// Parses a command line. The first word is the name of the program.
     pub(crate) fn from_line(
-        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+        words: impl IntoIterator<Item = impl Into<OsString>>,
     ) -> Result<Self, clap::Error> {
-        let arguments = without_empty_variables(Self::command()).try_get_matches_from(words)?;
+        let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
+        let arguments = help::with_groups(without_empty_variables(Self::command()))
+            .try_get_matches_from(&words)
+            .map_err(|error| help::suggest(&Self::command(), &words, error))?;
         let is_wide = arguments.get_raw("output").into_iter().flatten().any(|format| format == "wide");
         Ok(Self { is_wide, ..Self::from_arg_matches(&arguments)? })
     }

@@ -111,7 +111,7 @@ fn check_flags(binary: &Path, command: &str, errors: &mut Vec<String>) -> usize 
         // Descriptions continue in lines with more indentation.
         let mut words = entry.split_whitespace().skip_while(|word| word.len() == 3 && word.ends_with(','));
         let (name, value) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-        if heading == "Commands:" && !entry.starts_with(' ') && name != "help" {
+        if heading.to_lowercase().ends_with("commands:") && !entry.starts_with(' ') && name != "help" {
             // `gwctl top` is not a verb for objects.
             let chosen = chosen_name(name).filter(|_| !command.is_empty());
             errors.extend(chosen.map(|chosen| format!("{command} {name}: write {chosen}")));
