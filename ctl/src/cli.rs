@@ -6,6 +6,7 @@ mod help;
 use std::{ffi::OsString, path::PathBuf};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, builder::Resettable};
+use model::api::WaitFor;
 
 use crate::{
     command::{
@@ -50,6 +51,9 @@ pub(crate) struct Cli {
     /// True for `-o wide`.
     #[arg(skip)]
     is_wide: bool,
+    /// The option `--wait`, if the command has it.
+    #[arg(skip)]
+    wait_text: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -199,16 +203,35 @@ impl Cli {
             .try_get_matches_from(&words)
             .map_err(|error| help::suggest(&Self::command(), &words, error))?;
         let is_wide = arguments.get_raw("output").into_iter().flatten().any(|format| format == "wide");
-        Ok(Self { is_wide, ..Self::from_arg_matches(&arguments)? })
+        let levels =
+            std::iter::successors(Some(&arguments), |level| level.subcommand().map(|(_, next)| next));
+        let wait_text = levels.last().and_then(|level| level.try_get_one::<String>("wait").ok()?.cloned());
+        Ok(Self { is_wide, wait_text, ..Self::from_arg_matches(&arguments)? })
     }
 
     /// Runs the command.
-    pub(crate) async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self) -> Result<(), Failure> {
         if !self.is_wide {
             output::fit::use_terminal_width();
         }
-        let global = &self.global;
-        match self.command {
+        if let Some(text) = &self.wait_text {
+            self.global.wait_for = Some(match text.parse::<WaitFor>() {
+                Ok(wait) => wait,
+                Err(_) => WaitFor::Node(self.global.client()?.node_names().await.id(text)?),
+            });
+        }
+        let Err(mut failure) = Box::pin(self.command.run(&self.global)).await else { return Ok(()) };
+        if !failure.nodes.is_empty() {
+            let names = self.global.client()?.node_names().await;
+            failure.text.push_str(&format!(" on node {}", names.list(&failure.nodes)));
+        }
+        Err(failure)
+    }
+}
+
+impl Command {
+    async fn run(self, global: &Global) -> Result<(), Failure> {
+        match self {
             Command::Route(command) => command.run(global).await,
             Command::TcpRoute(command) => command.run(global).await,
             Command::Upstream(verb) => verb.run(global).await,
@@ -249,7 +272,7 @@ impl Cli {
             Command::Token(command) => command.run(global).await,
             Command::Context(command) => command.run(global),
             Command::Completions { shell } => output::write(&complete::script(shell)?),
-            Command::Manual { folder } => clap_mangen::generate_to(Self::command(), &folder)
+            Command::Manual { folder } => clap_mangen::generate_to(Cli::command(), &folder)
                 .map_err(|error| Failure::usage(format!("{}: {error}", folder.display()))),
             Command::Version => output::write(concat!("gwctl ", env!("CARGO_PKG_VERSION"), "\n")),
         }

@@ -45,12 +45,12 @@ use std::time::Duration;
 
 use clap::Args;
 use model::{
-    api::{CommonParameters, WaitFor, WriteResult},
+    api::{CommonParameters, WriteResult},
     duration,
 };
 
 pub(crate) use crate::input::{read, secret};
-use crate::{client, failure::Failure, global::Global, output, text::join};
+use crate::{client, failure::Failure, global::Global, output};
 
 /// Options of all commands that change the config.
 #[derive(Debug, Clone, Default, Args)]
@@ -58,18 +58,18 @@ pub(crate) struct Wait {
     /// Reason for the change, which is kept in the audit log.
     #[arg(short, long, value_name = "TEXT")]
     pub(crate) message: Option<String>,
-    /// Wait until all nodes, a majority of them or one node (by its id) use the change.
+    /// Wait until all nodes, a majority of them or one node (by its name) use the change.
     #[arg(long, value_name = "all|quorum|NODE")]
-    pub(crate) wait: Option<WaitFor>,
+    wait: Option<String>,
 }
 
 impl Wait {
     /// Returns the options as parameters of a request.
     pub(crate) fn parameters(&self, global: &Global) -> CommonParameters {
-        let timeout = self.wait.map(|_| client::node_timeout(global.timeout));
+        let timeout = self.wait.as_ref().map(|_| client::node_timeout(global.timeout));
         CommonParameters {
             message: self.message.clone(),
-            wait: self.wait,
+            wait: global.wait_for,
             timeout,
             ..CommonParameters::default()
         }
@@ -105,7 +105,7 @@ pub(crate) fn check_lagging(nodes: &[model::NodeId]) -> Result<(), Failure> {
     if nodes.is_empty() {
         return Ok(());
     }
-    let nodes = join(nodes, ", ");
-    Err(Failure::unknown(format!("the change was made, but not installed in time on node {nodes}"))
+    Err(Failure::unknown("the change was made, but not installed in time")
+        .on_nodes(nodes)
         .hint("these nodes install it as soon as they can; `gwctl cluster wait` waits for them"))
 }

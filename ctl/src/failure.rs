@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use model::{Violation, api::Problem};
+use model::{NodeId, Violation, api::Problem};
 
 use crate::text::sanitize;
 
@@ -37,11 +37,21 @@ pub(crate) struct Failure {
     pub(crate) code: String,
     /// A next step for the user. Only set if that step solves the problem.
     pub(crate) hint: Option<String>,
+    /// The nodes on which the error occurred. Their names are appended to `text` before it is
+    /// printed.
+    pub(crate) nodes: Box<[NodeId]>,
 }
 
 impl Failure {
     fn new(exit: u8, text: impl Into<String>) -> Self {
-        Self { exit, text: text.into(), lines: Vec::new(), code: String::new(), hint: None }
+        Self {
+            exit,
+            text: text.into(),
+            lines: Vec::new(),
+            code: String::new(),
+            hint: None,
+            nodes: Box::default(),
+        }
     }
 
     /// Ends a successful command with [`FOUND`], without an error message.
@@ -91,6 +101,11 @@ impl Failure {
         self
     }
 
+    /// Adds the nodes on which the error occurred.
+    pub(crate) fn on_nodes(self, nodes: &[NodeId]) -> Self {
+        Self { nodes: nodes.into(), ..self }
+    }
+
     /// Creates an error from the error response of a node.
     pub(crate) fn from_response(status: u16, body: &[u8]) -> Self {
         let problem = serde_json::from_slice::<Problem>(body).ok();
@@ -111,7 +126,7 @@ impl Failure {
         if !request_id.is_empty() {
             text = format!("{text} (request {request_id})");
         }
-        Self { exit, text, lines: violations.iter().map(Violation::to_string).collect(), code, hint: None }
+        Self { lines: violations.iter().map(Violation::to_string).collect(), code, ..Self::new(exit, text) }
     }
 }
 

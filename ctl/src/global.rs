@@ -1,9 +1,10 @@
 //! The global options, and the client that they select.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::OnceLock, time::Duration};
 
 use base::secret::Form;
 use clap::Args;
+use model::api::WaitFor;
 
 use crate::{
     client::{
@@ -46,6 +47,12 @@ pub(crate) struct Global {
     /// Timeout for a response. Time in which data is transferred does not count.
     #[arg(long, global = true, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
+    /// The option `--wait` of the command, with the id instead of the name of a node.
+    #[arg(skip)]
+    pub(crate) wait_for: Option<WaitFor>,
+    /// The content of `token_file`. Standard input has it only once, but each client needs it.
+    #[arg(skip)]
+    read_token: OnceLock<String>,
 }
 
 /// Parses a timeout, which must be longer than zero.
@@ -132,7 +139,8 @@ impl Global {
         // The token file can only be given on the command line, so it has priority over an
         // environment variable.
         if let Some(file) = &self.token_file {
-            context.token = secret(file, Form::Token)?;
+            let token = self.read_token.get().cloned().map_or_else(|| secret(file, Form::Token), Ok)?;
+            context.token.clone_from(self.read_token.get_or_init(|| token));
         } else if let Some(token) = &self.token {
             context.token = clean_secret("--token or PHALANX_TOKEN", token, Form::Token)?;
         }

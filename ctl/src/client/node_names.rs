@@ -61,6 +61,16 @@ impl NodeNames {
         join(ids.iter().map(|id| self.name(*id)), ", ")
     }
 
+    /// Returns a line for each node that did not respond.
+    pub(crate) fn silent_lines(&self, ids: &[NodeId]) -> String {
+        ids.iter().map(|id| format!("node {}: no response\n", self.name(*id))).collect()
+    }
+
+    /// The length of the longest name.
+    pub(crate) fn width(&self) -> usize {
+        self.names.keys().map(|id| self.name(*id).chars().count()).max().unwrap_or(0)
+    }
+
     /// Returns the node with this name or id. An id may also be that of a former member.
     pub(crate) fn id(&self, text: &str) -> Result<NodeId, Failure> {
         match (&self.matching(text)[..], text.parse::<u64>(), &self.failure) {

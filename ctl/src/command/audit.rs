@@ -8,6 +8,7 @@ use model::{
 };
 
 use crate::{
+    client::NodeNames,
     command::history::{Range, format_time, objects},
     failure::Failure,
     global::Global,
@@ -33,8 +34,10 @@ impl Audit {
         let (client, filter) = (global.client()?, self.range.filter());
         if self.refused {
             let report = client.call(&ListRefusals { filter }).await?;
+            let names = client.node_names().await;
             return output::print(global.output, &report, |report| {
-                describe_refused(report, clock::unix_ms()) + &self.range.limit_note(report.items.len())
+                describe_refused(report, &names, clock::unix_ms())
+                    + &self.range.limit_note(report.items.len())
             });
         }
         let report = client.call(&ListAuditEvents { filter }).await?;
@@ -68,16 +71,15 @@ fn describe(report: &AuditReport, now_ms: u64) -> String {
         .wrapped_text(&[4, 5])
 }
 
-fn describe_refused(report: &RefusalReport, now_ms: u64) -> String {
+fn describe_refused(report: &RefusalReport, names: &NodeNames, now_ms: u64) -> String {
     let table = Columns::new(&report.items)
         .column("TIME", |attempt| format_time(attempt.at_ms, now_ms))
         .column("FROM", |attempt| format_source(&attempt.action))
         .column("REQUEST", |attempt| &attempt.action.request)
         .column("REASON", |attempt| attempt.reason.replace('_', " "))
         .column("TOKEN OF", |attempt| &attempt.author)
-        .column("NODE", |attempt| optional(attempt.node_id));
-    let silent: String = report.silent.iter().map(|node| format!("node {node}: no response\n")).collect();
-    table.wrapped_text(&[2]) + &silent
+        .column("NODE", |attempt| optional(attempt.node_id.map(|id| names.name(id))));
+    table.wrapped_text(&[2]) + &names.silent_lines(&report.silent)
 }
 
 #[cfg(test)]
@@ -114,8 +116,10 @@ NUMBER  TIME    BY   FROM      REQUEST          OBJECTS         REVISION
             node_id: Some(NodeId(2)),
             action,
         };
-        let text = describe_refused(&RefusalReport { items: vec![attempt], silent: vec![NodeId(3)] }, 0);
-        assert!(text.contains("10.0.0.9  POST /v1/tokens  token invalid  -         2\n"), "{text}");
-        assert!(text.ends_with("node 3: no response\n"), "{text}");
+        let names = NodeNames::from_iter([(NodeId(2), "gw-2"), (NodeId(3), "gw-3")]);
+        let text =
+            describe_refused(&RefusalReport { items: vec![attempt], silent: vec![NodeId(3)] }, &names, 0);
+        assert!(text.contains("10.0.0.9  POST /v1/tokens  token invalid  -         gw-2\n"), "{text}");
+        assert!(text.ends_with("node gw-3: no response\n"), "{text}");
     }
 }

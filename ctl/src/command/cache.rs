@@ -10,7 +10,7 @@ use model::{
 };
 
 use crate::{
-    client::Call,
+    client::{Call, NodeNames},
     command::{Wait, check_lagging, token::format_span},
     failure::Failure,
     global::Global,
@@ -78,18 +78,20 @@ impl Command {
             }
             Self::Explain { url } => {
                 let found = client.call(&GetStoredPages { url }).await?;
-                output::print(global.output, &found, describe)
+                let names = client.node_names().await;
+                output::print(global.output, &found, |found| describe(found, &names))
             }
             Self::Stats => {
                 let report = client.call(&GetCacheReport {}).await?;
-                output::print(global.output, &report, summary)
+                let names = client.node_names().await;
+                output::print(global.output, &report, |report| summary(report, &names))
             }
         }
     }
 }
 
 /// Formats the cached responses as a table, and explains why others are not cached.
-fn describe(found: &StoredPages) -> String {
+fn describe(found: &StoredPages, names: &NodeNames) -> String {
     let mut table = Table::new(&[
         "NODE",
         "URL",
@@ -104,11 +106,12 @@ fn describe(found: &StoredPages) -> String {
     ])
     .with_optional(&["VARIES BY", "PUBLIC", "BYTES", "TAGS", "ROUTE"]);
     let (mut rows, mut missing, mut empty) = (0, String::new(), Vec::new());
-    for (node, pages) in &found.nodes {
+    for (id, pages) in &found.nodes {
+        let node = names.name(*id);
         for page in pages {
             for variant in &page.variants {
                 rows += 1;
-                table.row(row(&node.to_string(), page, variant));
+                table.row(row(&node, page, variant));
             }
             if let Some(reason) = &page.not_stored {
                 let (url, why) = (sanitize(&page.url), sanitize(&reason.why));
@@ -116,7 +119,7 @@ fn describe(found: &StoredPages) -> String {
             }
         }
         if pages.is_empty() {
-            empty.push(node.to_string());
+            empty.push(node);
         } else if pages.len() >= STORED_PAGES_MAX {
             missing.push_str(&format!("node {node}: only the {STORED_PAGES_MAX} shortest URLs are shown\n"));
         }
@@ -127,9 +130,7 @@ fn describe(found: &StoredPages) -> String {
             empty.join(", ")
         ));
     }
-    for node in &found.silent {
-        missing.push_str(&format!("node {node}: no response\n"));
-    }
+    missing.push_str(&names.silent_lines(&found.silent));
     if rows > 0 { table.text() + &missing } else { missing }
 }
 
@@ -154,7 +155,7 @@ fn row(node: &str, page: &StoredPage, variant: &StoredVariant) -> [String; 10] {
 }
 
 /// Formats the usage of all caches as a table.
-fn summary(report: &CacheReport) -> String {
+fn summary(report: &CacheReport, names: &NodeNames) -> String {
     let mut table = Table::new(&["NODE", "REQUESTS", "FROM CACHE", "MEMORY", "PAGES", "REMOVED FOR SPACE"]);
     for (node, usage) in &report.nodes {
         let CacheUsage { bytes, bytes_max, pages, evictions, requests } = usage;
@@ -165,7 +166,7 @@ fn summary(report: &CacheReport) -> String {
             if all == 0 { String::new() } else { format!("{:.1} %", saved as f64 * 100.0 / all as f64) };
         let mebibytes = |bytes: &u64| bytes.div_ceil(1 << 20);
         table.row([
-            node.to_string(),
+            names.name(*node),
             all.to_string(),
             share,
             format!("{} of {} MiB", mebibytes(bytes), mebibytes(bytes_max)),
@@ -173,8 +174,7 @@ fn summary(report: &CacheReport) -> String {
             evictions.to_string(),
         ]);
     }
-    let silent: String = report.silent.iter().map(|node| format!("node {node}: no response\n")).collect();
-    table.text() + &silent
+    table.text() + &names.silent_lines(&report.silent)
 }
 
 #[cfg(test)]
@@ -208,11 +208,14 @@ mod tests {
         let why = Some(NotStored { reason: "no-store".into(), why: "the target forbids it".into() });
         let missing = StoredPage { variants: Vec::new(), not_stored: why, ..stored.clone() };
         let nodes = [(NodeId(1), vec![stored]), (NodeId(2), vec![missing]), (NodeId(3), vec![])].into();
-        let text = describe(&StoredPages { nodes, silent: vec![NodeId(4)] });
+        let text = describe(
+            &StoredPages { nodes, silent: vec![NodeId(4)] },
+            &NodeNames::from_iter([(NodeId(2), "gw-2")]),
+        );
         assert_eq!(text.matches("product-42, shop").count(), 2, "{text}");
         assert!(text.contains("18s (max-age)") && text.contains("purged"), "{text}");
         assert!(
-            text.contains("node 2: https://api.example/42 is not stored: the target forbids it\n"),
+            text.contains("node gw-2: https://api.example/42 is not stored: the target forbids it\n"),
             "{text}"
         );
         assert!(
@@ -232,7 +235,11 @@ mod tests {
             evictions: 0,
             requests: requests.into(),
         };
-        let text = summary(&CacheReport { nodes: [(NodeId(1), usage)].into(), silent: Vec::new() });
-        assert!(text.contains("95.0 %") && text.contains("3 of 224 MiB"), "{text}");
+        let names = NodeNames::from_iter([(NodeId(1), "gw-1")]);
+        let text = summary(&CacheReport { nodes: [(NodeId(1), usage)].into(), silent: Vec::new() }, &names);
+        assert!(
+            text.contains("\ngw-1 ") && text.contains("95.0 %") && text.contains("3 of 224 MiB"),
+            "{text}"
+        );
     }
 }

@@ -9,13 +9,10 @@ pub(crate) mod status;
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
-use model::{
-    NodeId,
-    api::{
-        CaCertificate, CreateJoinToken, DeleteJoinToken, FreezeConfig, FreezeRequest, JoinTokenRequest,
-        ListJoinTokens, Reconnect, ReconnectRequest, ReconnectResult, TransferLeadership, TransferRequest,
-        UnfreezeConfig,
-    },
+use model::api::{
+    CaCertificate, CreateJoinToken, DeleteJoinToken, FreezeConfig, FreezeRequest, JoinTokenRequest,
+    ListJoinTokens, Reconnect, ReconnectRequest, ReconnectResult, TransferLeadership, TransferRequest,
+    UnfreezeConfig,
 };
 
 use self::backup::Backup;
@@ -25,7 +22,7 @@ use crate::{
     failure::Failure,
     global::Global,
     output,
-    text::{join, sanitize, sanitize_lines},
+    text::{sanitize, sanitize_lines},
 };
 
 /// The commands for the cluster.
@@ -59,8 +56,8 @@ pub(crate) enum Command {
     },
     /// Remove a member permanently.
     Remove {
-        /// Id of the node, as shown by `cluster status`.
-        id: u64,
+        /// Name or id of the node, as shown by `cluster status`.
+        node: String,
     },
     /// Refuse changes to the configuration until `unfreeze`, except changes that revoke access.
     /// ACME certificates are still renewed.
@@ -75,8 +72,8 @@ pub(crate) enum Command {
     RotateSecrets,
     /// Make another node the leader.
     Transfer {
-        /// Id of the new leader. By default, the voter with the most recent log.
-        to: Option<u64>,
+        /// Name or id of the new leader. By default, the voter with the most recent log.
+        to: Option<String>,
     },
     /// Print the CA certificate of the cluster (PEM), for curl, Prometheus and other clients of the
     /// admin API.
@@ -147,19 +144,19 @@ impl Command {
             Self::Backup(backup) => backup.run(global).await,
             Self::Leave(local) => removal::leave(&local.client(global)).await,
             Self::Reconnect { addresses, local } => {
-                let request = ReconnectRequest { addresses };
-                let ReconnectResult { reached } =
-                    local.client(global).call_with(&Reconnect {}, &request).await?;
+                let (client, request) = (local.client(global), ReconnectRequest { addresses });
+                let ReconnectResult { reached } = client.call_with(&Reconnect {}, &request).await?;
                 if reached.is_empty() {
                     let hint = "check that these are addresses of peer ports (7000 by default)";
                     return Err(Failure::unavailable("no other member responds").hint(hint));
                 }
+                let names = client.node_names().await;
                 output::write(&format!(
                     "These members responded: {}. The others will receive the new addresses automatically.\n",
-                    join(&reached, ", ")
+                    names.list(&reached)
                 ))
             }
-            Self::Remove { id } => removal::remove(global, NodeId(id)).await,
+            Self::Remove { node } => removal::remove(global, &node).await,
             Self::Freeze { reason } => {
                 global.client()?.call_with(&FreezeConfig {}, &FreezeRequest { reason }).await?;
                 output::write("The config is frozen. To allow changes again: gwctl cluster unfreeze\n")
@@ -170,9 +167,11 @@ impl Command {
             }
             Self::RotateSecrets => rotate_secrets::run(global).await,
             Self::Transfer { to } => {
-                let request = TransferRequest { to: to.map(NodeId) };
-                global.client()?.call_with(&TransferLeadership {}, &request).await?;
-                output::write("The leadership was transferred.\n")
+                let client = global.client()?;
+                let names = client.node_names().await;
+                let request = TransferRequest { to: to.map(|to| names.id(&to)).transpose()? };
+                let leader = client.call_with(&TransferLeadership {}, &request).await?.leader;
+                output::write(&format!("The leadership was transferred to {}.\n", names.name(leader)))
             }
             Self::Ca => {
                 let ca = members::ca(&global.client()?).await?;

@@ -160,7 +160,8 @@ impl Command {
                 let keys = ListObjects { last_use: Some(true), ..ListObjects::new(Kind::Key) };
                 let (items, silent) = list_with(&client, keys).await?;
                 output::print_list(global.output, &items, |items| format_table(items, clock::unix_s()))?;
-                for node in silent {
+                for id in silent {
+                    let node = client.node_names().await.name(id);
                     output::note(&format!(
                         "warning: node {node} did not respond, so its key usage is missing"
                     ));

@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    client::Call,
+    client::{Call, NodeNames},
     command::reset,
     failure::Failure,
     global::Global,
@@ -55,13 +55,14 @@ impl Limits {
             );
         }
         let used = client.call(&GetLimits { limit: Some(limit), policy, consumer }).await?;
-        output::print(global.output, &used, format_usage)
+        let names = client.node_names().await;
+        output::print(global.output, &used, |used| format_usage(used, &names))
     }
 }
 
-fn format_usage(used: &LimitReport) -> String {
+fn format_usage(used: &LimitReport, names: &NodeNames) -> String {
     const ONLY_A_PART: &str = "so it can use only a part of each limit";
-    let node = used.node_id;
+    let node = names.name(used.node_id);
     let sharing = match (used.cut_off, used.nodes) {
         (true, 1) => format!("node {node} reaches no other node, {ONLY_A_PART}"),
         (true, nodes) => format!("node {node} reaches only {} other nodes, {ONLY_A_PART}", nodes - 1),
@@ -70,7 +71,7 @@ fn format_usage(used: &LimitReport) -> String {
     };
     let mut text = String::new();
     if !used.items.is_empty() || used.in_flight.is_empty() {
-        text.push_str(&rate_table(&used.items));
+        text.push_str(&rate_table(&used.items, names));
     }
     if !used.in_flight.is_empty() {
         text.push_str(&concurrency_table(&used.in_flight));
@@ -78,7 +79,7 @@ fn format_usage(used: &LimitReport) -> String {
     format!("{text}{} of {} keys; {sharing}\n", used.items.len(), used.keys)
 }
 
-fn rate_table(items: &[LimitReportItem]) -> String {
+fn rate_table(items: &[LimitReportItem], names: &NodeNames) -> String {
     Columns::new(items)
         .column("POLICY", |item| match (&item.policy, &item.limit) {
             (Some(policy), Some(limit)) => format!("{policy}/{limit}"),
@@ -91,7 +92,7 @@ fn rate_table(items: &[LimitReportItem]) -> String {
         .column("ADMITTED", |item| item.admitted)
         .column("REMAINING", |item| item.remaining)
         .column("REFUSED HERE", |item| item.refused)
-        .column("BY NODE", |item| format_nodes(&item.nodes))
+        .column("BY NODE", |item| format_nodes(&item.nodes, names))
         .with_optional(&["BY NODE", "ADMITTED"])
         .text()
 }
@@ -116,8 +117,8 @@ fn scope(is_per_node: bool) -> &'static str {
 }
 
 /// Formats the number of admitted requests per node.
-pub(super) fn format_nodes(nodes: &[NodeCount]) -> String {
-    join(nodes.iter().map(|node| format!("{}: {}", node.node_id, node.admitted)), ", ")
+pub(super) fn format_nodes(nodes: &[NodeCount], names: &NodeNames) -> String {
+    join(nodes.iter().map(|node| format!("{}: {}", names.name(node.node_id), node.admitted)), ", ")
 }
 
 #[cfg(test)]
@@ -164,11 +165,11 @@ mod tests {
             refused: 1,
         };
         let used = LimitReport { in_flight: vec![in_flight], ..used };
-        let text = format_usage(&used);
+        let text = format_usage(&used, &NodeNames::from_iter([(NodeId(1), "gw-1"), (NodeId(2), "gw-2")]));
         assert!(text.contains("uploads  9        consumer acme  2     7          1"), "{text}");
         assert!(text.contains("per-client/day        100 in 1d         consumer acme  70"), "{text}");
         assert!(text.contains("key 00000000000000ff  100 in 1d a node"), "{text}");
-        assert!(text.contains("1: 60, 2: 10"), "{text}");
+        assert!(text.contains("gw-1: 60, gw-2: 10"), "{text}");
         assert!(text.ends_with("2 of 9 keys; 2 nodes share the limits\n"), "{text}");
     }
 }

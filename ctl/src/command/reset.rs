@@ -10,7 +10,6 @@ use crate::{
     failure::Failure,
     global::Global,
     output::{self, table::Columns},
-    text::join,
 };
 
 /// The keys to reset.
@@ -51,8 +50,8 @@ pub(super) fn print(global: &Global, result: &ResetResult) -> Result<(), Failure
     if result.lagging.is_empty() {
         return Ok(());
     }
-    let nodes = join(&result.lagging, ", ");
-    Err(Failure::unknown(format!("the reset was made, but not applied in time on node {nodes}"))
+    Err(Failure::unknown("the reset was made, but not applied in time")
+        .on_nodes(&result.lagging)
         .hint("these nodes apply it as soon as they can; don't repeat the reset"))
 }
 

@@ -15,14 +15,15 @@ use model::{
 use serde_json::Value;
 
 use crate::{
+    client::NodeNames,
     failure::Failure,
     global::Global,
-    output::{self, Format},
-    text::sanitize,
+    output::{self, Format, fit::terminal_width},
+    text::{LINE_WIDTH, sanitize, shorten},
 };
 
-/// The assumed terminal width.
-const COLUMNS: usize = 100;
+/// The maximum width of the column with the names of nodes.
+const NODE_WIDTH_MAX: usize = 20;
 /// The indent of the detail lines below a request.
 const INDENT: &str = "  ";
 /// The fields shown below a request that failed or is printed with its content.
@@ -92,11 +93,12 @@ impl Tap {
         }
         let (when, body) = (self.condition(), self.body.unwrap_or_default());
         let tap = StartTap { when, duration: Some(self.duration), headers: self.headers, body };
+        let layout = Layout::new(client.node_names().await, terminal_width());
         let mut download = client.download(&tap).await?;
         let duration = duration::format(self.duration);
         output::note(&format!("Watching all nodes for {duration}. Press Ctrl-C to stop."));
         if global.output == Format::Table {
-            output::write(&row(["TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST"]))?;
+            output::write(&layout.row(["TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST"]))?;
         }
         let (mut pending, mut count) = (Vec::new(), 0_u64);
         let explain =
@@ -109,7 +111,7 @@ impl Tap {
                     .map_err(|error| Failure::refused(format!("the node's response is invalid: {error}")))?;
                 match line {
                     TapLine::Notice(notice) => output::note(&sanitize(&notice.notice)),
-                    TapLine::Request(request) if print(&request, global.output)? => count += 1,
+                    TapLine::Request(request) if print(&request, global.output, &layout)? => count += 1,
                     TapLine::Request(_) => return Ok(()),
                 }
             }
@@ -121,9 +123,9 @@ impl Tap {
 }
 
 /// Prints a request. Returns false if the pipe was closed, for example by `head`.
-fn print(request: &TappedRequest, format: Format) -> Result<bool, Failure> {
+fn print(request: &TappedRequest, format: Format, layout: &Layout) -> Result<bool, Failure> {
     let text = match format {
-        Format::Table => describe(request, TimeZone::system()),
+        Format::Table => describe(request, TimeZone::system(), layout),
         Format::Json => output::escape(&serde_json::json!(request).to_string()) + "\n",
         Format::Yaml => format!("---\n{}", output::yaml(request)?),
     };
@@ -134,22 +136,30 @@ fn print(request: &TappedRequest, format: Format) -> Result<bool, Failure> {
     }
 }
 
-/// Formats a row. Column widths are fixed, because rows are streamed.
-fn row([time, node, status, took, route, caller, request]: [&str; 7]) -> String {
-    let (route, caller) = (shorten(route, 12), shorten(caller, 15));
-    let row = format!("{time:<8}  {node:<4}  {status:<6}  {took:>7}  {route:<12}  {caller:<15}  {request}");
-    shorten(&sanitize(&row), COLUMNS) + "\n"
+/// The column widths of the rows. They are fixed, because rows are streamed.
+struct Layout {
+    names: NodeNames,
+    node_width: usize,
+    /// The maximum width of a row. `None` if nothing may be cut.
+    width: Option<usize>,
 }
 
-fn shorten(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
-        text.to_owned()
-    } else {
-        text.chars().take(width - 1).chain(['…']).collect()
+impl Layout {
+    fn new(names: NodeNames, width: Option<usize>) -> Self {
+        Self { node_width: names.width().clamp("NODE".len(), NODE_WIDTH_MAX), names, width }
+    }
+
+    fn row(&self, [time, node, status, took, route, caller, request]: [&str; 7]) -> String {
+        let cell = |text: &str, width: usize| {
+            format!("{:<width$}", if self.width.is_some() { shorten(text, width) } else { text.to_owned() })
+        };
+        let (node, route, caller) = (cell(node, self.node_width), cell(route, 12), cell(caller, 15));
+        let row = format!("{time:<8}  {node}  {status:<6}  {took:>7}  {route}  {caller}  {request}");
+        shorten(&sanitize(&row), self.width.unwrap_or(usize::MAX)) + "\n"
     }
 }
 
-fn describe(request: &TappedRequest, zone: TimeZone) -> String {
+fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String {
     let field = |name: &str| match request.line.get(name) {
         Some(Value::String(text)) => Some(text.clone()),
         other => other.filter(|value| **value != 0).map(ToString::to_string),
@@ -161,10 +171,11 @@ fn describe(request: &TappedRequest, zone: TimeZone) -> String {
         ms => format!("{:.0} s", ms / 1e3),
     };
     let asked = format!("{} {}", cell("method"), cell("path"));
-    let (node, caller) = (request.node_id.to_string(), field("consumer").unwrap_or_else(|| cell("client")));
+    let (node, caller) =
+        (layout.names.name(request.node_id), field("consumer").unwrap_or_else(|| cell("client")));
     let time = cell("timestamp").parse::<Timestamp>();
     let time = time.map_or_else(|_| "-".to_owned(), |time| time.to_zoned(zone).strftime("%T").to_string());
-    let mut text = row([&time, &node, &cell("status"), &took, &cell("route"), &caller, &asked]);
+    let mut text = layout.row([&time, &node, &cell("status"), &took, &cell("route"), &caller, &asked]);
     let has_failed = request.line.contains_key("reason") || cell("status").starts_with('5');
     if has_failed || request.request.is_some() {
         let is_known =
@@ -172,7 +183,7 @@ fn describe(request: &TappedRequest, zone: TimeZone) -> String {
         let names =
             DETAILS.split(' ').chain(request.line.keys().map(String::as_str).filter(|name| !is_known(name)));
         let details = names.filter_map(|name| Some(sanitize(&format!("{name}={}", field(name)?))));
-        text.push_str(&wrap(details));
+        text.push_str(&wrap(details, layout.width.unwrap_or(LINE_WIDTH)));
     }
     if let Some(message) = &request.request {
         text.push_str(&describe_message('>', Some(&asked), message));
@@ -185,10 +196,10 @@ fn describe(request: &TappedRequest, zone: TimeZone) -> String {
 }
 
 /// Wraps words into indented lines.
-fn wrap(words: impl Iterator<Item = String>) -> String {
+fn wrap(words: impl Iterator<Item = String>, width: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
     for word in words {
-        match lines.last_mut().filter(|line| line.len() + word.len() < COLUMNS) {
+        match lines.last_mut().filter(|line| line.len() + word.len() < width) {
             Some(line) => *line = format!("{line} {word}"),
             None => lines.push(format!("{INDENT}{word}")),
         }
@@ -225,13 +236,18 @@ mod tests {
     use super::*;
 
     fn described(more: &Value) -> String {
+        described_within(more, Some(100))
+    }
+
+    fn described_within(more: &Value, width: Option<usize>) -> String {
+        let layout = Layout::new(NodeNames::from_iter([(model::NodeId(2), "gw-2")]), width);
         let mut request = json!({
             "node_id": 2, "timestamp": "2026-03-01T12:03:07.123Z", "client": "10.0.0.9", "method": "GET",
             "path": "/orders/17", "status": 200, "duration_ms": 4.21, "route": "orders", "retries": 0,
             "request_id": "7f3a",
         });
         request.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        describe(&serde_json::from_value(request).unwrap(), TimeZone::fixed(jiff::tz::offset(2)))
+        describe(&serde_json::from_value(request).unwrap(), TimeZone::fixed(jiff::tz::offset(2)), &layout)
     }
 
     #[test]
@@ -252,10 +268,12 @@ mod tests {
 
     #[test]
     fn a_request_has_one_row_that_fits_into_a_terminal() {
-        let row = "14:03:07  2     200      4.2 ms  orders        acme             GET /orders/17\n";
+        let row = "14:03:07  gw-2  200      4.2 ms  orders        acme             GET /orders/17\n";
         assert_eq!(described(&json!({"consumer": "acme"})), row);
         let long = described(&json!({"route": "r".repeat(99), "path": "/\u{1b}[2J\n".repeat(99)}));
-        assert!(long.chars().count() == COLUMNS + 1 && long.lines().count() == 1 && !long.contains('\u{1b}'));
+        assert!(long.chars().count() == 101 && long.lines().count() == 1 && !long.contains('\u{1b}'));
+        let piped = described_within(&json!({"route": "r".repeat(99), "path": "/p".repeat(99)}), None);
+        assert!(!piped.contains('…'), "{piped}");
     }
 
     #[test]
@@ -266,7 +284,7 @@ mod tests {
             "response": {"body_binary": true},
         });
         let expected = "\
-14:03:07  2     502      4.2 ms  orders        10.0.0.9         GET /orders/17
+14:03:07  gw-2  502      4.2 ms  orders        10.0.0.9         GET /orders/17
   reason=target_closed client=10.0.0.9 request_id=7f3a signature=valid
   > GET /orders/17
   > cookie: <hidden>

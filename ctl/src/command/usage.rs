@@ -7,7 +7,7 @@ use model::{
 };
 
 use crate::{
-    client::Call,
+    client::{Call, NodeNames},
     command::{limits::format_nodes, reset, token::format_expiry},
     failure::Failure,
     global::Global,
@@ -54,11 +54,12 @@ impl Usage {
             );
         }
         let used = client.call(&GetQuotas { limit: Some(limit), policy, consumer }).await?;
-        output::print(global.output, &used, format_usage)
+        let names = client.node_names().await;
+        output::print(global.output, &used, |used| format_usage(used, &names))
     }
 }
 
-fn format_usage(used: &QuotaReport) -> String {
+fn format_usage(used: &QuotaReport, names: &NodeNames) -> String {
     let period_end = |item: &QuotaReportItem| match item.over {
         true => "ended".to_owned(),
         false => format_expiry(item.ends_at_s.saturating_mul(1_000)),
@@ -71,7 +72,8 @@ fn format_usage(used: &QuotaReport) -> String {
         .column("PREVIOUS", |item| item.previous.unwrap_or_default())
         .column("REPLICATED", |item| item.replicated)
         .column("PERIOD ENDS", period_end)
-        .column("BY NODE", |item| format_nodes(&item.nodes));
+        .column("BY NODE", |item| format_nodes(&item.nodes, names))
+        .with_optional(&["REPLICATED", "BY NODE"]);
     format!("{}{} of {} keys\n", table.text(), used.items.len(), used.keys)
 }
 
@@ -96,7 +98,7 @@ mod tests {
             previous: Some(900),
             nodes: vec![NodeCount { node_id: NodeId(1), admitted: 60 }],
         };
-        let text = format_usage(&QuotaReport { keys: 5, items: vec![item] });
+        let text = format_usage(&QuotaReport { keys: 5, items: vec![item] }, &NodeNames::default());
         assert!(
             text.contains("monthly  consumer acme  70    1000  900       60          ended        1: 60\n"),
             "{text}"

@@ -11,6 +11,7 @@ use model::{
 };
 
 use crate::{
+    client::NodeNames,
     command::token::format_span,
     failure::Failure,
     global::Global,
@@ -49,21 +50,23 @@ impl Command {
                     return Err(Failure::usage("the id of a request has only letters, digits, -, _ and ."));
                 }
                 let found = client.call(&ExplainAttack { id }).await?;
-                output::print(global.output, &found, describe)
+                let names = client.node_names().await;
+                output::print(global.output, &found, |found| describe(found, &names))
             }
             Self::Tune { policy } => {
                 let suggested = client.call(&ListWafExceptions { policy }).await?;
-                output::print(global.output, &suggested, list)
+                let names = client.node_names().await;
+                output::print(global.output, &suggested, |suggested| list(suggested, &names))
             }
         }
     }
 }
 
-fn describe(found: &AttackReports) -> String {
+fn describe(found: &AttackReports, names: &NodeNames) -> String {
     let mut text = String::new();
     for (node, reports) in &found.nodes {
         for report in reports {
-            text.push_str(&describe_one(&node.to_string(), report));
+            text.push_str(&describe_one(&names.name(*node), report));
         }
     }
     text
@@ -151,8 +154,8 @@ fn offer_field(exception: &SuggestedException) -> Option<String> {
     })
 }
 
-fn list(suggested: &SuggestedExceptions) -> String {
-    let silent: String = suggested.silent.iter().map(|node| format!("node {node}: no response\n")).collect();
+fn list(suggested: &SuggestedExceptions, names: &NodeNames) -> String {
+    let silent = names.silent_lines(&suggested.silent);
     if suggested.items.is_empty() {
         return format!("no firewall has found anything lately\n{silent}");
     }
@@ -182,7 +185,7 @@ mod tests {
             requests: 9,
         };
         let items = vec![suggestion("ARGS:json.text", 15), suggestion("ARGS:q", 2), suggestion("", 15)];
-        let text = list(&SuggestedExceptions { items, silent: Vec::new() });
+        let text = list(&SuggestedExceptions { items, silent: Vec::new() }, &NodeNames::default());
         assert!(text.contains("{tag: OWASP_CRS, target: 'ARGS:json.text'}"), "{text}");
         assert_eq!(text.matches("OWASP_CRS").count(), 1, "{text}");
     }
@@ -209,7 +212,10 @@ mod tests {
             findings: vec![finding(941_100), finding(941_110)],
         };
         let explain = |report| {
-            describe(&AttackReports { nodes: [(NodeId(2), vec![report])].into(), silent: Vec::new() })
+            describe(
+                &AttackReports { nodes: [(NodeId(2), vec![report])].into(), silent: Vec::new() },
+                &NodeNames::from_iter([(NodeId(2), "gw-2")]),
+            )
         };
         let too_large =
             ReportedFinding { target: "REQUEST_BODY_LENGTH".into(), ..finding(waf::TOO_LARGE_RULE) };
@@ -219,7 +225,7 @@ mod tests {
         let text = explain(AttackReport { findings: vec![too_slow], ..report.clone() });
         assert!(text.ends_with("To let it pass: a larger `max`\n"), "{text}");
         let text = explain(report);
-        assert!(text.starts_with("refused by shield on node 2, "), "{text}");
+        assert!(text.starts_with("refused by shield on node gw-2, "), "{text}");
         let exception = "except: [{rules: [941100, 941110], target: 'ARGS:it''s'}]\n";
         assert!(text.ends_with(exception), "{text}");
     }

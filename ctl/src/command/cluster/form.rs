@@ -9,6 +9,7 @@ use model::api::{GetCluster, InitCluster, InitRequest, JoinCluster, JoinRequest}
 use super::{Local, status};
 use crate::{
     client::{
+        NodeNames,
         context::{Context, Contexts, path},
         members,
     },
@@ -78,7 +79,8 @@ impl Init {
         let path = path()?;
         Contexts::load(&path)?;
         let request = InitRequest { advertise: self.advertise };
-        let formed = self.local.client(global).call_with(&InitCluster {}, &request).await?;
+        let client = self.local.client(global);
+        let formed = client.call_with(&InitCluster {}, &request).await?;
         // Load the file again, because other commands may have changed it in the meantime.
         let mut contexts = Contexts::load(&path)?;
         let name = global.context.clone().unwrap_or_else(|| {
@@ -93,12 +95,12 @@ impl Init {
         contexts.contexts.insert(name.clone(), context);
         contexts.current = Some(name.clone());
         let saved = contexts.save(&path);
-        let data = self.local.data();
+        let (data, names) = (self.local.data(), client.node_names().await);
         output::print(global.output, &formed, |formed| {
             format!(
                 "Cluster {} was created with node {}.\nAdmin token (only shown once): {}\nContext: {}\n\n{}",
                 sanitize(&formed.cluster_id),
-                formed.node_id,
+                names.name(formed.node_id),
                 sanitize(&formed.admin_token),
                 sanitize(&name),
                 join_command(&formed.join_address, &formed.join_token, &data),
@@ -137,7 +139,7 @@ impl Join {
             }
         };
         let status = tokio::time::timeout(self.within, wait).await.map_err(|_| {
-            Failure::unknown(format!("node {} has joined, but has not caught up yet", joined.node_id)).hint(
+            Failure::unknown("the node has joined, but has not caught up yet").hint(
                 "this continues in the background: `gwctl cluster status` shows the node as a learner until then",
             )
         })?;
@@ -147,7 +149,8 @@ impl Join {
                 true => "was already a member. To join a restored cluster, it needs an empty data directory",
                 false => "joined",
             };
-            format!("Node {} {result}.\n{}\n", joined.node_id, status::summary(status))
+            let name = NodeNames::from(status).name(joined.node_id);
+            format!("Node {name} {result}.\n{}\n", status::summary(status))
         })
     }
 }

@@ -1,13 +1,10 @@
 //! `gwctl cluster leave` and `remove`.
 
-use model::{
-    NodeId,
-    api::{LeaveCluster, RemoveMember},
-};
+use model::api::{LeaveCluster, RemoveMember};
 
 use super::status;
 use crate::{
-    client::{Client, members},
+    client::{Client, NodeNames, members},
     failure::{Failure, TIMEOUT, UNAVAILABLE},
     global::Global,
     output,
@@ -20,8 +17,10 @@ pub(super) async fn leave(client: &Client) -> Result<(), Failure> {
 }
 
 /// Removes a member from the cluster, and its address from this user's contexts.
-pub(super) async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
+pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     let mut status = status::fetch_and_update_contexts(global).await?;
+    let names = NodeNames::from(&status);
+    let id = names.id(node)?;
     let member = status.members.iter().position(|member| member.id == id).map(|at| status.members.remove(at));
     let (client, removal) = (global.client()?, RemoveMember { id });
     if let Some(member) = &member {
@@ -36,7 +35,8 @@ pub(super) async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
         let text = format!("no member has the id {id}: it was removed earlier, or never existed");
         return Err(Failure::not_found(text).hint("`gwctl cluster status` shows the ids"));
     }
-    let mut text = format!("Node {id} is no longer a member. Its id is never used again.\n");
+    let mut text =
+        format!("Node {} is no longer a member. Its id {id} is never used again.\n", names.name(id));
     if !is_confirmed {
         text += "No second node has confirmed this. If the node was stolen, check the members on a node that you \
                  trust, with --socket.\n";

@@ -9,6 +9,7 @@ use model::{
 
 use crate::{
     client::{
+        NodeNames,
         context::{Context, Contexts, path},
         members,
     },
@@ -24,6 +25,8 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     let mut contexts = Contexts::load(&path)?;
     let client = global.client()?;
     let old_ca = members::trusted_ca(&client).await?;
+    // After the rotation, this client no longer trusts the nodes.
+    let names = client.node_names().await;
     let rotated = client.call(&RotateSecrets {}).await?;
     let mut updated = Vec::new();
     let of_cluster = |context: &Context| members::is_same_ca(&context.ca, &old_ca);
@@ -34,20 +37,20 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     let saved = if updated.is_empty() { Ok(()) } else { contexts.save(&path) };
     // Print the result even if the file could not be written, because the new certificate is stored
     // nowhere else.
-    output::print(global.output, &rotated, |rotated| text(rotated, &updated))?;
+    output::print(global.output, &rotated, |rotated| text(rotated, &updated, &names))?;
     saved
 }
 
-fn text(rotated: &RotateSecretsResult, contexts: &[String]) -> String {
+fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -> String {
     let mut text = "The cluster has a new CA, gossip key, pepper and secret of TLS session tickets.\n\
                     Join tokens, login sessions and the access tokens of token issuers are revoked.\n\
                     API keys and admin tokens are still valid.\n"
         .to_owned();
-    for id in &rotated.waiting {
+    for name in rotated.waiting.iter().map(|id| names.name(*id)) {
         let _ = writeln!(
             text,
-            "Node {id} still has a certificate of the old CA. It renews it as soon as it reaches the leader.\n\
-             If a node was stolen, remove node {id} too: the thief may have written to its log."
+            "Node {name} still has a certificate of the old CA. It renews it as soon as it reaches the leader.\n\
+             If a node was stolen, remove node {name} too: the thief may have written to its log."
         );
     }
     for context in contexts {
@@ -59,7 +62,7 @@ fn text(rotated: &RotateSecretsResult, contexts: &[String]) -> String {
         );
     }
     for (id, address) in &rotated.members {
-        let _ = writeln!(text, "  node {id} at {}", sanitize(address));
+        let _ = writeln!(text, "  node {} (id {id}) at {}", names.name(*id), sanitize(address));
     }
     if rotated.was_node_removed {
         text.push_str(
@@ -102,11 +105,12 @@ mod tests {
             "remaining": [{"kind": "private keys of certificates", "count": 1, "names": ["shop"]}],
         }))
         .unwrap();
-        let text = text(&rotated, &["default".to_owned()]);
+        let text =
+            text(&rotated, &["default".to_owned()], &NodeNames::from_iter([(model::NodeId(7), "gw-3")]));
         for part in [
             "WARNING",
-            "Node 7 still",
-            "node 7 at a:1",
+            "Node gw-3 still",
+            "node gw-3 (id 7) at a:1",
             "Context default",
             "certificates: 1 (shop)",
             "\nAA\n",

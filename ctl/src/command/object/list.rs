@@ -59,7 +59,8 @@ impl List {
             None => super::table::<S>(items),
         })?;
         omitted_rows(omitted).lines().for_each(output::note);
-        for node in silent {
+        for id in silent {
+            let node = client.node_names().await.name(id);
             output::note(&format!("node {node}: no response, so its requests are missing here"));
         }
         Ok(())
