@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use model::api::FoundProblem;
 use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},
@@ -15,15 +16,19 @@ use super::{
     state::{Sort, State, TREND_LENGTH},
 };
 use crate::{
-    command::traffic::format::{count, duration, share, worse_route},
+    command::traffic::format::{count, duration, share},
     output::table::Table,
-    text::{sanitize, sanitize_lines},
+    text::{sanitize, sanitize_lines, shorten, wrap},
 };
 
 /// The error rate at which a row is highlighted.
 const ERROR_THRESHOLD: f64 = 0.01;
 /// The maximum number of problems shown above the table.
-const WARNINGS_MAX: usize = 4;
+const PROBLEMS_MAX: usize = 3;
+/// The maximum number of lines for one problem.
+const PROBLEM_LINES_MAX: usize = 2;
+/// The width for the state of a target or node, before long names get more room.
+const STATE_WIDTH: usize = 20;
 const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
 const BAD: Style = Style::new().fg(Color::Red);
@@ -35,12 +40,17 @@ struct Column {
     cell: fn(&Row) -> Option<String>,
 }
 
+impl Column {
+    /// The width, with room for the mark of the sort order.
+    fn width(&self) -> usize {
+        self.heading.len().max(6) + 1
+    }
+}
+
 fn columns(scope: &Scope) -> Vec<Column> {
     let column = |heading, sort, cell: fn(&Row) -> Option<String>| Column { heading, sort, cell };
     let mut columns = vec![column("REQUESTS/S", Some(Sort::Requests), |row| Some(rate(row.requests_per_s)))];
-    if scope.has_averages() {
-        columns.push(column("4XX", None, |row| row.client_errors.map(share)));
-    }
+    columns.push(column("4XX", None, |row| row.client_errors.map(share)));
     columns.push(column("ERRORS", Some(Sort::Errors), |row| row.errors.map(share)));
     if scope.has_averages() {
         columns.push(column("AVERAGE", Some(Sort::Duration), |row| row.average_ms.map(duration)));
@@ -78,13 +88,45 @@ fn summary(snapshot: &Snapshot) -> String {
     parts.join("  ")
 }
 
-/// Returns one line per problem.
-fn warnings(snapshot: &Snapshot) -> Vec<String> {
-    let quorum = (!snapshot.quorum).then(|| "no quorum: the config can't be changed".to_owned());
-    let silent =
-        snapshot.silent.iter().map(|node| format!("node {node}: no response, so its requests are missing"));
-    let worse = snapshot.worse.iter().map(|route| worse_route(route).trim_end().to_owned());
-    quorum.into_iter().chain(silent).chain(worse).collect()
+fn describe(problem: &FoundProblem) -> String {
+    format!("{}{}", if problem.ended_ms.is_some() { "ended: " } else { "" }, sanitize(&problem.what))
+}
+
+fn silent_nodes(snapshot: &Snapshot) -> Option<String> {
+    let nodes = snapshot.silent.join(", ");
+    (!nodes.is_empty()).then(|| format!("node {nodes}: no response, so its requests are missing"))
+}
+
+/// Returns the lines above the table: the first problems, and gaps in the statistics. `width` is
+/// the room for their texts.
+fn warnings(state: &State, width: usize) -> Vec<Line<'static>> {
+    let mut lines = Vec::new();
+    let mut add = |text: &str, is_bad: bool| {
+        let mut parts = wrap(text, width);
+        if parts.len() > PROBLEM_LINES_MAX {
+            let rest = parts.split_off(PROBLEM_LINES_MAX - 1).join(" ");
+            parts.push(rest);
+        }
+        for (number, part) in parts.iter().enumerate() {
+            let mark = if is_bad && number == 0 { '!' } else { ' ' };
+            let style = if is_bad { BAD } else { Style::new() };
+            lines.push(Line::styled(format!(" {mark} {}", shorten(part, width)), style));
+        }
+    };
+    if let Some(failure) = &state.failure {
+        add(&format!("these statistics are stale: {}", sanitize(failure)), true);
+    }
+    let problems = &state.snapshot.problems;
+    for problem in problems.iter().take(PROBLEMS_MAX) {
+        add(&describe(problem), problem.ended_ms.is_none());
+    }
+    if problems.len() > PROBLEMS_MAX {
+        add(&format!("{} more: gwctl doctor", problems.len() - PROBLEMS_MAX), false);
+    }
+    if let Some(silent) = silent_nodes(&state.snapshot) {
+        add(&silent, true);
+    }
+    lines
 }
 
 /// Formats the table for `--once`.
@@ -98,7 +140,10 @@ pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
         let numbers = columns.iter().map(|column| (column.cell)(row).unwrap_or_default());
         table.row(std::iter::once(row.name.clone()).chain(numbers).chain(note.map(|_| row.note.clone())));
     }
-    let lines: Vec<String> = std::iter::once(summary(snapshot)).chain(warnings(snapshot)).collect();
+    let lines: Vec<String> = std::iter::once(summary(snapshot))
+        .chain(snapshot.problems.iter().map(describe))
+        .chain(silent_nodes(snapshot))
+        .collect();
     format!("{}\n\n{}", lines.join("\n"), table.text())
 }
 
@@ -106,10 +151,7 @@ pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
 pub(super) fn screen(frame: &mut Frame<'_>, state: &mut State) {
     let context = state.context.as_deref().map(|name| format!("{}  ", sanitize(name))).unwrap_or_default();
     let mut head = vec![Line::styled(format!(" {context}{}", summary(&state.snapshot)), BOLD), tabs(state)];
-    let failure =
-        state.failure.iter().map(|failure| format!("these statistics are stale: {}", sanitize(failure)));
-    let warnings = failure.chain(warnings(&state.snapshot)).take(WARNINGS_MAX);
-    head.extend(warnings.map(|warning| Line::styled(format!(" ! {warning}"), BAD)));
+    head.extend(warnings(state, usize::from(frame.area().width).saturating_sub(3)));
     let height = u16::try_from(head.len() + 1).unwrap_or(u16::MAX);
     let areas = [Constraint::Length(height), Constraint::Fill(1), Constraint::Length(1)];
     let [top, middle, bottom] = Layout::vertical(areas).areas(frame.area());
@@ -165,8 +207,46 @@ fn format_sparkline(rates: &VecDeque<f64>) -> String {
     rates.iter().map(bar).collect()
 }
 
+/// The columns that fit the terminal.
+struct Widths {
+    name: usize,
+    numbers: Vec<Column>,
+    has_trend: bool,
+    /// 0 if the last column is hidden.
+    note: usize,
+}
+
+impl Widths {
+    /// Hides P50, then the sparkline, then the busiest consumer, until the names fit.
+    fn fit(scope: &Scope, rows: &[&Row], width: usize) -> Self {
+        let longest = |text: fn(&Row) -> &str| rows.iter().map(|row| text(row).chars().count()).max();
+        let (name_heading, heading) = (scope.view.singular().len() + 1, note_heading(scope).len());
+        let name = longest(|row| row.name.as_str()).unwrap_or(0).max(name_heading);
+        let note = match heading {
+            0 => 0,
+            _ => longest(|row| row.note.as_str()).unwrap_or(0).max(heading),
+        };
+        let mut numbers = columns(scope);
+        // The marks and the gaps around the name need 4 characters.
+        let room = |numbers: &[Column]| {
+            width.saturating_sub(4 + numbers.iter().map(|column| column.width() + 1).sum::<usize>())
+        };
+        let wanted = name + note + TREND_LENGTH + 1;
+        if room(&numbers) < wanted {
+            numbers.retain(|column| column.heading != "P50");
+        }
+        let has_trend = room(&numbers) >= wanted;
+        let room = room(&numbers) - if has_trend { TREND_LENGTH + 1 } else { 0 };
+        let has_state = matches!(scope.view, View::Upstreams | View::Nodes);
+        let reserved = if has_state { note.min(STATE_WIDTH).min(room / 2) } else { 0 };
+        let name = name.min(room - reserved);
+        let note = if room - name >= heading { note.min(room - name) } else { 0 };
+        Self { name, numbers, has_trend, note }
+    }
+}
+
 fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
-    let (columns, rows) = (columns(&state.scope), state.rows());
+    let rows = state.rows();
     if rows.is_empty() {
         let text = match (state.has_rows, state.snapshot.rows.is_empty(), state.scope.view) {
             (false, ..) => " Loading …",
@@ -181,28 +261,35 @@ fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
         true => format!("*{heading}"),
         false => heading.to_owned(),
     };
+    let fitted = Widths::fit(&state.scope, &rows, usize::from(area.width));
     let name = marked(&state.scope.view.singular().to_uppercase(), Some(Sort::Name));
-    let mut head = vec![Line::default(), Line::raw(name)];
-    head.extend(columns.iter().map(|column| right(marked(column.heading, column.sort))));
-    head.insert(3, Line::default());
-    head.push(Line::raw(note_heading(&state.scope)));
+    let (mut head, mut widths) = (vec![Line::default(), Line::raw(name)], vec![1, fitted.name]);
+    head.extend(fitted.numbers.iter().map(|column| right(marked(column.heading, column.sort))));
+    widths.extend(fitted.numbers.iter().map(Column::width));
+    if fitted.has_trend {
+        head.insert(3, Line::default());
+        widths.insert(3, TREND_LENGTH);
+    }
+    if fitted.note > 0 {
+        head.push(Line::raw(note_heading(&state.scope)));
+        widths.push(fitted.note);
+    }
     let lines = rows.iter().map(|row| {
         let is_bad = row.is_unhealthy || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
-        let mut cells = vec![Line::raw(if is_bad { "!" } else { "" }), Line::raw(sanitize(&row.name))];
-        cells
-            .extend(columns.iter().map(|column| right((column.cell)(row).unwrap_or_else(|| "-".to_owned()))));
-        cells.insert(3, right(state.trends.get(&row.name).map(format_sparkline).unwrap_or_default()));
-        cells.push(Line::raw(sanitize(&row.note)));
+        let text = |text: &str, width: usize| Line::raw(shorten(&sanitize(text), width));
+        let mut cells = vec![Line::raw(if is_bad { "!" } else { "" }), text(&row.name, fitted.name)];
+        let number = |column: &Column| right((column.cell)(row).unwrap_or_else(|| "-".to_owned()));
+        cells.extend(fitted.numbers.iter().map(number));
+        if fitted.has_trend {
+            cells.insert(3, right(state.trends.get(&row.name).map(format_sparkline).unwrap_or_default()));
+        }
+        if fitted.note > 0 {
+            cells.push(text(&row.note, fitted.note));
+        }
         widgets::Row::new(cells).style(if is_bad { BAD } else { Style::new() })
     });
-    let longest = rows.iter().map(|row| row.name.chars().count()).max().unwrap_or(0);
-    // The numbers, the chart, the gaps and the beginning of the last column need 56 characters.
-    let name_width = longest.min(usize::from(area.width).saturating_sub(56)).max(17);
-    let widths = [1, name_width, 11, TREND_LENGTH]
-        .into_iter()
-        .chain(columns.iter().skip(1).map(|column| column.heading.len().max(6) + 1));
-    let widths = widths.map(|width| Constraint::Length(u16::try_from(width).unwrap_or(u16::MAX)));
-    let table = widgets::Table::new(lines.collect::<Vec<_>>(), widths.chain([Constraint::Fill(1)]))
+    let widths = widths.into_iter().map(|width| Constraint::Length(u16::try_from(width).unwrap_or(u16::MAX)));
+    let table = widgets::Table::new(lines.collect::<Vec<_>>(), widths)
         .header(widgets::Row::new(head).style(BOLD))
         .row_highlight_style(SELECTED)
         .highlight_symbol(">")

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use model::{
-    Kind, NodeId, Revision,
+    Kind, Revision,
     api::{
-        ClusterStatus, EventFilter, GetChange, GetCluster, GetObject, GetTargetHealth, GetTraffic,
-        ListChanges, MemberStatus, TargetHealth, TrafficPeriod, TrafficReport, TrafficRow, WorseRoute,
+        ClusterStatus, EventFilter, FoundProblem, GetChange, GetCluster, GetObject, GetTargetHealth,
+        GetTraffic, ListChanges, ListProblems, MemberStatus, TargetHealth, TrafficPeriod, TrafficReport,
+        TrafficRow,
     },
 };
 use serde::Serialize;
 
 use crate::{
-    client::Client,
+    client::{Client, NodeNames},
     command::{history::describe_change, object::parse_name},
     failure::Failure,
     output,
@@ -66,17 +67,17 @@ impl Scope {
         self.view == View::Consumers || matches!(self.only, Some((View::Consumers, _)))
     }
 
-    fn operation(&self) -> GetTraffic {
+    fn operation(&self, names: &NodeNames) -> Result<GetTraffic, Failure> {
         let by = if self.view == View::Upstreams { "target" } else { self.view.singular() };
         let only = |wanted| self.only.clone().filter(|(view, _)| *view == wanted).map(|(_, id)| id);
-        GetTraffic {
+        Ok(GetTraffic {
             period: TrafficPeriod { since: Some(Duration::from_secs(10)), ..TrafficPeriod::default() },
             by: Some(by.to_owned()),
             limit: Some(1_000),
             route: only(View::Routes),
             consumer: only(View::Consumers),
-            node: only(View::Nodes).and_then(|id| id.parse().ok()).map(NodeId),
-        }
+            node: only(View::Nodes).map(|node| names.id(&node)).transpose()?,
+        })
     }
 }
 
@@ -104,15 +105,16 @@ pub(super) enum Loaded {
 pub(super) struct Snapshot {
     pub(super) nodes: usize,
     pub(super) healthy_nodes: usize,
-    /// Nodes whose requests are missing, because they did not respond.
-    pub(super) silent: Vec<NodeId>,
+    /// The names of the nodes whose requests are missing, because they did not respond.
+    pub(super) silent: Vec<String>,
     pub(super) quorum: bool,
     pub(super) revision: Revision,
     pub(super) requests_per_s: f64,
     /// The error rate, from 0 to 1.
     pub(super) errors: Option<f64>,
     pub(super) p99_ms: Option<f64>,
-    pub(super) worse: Vec<WorseRoute>,
+    /// The problems that the nodes have found, the most urgent first.
+    pub(super) problems: Vec<FoundProblem>,
     pub(super) rows: Vec<Row>,
 }
 
@@ -120,7 +122,7 @@ pub(super) struct Snapshot {
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub(super) struct Row {
     pub(super) name: String,
-    /// The name or id used in API requests for this row. For a target, the name of its upstream.
+    /// The name that selects the requests of this row. For a target, the name of its upstream.
     #[serde(skip)]
     pub(super) id: String,
     pub(super) requests_per_s: f64,
@@ -154,12 +156,13 @@ pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, 
 /// Fetches the data for a table.
 pub(super) async fn snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
     let status = client.call(&GetCluster {}).await?;
-    let report = client.call(&scope.operation()).await?;
+    let report = client.call(&scope.operation(&NodeNames::from(&status))?).await?;
+    let problems = client.call(&ListProblems {}).await?.problems;
     let targets = match scope.view {
         View::Upstreams => client.call(&GetTargetHealth { upstream: None }).await?.items,
         _ => Vec::new(),
     };
-    Ok(combine(scope.view, &status, report, &targets))
+    Ok(Snapshot { problems, ..combine(scope.view, &status, &report, &targets) })
 }
 
 async fn upstream(client: &Client, name: &str) -> Result<String, Failure> {
@@ -197,13 +200,15 @@ fn share(part: Option<u64>, all: u64) -> Option<f64> {
     part.filter(|_| all > 0).map(|part| part as f64 / all as f64)
 }
 
-/// Merges the API responses into a snapshot. Targets and nodes get a row even without traffic.
+/// Merges the API responses into a snapshot without problems. Targets and nodes get a row even
+/// without traffic.
 pub(super) fn combine(
     view: View,
     status: &ClusterStatus,
-    report: TrafficReport,
+    report: &TrafficReport,
     targets: &[TargetHealth],
 ) -> Snapshot {
+    let names = NodeNames::from(status);
     let seconds = report.to_s.saturating_sub(report.from_s).max(1) as f64;
     let traffic = |key: &str| {
         let found = report.rows.iter().find(|row| row.keys.first().is_some_and(|first| first == key));
@@ -212,9 +217,11 @@ pub(super) fn combine(
     let rows = match view {
         View::Routes | View::Consumers => report.rows.iter().map(|row| traffic_row(row, seconds)).collect(),
         View::Upstreams => targets.iter().map(|target| target_row(target, traffic(&target.target))).collect(),
-        View::Nodes => {
-            status.members.iter().map(|node| node_row(node, traffic(&node.id.to_string()))).collect()
-        }
+        View::Nodes => status
+            .members
+            .iter()
+            .map(|node| node_row(node, names.name(node.id), traffic(&node.id.to_string())))
+            .collect(),
     };
     Snapshot {
         nodes: status.expected_members().count(),
@@ -225,8 +232,8 @@ pub(super) fn combine(
         errors: share(Some(report.total.errors), report.total.requests),
         p99_ms: report.total.ms.map(|ms| ms.p99),
         rows,
-        silent: report.silent,
-        worse: report.worse,
+        silent: report.silent.iter().map(|id| names.name(*id)).collect(),
+        problems: Vec::new(),
     }
 }
 
@@ -261,18 +268,12 @@ fn target_row(target: &TargetHealth, traffic: Row) -> Row {
     }
 }
 
-fn node_row(node: &MemberStatus, traffic: Row) -> Row {
+fn node_row(node: &MemberStatus, name: String, traffic: Row) -> Row {
     let is_unhealthy = node.health != "healthy";
     let note = match node.installed {
         _ if is_unhealthy => node.health.clone(),
         Some(revision) => format!("{}, revision {revision}", node.role),
         None => node.role.clone(),
     };
-    Row {
-        name: format!("{} ({})", node.name, node.id),
-        id: node.id.to_string(),
-        note,
-        is_unhealthy,
-        ..traffic
-    }
+    Row { id: name.clone(), name, note, is_unhealthy, ..traffic }
 }

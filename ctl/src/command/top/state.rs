@@ -173,7 +173,7 @@ impl State {
     /// The id of the selected row, or `None` for the row of requests without a route or consumer.
     fn selected_id(&self) -> Option<String> {
         let id = self.rows().get(self.selection()).map(|row| row.id.clone());
-        id.filter(|id| Name::new(id).is_ok())
+        id.filter(|id| self.scope.view == View::Nodes || Name::new(id).is_ok())
     }
 
     /// Handles a key.
@@ -296,8 +296,10 @@ impl State {
             View::Nodes => return Request::LastChange(None),
         };
         // The cause is often a change of another object, such as the upstream of the route.
-        let worse = self.snapshot.worse.iter().find(|worse| id.as_ref() == Some(&worse.route));
-        match worse.and_then(|worse| worse.revision) {
+        let is_selected = |route: &Name| id.as_deref() == Some(route.as_str());
+        let problems = self.snapshot.problems.iter().filter(|problem| problem.ended_ms.is_none());
+        let mut problems = problems.filter(|problem| problem.routes.iter().any(is_selected));
+        match problems.find_map(|problem| problem.revision) {
             Some(revision) if kind == Kind::Route => Request::Change(revision),
             _ => Request::LastChange(id.map(|id| (kind, id))),
         }

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use model::{Kind, Revision};
+use model::{
+    Kind, Revision,
+    api::{FoundProblem, ProblemKind},
+};
 use ratatui::{Terminal, backend::TestBackend, termion::event::Key};
 use serde_json::{from_value, json};
 use tokio::time::Instant;
@@ -16,7 +19,7 @@ use crate::failure::Failure;
 
 /// A cluster with a node that is down, an ejected target, and these requests in 10 s.
 fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
-    let member = |id: u64, role: &str, health: &str| json!({"id": id, "name": "gw", "address": "", "admin": "", "role": role, "health": health, "installed": 42});
+    let member = |id: u64, role: &str, health: &str| json!({"id": id, "name": format!("gw-{id}"), "address": "", "admin": "", "role": role, "health": health, "installed": 42});
     let members = [member(1, "leader", "healthy"), member(2, "voter", "healthy"), member(3, "voter", "down")];
     let status = json!({"node_id": 1, "quorum": true, "tolerates": 0, "revision": 42, "members": members});
     let ms = json!({"p50": 4.0, "p95": 9.0, "p99": 18.0});
@@ -27,7 +30,6 @@ fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
     let report = json!({
         "from_s": 100, "to_s": 110, "by": "route", "nodes": [1, 2], "silent": [3],
         "total": {"requests": 12_400, "client_errors": 0, "errors": 335, "bytes": 0, "ms": ms},
-        "worse": [{"route": "orders", "change": {"errors": {"from": 0.001, "to": 0.041}}, "revision": 41, "after_s": 40}],
         "rows": rows.iter().map(row).collect::<Vec<_>>(),
     });
     let targets = json!([
@@ -35,7 +37,16 @@ fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
         {"upstream": "orders", "target": "10.0.1.12:8080", "state": "ejected", "why": "refused", "failures": 5, "checked": false},
     ]);
     let targets: Vec<_> = from_value(targets).unwrap();
-    combine(view, &from_value(status).unwrap(), from_value(report).unwrap(), &targets)
+    let (routes, revision) = (vec!["orders".parse().unwrap()], Some(Revision(41)));
+    let problems = vec![FoundProblem { routes, revision, ..problem("orders fails since revision 41") }];
+    Snapshot {
+        problems,
+        ..combine(view, &from_value(status).unwrap(), &from_value(report).unwrap(), &targets)
+    }
+}
+
+fn problem(what: &str) -> FoundProblem {
+    FoundProblem::new(ProblemKind::ErrorsUp, "", what, "", "")
 }
 
 const ROUTES: [(&str, u64, u64); 2] = [("orders", 8_120, 333), ("search", 3_910, 0)];
@@ -74,11 +85,11 @@ fn routes_fit_into_a_small_terminal_and_need_no_colours() {
     let expected = [
         "prod 2 of 3 nodes revision 42 1,240/s 2.7 % errors p99 18 ms",
         "[1 routes] 2 consumers 3 upstreams 4 nodes",
-        "! node 3: no response, so its requests are missing",
-        "! orders: errors rose from 0.1 % to 4.1 %, 40s after revision 41",
-        "ROUTE *REQUESTS/S ERRORS P50 P99 BUSIEST CONSUMER",
-        ">! orders 812 ▇ 4.1 % 4.0 ms 18 ms acme (50 %)",
-        "search 391 ▇ 0.0 % 4.0 ms 18 ms acme (50 %)",
+        "! orders fails since revision 41",
+        "! node gw-3: no response, so its requests are missing",
+        "ROUTE *REQUESTS/S 4XX ERRORS P50 P99 BUSIEST CONSUMER",
+        ">! orders 812 ▇ 0.0 % 4.1 % 4.0 ms 18 ms acme (50 %)",
+        "search 391 ▇ 0.0 % 0.0 % 4.0 ms 18 ms acme (50 %)",
         "/ filter s sort enter details d last change space pause ? help q quit",
     ];
     assert_eq!(screen(&mut open(View::Routes, &ROUTES)), expected);
@@ -90,11 +101,27 @@ fn each_view_has_its_own_columns() {
     assert_eq!(consumers[4], "CONSUMER *REQUESTS/S 4XX ERRORS AVERAGE");
     assert!(consumers[5].starts_with("> acme 5.0 ▇ 0.0 % 0.0 % 5.0 ms"), "{consumers:?}");
     let upstreams = screen(&mut open(View::Upstreams, &[("10.0.1.11:8080", 900, 0)]));
-    assert!(upstreams[5].starts_with(">! orders 10.0.1.12:8080 0.0 ▁ - - - ejected"), "{upstreams:?}");
-    assert_eq!(upstreams[6], "orders 10.0.1.11:8080 90 ▇ 0.0 % 4.0 ms 18 ms in use");
+    assert!(upstreams[5].starts_with(">! orders 10.0.1.12:8080 0.0 - - - ejected: refused"), "{upstreams:?}");
+    assert_eq!(upstreams[6], "orders 10.0.1.11:8080 90 0.0 % 0.0 % 18 ms in use");
     let nodes = screen(&mut open(View::Nodes, &[("1", 900, 0)]));
-    assert_eq!(nodes[5], ">! gw (3) 0.0 ▁ - - - down");
-    assert!(nodes[6].starts_with("gw (1) 90 ▇ 0.0 % 4.0 ms 18 ms leader"), "{nodes:?}");
+    assert_eq!(nodes[5], ">! gw-3 0.0 ▁ - - - - down");
+    assert_eq!(nodes[6], "gw-1 90 ▇ 0.0 % 0.0 % 4.0 ms 18 ms leader, revision 42");
+}
+
+#[test]
+fn long_names_take_the_room_of_less_important_columns() {
+    let lines = screen(&mut open(View::Routes, &[("checkout-payments-europe-west", 900, 0)]));
+    assert_eq!(lines[4], "ROUTE *REQUESTS/S 4XX ERRORS P99");
+    assert_eq!(lines[5], "> checkout-payments-europe-west 90 0.0 % 0.0 % 18 ms");
+}
+
+#[test]
+fn problems_keep_the_order_of_the_nodes_and_long_ones_wrap() {
+    let mut state = open(View::Routes, &ROUTES);
+    let long = problem(&format!("{}after revision 41", "errors ".repeat(11)));
+    let ended = FoundProblem { ended_ms: Some(1), ..problem("b") };
+    state.snapshot.problems = vec![long, problem("a"), ended.clone(), ended];
+    assert_eq!(screen(&mut state)[3..7], ["after revision 41", "! a", "ended: b", "1 more: gwctl doctor"]);
 }
 
 #[test]
@@ -184,5 +211,5 @@ fn the_help_fits_and_tiny_terminals_do_no_harm() {
 fn once_prints_the_same_as_a_table() {
     let text = draw::as_text(&snapshot(View::Routes, &ROUTES), &Scope::all(View::Routes));
     assert!(text.starts_with("2 of 3 nodes  revision 42  1,240/s"), "{text}");
-    assert!(text.contains("\norders  812         4.1 %   4.0 ms  18 ms  acme (50 %)\n"), "{text}");
+    assert!(text.contains("\norders  812         0.0 %  4.1 %   4.0 ms  18 ms  acme (50 %)\n"), "{text}");
 }
