@@ -1,5 +1,9 @@
 //! Suggestions for mistyped words and names.
 
+use crate::{Config, Kind, Name};
+
+/// The maximum number of names that a mistyped name is compared with.
+const NAMES_MAX: usize = 10_000;
 /// The maximum length of a typo in bytes. It limits the cost of the comparison.
 const WORD_BYTES_MAX: usize = 80;
 
@@ -27,6 +31,14 @@ pub fn unknown_name<'k>(what: &str, name: &str, known: impl IntoIterator<Item = 
         Some(similar) => format!("there is no {what} {name}: did you mean {similar}?"),
         None => format!("there is no {what} {name}"),
     }
+}
+
+/// Returns the error message for an object that `config` does not have, with the most similar name.
+pub fn unknown_object(config: &Config, kind: Kind, name: &Name) -> String {
+    // Among very many names, only those with the same beginning are compared.
+    let start = name.as_str().get(..2).filter(|_| config.count(kind) > NAMES_MAX).unwrap_or_default();
+    let known: Vec<Name> = config.names_after(kind, start).take(NAMES_MAX).collect();
+    unknown_name(&kind.to_string(), name.as_str(), known.iter().map(Name::as_str))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use base::{clock, secret::Form};
 use clap::{Args, Subcommand};
 use model::{
     Kind, Name,
-    api::{IssueKey, KeyRequest, ListObjects, NewKey, Object, RotateKey, RotateKeyRequest},
+    api::{GetObject, IssueKey, KeyRequest, ListObjects, NewKey, Object, RotateKey, RotateKeyRequest},
 };
 
 use crate::{
@@ -147,6 +147,10 @@ impl Command {
                 delete(global, &client, (Kind::Key, &id), None, &wait).await
             }
             Self::Delete { consumer, wait, .. } => {
+                // With a mistyped name, a leaked key would stay valid.
+                if let Some(name) = consumer.clone() {
+                    client.call(&GetObject { kind: Kind::Consumer, name }).await?;
+                }
                 let belongs_to_consumer =
                     |key: &Object| key.spec["consumer"].as_str() == consumer.as_ref().map(Name::as_str);
                 let keys: Vec<Object> =

@@ -5,8 +5,11 @@ use std::collections::BTreeSet;
 use super::Violations;
 use crate::{
     Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
-    Requirement, Route, Sink, TcpRoute, Upstream, key::StoredKey, policy::Reference, text_or_secret,
+    Requirement, Route, Sink, TcpRoute, Upstream, key::StoredKey, policy::Reference, suggest, text_or_secret,
 };
+
+/// The maximum number of missing objects in a change for which a similar name is searched.
+const SUGGESTIONS_MAX: usize = 10;
 
 fn route_references(route: &Route) -> Vec<Reference> {
     let mut references = Reference::list("policies", Kind::Policy, &route.policies);
@@ -169,15 +172,19 @@ pub(crate) fn forwarded_secrets(
     secrets
 }
 
-/// Formats the error for a missing object, with a hint on how to create it if needed.
-fn missing_object_message(kind: Kind, name: &Name) -> String {
+/// Formats the error for a missing object, with a hint on how to create it or with a similar name
+/// from `config`.
+fn missing_object_message(kind: Kind, name: &Name, config: Option<&Config>) -> String {
     match kind {
         Kind::Secret => format!("there is no secret {name}: store it with `gwctl secret set {name}`"),
         Kind::Schema => format!("there is no schema {name}: store it with `gwctl schema set {name} -f FILE`"),
         Kind::RuleSet => {
             format!("there is no rule set {name}: store it with `gwctl rule-set set {name} -f FILE`")
         }
-        kind => format!("there is no {kind} {name}"),
+        kind => match config {
+            Some(config) => suggest::unknown_object(config, kind, name),
+            None => format!("there is no {kind} {name}"),
+        },
     }
 }
 
@@ -198,12 +205,15 @@ pub(super) fn check(
     }
     deleted.retain(|(kind, name)| after.get(*kind, name).is_none());
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
+    let mut missing = 0;
     for (kind, name) in &put {
         for_each_reference(after, *kind, Some(name), &of_policy, |name, references| {
             for Reference { field, kind: of, name: target, .. } in references {
                 if after.get(of, &target).is_none() {
                     violations.set_object(*kind, name);
-                    violations.add(field, missing_object_message(of, &target));
+                    missing += 1;
+                    let config = (missing <= SUGGESTIONS_MAX).then_some(after);
+                    violations.add(field, missing_object_message(of, &target, config));
                 }
             }
         });
@@ -221,7 +231,11 @@ pub(super) fn check(
                 if deleted.contains(&(of, target.clone())) {
                     violations.set_object(of, &target);
                     let user = format!("{}.{name}.{field}", kind.plural());
-                    let advice = "remove the reference first, or in the same change";
+                    let advice = match kind {
+                        // Documents have no keys.
+                        Kind::Key => format!("first run `gwctl key revoke --consumer {target}`"),
+                        _ => "remove the reference first, or in the same change".to_owned(),
+                    };
                     violations.add("", format!("is still used by {user}: {advice}"));
                 }
             }

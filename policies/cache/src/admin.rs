@@ -2,6 +2,7 @@
 
 mod explain;
 pub(crate) mod invalidation;
+mod reach;
 
 use std::sync::Arc;
 
@@ -70,12 +71,10 @@ pub(crate) fn add_responders(
 }
 
 async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
-    let config = call.cluster.config();
-    if let Some(route) = call.body.routes.iter().find(|route| !config.routes.contains_key(*route)) {
-        return Err(Failure::new(Code::NotFound, format!("there is no route {route}; nothing was purged")));
-    }
     let purges =
         read(&call.body).map_err(|reason| Failure::invalid(format!("{reason}; nothing was purged")))?;
+    reach::check(&call.cluster.config(), &call.body)
+        .map_err(|reason| Failure::new(Code::NotFound, format!("nothing was purged: {reason}")))?;
     call.caller.purge(purges).await
 }
 

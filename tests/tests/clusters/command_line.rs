@@ -67,6 +67,49 @@ tcp_routes:
 }
 
 #[test]
+fn mistyped_names_are_errors_with_a_suggestion() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_cluster, gwctl) = formed(dir.path());
+    for line in [
+        "consumer add acme",
+        "key create --consumer acme",
+        "policy add pages --type cache",
+        "route add shop --host api.example --path /shop --policy pages --to 10.0.0.1:80",
+        "route add live --host api.example --path /live --upstream shop",
+        "cache purge --url https://api.example/shop/7 --prefix api.example/ --route shop",
+        "limits --consumer acme",
+    ] {
+        gwctl.must(line);
+    }
+    for (line, message) in [
+        ("key revoke --consumer acmee", "did you mean acme?"),
+        ("key create --consumer acmee", "did you mean acme?"),
+        ("limits --consumer acmee", "did you mean acme?"),
+        ("limits reset --consumer acmee", "did you mean acme?"),
+        ("usage --policy pagse", "did you mean pages?"),
+        ("history --upstream shpo", "did you mean shop?"),
+        ("route delete shpo", "did you mean shop?"),
+        ("cache purge --route shpo", "did you mean shop?"),
+        ("cache purge --url https://api.exampel/shop", "did you mean api.example?"),
+        ("cache purge --url https://api.example/live", "no route with a `cache` policy"),
+        ("cache purge --route live", "has no `cache` policy"),
+        ("cluster remove nobody", "there is no node nobody"),
+        ("consumer add other --wait nobody", "there is no node nobody"),
+    ] {
+        gwctl.fails(line, 3, message);
+    }
+    gwctl.fails("route set live --upstream shpo", 1, "did you mean shop?");
+    gwctl.fails("consumer delete acme", 1, "`gwctl key revoke --consumer acme`");
+
+    // A deleted object still has a history, and nodes have names.
+    let status = gwctl.json("cluster status");
+    let node = status["members"][0]["name"].as_str().unwrap();
+    gwctl.must(&format!("route delete live --wait {node}"));
+    gwctl.must("history --route live");
+    assert!(gwctl.must("cache stats").contains(&format!("\n{node} ")));
+}
+
+#[test]
 fn a_backup_can_be_written_to_a_pipe() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());

@@ -106,7 +106,7 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
         ("GET", "/v1/cluster", Value::Null, [401, 401, 200, 200, 200]),
         ("GET", "/v1/routes", Value::Null, [401, 401, 200, 200, 200]),
         ("PUT", "/v1/routes/a", route, [401, 401, 403, 200, 200]),
-        ("POST", "/v1/keys", json!({"consumer": "nobody"}), [401, 401, 403, 422, 422]),
+        ("POST", "/v1/keys", json!({"consumer": "nobody"}), [401, 401, 403, 404, 404]),
         ("POST", "/v1/usage/reset", json!({"consumer": "nobody"}), [401, 401, 403, 404, 404]),
         ("POST", "/v1/tokens", json!({"role": "admin", "label": "more"}), [401, 401, 403, 403, 201]),
         ("POST", "/v1/cluster/tokens", json!({}), [401, 401, 403, 403, 201]),

@@ -48,7 +48,7 @@ fn find_target(config: &Config, name: &Name) -> Result<Target, Refusal> {
             "no ACME authority renews certificate {name}. To replace it: gwctl certificate set {name} --chain \
              FILE --key FILE"
         )),
-        false => Refusal::not_found(format!("there is no certificate {name}")),
+        false => Refusal::unknown_object(config, model::Kind::Certificate, name),
     })
 }
 

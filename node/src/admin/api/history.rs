@@ -86,6 +86,12 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     let past = past(&node, &call).await?;
     let unconfirmed = node.member.read().await.as_ref().and_then(|member| member.consensus.unconfirmed());
     let history = &past.history;
+    if let Some((kind, name)) = object
+        && past.config.get(kind, name).is_none()
+        && !history.events().filter_map(|event| event.revision).any(|at| history.has_changed(at, kind, name))
+    {
+        return Err(Refusal::unknown_object(&past.config, kind, name));
+    }
     let is_listed = |event: &Event| {
         event.revision.is_some_and(|revision| {
             history.can_undo(revision)

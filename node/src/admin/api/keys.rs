@@ -39,6 +39,13 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         None => objects::config(&node, &call).await?,
     };
     let secrets = config.cluster_secrets.clone().ok_or_else(Refusal::not_in_cluster)?;
+    // This node may not have received the consumer yet.
+    if config.get(Kind::Consumer, &request.consumer).is_none() {
+        let newest = objects::newest(&node, &call).await?;
+        if newest.get(Kind::Consumer, &request.consumer).is_none() {
+            return Err(Refusal::unknown_object(&newest, Kind::Consumer, &request.consumer));
+        }
+    }
     if request.label.len() > 256 {
         return Err(Refusal::invalid("label may have at most 256 bytes"));
     }

@@ -5,14 +5,14 @@ use std::{collections::HashMap, num::NonZeroU64, sync::Arc, time::Duration};
 use gateway::KeyName;
 use limits::{GaugeUsage, Scope};
 use model::{
-    Name,
+    Kind, Name,
     api::{ConcurrencyReportItem, GetLimits, KeySelection, LimitReport, LimitReportItem, NodeCount},
     usage::QuotaUsage,
 };
 
 use super::content;
 use crate::{
-    admin::server::{Answer, Call, reply},
+    admin::server::{Answer, Call, Refusal, reply},
     cluster::{
         counters::{NamedKeyUsage, resets::FindKeys},
         member::Member,
@@ -37,11 +37,28 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let mut items: Vec<_> = used.into_iter().map(to_limit_item).collect();
     let in_flight = view.in_flight(top, &selection);
     let mut in_flight: Vec<_> = in_flight.into_iter().map(to_concurrency_item).collect();
+    if items.is_empty() && in_flight.is_empty() {
+        check_names(member, &selection)?;
+    }
     if !call.caller.role.may_see_values() {
         items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
         in_flight.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
     }
     reply::json(&LimitReport { node_id: view.me(), nodes, cut_off, keys, items, in_flight })
+}
+
+/// Fails if the policy or consumer of a selection does not exist. Call it only if no key matches,
+/// because deleted objects can still have counts.
+pub(super) fn check_names(member: &Member, selection: &KeySelection) -> Result<(), Refusal> {
+    let config = member.consensus.config().borrow().clone();
+    for (kind, name) in [(Kind::Policy, &selection.policy), (Kind::Consumer, &selection.consumer)] {
+        if let Some(name) = name
+            && config.get(kind, name).is_none()
+        {
+            return Err(Refusal::unknown_object(&config, kind, name));
+        }
+    }
+    Ok(())
 }
 
 /// Asks all nodes for the names of the selected keys, because a node only knows the names of the

@@ -139,8 +139,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
 async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
     let Call { context: call, parameters: GetObject { kind, name }, .. } = call;
     let config = config(&node, &call).await?;
-    let stored =
-        config.get(kind, &name).ok_or_else(|| Refusal::not_found(format!("there is no {kind} {name}")))?;
+    let stored = config.get(kind, &name).ok_or_else(|| Refusal::unknown_object(&config, kind, &name))?;
     reply::tagged(&show(&call.caller, kind, &name, &stored), stored.changed, config.revision)
 }
 
@@ -199,9 +198,10 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     let mut before = config(&node, &call).await?.get(kind, &name);
     // A mistyped name is an error, but this node may not have received the object yet.
     if expect.is_empty() && before.is_none() {
-        before = newest(&node, &call).await?.get(kind, &name);
+        let newest = newest(&node, &call).await?;
+        before = newest.get(kind, &name);
         if before.is_none() {
-            return Err(Refusal::not_found(format!("there is no {kind} {name}")));
+            return Err(Refusal::unknown_object(&newest, kind, &name));
         }
     }
     let mut ops = vec![Op::Delete { kind, name: name.clone() }];

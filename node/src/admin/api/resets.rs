@@ -52,6 +52,7 @@ async fn reset(
     write::catch_up(member, call, options.timeout()).await?;
     let keys = find_keys(member, selection, of_quotas).await;
     let Some(last) = keys.last() else {
+        limits::check_names(member, selection)?;
         return Err(Refusal::not_found(match of_quotas {
             true => "no quota with usage in its current period matches: `gwctl usage` shows the keys",
             false => "no rate limit with a window of at least 10s matches: `gwctl limits` shows the keys",

@@ -223,7 +223,7 @@ fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal
             && let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok())
             && config.get(kind, &name).is_none()
         {
-            return Err(Refusal::not_found(format!("there is no {kind} {name}: see `gwctl {kind} list`")));
+            return Err(Refusal::unknown_object(config, kind, &name));
         }
     }
     Ok(TrafficTotal { requests, client_errors, errors, bytes, ms: durations.map(quantiles) })

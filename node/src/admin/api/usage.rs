@@ -40,6 +40,9 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
         by_use.then_with(|| one.key.cmp(&other.key))
     });
     let keys = items.len();
+    if keys == 0 {
+        limits::check_names(member, &selection)?;
+    }
     items.truncate(top);
     if !call.caller.role.may_see_values() {
         items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));

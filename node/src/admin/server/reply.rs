@@ -9,8 +9,9 @@ use http::{
 };
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use model::{
-    Code, Revision, Violation,
+    Code, Config, Kind, Name, Revision, Violation,
     api::{Declaration, Problem},
+    suggest,
 };
 use policy::admin::Failure;
 use serde::Serialize;
@@ -69,6 +70,11 @@ impl Refusal {
 
     pub(crate) fn not_found(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", detail)
+    }
+
+    /// Refuses a name that `config` does not have, and suggests a similar one.
+    pub(crate) fn unknown_object(config: &Config, kind: Kind, name: &Name) -> Self {
+        Self::not_found(suggest::unknown_object(config, kind, name))
     }
 
     pub(crate) fn denied(detail: impl Into<String>) -> Self {
