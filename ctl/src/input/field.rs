@@ -54,13 +54,25 @@ fn fields(value: &mut Value) -> &mut Value {
     value
 }
 
-/// Parses `FIELD=VALUE`. A value is JSON, a YAML map such as `{secret: NAME}`, or else a string.
+/// Parses `FIELD=VALUE` like [`pair`], but `FIELD=@FILE` has the text of that file as its value.
+pub(crate) fn pair_or_file(text: &str) -> Result<(&str, Value), Failure> {
+    match text.split_once('=').and_then(|(field, value)| Some((field, value.strip_prefix('@')?))) {
+        Some((field, file)) => {
+            let hint = format!("for a text that begins with @, write {field}='\"@…\"'");
+            Ok((field, json!(super::read(file).map_err(|failure| failure.hint(hint))?)))
+        }
+        None => pair(text),
+    }
+}
+
+/// Parses `FIELD=VALUE`. A value is JSON, a YAML map or list such as `{secret: NAME}`, or else a
+/// string.
 pub(crate) fn pair(text: &str) -> Result<(&str, Value), Failure> {
     let (field, value) = text
         .split_once('=')
         .ok_or_else(|| Failure::usage(format!("{text:?} must have the form FIELD=VALUE")))?;
     let read: Value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
-    if read.is_object() || read.is_array() || is_yaml_map(value) {
+    if read.is_object() || read.is_array() || is_yaml_map(value) || is_yaml_list(field, value) {
         // This parser also refuses duplicate keys.
         let strict = model::document::parse(value);
         let strict = strict.map_err(|violation| Failure::usage(format!("{field}: {}", violation.message)))?;
@@ -74,6 +86,14 @@ fn is_yaml_map(text: &str) -> bool {
     let inside = text.strip_prefix('{').and_then(|text| text.strip_suffix('}'));
     let is_plain = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
     inside.and_then(|inside| inside.split_once(':')).is_some_and(|(key, _)| key.trim().chars().all(is_plain))
+}
+
+/// True if a text is a list in brackets. A regular expression such as `[a-z]` is never a list.
+fn is_yaml_list(field: &str, text: &str) -> bool {
+    let is_bracketed = text.starts_with('[') && text.ends_with(']');
+    is_bracketed
+        && last_key(field) != "regex"
+        && model::document::parse(text).is_ok_and(|list| list.is_array())
 }
 
 /// Sets the field at `path`.
@@ -243,6 +263,20 @@ mod tests {
         for bad in [r#"a={"b":1,"b":2}"#, "a"] {
             assert!(pair(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn printed_lists_and_files_are_values() {
+        let printed = "except=[{rules: [941100], target: 'ARGS:q'}]";
+        assert_eq!(pair(printed).unwrap().1, json!([{"rules": [941_100], "target": "ARGS:q"}]));
+        assert_eq!(pair("hosts=[a.example, b]").unwrap().1, json!(["a.example", "b"]));
+        assert_eq!(pair("a.regex=[a-z]").unwrap().1, json!("[a-z]"));
+        assert_eq!(pair("targets=[::1]:80").unwrap().1, json!("[::1]:80"));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "PEM\n").unwrap();
+        assert_eq!(pair_or_file(&format!("tls.ca=@{}", file.path().display())).unwrap().1, json!("PEM\n"));
+        assert_eq!(pair_or_file(r#"a="@b""#).unwrap().1, json!("@b"));
+        assert!(pair_or_file("a=@/no/such/file").is_err());
     }
 
     #[test]

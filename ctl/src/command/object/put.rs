@@ -45,8 +45,8 @@ pub(crate) struct Put<S: Spec> {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Any field, by its path")]
 struct Fields {
-    /// Set a field, such as `timeout.request=5s` or `targets[0].weight=2`. The value is JSON or
-    /// text.
+    /// Set a field, such as `timeout.request=5s` or `targets[0].weight=2`. The value is JSON, a
+    /// YAML map or list, or text. `tls.ca=@ca.pem` reads a file.
     #[arg(long, value_name = "FIELD=VALUE")]
     set: Vec<String>,
     /// Add a value to a list, such as `policies=keys`.
@@ -66,11 +66,11 @@ impl Fields {
             }
         }
         for text in &self.set {
-            let (path, value) = field::pair(text)?;
+            let (path, value) = field::pair_or_file(text)?;
             field::set(spec, &S::path(path), value)?;
         }
         for text in &self.add {
-            let (path, value) = field::pair(text)?;
+            let (path, value) = field::pair_or_file(text)?;
             field::add(spec, &S::path(path), value)?;
         }
         Ok(())
