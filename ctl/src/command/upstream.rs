@@ -83,6 +83,9 @@ pub(crate) struct UpstreamSpec {
     /// Time between two checks of a target.
     #[arg(long, value_name = "DURATION")]
     health_interval: Option<String>,
+    /// Timeout for one check.
+    #[arg(long, value_name = "DURATION")]
+    health_timeout: Option<String>,
 }
 
 impl UpstreamSpec {
@@ -129,6 +132,7 @@ Examples:
         field::put_option(spec, &["health", "passive", "eject"], &self.eject_for);
         field::put_option(spec, &["health", "active", "http", "path"], &self.health_path);
         field::put_option(spec, &["health", "active", "interval"], &self.health_interval);
+        field::put_option(spec, &["health", "active", "timeout"], &self.health_timeout);
         if self.health_path.is_some() {
             // An upstream can only have one kind of health check.
             let active = field::object(field::object(spec, "health"), "active");
@@ -138,6 +142,7 @@ Examples:
         for (flag, is_given, needed, pointer) in [
             ("--hedge-max", self.hedge_max.is_some(), "--hedge-after", "/hedge/after"),
             ("--health-interval", self.health_interval.is_some(), "--health-path", "/health/active"),
+            ("--health-timeout", self.health_timeout.is_some(), "--health-path", "/health/active"),
         ] {
             let needed_is_there = match spec.pointer(pointer) {
                 Some(Value::Object(active)) => {

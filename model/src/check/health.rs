@@ -39,7 +39,8 @@ fn check_active(active: &Active, upstream: &Upstream, violations: &mut Violation
         violations.add("health.active", "must have exactly one of http, tcp and grpc");
     }
     violations.check_range("health.active.interval", active.interval, INTERVAL, "from 100ms to 1h");
-    if active.timeout.is_zero() || active.timeout > active.interval {
+    // A short interval must work with the default timeout.
+    if active.timeout.is_zero() || active.timeout > active.interval.max(Active::default().timeout) {
         violations.add("health.active.timeout", "must be from 1ms to the interval");
     }
     violations.check_range("health.active.healthy", active.healthy, 1..=100, "from 1 to 100");

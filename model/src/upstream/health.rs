@@ -99,7 +99,7 @@ pub struct Active {
     /// The time between two checks of a target. It varies randomly by 10 %.
     #[serde(with = "crate::duration::Text")]
     pub interval: Duration,
-    /// The time limit for a check.
+    /// The time limit for a check. If `interval` is shorter, that is the limit.
     #[serde(with = "crate::duration::Text")]
     pub timeout: Duration,
     /// The number of consecutive successful checks after which a target is used again.
@@ -109,6 +109,13 @@ pub struct Active {
     /// The number of nodes that check each target and share their results, from 0 to 64. With 0,
     /// every node checks all targets for itself.
     pub checkers: u32,
+}
+
+impl Active {
+    /// The effective time limit for a check.
+    pub fn time_limit(&self) -> Duration {
+        self.timeout.min(self.interval)
+    }
 }
 
 impl Default for Active {

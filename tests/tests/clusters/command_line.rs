@@ -110,6 +110,14 @@ fn mistyped_names_are_errors_with_a_suggestion() {
 }
 
 #[test]
+fn a_short_health_interval_needs_no_timeout() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_cluster, gwctl) = formed(dir.path());
+    gwctl.must("upstream add u --to 127.0.0.1:1 --health-path /up --health-interval 500ms");
+    gwctl.must("upstream set u --health-timeout 200ms");
+}
+
+#[test]
 fn a_backup_can_be_written_to_a_pipe() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());

@@ -45,11 +45,11 @@ pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(
             check_connection(to).await
         }
     };
-    match tokio::time::timeout(active.timeout, checking).await {
+    match tokio::time::timeout(active.time_limit(), checking).await {
         Ok(Ok(())) => Some(Ok(())),
         Ok(Err(failure)) => failure.map(Err),
         Err(_) => {
-            let timeout = model::duration::format(active.timeout);
+            let timeout = model::duration::format(active.time_limit());
             Some(Err(format!("there was no response within {timeout}").into()))
         }
     }
