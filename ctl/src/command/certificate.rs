@@ -2,31 +2,37 @@
 
 use std::time::{Duration, Instant};
 
-use base::secret::Form;
+use base::{clock, secret::Form};
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use model::{
     Kind, Name,
-    api::{CommonParameters, Consistency, GetRenewal, NoBody, RenewCertificate},
+    api::{CommonParameters, Consistency, GetRenewal, NoBody, Object, RenewCertificate},
 };
 use serde_json::{Value, json};
 
 use crate::{
     client::Call,
     command::{
-        object::{Spec, Verbs, list, table},
+        object::{Spec, Verbs, list},
         read, secret,
         token::format_span,
     },
     failure::Failure,
     global::Global,
     input::field,
-    output::{self, table::join_strings},
+    output::{
+        self,
+        table::{Columns, join_strings, optional},
+    },
     text::sanitize,
 };
 
 /// How often `renew` asks for the progress of the order.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A certificate is marked if it has fewer days left than this.
+const WARNING_DAYS: u64 = 14;
 
 /// Commands for certificates.
 #[derive(Debug, Subcommand)]
@@ -34,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) enum Command {
     #[command(flatten)]
     Object(Verbs<CertificateSpec>),
-    /// List all certificates, sorted by expiry date.
+    /// List all certificates, sorted by expiry date, with the days that are left.
     Expiry,
     /// Order a new certificate with a new key from the ACME authority, and wait for it.
     #[command(before_help = "\
@@ -59,10 +65,34 @@ impl Command {
             Self::Expiry => {
                 let mut items = list(&global.client()?, Kind::Certificate).await?;
                 items.sort_by_key(|item| item.spec["leaf"]["not_after_s"].as_u64());
-                output::print_list(global.output, &items, table::<CertificateSpec>)
+                output::print_list(global.output, &items, |items| format_expiries(items, clock::unix_s()))
             }
         }
     }
+}
+
+/// Formats the days that each certificate has left, and marks those that expire soon.
+fn format_expiries(items: &[Object], now_s: u64) -> String {
+    let end_s = |item: &Object| item.spec["leaf"]["not_after_s"].as_u64();
+    let days_left = |item: &Object| end_s(item).map(|end_s| end_s.saturating_sub(now_s) / 86_400);
+    Columns::new(items)
+        .column("NAME", |item| &item.name)
+        .column("EXPIRES", |item| optional(end_s(item).map(format_date)))
+        .column("DAYS LEFT", |item| optional(days_left(item)))
+        .column("STATE", |item| match days_left(item) {
+            _ if end_s(item).is_some_and(|end_s| end_s <= now_s) => "EXPIRED",
+            Some(..WARNING_DAYS) => "EXPIRES SOON",
+            Some(_) => "valid",
+            None => "",
+        })
+        .column("RENEWAL", |item| if item.spec["acme"].is_null() { "manual" } else { "ACME" })
+        .column("HOSTS", |item| format_hosts(&item.spec))
+        .with_optional(&["RENEWAL"])
+        .text()
+}
+
+fn format_hosts(spec: &Value) -> String {
+    join_strings(if spec["hosts"].is_null() { &spec["leaf"]["hosts"] } else { &spec["hosts"] })
 }
 
 /// Requests an order, and waits up to `--timeout` for the new certificate.
@@ -206,9 +236,8 @@ Examples:
 
     fn cells(spec: &Value) -> Vec<String> {
         let leaf = &spec["leaf"];
-        let own = &spec["hosts"];
         vec![
-            join_strings(if own.is_null() { &leaf["hosts"] } else { own }),
+            format_hosts(spec),
             leaf["not_after_s"].as_u64().map(format_date).unwrap_or_default(),
             if spec["default"] == true { "yes".to_owned() } else { String::new() },
             leaf["subject"].as_str().unwrap_or_default().to_owned(),
@@ -219,6 +248,17 @@ Examples:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn certificates_that_expire_soon_are_marked() {
+        for (end_day, words) in [(9, "0 EXPIRED"), (18, "8 EXPIRES SOON"), (70, "60 valid")] {
+            let spec = json!({"leaf": {"not_after_s": end_day * 86_400, "hosts": ["a.example"]}});
+            let item = json!({"kind": "certificate", "name": "a", "created": 1, "changed": 1, "spec": spec});
+            let text = format_expiries(&[serde_json::from_value(item).unwrap()], 10 * 86_400);
+            let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+            assert!(text.ends_with(&format!(" {words} manual a.example")), "{text}");
+        }
+    }
 
     #[test]
     fn dates_are_correct() {
