@@ -71,7 +71,7 @@ impl NodeNames {
         self.names.keys().map(|id| self.name(*id).chars().count()).max().unwrap_or(0)
     }
 
-    /// Returns the node with this name or id. An id may also be that of a former member.
+    /// Returns the node with this name or id. The ids of former members are valid too.
     pub(crate) fn id(&self, text: &str) -> Result<NodeId, Failure> {
         match (&self.matching(text)[..], text.parse::<u64>(), &self.failure) {
             ([id], ..) => Ok(*id),

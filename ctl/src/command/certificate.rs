@@ -71,7 +71,7 @@ impl Command {
     }
 }
 
-/// Formats the days that each certificate has left, and marks those that expire soon.
+/// Formats the days that each certificate has left, and marks certificates that expire soon.
 fn format_expiries(items: &[Object], now_s: u64) -> String {
     let end_s = |item: &Object| item.spec["leaf"]["not_after_s"].as_u64();
     let days_left = |item: &Object| end_s(item).map(|end_s| end_s.saturating_sub(now_s) / 86_400);

@@ -16,9 +16,13 @@ use crate::{purges::address::PageAddress, spec::TYPE_NAME};
 pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), String> {
     for name in &request.routes {
         let route = config.routes.get(name).ok_or_else(|| unknown_object(config, Kind::Route, name))?;
-        if !has_cache(config, &route.spec) {
+        if !has_cache(config, &route.spec) && !has_cached_step(config, &route.spec) {
             return Err(format!("the route {name} has no `cache` policy"));
         }
+    }
+    // Steps store responses under the URLs of their targets, which can have any host.
+    if config.routes.values().any(|route| has_cached_step(config, &route.spec)) {
+        return Ok(());
     }
     let urls = request.urls.iter().map(|url| (url, false));
     for (url, is_prefix) in urls.chain(request.prefixes.iter().map(|prefix| (prefix, true))) {
@@ -27,8 +31,7 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
         let mut of_host = routes().filter(|route| takes_host(route, &host)).peekable();
         let is_routed = of_host.peek().is_some();
         let takes_path = |route: &Route| paths.iter().any(|path| may_take_path(route, path, is_prefix));
-        // The steps of a composition have paths of their own.
-        if of_host.any(|route| (route.compose.is_some() || takes_path(route)) && has_cache(config, route)) {
+        if of_host.any(|route| takes_path(route) && has_cache(config, route)) {
             continue;
         }
         let hosts = || routes().flat_map(|route| &route.hosts).map(String::as_str);
@@ -42,12 +45,17 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
     Ok(())
 }
 
+fn is_cache(config: &Config, policy: &Name) -> bool {
+    config.policies.get(policy).is_some_and(|policy| policy.spec.kind == TYPE_NAME)
+}
+
 fn has_cache(config: &Config, route: &Route) -> bool {
-    let is_cache =
-        |name: &Name| config.policies.get(name).is_some_and(|policy| policy.spec.kind == TYPE_NAME);
-    let mut steps = route.compose.iter().flat_map(|compose| compose.steps.values());
-    config.policies_of(route).names().into_iter().any(is_cache)
-        || steps.any(|step| step.policies.iter().any(is_cache))
+    config.policies_of(route).names().into_iter().any(|policy| is_cache(config, policy))
+}
+
+fn has_cached_step(config: &Config, route: &Route) -> bool {
+    let steps = route.compose.iter().flat_map(|compose| compose.steps.values());
+    steps.flat_map(|step| &step.policies).any(|policy| is_cache(config, policy))
 }
 
 fn takes_host(route: &Route, host: &str) -> bool {
