@@ -92,6 +92,11 @@ impl StoredKey {
         self.extra.as_ref().map_or("", |extra| extra.label.as_str())
     }
 
+    /// Returns the last four characters of the credential. They can be missing.
+    pub fn hint(&self) -> &str {
+        std::str::from_utf8(&self.hint).unwrap_or_default().trim_end_matches('\0')
+    }
+
     /// Returns when the key expires, in seconds since the Unix epoch.
     pub fn expires_at_s(&self) -> Option<u64> {
         self.expires_at_s.map(|at_s| at_s.get().into())
@@ -115,7 +120,7 @@ impl StoredKey {
             consumer: &self.consumer,
             digest: self.digest,
             expires_at_s: self.expires_at_s,
-            hint: std::str::from_utf8(&self.hint).unwrap_or_default().trim_end_matches('\0'),
+            hint: self.hint(),
             issued_at_s: self.issued_at_s,
             label: self.label(),
             pepper: NonZeroU32::new(self.pepper),

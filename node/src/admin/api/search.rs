@@ -22,7 +22,7 @@ fn text_fields(kind: Kind) -> &'static [&'static str] {
         Kind::Route => &["name", "host", "path", "upstream", "policy", "label"],
         Kind::Consumer => &["name", "group", "alias"],
         Kind::Upstream => &["name", "target"],
-        Kind::Key => &["name", "consumer", "label"],
+        Kind::Key => &["name", "consumer", "label", "hint"],
         Kind::Policy => &["name", "type"],
         Kind::Requirement => &["name", "policy"],
         _ => &["name"],
@@ -60,7 +60,7 @@ fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'st
         }
         Kind::Key => {
             let key = config.keys.get(name.as_str())?;
-            texts.extend([("consumer", key.consumer.as_str()), ("label", key.label())]);
+            texts.extend([("consumer", key.consumer.as_str()), ("label", key.label()), ("hint", key.hint())]);
         }
         Kind::Requirement => {
             let policies = &config.requirements.get(name)?.spec.policies;
@@ -156,9 +156,11 @@ impl<'q> Search<'q> {
         for name in &names {
             let texts = texts(config, self.kind, name).unwrap_or_default();
             let fits = |condition: &Condition<'_>| match *condition {
-                Condition::Contains(field, part) => texts
-                    .iter()
-                    .any(|(has, text)| field.is_none_or(|field| field == *has) && contains(text, part)),
+                Condition::Contains(field, part) => {
+                    let is_searched = |has: &str| field.is_none_or(|field| field == has);
+                    texts.iter().any(|(has, text)| is_searched(has) && contains(text, part))
+                        || (self.kind == Kind::Route && is_searched("path") && takes_path(config, name, part))
+                }
                 Condition::Equals(field, values) => texts
                     .iter()
                     .any(|(has, text)| field == *has && values.split(',').any(|value| value == *text)),
@@ -195,6 +197,24 @@ fn condition(kind: Kind, word: &str) -> Condition<'_> {
         (b'<', Ok(limit)) if has_number => Condition::Compares(field, Ordering::Less, limit),
         _ => text,
     }
+}
+
+/// True if a prefix or a template of the route covers `path`. The prefix `/` does not count, because
+/// it would match every search for a path.
+fn takes_path(config: &Config, route: &Name, path: &str) -> bool {
+    let Some(route) = config.routes.get(route).filter(|_| path.starts_with('/')) else { return false };
+    route.spec.matches.iter().any(|one| match &one.path {
+        Some(PathMatch::Prefix(prefix)) if prefix != "/" => path
+            .strip_prefix(prefix.trim_end_matches('/'))
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+        Some(PathMatch::Template(template)) => {
+            let mut segments = path.split('/');
+            let fits =
+                |wanted: &str| segments.next().is_some_and(|has| has == wanted || wanted.starts_with('{'));
+            template.split('/').all(fits) && (template.ends_with("...}") || segments.next().is_none())
+        }
+        _ => false,
+    })
 }
 
 /// True if `text` contains `part`, ignoring ASCII case.
@@ -236,7 +256,10 @@ mod tests {
                 "a",
                 r#"{"hosts":["shop.example"],"match":[{"path":{"prefix":"/Orders:8"}}],"upstream":"orders"}"#,
             ),
-            ("b", r#"{"hosts":["api.example"],"upstream":"orders-v2","policies":["keys"]}"#),
+            (
+                "b",
+                r#"{"hosts":["api.example"],"match":[{"path":{"template":"/users/{id}"}}],"upstream":"orders-v2","policies":["keys"]}"#,
+            ),
             ("c", r#"{"upstream":"shop","request":{"headers":{"set":{"authorization":"hush"}}}}"#),
         ];
         let mut config = Config::default();
@@ -254,6 +277,10 @@ mod tests {
             ("", "abc"),
             ("SHOP", "ac"),
             ("shop /orders:8", "a"),
+            ("/Orders:8/7", "a"),
+            ("/Orders:87", ""),
+            ("api.example path:/users/7", "b"),
+            ("/users/7/cart", ""),
             ("host:shop", "a"),
             ("policy:", "b"),
             ("upstream=orders,shop", "ac"),
