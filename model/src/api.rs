@@ -16,6 +16,7 @@ mod openapi;
 mod operation;
 mod parameters;
 mod report;
+mod requests;
 mod session;
 mod tap;
 mod traffic;
@@ -30,7 +31,8 @@ use serde_json::Value;
 
 pub use self::{
     cache::*, certificates::*, cluster::*, doctor::*, explain::*, history::*, keys::*, node::*, objects::*,
-    openapi::*, operation::*, parameters::*, report::*, session::*, tap::*, traffic::*, trial::*, waf::*,
+    openapi::*, operation::*, parameters::*, report::*, requests::*, session::*, tap::*, traffic::*,
+    trial::*, waf::*,
 };
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};
 

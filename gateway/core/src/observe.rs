@@ -1,6 +1,8 @@
-//! Records about exchanges: metrics, log lines, traces, taps, and the counts for `gwctl traffic`.
+//! Records about exchanges: metrics, log lines, traces, taps, failed requests, and the counts for
+//! `gwctl traffic`.
 
 pub mod access;
+pub mod failures;
 pub mod metrics;
 pub mod queue;
 pub mod samples;

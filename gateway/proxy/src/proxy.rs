@@ -41,10 +41,7 @@ use gateway_core::{
         refusal::Refusal,
         websocket,
     },
-    observe::{
-        access::{ExchangeRecord, LogRule},
-        metrics::CountedResponse,
-    },
+    observe::{access::LogRule, metrics::CountedResponse},
     support::limits::Limit,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
@@ -123,8 +120,10 @@ pub(crate) async fn handle(
     }
     ending.upload = upload.as_ref().map(Upload::progress);
     let plan = services.plan();
+    ending.record.trail = Some(services.begin_trail(&plan, &connection, &head, &id));
     if services.records_all(&plan) {
-        ending.record = services.begin_record(&plan, &connection, (&mut *head, upload.as_ref()), &id);
+        ending.record.entry =
+            Some(services.begin_record(&plan, &connection, (&mut *head, upload.as_ref()), &id));
     }
     let call = Call::from_request(&head.method, &head.headers);
     let mut flow = Flow { call, upload, ..Flow::new(&services, &connection, &plan, &id, ending) };
@@ -270,6 +269,7 @@ impl<'a> Flow<'a> {
         let (route, found) = (matched.route, start.hop);
         // Read the address before policies can change `X-Forwarded-For`.
         let client = client_address(self.services, self.connection, &head.headers);
+        self.ending.record.client(client.nearest());
         let mut query = target.query.map(Cow::Borrowed);
         let (mut caller, mut new_path, mut hidden) = (None, None, HiddenCredentials::default());
         if !route.policies.is_empty() || route.expression_facts().is_some() {
@@ -405,11 +405,12 @@ impl<'a> Flow<'a> {
         match route.access_log {
             LogRule::OfNode => {}
             LogRule::Off if !self.plan.sinks.wants_requests && !self.services.taps.is_active() => {
-                self.ending.record = ExchangeRecord::default();
+                self.ending.record.entry = None;
             }
             LogRule::Off => self.ending.record.log(false),
             LogRule::On if self.ending.record.is_off() => {
-                self.ending.record = self.services.entry(self.plan, self.connection, head, self.id).into();
+                self.ending.record.entry =
+                    Some(self.services.entry(self.plan, self.connection, head, self.id));
                 self.ending.record.log(true);
             }
             LogRule::On => self.ending.record.log(true),
@@ -425,7 +426,8 @@ impl<'a> Flow<'a> {
     }
 
     /// Returns the error response for a request that could not be routed.
-    fn unrouted_error(&self, head: &Head<'_>, why: Unrouted) -> ErrorResponse {
+    fn unrouted_error(&mut self, head: &Head<'_>, why: Unrouted) -> ErrorResponse {
+        self.ending.record.client(client_address(self.services, self.connection, head.headers).nearest());
         if self.services.sampler.unrouted.is_due() {
             self.sample(head, None);
         }

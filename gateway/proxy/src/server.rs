@@ -12,7 +12,7 @@ use std::{net::SocketAddr, sync::Arc, thread::JoinHandle, time::Duration};
 use base::log_writer::LogWriter;
 use gateway_core::{
     message::error::Error,
-    observe::{access, tap::Taps},
+    observe::{access, failures::Failures, tap::Taps},
     support::{
         addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory,
         socket::KEEPALIVE,
@@ -49,6 +49,7 @@ pub(crate) struct Server {
     /// The budgets for request bodies and for response bodies.
     pub(crate) memories: [Arc<Memory>; 2],
     pub(crate) taps: Arc<Taps>,
+    pub(crate) failures: Arc<Failures>,
     pub(crate) access_log: LogWriter,
     pub(crate) log_file: Option<Arc<access::LogFile>>,
     phase: watch::Sender<Phase>,
@@ -83,6 +84,7 @@ impl Server {
         let (access_log, log_file) = access::start(log)?;
         let taps =
             Arc::new(Taps::new(settings.access_log.is_some(), plan.load().catalog.log_fields().to_vec()));
+        let failures = Arc::new(Failures::default());
         let by_address_max = settings.limits.connections_by_address_max;
         let addresses = (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
         let shared = Shared {
@@ -91,6 +93,7 @@ impl Server {
                 cancellations: Arc::new(CancellationsByAddress::new(settings.limits.http2.resets_max.into())),
                 access: access_log.clone(),
                 taps: taps.clone(),
+                failures: failures.clone(),
                 client: Default::default(),
                 body_memory: Memory::new(settings.limits.body_memory),
                 response_memory: Memory::new(settings.limits.body_memory),
@@ -121,6 +124,7 @@ impl Server {
             threads,
             memories,
             taps,
+            failures,
             access_log,
             log_file,
             phase,

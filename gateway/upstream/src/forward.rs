@@ -208,7 +208,7 @@ impl<'a> Forwarding<'a> {
                     attempted
                 }
             };
-            record.end_attempt(|| attempt_status(&attempted));
+            record.end_attempt(attempt_status(&attempted));
             let has_retries_left = self.retries.get() < self.upstream.spec.retry.attempts;
             let has_untried_targets = choice.has_untried();
             match attempted {

@@ -69,7 +69,7 @@ pub struct Labels {
     epoch: Epoch,
     route: u32,
     consumer: u32,
-    grpc_status: u8,
+    pub(super) grpc_status: u8,
 }
 
 impl Labels {

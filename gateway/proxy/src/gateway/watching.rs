@@ -1,4 +1,4 @@
-//! The taps, sinks and access log of a gateway.
+//! The taps, failed requests, sinks and access log of a gateway.
 
 use gateway_core::{
     message::error::Error,
@@ -8,7 +8,7 @@ use gateway_core::{
     },
 };
 use http::HeaderName;
-use model::api::TapFilter;
+use model::api::{FailedRequest, ListFailedRequests, TapFilter};
 use tokio::task::JoinHandle;
 
 use super::Gateway;
@@ -56,6 +56,11 @@ impl Gateway {
     /// Ends the tap with this id.
     pub fn close_tap(&self, id: &str) {
         self.server.taps.close(id);
+    }
+
+    /// Returns the newest failed and refused requests that match the filter, without the node's id.
+    pub fn failed_requests(&self, filter: &ListFailedRequests) -> Vec<FailedRequest> {
+        self.server.failures.list(filter)
     }
 
     /// Returns the state of each sink.

@@ -43,7 +43,7 @@ pub(crate) struct Ending {
     pub(crate) status: StatusCode,
     /// Why the gateway itself refused or failed the request, if it did.
     pub(crate) reason: Option<Reason>,
-    /// The entry for the access log.
+    /// The entry for the access log, and the trail.
     pub(crate) record: ExchangeRecord,
     pub(crate) labels: Labels,
     /// How much of the request's body has arrived.
@@ -149,7 +149,10 @@ impl Drop for Ending {
             duration,
         };
         self.services.client.traffic.count(&self.labels, &outcome);
-        if let Some(entry) = self.record.take() {
+        if let Some(trail) = self.record.trail.take() {
+            self.services.failures.end(trail, &self.labels, &outcome);
+        }
+        if let Some(entry) = self.record.entry.take() {
             self.services.record(&entry, &outcome);
         }
         self.connection.end_exchange();

@@ -174,7 +174,7 @@ impl Flow<'_> {
     fn record(&mut self, composition: &Composition, composed: &Composed) {
         let Composed { response, steps } = composed;
         self.count(composition, steps, response.is_ok());
-        if !self.ending.record.is_off() {
+        if response.is_err() || !self.ending.record.is_off() {
             let lines = composition.steps.iter().zip(steps).map(|(step, report)| log_line(step, report));
             self.ending.record.steps(lines.collect());
         }

@@ -6,7 +6,8 @@ use gateway_core::{
     message::path,
     observe::{
         Outcome,
-        access::{Entry, ExchangeRecord, Line},
+        access::{Entry, Line},
+        failures::Trail,
         trace::Trace,
     },
 };
@@ -21,6 +22,20 @@ impl Services {
     #[inline]
     pub(crate) fn records_all(&self, plan: &Plan) -> bool {
         self.taps.records_all_requests() || plan.sinks.wants_requests
+    }
+
+    /// Begins the trail of a client's request, which is kept if the request fails.
+    #[inline]
+    pub(super) fn begin_trail(
+        &self,
+        plan: &Plan,
+        connection: &Connection,
+        head: &Parts,
+        id: &HeaderValue,
+    ) -> Trail {
+        let mut trail = self.failures.begin(id, connection.peer.ip(), plan.revision());
+        trail.read_head(head, connection.arrival().scheme(&head.headers) == Scheme::Https);
+        trail
     }
 
     /// Returns the log entry for a client's request.
@@ -46,7 +61,7 @@ impl Services {
         connection: &Connection,
         (head, upload): (&mut Parts, Option<&Upload>),
         id: &HeaderValue,
-    ) -> ExchangeRecord {
+    ) -> Box<Entry> {
         let mut entry = self.entry(plan, connection, head, id);
         if self.taps.is_active() {
             // Requests to the gateway's own routes carry passwords and tokens.
@@ -61,7 +76,7 @@ impl Services {
         if let Some(percent) = plan.sinks.trace_percent {
             entry.set_trace(Trace::begin(&mut head.headers, connection.trusted, percent));
         }
-        entry.into()
+        entry
     }
 
     /// Gives a finished request to the access log, the sinks and the taps.

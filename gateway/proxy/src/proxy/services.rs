@@ -13,7 +13,14 @@ use base::{clock, log_writer::LogWriter};
 use gateway_core::{
     client::connection::Connection,
     message::{body::ResponseBody, error::ErrorResponse, forwarded::RequestIds},
-    observe::{access, metrics::Metrics, samples::Sampler, tap::Taps, traffic::Traffic},
+    observe::{
+        access,
+        failures::{FailureRecorder, Failures},
+        metrics::Metrics,
+        samples::Sampler,
+        tap::Taps,
+        traffic::Traffic,
+    },
     support::{
         cancellations::CancellationsByAddress,
         memory::Memory,
@@ -48,6 +55,7 @@ pub(crate) struct Services {
     pub(crate) ids: RequestIds,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) sampler: Sampler,
+    pub(crate) failures: FailureRecorder,
     pub(crate) access: access::Log,
     pub(crate) sinks: SinkBuffers,
     pub(crate) taps: Arc<Taps>,
@@ -78,6 +86,7 @@ pub(crate) struct Shared {
     /// Writes the access log.
     pub(crate) access: LogWriter,
     pub(crate) taps: Arc<Taps>,
+    pub(crate) failures: Arc<Failures>,
     pub(crate) client: upstream::client::SharedState,
     pub(crate) body_memory: Arc<Memory>,
     pub(crate) response_memory: Arc<Memory>,
@@ -112,8 +121,17 @@ impl std::ops::Deref for PinnedPlan {
 impl Services {
     /// The services of the worker with this number.
     pub(crate) fn new(number: usize, shared: Shared, counts: WorkerCounts) -> Rc<Self> {
-        let Shared { settings, plan, cancellations, access, taps, client, body_memory, response_memory } =
-            shared;
+        let Shared {
+            settings,
+            plan,
+            cancellations,
+            access,
+            taps,
+            failures,
+            client,
+            body_memory,
+            response_memory,
+        } = shared;
         let WorkerCounts { exchanges: metrics, client: client_counts } = counts;
         let (limits, workers) = (&settings.limits, settings.worker_count());
         // The sink thread counts its requests as if it were an additional worker.
@@ -133,6 +151,7 @@ impl Services {
             client: Rc::new(client),
             ids: RequestIds::default(),
             sampler: Sampler::new(settings.samples.clone()),
+            failures: FailureRecorder::new(failures),
             access: access::Log::new(is_json, access),
             sinks: SinkBuffers::default(),
             taps,

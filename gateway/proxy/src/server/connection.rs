@@ -71,8 +71,13 @@ pub(super) fn refuse_head(connection: &Connection, services: &Services, error: h
     services.client.traffic.count(&Labels::default(), &outcome);
     let id = services.ids.create();
     let plan = services.plan();
+    let client = connection.peer.ip().to_canonical();
+    services.failures.end(
+        services.failures.begin(&id, client, plan.revision()),
+        &Labels::default(),
+        &outcome,
+    );
     if services.records_all(&plan) {
-        let client = connection.peer.ip().to_canonical();
         services.record(&Entry::new(client, id.clone(), plan.revision(), services.logs_requests()), &outcome);
     }
     error.message(&id)

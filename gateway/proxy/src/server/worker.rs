@@ -246,6 +246,7 @@ impl Worker {
             timer::refresh();
             self.services.deadlines.tick();
             self.services.sampler.flush();
+            self.services.failures.flush();
             self.services.access.flush();
             self.services.client.traffic.flush();
             self.services.sinks.flush(&self.services.plan().sinks);

@@ -16,7 +16,7 @@ use model::{Name, Revision};
 use super::{Condition, PolicyFields, StepLine, line::truncate, steps::StepRequest};
 use crate::{
     message::reason::Reason,
-    observe::{tap::Capture, trace::Trace},
+    observe::{failures::Trail, tap::Capture, trace::Trace},
 };
 
 /// The maximum length of the host, the path and header values in a log record, in bytes. Longer
@@ -170,37 +170,39 @@ impl Entry {
     }
 }
 
-/// Collects the [`Entry`] of a request. It is empty if no log, sink or tap wants the request.
+/// Collects the [`Entry`] and the [`Trail`] of a request.
 #[derive(Debug, Default)]
-pub struct ExchangeRecord(pub(super) Option<Box<Entry>>);
-
-impl From<Box<Entry>> for ExchangeRecord {
-    fn from(entry: Box<Entry>) -> Self {
-        Self(Some(entry))
-    }
+pub struct ExchangeRecord {
+    /// `None` if no log, sink or tap wants the request.
+    pub entry: Option<Box<Entry>>,
+    /// `None` if the gateway itself has made the request.
+    pub trail: Option<Trail>,
 }
 
 impl ExchangeRecord {
     /// True if no log, trace or tap records the request.
     pub fn is_off(&self) -> bool {
-        self.0.is_none()
+        self.entry.is_none()
     }
 
     /// Records whether the request goes to the node's access log.
     pub fn log(&mut self, is_logged: bool) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(entry) = &mut self.entry {
             entry.is_logged = is_logged;
         }
     }
 
-    /// Takes the entry when the request ends. Nothing is recorded after that.
-    pub fn take(&mut self) -> Option<Box<Entry>> {
-        self.0.take()
+    /// Records the client's address as trusted proxies report it. An entry has it from its start.
+    #[inline]
+    pub fn client(&mut self, client: IpAddr) {
+        if let Some(trail) = &mut self.trail {
+            trail.set_client(client);
+        }
     }
 
     /// Logs the request only if this condition is true when the request ends.
     pub fn only_if(&mut self, condition: &Arc<Condition>) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(entry) = &mut self.entry {
             entry.condition = Some(condition.clone());
         }
     }
@@ -208,28 +210,37 @@ impl ExchangeRecord {
     /// Records the route of the request.
     #[inline]
     pub fn route(&mut self, route: &Name) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(trail) = &mut self.trail {
+            trail.set_route(route.as_str());
+        }
+        if let Some(entry) = &mut self.entry {
             entry.route = Some(route.as_str().into());
         }
     }
 
     /// Records the policy that has rejected the request.
     pub fn rejected_by(&mut self, policy: &Name) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(trail) = &mut self.trail {
+            trail.set_policy(policy.as_str());
+        }
+        if let Some(entry) = &mut self.entry {
             entry.policy = Some(policy.as_str().into());
         }
     }
 
     /// Records the policy that authenticated the caller.
     pub fn authenticated_by(&mut self, policy: &Name) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(entry) = &mut self.entry {
             entry.auth = Some(policy.as_str().into());
         }
     }
 
     /// Records the consumer that sent the request.
     pub fn consumer(&mut self, consumer: &Name) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(trail) = &mut self.trail {
+            trail.set_consumer(consumer.as_str());
+        }
+        if let Some(entry) = &mut self.entry {
             entry.consumer = Some(consumer.as_str().into());
         }
     }
@@ -237,7 +248,7 @@ impl ExchangeRecord {
     /// Records the headers of the response, and takes the fields that policies have set.
     #[inline]
     pub fn respond(&mut self, headers: &HeaderMap, fields: &mut PolicyFields) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(entry) = &mut self.entry {
             entry.policy_fields.take_from(fields);
             if let Some(capture) = &mut entry.capture {
                 capture.read_response_head(headers);
@@ -248,14 +259,14 @@ impl ExchangeRecord {
     /// Records a part of the response body.
     #[inline]
     pub fn send(&self, part: &[u8]) {
-        if let Some(capture) = self.0.as_ref().and_then(|entry| entry.capture.as_ref()) {
+        if let Some(capture) = self.entry.as_ref().and_then(|entry| entry.capture.as_ref()) {
             capture.copy_response_body(part);
         }
     }
 
     /// Takes the fields that policies have set until now.
     pub fn take_policy_fields(&mut self, fields: &mut PolicyFields) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(entry) = &mut self.entry {
             entry.policy_fields.take_from(fields);
         }
     }
@@ -263,14 +274,17 @@ impl ExchangeRecord {
     /// Records a new attempt at this target, and propagates its span id in `headers`.
     #[inline]
     pub fn attempt(&mut self, upstream: &Name, target: &str, headers: &mut HeaderMap) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(trail) = &mut self.trail {
+            trail.begin_attempt(upstream.as_str(), target);
+        }
+        if let Some(entry) = &mut self.entry {
             entry.begin_attempt(upstream, target, headers);
         }
     }
 
     /// Records an additional attempt that began while another one was running.
     pub fn add_hedge(&mut self) {
-        if let Some(entry) = &mut self.0 {
+        if let Some(entry) = &mut self.entry {
             entry.attempts += 1;
             entry.hedges += 1;
         }
@@ -279,7 +293,10 @@ impl ExchangeRecord {
     /// Records the result of hedged attempts: the target that responded first, or failed last, and
     /// its time.
     pub fn end_hedged_attempts(&mut self, target: &str, took: Duration, is_hedge: bool) {
-        if let Some(entry) = &mut self.0
+        if let Some(trail) = &mut self.trail {
+            trail.replace_target(target);
+        }
+        if let Some(entry) = &mut self.entry
             && let Some(attempt) = &mut entry.last_attempt
         {
             (attempt.target, attempt.hedged_time) = (target.into(), Some(took));
@@ -289,9 +306,12 @@ impl ExchangeRecord {
 
     /// Records the end of an attempt: the status of the response, or the reason why there is none.
     #[inline]
-    pub fn end_attempt(&mut self, outcome: impl FnOnce() -> Result<StatusCode, Reason>) {
-        if let Some(attempt) = self.0.as_mut().and_then(|entry| entry.last_attempt.as_mut()) {
-            attempt.end = Some((Instant::now(), outcome()));
+    pub fn end_attempt(&mut self, outcome: Result<StatusCode, Reason>) {
+        if let Some(trail) = &mut self.trail {
+            trail.end_attempt(outcome);
+        }
+        if let Some(attempt) = self.entry.as_mut().and_then(|entry| entry.last_attempt.as_mut()) {
+            attempt.end = Some((Instant::now(), outcome));
         }
     }
 }

@@ -77,7 +77,13 @@ pub(super) struct RequestEnd {
 impl ExchangeRecord {
     /// Records the steps of a composition.
     pub fn steps(&mut self, steps: Vec<StepLine>) {
-        if let Some(entry) = &mut self.0 {
+        for line in &steps {
+            if let Some((trail, trace)) = self.trail.as_mut().zip(line.trace.as_ref()) {
+                let names = (line.upstream.as_str(), &*line.step);
+                trail.add_step(names, (trace.began, trace.ended), (line.status, line.reason));
+            }
+        }
+        if let Some(entry) = &mut self.entry {
             entry.steps = steps;
         }
     }
@@ -87,18 +93,18 @@ impl ExchangeRecord {
     pub fn for_step(&self) -> Self {
         let empty =
             |entry: &Entry| Box::new(Entry::new(entry.client, entry.id.clone(), entry.revision, false));
-        Self(self.0.as_deref().map(empty))
+        Self { entry: self.entry.as_deref().map(empty), trail: None }
     }
 
     /// Returns the number of retries.
     pub fn retries(&self) -> u32 {
-        self.0.as_ref().map_or(0, |entry| entry.retries())
+        self.entry.as_ref().map_or(0, |entry| entry.retries())
     }
 
     /// Begins the span of a step's request, and propagates it in `headers`. Returns the number for
     /// [`end_step_request`](Self::end_step_request), or `None` if the request has no span.
     pub fn begin_step_request(&self, step: usize, method: &Method, headers: &mut HeaderMap) -> Option<usize> {
-        let entry = self.0.as_ref()?;
+        let entry = self.entry.as_ref()?;
         let trace = entry.trace.as_ref()?;
         let mut requests = entry.step_requests.borrow_mut();
         let count = requests.iter().filter(|request| request.step == step).count();
@@ -114,10 +120,12 @@ impl ExchangeRecord {
 
     /// Ends the span of a request of a step. `attempts` is the entry from [`for_step`](Self::for_step).
     pub fn end_step_request(&self, number: usize, attempts: &Self, outcome: Result<u16, &'static str>) {
-        let Some(entry) = &self.0 else { return };
+        let Some(entry) = &self.entry else { return };
         if let Some(request) = entry.step_requests.borrow_mut().get_mut(number) {
-            let target =
-                attempts.0.as_ref().and_then(|attempts| Some(attempts.last_attempt.as_ref()?.target.clone()));
+            let target = attempts
+                .entry
+                .as_ref()
+                .and_then(|attempts| Some(attempts.last_attempt.as_ref()?.target.clone()));
             request.end =
                 Some(RequestEnd { at: Instant::now(), outcome, target, retries: attempts.retries() });
         }

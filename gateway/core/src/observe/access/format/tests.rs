@@ -87,13 +87,13 @@ fn hedges_and_attacks_are_logged_and_hedges_are_not_retries() {
 
 #[test]
 fn a_line_has_the_last_attempt_even_if_it_is_still_running() {
-    let mut record = ExchangeRecord::from(Box::new(Entry::example()));
+    let mut record = ExchangeRecord { entry: Some(Box::new(Entry::example())), trail: None };
     let upstream = model::Name::new("u").unwrap();
     record.attempt(&upstream, "first", &mut HeaderMap::new());
     record.end_hedged_attempts("hedge", Duration::from_secs(3_600), true);
-    assert!(as_text(record.0.as_ref().unwrap()).contains(" target=hedge target_ms=3600000.0 "));
+    assert!(as_text(record.entry.as_ref().unwrap()).contains(" target=hedge target_ms=3600000.0 "));
     record.attempt(&upstream, "second", &mut HeaderMap::new());
-    let text = as_text(&record.take().unwrap());
+    let text = as_text(&record.entry.unwrap());
     assert!(text.contains(" target=second target_ms=") && !text.contains("3600000"), "{text}");
 }
 

@@ -95,7 +95,8 @@ mod tests {
     fn traced(steps: Vec<StepLine>) -> (usize, String, Vec<String>) {
         let mut of_client = HeaderMap::new();
         let trace = Some(Trace::begin(&mut of_client, false, 100.0));
-        let mut record = ExchangeRecord::from(Box::new(Entry { trace, ..Entry::example() }));
+        let mut record =
+            ExchangeRecord { entry: Some(Box::new(Entry { trace, ..Entry::example() })), trail: None };
         let send = |_| {
             let mut headers = of_client.clone();
             if let Some(span) = record.begin_step_request(0, &Method::GET, &mut headers) {
@@ -105,7 +106,7 @@ mod tests {
         };
         let parents = (0..25).map(send).collect();
         record.steps(steps);
-        let (entry, mut spans) = (record.take().unwrap(), Vec::new());
+        let (entry, mut spans) = (record.entry.unwrap(), Vec::new());
         let now = Now { instant: Instant::now(), unix_ns: 1 << 60 };
         let count = write_spans(&entry, entry.trace.as_ref().unwrap(), &now, &mut spans);
         (count, hex(&spans), parents)

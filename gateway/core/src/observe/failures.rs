@@ -1,0 +1,203 @@
+//! Recent failed and refused requests, for `gwctl request` (docs/adr/0113).
+//!
+//! Each request writes a [`Trail`] into buffers that its worker reuses. Only the trail of a failed
+//! request is copied to the node's [`Failures`].
+
+mod store;
+mod trail;
+
+use std::{
+    cell::{Cell, RefCell},
+    cmp::Reverse,
+    fmt,
+    net::IpAddr,
+    sync::{Arc, Mutex, PoisonError, TryLockError},
+};
+
+use http::HeaderValue;
+use model::{
+    Revision,
+    api::{FailedRequest, ListFailedRequests},
+};
+
+use self::store::{Failure, FailureStore};
+pub use self::trail::Trail;
+use super::{Outcome, traffic::Labels};
+
+/// A worker stores this many failures per tick at once, so that a script finds the id that it has
+/// just got. Further failures are stored in batches.
+const UNBATCHED_MAX: usize = 8;
+/// The number of failures in a batch.
+const BATCH: usize = 256;
+/// The maximum number of failures that a worker holds while the store is busy.
+const PENDING_MAX: usize = 16 * BATCH;
+/// The maximum number of unused trails of a worker.
+const SPARE_MAX: usize = 1_024;
+
+/// The recent failed requests of all workers.
+#[derive(Default)]
+pub struct Failures(Mutex<FailureStore>);
+
+impl Failures {
+    /// Returns the newest requests that match the filter, without the id of the node.
+    pub fn list(&self, filter: &ListFailedRequests) -> Vec<FailedRequest> {
+        let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner).find(filter);
+        found.sort_by_key(|failure| Reverse(failure.at_ms));
+        found.iter().take(filter.items_max()).map(|failure| failure.describe()).collect()
+    }
+}
+
+impl fmt::Debug for Failures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Failures").finish_non_exhaustive()
+    }
+}
+
+/// Lends trails to the requests of one worker, and collects their failures.
+#[derive(Debug)]
+pub struct FailureRecorder {
+    spare: RefCell<Vec<Trail>>,
+    pending: RefCell<Vec<Arc<Failure>>>,
+    /// The number of failures since the last tick.
+    count: Cell<usize>,
+    to: Arc<Failures>,
+}
+
+impl FailureRecorder {
+    /// Creates a recorder that adds its failures to `to`.
+    pub fn new(to: Arc<Failures>) -> Self {
+        Self { spare: RefCell::default(), pending: RefCell::default(), count: Cell::new(0), to }
+    }
+
+    /// Begins the trail of a request.
+    #[inline]
+    pub fn begin(&self, id: &HeaderValue, client: IpAddr, revision: Revision) -> Trail {
+        Trail::new(self.spare.borrow_mut().pop(), id, client, revision)
+    }
+
+    /// Ends the trail of a request, and keeps a copy if the request has failed.
+    #[inline]
+    pub fn end(&self, trail: Trail, labels: &Labels, outcome: &Outcome) {
+        if outcome.status.as_u16() >= 400 || outcome.reason.is_some() || labels.grpc_status != 0 {
+            self.keep(&trail, outcome, labels.grpc_status);
+        }
+        let mut spare = self.spare.borrow_mut();
+        if spare.len() < SPARE_MAX {
+            spare.push(trail);
+        }
+    }
+
+    #[cold]
+    fn keep(&self, trail: &Trail, outcome: &Outcome, grpc_status: u8) {
+        let mut pending = self.pending.borrow_mut();
+        if pending.len() < PENDING_MAX {
+            pending.push(Arc::new(Failure::new(trail.clone(), *outcome, grpc_status)));
+        }
+        self.count.set(self.count.get() + 1);
+        if self.count.get() <= UNBATCHED_MAX || pending.len() >= BATCH {
+            self.try_store(&mut pending);
+        }
+    }
+
+    /// Stores the pending failures. Call this at each tick.
+    pub fn flush(&self) {
+        self.count.set(0);
+        let mut pending = self.pending.borrow_mut();
+        if !pending.is_empty() {
+            self.try_store(&mut pending);
+        }
+    }
+
+    /// Leaves the failures pending if the store is busy, because a worker must not wait.
+    fn try_store(&self, pending: &mut Vec<Arc<Failure>>) {
+        let mut store = match self.to.0.try_lock() {
+            Ok(store) => store,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => return,
+        };
+        pending.drain(..).for_each(|failure| store.add(failure));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use http::StatusCode;
+
+    use super::*;
+    use crate::message::reason::Reason;
+
+    /// Ends a request with this id, route, consumer and result.
+    fn send(recorder: &FailureRecorder, [id, route, consumer]: [&str; 3], result: (u16, Option<Reason>, u8)) {
+        let mut trail = recorder.begin(&id.parse().unwrap(), [192, 0, 2, 1].into(), Revision(7));
+        trail.set_route(route);
+        trail.set_consumer(consumer);
+        let (status, reason) = (StatusCode::from_u16(result.0).unwrap(), result.1);
+        let outcome = Outcome { status, reason, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO };
+        let mut labels = Labels::default();
+        labels.read_grpc_status(
+            &[("grpc-status".parse().unwrap(), u16::from(result.2).into())].into_iter().collect(),
+        );
+        recorder.end(trail, &labels, &outcome);
+    }
+
+    /// Returns the sorted ids of the requests that match a filter in JSON.
+    fn ids(recorder: &FailureRecorder, filter: &str) -> String {
+        recorder.flush();
+        let found = recorder.to.list(&serde_json::from_str(filter).unwrap());
+        let mut ids: Vec<String> = found.into_iter().map(|request| request.request_id).collect();
+        ids.sort();
+        ids.concat()
+    }
+
+    #[test]
+    fn every_kind_of_failure_is_kept_and_can_be_selected() {
+        let recorder = FailureRecorder::new(Arc::default());
+        send(&recorder, ["a", "orders", "acme"], (503, None, 0));
+        send(&recorder, ["b", "", ""], (404, Some(Reason::NoRoute), 0));
+        send(&recorder, ["c", "orders", ""], (200, Some(Reason::ResponseIncomplete), 0));
+        send(&recorder, ["d", "calls", "acme"], (200, None, 14));
+        send(&recorder, ["e", "calls", "acme"], (200, None, 5));
+        send(&recorder, ["f", "orders", "acme"], (304, None, 0));
+        for (filter, expected) in [
+            ("{}", "abcde"),
+            (r#"{"id": "c"}"#, "c"),
+            (r#"{"route": "orders", "consumer": "acme"}"#, "a"),
+            (r#"{"route": "(none)"}"#, "b"),
+            (r#"{"consumer": "(none)"}"#, "bc"),
+            (r#"{"reason": "no_route"}"#, "b"),
+            (r#"{"reason": "(target)"}"#, "ade"),
+            (r#"{"status": "503"}"#, "a"),
+            (r#"{"status": "5xx"}"#, "ad"),
+            (r#"{"status": "4xx"}"#, "be"),
+        ] {
+            assert_eq!(ids(&recorder, filter), expected, "{filter}");
+        }
+    }
+
+    #[test]
+    fn a_flood_pushes_out_only_its_own_requests() {
+        let recorder = FailureRecorder::new(Arc::default());
+        send(&recorder, ["a", "orders", ""], (502, None, 0));
+        send(&recorder, ["b", "search", ""], (404, None, 0));
+        send(&recorder, ["c", "orders", "acme"], (404, None, 0));
+        for number in 0..100_000 {
+            send(&recorder, [&number.to_string(), "orders", ""], (404, None, 0));
+        }
+        for id in ["a", "b", "c", "80000", "99999"] {
+            assert_eq!(ids(&recorder, &format!(r#"{{"id": "{id}"}}"#)), id);
+        }
+        assert_eq!(ids(&recorder, r#"{"id": "0"}"#), "");
+    }
+
+    #[test]
+    fn a_worker_does_not_wait_for_a_reader() {
+        let recorder = FailureRecorder::new(Arc::default());
+        let reading = recorder.to.0.lock().unwrap();
+        (0..2 * PENDING_MAX).for_each(|_| send(&recorder, ["a", "", ""], (500, None, 0)));
+        assert_eq!(recorder.pending.borrow().len(), PENDING_MAX);
+        drop(reading);
+        assert_eq!(ids(&recorder, r#"{"limit": 2}"#), "aa");
+    }
+}

@@ -1,0 +1,171 @@
+//! The facts that every running request records, in case it fails. A trail has no query, headers or
+//! bodies, so viewers may read it.
+
+use std::{net::IpAddr, ops::Range, time::Instant};
+
+use http::{HeaderValue, StatusCode, header, request::Parts};
+use model::Revision;
+
+use crate::{message::reason::Reason, support::timer};
+
+/// The maximum lengths of the texts that a client chooses, in bytes. Longer texts are truncated.
+const METHOD_BYTES_MAX: usize = 32;
+const HOST_BYTES_MAX: usize = 255;
+const PATH_BYTES_MAX: usize = 512;
+/// The maximum number of attempts. A further attempt replaces the last one.
+const ATTEMPTS_MAX: usize = 32;
+
+/// The position of a text in the buffer of a trail. It is empty if the text is missing.
+type Span = Range<usize>;
+
+/// The facts about a running request. All texts are in one buffer, which the next request reuses.
+#[derive(Debug, Clone)]
+pub struct Trail {
+    texts: Vec<u8>,
+    pub(super) client: IpAddr,
+    pub(super) revision: Revision,
+    pub(super) id: Span,
+    pub(super) method: Span,
+    pub(super) url: Span,
+    pub(super) route: Span,
+    pub(super) consumer: Span,
+    pub(super) policy: Span,
+    pub(super) attempts: Vec<TrailAttempt>,
+}
+
+/// An attempt at a target, or a step of a composition.
+#[derive(Debug, Clone)]
+pub(super) struct TrailAttempt {
+    pub(super) upstream: Span,
+    /// The target, or the name of the step.
+    pub(super) name: Span,
+    pub(super) is_step: bool,
+    pub(super) began: Instant,
+    /// `None` if the attempt ends with the request.
+    pub(super) ended: Option<Instant>,
+    pub(super) status: Option<u16>,
+    pub(super) reason: Option<&'static str>,
+}
+
+impl Trail {
+    /// Begins a trail in the buffers of `spare`.
+    #[inline]
+    pub(super) fn new(spare: Option<Self>, id: &HeaderValue, client: IpAddr, revision: Revision) -> Self {
+        let (mut texts, mut attempts) = spare.map(|old| (old.texts, old.attempts)).unwrap_or_default();
+        texts.clear();
+        attempts.clear();
+        texts.extend_from_slice(id.as_bytes());
+        Self {
+            id: 0..texts.len(),
+            texts,
+            client,
+            revision,
+            method: Span::default(),
+            url: Span::default(),
+            route: Span::default(),
+            consumer: Span::default(),
+            policy: Span::default(),
+            attempts,
+        }
+    }
+
+    /// Records the method, and the URL without its query.
+    pub fn read_head(&mut self, head: &Parts, is_https: bool) {
+        self.method = self.push(head.method.as_str().as_bytes(), METHOD_BYTES_MAX);
+        let start = self.texts.len();
+        if let Some(host) = head.headers.get(header::HOST) {
+            self.push_text(if is_https { "https://" } else { "http://" });
+            self.push(host.as_bytes(), HOST_BYTES_MAX);
+        }
+        self.url = start..self.push(head.uri.path().as_bytes(), PATH_BYTES_MAX).end;
+    }
+
+    #[inline]
+    fn push(&mut self, text: &[u8], bytes_max: usize) -> Span {
+        let start = self.texts.len();
+        self.texts.extend_from_slice(&text[..text.len().min(bytes_max)]);
+        start..self.texts.len()
+    }
+
+    /// Adds a text that the client has not chosen.
+    #[inline]
+    fn push_text(&mut self, text: &str) -> Span {
+        self.push(text.as_bytes(), usize::MAX)
+    }
+
+    /// Returns the bytes of a text.
+    pub(super) fn bytes(&self, span: &Span) -> &[u8] {
+        &self.texts[span.clone()]
+    }
+
+    /// Returns a text, or `None` if it is missing.
+    pub(super) fn text(&self, span: &Span) -> Option<String> {
+        (!span.is_empty()).then(|| String::from_utf8_lossy(self.bytes(span)).into_owned())
+    }
+
+    /// Returns the size of the buffers, in bytes.
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.texts.capacity() + self.attempts.capacity() * size_of::<TrailAttempt>()
+    }
+
+    pub(crate) fn set_client(&mut self, client: IpAddr) {
+        self.client = client;
+    }
+
+    pub(crate) fn set_route(&mut self, route: &str) {
+        self.route = self.push_text(route);
+    }
+
+    pub(crate) fn set_consumer(&mut self, consumer: &str) {
+        self.consumer = self.push_text(consumer);
+    }
+
+    pub(crate) fn set_policy(&mut self, policy: &str) {
+        self.policy = self.push_text(policy);
+    }
+
+    pub(crate) fn begin_attempt(&mut self, upstream: &str, target: &str) {
+        // Only a retry reads the clock, because a backoff has passed.
+        let began = if self.attempts.is_empty() { timer::last() } else { timer::refresh() };
+        self.add_attempt(upstream, target, began);
+    }
+
+    fn add_attempt(&mut self, upstream: &str, name: &str, began: Instant) {
+        let (upstream, name) = (self.push_text(upstream), self.push_text(name));
+        self.attempts.truncate(ATTEMPTS_MAX - 1);
+        let attempt =
+            TrailAttempt { upstream, name, is_step: false, began, ended: None, status: None, reason: None };
+        self.attempts.push(attempt);
+    }
+
+    /// Replaces the target of the running attempt with the target that has ended its hedging.
+    pub(crate) fn replace_target(&mut self, target: &str) {
+        let name = self.push_text(target);
+        if let Some(attempt) = self.attempts.last_mut() {
+            attempt.name = name;
+        }
+    }
+
+    pub(crate) fn end_attempt(&mut self, outcome: Result<StatusCode, Reason>) {
+        if let Some(attempt) = self.attempts.last_mut() {
+            (attempt.status, attempt.reason) =
+                (outcome.ok().map(u16::from), outcome.err().map(Reason::as_str));
+            // The statistics of the target have just read the clock.
+            let is_success = attempt.status.is_some_and(|status| status < 400);
+            attempt.ended = Some(if is_success { timer::last() } else { timer::refresh() });
+        }
+    }
+
+    /// Records a step of a composition with its times, and its status or its reason for failing.
+    pub(crate) fn add_step(
+        &mut self,
+        (upstream, step): (&str, &str),
+        (began, ended): (Instant, Option<Instant>),
+        (status, reason): (Option<u16>, Option<&'static str>),
+    ) {
+        self.add_attempt(upstream, step, began);
+        if let Some(attempt) = self.attempts.last_mut() {
+            (attempt.is_step, attempt.ended, attempt.status, attempt.reason) = (true, ended, status, reason);
+        }
+    }
+}
