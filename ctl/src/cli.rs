@@ -17,6 +17,7 @@ use crate::{
         history, import, issuer, key, limits,
         object::{Verbs, edit::Edit},
         policy::PolicySpec,
+        request,
         requirement::RequirementSpec,
         revocation, route, rule_set, schema, secret,
         sink::SinkSpec,
@@ -167,6 +168,10 @@ Examples:
     Traffic(traffic::Traffic),
     /// Stream completed requests from all nodes.
     Tap(tap::Tap),
+    /// Show what happened to a failed or refused request, by its id.
+    Request(request::Request),
+    /// List recent failed and refused requests of all nodes.
+    Requests(request::Requests),
     /// Show how much of each quota is used, or reset it.
     Usage(usage::Usage),
     /// The cluster and its members.
@@ -267,6 +272,8 @@ impl Command {
             Command::Top(top) => top.run(global).await,
             Command::Traffic(traffic) => traffic.run(global).await,
             Command::Tap(tap) => tap.run(global).await,
+            Command::Request(request) => request.run(global).await,
+            Command::Requests(requests) => requests.run(global).await,
             Command::Usage(usage) => usage.run(global).await,
             Command::Cluster(command) => command.run(global).await,
             Command::Token(command) => command.run(global).await,

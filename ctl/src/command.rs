@@ -21,6 +21,7 @@ pub(crate) mod key;
 pub(crate) mod limits;
 pub(crate) mod object;
 pub(crate) mod policy;
+pub(crate) mod request;
 pub(crate) mod requirement;
 mod reset;
 pub(crate) mod revocation;

@@ -24,6 +24,7 @@ pub(super) mod metrics;
 mod objects;
 mod policy_types;
 mod problems;
+mod requests;
 mod reroutes;
 mod resets;
 mod revocations;
@@ -75,6 +76,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         metrics::endpoints,
         objects::endpoints,
         problems::endpoints,
+        requests::endpoints,
         resets::endpoints,
         revocations::endpoints,
         secrets::endpoints,

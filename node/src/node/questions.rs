@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use gateway::{MatchedNames, RecentRequest, TapBatch, TapError};
 use model::{
     Name,
-    api::{RefusedAttempt, TapFilter},
+    api::{FailedRequest, ListFailedRequests, RefusedAttempt, TapFilter},
 };
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,7 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, get_key_uses);
     responders.add(node, get_refusals);
     responders.add(node, get_recent_requests);
+    responders.add(node, get_failures);
     responders.add(node, poll_tap);
     responders.add(node, close_tap);
 }
@@ -76,6 +77,19 @@ async fn get_recent_requests(
     question: GetRecentRequests,
 ) -> Result<Vec<RecentRequest>, String> {
     Ok(node.traffic.samples.recent_requests(&question.0))
+}
+
+/// Asks for the failed and refused requests of clients that match a filter.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetFailures(pub(crate) ListFailedRequests);
+
+impl Question for GetFailures {
+    const NAME: &'static str = "failed_requests";
+    type Answer = Vec<FailedRequest>;
+}
+
+async fn get_failures(node: Arc<Node>, question: GetFailures) -> Result<Vec<FailedRequest>, String> {
+    node.with_gateway(|gateway| gateway.failed_requests(&question.0))
 }
 
 /// Opens a tap, or keeps it alive.

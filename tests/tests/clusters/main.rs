@@ -40,6 +40,7 @@ mod partitions;
 mod peers;
 mod quotas;
 mod rate_limits;
+mod requests;
 mod resilience;
 mod restore;
 mod roles;

@@ -99,7 +99,7 @@ fn requests(method: &str, path: &str, document: &Value, attack: &str) -> Vec<(St
         (_, "/v1/diff") => with(&["from=1"]),
         (_, "/v1/history/{revision}") => vec![named("2")],
         (_, "/v1/cache/pages") => with(&["url=http://localhost/cached"]),
-        (_, "/v1/waf/requests/{id}") => vec![named(attack)],
+        (_, "/v1/waf/requests/{id}" | "/v1/requests/{id}") => vec![named(attack)],
         (_, "/v1/traffic") => with(&["by=route", "by=path", "by=consumer", "by=target", "by=code"]),
         (_, "/v1/traffic/compare") => with(&["revision=2"]),
         (_, "/v1/secrets/{name}") => vec![named("stored")],

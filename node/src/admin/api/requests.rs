@@ -1,0 +1,75 @@
+//! Finds recent failed and refused requests on all nodes.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use gateway::Reason;
+use model::{
+    StatusPattern,
+    api::{FailedRequest, FailedRequests, GetFailedRequest, ListFailedRequests},
+    document,
+};
+
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::questions::Answers,
+    node::{Node, questions::GetFailures},
+};
+
+endpoints!(list, get);
+
+/// The maximum length of a filter, in bytes. No name or id is longer.
+const FILTER_BYTES_MAX: usize = 256;
+
+async fn list(node: Arc<Node>, call: Call<ListFailedRequests>) -> Answer<FailedRequests> {
+    reply::json(&find(&node, call.parameters.clone()).await?)
+}
+
+async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequests> {
+    let id = &call.parameters.id;
+    let found = find(&node, ListFailedRequests { id: Some(id.clone()), ..Default::default() }).await?;
+    if !found.items.is_empty() {
+        return reply::json(&found);
+    }
+    let silent = match found.silent.len() {
+        0 => String::new(),
+        1 => ". One node did not answer, and may have it".to_owned(),
+        count => format!(". {count} nodes did not answer, and may have it"),
+    };
+    Err(Refusal::not_found(format!(
+        "no node has the request {id}. Nodes keep only failed and refused requests, about 30,000 each, \
+         until they restart{silent}"
+    )))
+}
+
+/// Asks all nodes, and merges their answers.
+async fn find(node: &Node, filter: ListFailedRequests) -> Result<FailedRequests, Refusal> {
+    check(&filter)?;
+    let (items_max, question) = (filter.items_max(), GetFailures(filter));
+    let member = &*node.member().await?;
+    let Answers { answers, silent } = member.ask(&question).await;
+    let mut items = Vec::new();
+    for (node_id, requests) in answers {
+        items.extend(requests.into_iter().map(|request| FailedRequest { node_id, ..request }));
+    }
+    items.sort_by_key(|request| Reverse(request.at_ms));
+    items.truncate(items_max);
+    Ok(FailedRequests { items, silent })
+}
+
+/// Refuses filters that no request can match, because an empty list would suggest that all is well.
+fn check(filter: &ListFailedRequests) -> Result<(), Refusal> {
+    let ListFailedRequests { id, route, consumer, reason, status, .. } = filter;
+    if [id, route, consumer, reason, status].into_iter().flatten().any(|text| text.len() > FILTER_BYTES_MAX) {
+        return Err(Refusal::invalid(format!("an id or a name has at most {FILTER_BYTES_MAX} bytes")));
+    }
+    if status.as_deref().is_some_and(|status| StatusPattern::parse(status).is_none()) {
+        return Err(Refusal::invalid("status must be a status such as 429, or a class such as 5xx"));
+    }
+    let known: Vec<&str> = Reason::all().map(Reason::as_str).chain([traffic::TARGET_ERROR]).collect();
+    match reason.as_deref().filter(|reason| !known.contains(reason)) {
+        Some(reason) => {
+            Err(Refusal::invalid(format!("the reason {}", document::unknown_word(reason, &known))))
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,45 @@
+//! `gwctl request` finds a failed request on any node, and says what has happened to it.
+
+use phalanx_tests::{gwctl::formed, http, until};
+use serde_json::json;
+
+#[test]
+fn failed_requests_are_found_by_their_ids_and_by_filters() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut cluster, gwctl) = formed(dir.path());
+    let second = cluster.join();
+    let at = |prefix: &str| json!([{"path": {"prefix": prefix}}]);
+    let document = json!({
+        "version": 1,
+        "upstreams": {"dead": {"targets": [{"address": "127.0.0.1:1"}]}},
+        "policies": {
+            "keys": {"type": "api-key", "in": {"header": "x-api-key"}},
+            "shield": {"type": "waf", "shadow": false},
+        },
+        "routes": {
+            "guarded": {"match": at("/guarded"), "policies": ["keys"], "respond": {"status": 200}},
+            "shielded": {"match": at("/shielded"), "policies": ["shield"], "respond": {"status": 200}},
+            "broken": {"match": at("/broken"), "upstream": "dead", "access_log": false},
+        },
+    });
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    assert_eq!(http::get(cluster.nodes[1].proxy, "/shielded", &[]).unwrap().status, 200);
+    for (target, expected) in [
+        ("/guarded/7?key=hush", ["GET http://localhost/guarded/7\n", "401 key_missing", "policy keys"]),
+        ("/shielded?q=%3Cscript%3Ehush", ["403 attack_found", "policy shield", "gwctl waf explain"]),
+        ("/nowhere", ["404 no_route", "(none)", "127.0.0.1"]),
+        ("/broken", ["ATTEMPT", "dead", "127.0.0.1:1"]),
+    ] {
+        let problem = http::get(cluster.nodes[1].proxy, target, &[]).unwrap().json();
+        let command = format!("request {}", problem["request_id"].as_str().unwrap());
+        let shown = until(target, || Some(gwctl.run(&command)).filter(|ran| ran.code == 0)).out;
+        assert!(expected.iter().all(|part| shown.contains(part)) && !shown.contains("hush"), "{shown}");
+    }
+    assert_eq!(gwctl.json("requests --route shielded")["items"].as_array().unwrap().len(), 1);
+    let errors = gwctl.json("requests --status 5xx --limit 1");
+    assert!(errors["items"][0]["route"] == "broken" && errors["items"][0]["node_id"] == second, "{errors}");
+    assert_eq!(gwctl.must("requests --route guarded --reason key_missing").lines().count(), 2);
+    gwctl.fails("request 0123", 3, "keep only failed and refused requests");
+    gwctl.fails("requests --route guraded", 3, "guraded");
+    gwctl.fails("requests --reason key_mising", 1, "key_mising");
+}
