@@ -124,6 +124,12 @@ export const problems = () => get("problems");
 /** @param {string} [upstream] @returns {Promise<Api.TargetHealthReport>} */
 export const targets = (upstream) => get("health/targets", { upstream });
 
+/** @param {Query} query @returns {Promise<Api.FailedRequests>} */
+export const failedRequests = (query) => get("requests", query);
+
+/** @param {string} id @returns {Promise<Api.FailedRequests>} */
+export const failedRequest = (id) => get(`requests/${segment(id)}`);
+
 /** @returns {Promise<Api.LimitReport>} */
 export const limits = () => get("limits", { limit: 1000 });
 

@@ -22,4 +22,5 @@ export interface Specs {
   tcp_routes: object;
   sinks: object;
   requirements: object;
+  certificates: object;
 }

@@ -24,6 +24,7 @@ PAGES = [
     ("?page=consumer&name=acme", "acme", MARKUP),
     ("?page=upstreams", "Upstreams", CLUSTER["origin"]),
     ("?page=object&kind=policy&name=keys", "keys", "Used by orders"),
+    ("?page=requests&status=503", "Requests", "No recent failed or refused request"),
     ("?page=config", "Policies", "rate-limit"),
     ("?page=cluster", "Cluster", "Add a node"),
     ("?page=history", "History", MARKUP),
@@ -206,6 +207,24 @@ def edits_yaml_safely(ana):
     ana.check_log(412, 422)
 
 
+def finds_what_people_paste(ana, key):
+    connection = http.client.HTTPConnection(CLUSTER["proxy"])
+    connection.request("GET", "/orders/7", headers={"host": "shop.example"})
+    request_id = json.load(connection.getresponse())["request_id"]
+    for text, title in [("/orders/7", "orders"), (key[-4:], "acme"), ("shop.example/orders/7", "orders"),
+                        (key, "acme"), (request_id, f"Request {request_id}")]:
+        ana.page.keyboard.press("Control+k")
+        expect(ana.dialog.get_by_role("option").first).to_contain_text("Overview")
+        ana.page.keyboard.insert_text(text)
+        ana.page.keyboard.press("Enter")
+        expect(ana.page).to_have_title(f"{title} – Phalanx")
+    ana.sees("key_missing")
+    ana.check_barriers()
+    ana.press("Similar requests", "link")
+    expect(ana.page).to_have_title("Requests – Phalanx")
+    ana.sees("GET http://shop.example/orders/7")
+
+
 def finds_one_of_10000_routes(ana):
     route = lambda n: {"hosts": [f"h{n}.example"], "match": [{"path": {"prefix": f"/p{n}"}}], "upstream": "shop"}
     # On a slow machine, a debug build would not finish all at once in time.
@@ -279,6 +298,7 @@ def main():
         logs_in(ana)
         sees_every_page(ana, lambda: (ana.check_barriers(), shell(ana.page.locator("footer code").inner_text())))
         finds_the_consumer_with_errors_and_reverts(ana, key)
+        finds_what_people_paste(ana, key)
         adds_a_route_a_consumer_and_a_key(ana)
         ana.check_log()
         edits_yaml_safely(ana)

@@ -1,7 +1,7 @@
-// The dialog of Ctrl-K: finds pages, routes, consumers, upstreams and policies.
+// The dialog of Ctrl-K: finds pages, objects and nodes, and what people paste: URLs, request ids and keys.
 
 import * as api from "../api.js";
-import { go, link } from "../state.js";
+import { go, known, link } from "../state.js";
 import { address, icon } from "./blocks.js";
 import { h, update } from "./dom.js";
 import { MENU } from "./frame.js";
@@ -9,18 +9,82 @@ import { hosts, paths } from "./objects.js";
 
 /** @typedef {{kind: string, name: string, detail?: string, href: string}} Result */
 
+/** The form of the ids that nodes give to requests. Trusted proxies can set other ids. */
+const REQUEST_ID = /^[0-9a-f]{16}-[0-9a-f]+$/;
+/** The prefix of the API keys that the gateway issues. */
+const KEY_PREFIX = "gw_live_";
+
 /** @param {string} text @returns {Promise<Result[]>} */
 async function find(text) {
   const pages = MENU.filter(([, title]) => title.toLowerCase().includes(text.toLowerCase()))
     .map(([page, name]) => ({ kind: "page", name, href: link({ page }) }));
   if (!text) return pages;
+  // A credential must not get into a URL.
+  if (text.startsWith(KEY_PREFIX)) return findKeys([`hint=${text.slice(-4)}`]);
+  if (REQUEST_ID.test(text)) return [requestResult(text)];
+  const isWord = /^[^\s/]{4,}$/.test(text);
+  const found = await Promise.all([
+    findUrl(text),
+    findObjects(text),
+    isWord ? findKeys([`name:${text}`, `hint=${text.slice(-4)}`]) : [],
+    isWord ? findRequest(text) : [],
+  ]);
+  const nodes = (known.cluster?.members ?? [])
+    .filter(({ name, address }) => `${name} ${address}`.toLowerCase().includes(text.toLowerCase()))
+    .map(({ name, address }) => ({ kind: "node", name, detail: address, href: link({ page: "cluster" }) }));
+  const isLast = (/** @type {Result} */ { kind }) => Number(kind === "explain");
+  const all = [...found.flat(), ...nodes, ...pages].sort((one, other) => isLast(one) - isLast(other));
+  return all.filter((one, at) =>
+    all.findIndex(({ kind, name }) => kind === one.kind && name === one.name) === at
+  );
+}
+
+/** @param {string} id @returns {Result} */
+const requestResult = (id) => ({ kind: "request", name: id, href: link({ page: "request", name: id }) });
+
+/** Finds a request whose id a proxy has set. @param {string} id */
+async function findRequest(id) {
+  if (id.length < 16 || id.length > 128) return [];
+  return (await api.failedRequests({ id, limit: 1 })).items.map(() => requestResult(id));
+}
+
+/** Keys are on the pages of their consumers. @param {string[]} filters @returns {Promise<Result[]>} */
+async function findKeys(filters) {
+  const lists = await Promise.all(filters.map((q) => api.list("keys", { q, limit: 4 })));
+  return lists.flatMap((list) => list.items).map(({ name, spec }) => ({
+    kind: "key",
+    name,
+    detail: `…${spec.hint} of ${spec.consumer}`,
+    href: address("consumer", spec.consumer),
+  }));
+}
+
+/** Asks the router which route takes a URL. The scheme may be missing. @param {string} text @returns {Promise<Result[]>} */
+async function findUrl(text) {
+  if (!/^(https?:\/\/\w|[\w.-]+(:\d+)?\/)\S*$/.test(text)) return [];
+  const url = /^https?:\/\//.test(text) ? text : `https://${text}`;
+  if (!URL.canParse(url)) return [];
+  const { route } = await api.explain({ method: "GET", url, headers: [] }).catch(() => ({
+    route: undefined,
+  }));
+  return [
+    ...(route
+      ? [{ kind: "route", name: route, detail: "takes this URL", href: address("route", route) }]
+      : []),
+    { kind: "explain", name: url, href: link({ page: "explain", url }) },
+  ];
+}
+
+/** @param {string} text @returns {Promise<Result[]>} */
+async function findObjects(text) {
   // A URL becomes two words: its host and its path.
-  const q = text.replace(/^https?:\/\//, "").replace(/^([^\s/:=]+)\//, "$1 /");
+  const q = text.replace(/^https?:\/\//, "").replace(/(\/\S*?)[?#]\S*$/, "$1")
+    .replace(/^([^\s/:=]+)(:\d+)?\//, "$1 /");
+  const kinds =
+    /** @type {const} */ (["consumers", "upstreams", "policies", "groups", "tcp_routes", "certificates"]);
   const [routes, ...others] = await Promise.all([
     api.list("routes", { q, limit: 8 }),
-    api.list("consumers", { q, limit: 4 }),
-    api.list("upstreams", { q, limit: 4 }),
-    api.list("policies", { q, limit: 4 }),
+    ...kinds.map((kind) => api.list(kind, { q, limit: 4 })),
   ]);
   const result = (/** @type {{kind: string, name: string}} */ { kind, name }) => ({
     kind,
@@ -33,10 +97,6 @@ async function find(text) {
       detail: `${hosts(item.spec).join(", ")} ${paths(item.spec).join(", ")}`,
     })),
     ...others.flatMap((list) => list.items.map(result)),
-    ...pages,
-    ...(/^https?:\/\/\S+$/.test(text)
-      ? [{ kind: "explain", name: text, href: link({ page: "explain", url: text }) }]
-      : []),
   ];
 }
 
@@ -51,7 +111,7 @@ export function open() {
     "aria-controls": "results",
     "aria-expanded": "true",
     spellcheck: "false",
-    placeholder: "Host, path, route, consumer or upstream",
+    placeholder: "Name, URL, path, request id or key",
     oninput: () => searching = search(),
     onkeydown: press,
   });

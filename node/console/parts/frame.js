@@ -14,13 +14,20 @@ export const MENU = [
   ["routes", "Routes", "routes"],
   ["consumers", "Consumers", "consumers"],
   ["upstreams", "Upstreams", "upstreams"],
+  ["requests", "Requests", "bad"],
   ["config", "Config", "config"],
   ["cluster", "Cluster", "cluster"],
   ["history", "History", "history"],
   ["explain", "Explain", "explain"],
 ];
 /** @type {Record<string, string>} */
-const PARENTS = { route: "routes", consumer: "consumers", revision: "history", object: "config" };
+const PARENTS = {
+  route: "routes",
+  consumer: "consumers",
+  revision: "history",
+  object: "config",
+  request: "requests",
+};
 const TIMES = {
   "15m": "15 minutes",
   "1h": "hour",

@@ -1,0 +1,98 @@
+// What has happened to one failed or refused request.
+
+import * as api from "../api.js";
+import { badge, card, copyable, heading, named, notice, revisionLink } from "../parts/blocks.js";
+import { h } from "../parts/dom.js";
+import { count, duration, gwctl, relative, sentence } from "../parts/format.js";
+import { table } from "../parts/table.js";
+import { known, link, parameter } from "../state.js";
+
+/** @import * as Api from "../types.d.ts" */
+/** @import { Child } from "../parts/dom.js" */
+
+/** The reasons for which `gwctl waf explain` has details. */
+const FIREWALL_REASONS = ["attack_found", "leak_found"];
+
+export const title = () => `Request ${parameter("name")}`;
+export const command = () => gwctl(["request", parameter("name")]);
+
+export async function load() {
+  const found = await api.failedRequest(parameter("name")).catch((error) => {
+    if (error instanceof api.Failure && error.status === 404) return error;
+    throw error;
+  });
+  return () => [
+    heading("Request", parameter("name")),
+    found instanceof Error ? notice("warn", sentence(found.message)) : found.items.map(details),
+  ];
+}
+
+/** The method and the URL, with at most `length` characters. @param {Api.FailedRequest} request */
+export function requestLine({ method, url }, length = Infinity) {
+  const line = method ? `${method} ${url ?? ""}` : "(invalid request head)";
+  return line.length > length ? `${line.slice(0, length)}…` : line;
+}
+
+/** The status with the gRPC status and the reason. @param {Api.FailedRequest} request */
+export function status({ status, grpc_status, reason }) {
+  const grpc = grpc_status ? ` grpc-status ${grpc_status}` : "";
+  return h("span", {}, badge(status >= 500 ? "bad" : "warn", `${status}${grpc}`), " ", reason);
+}
+
+/** @param {Api.FailedRequest} request */
+function details(request) {
+  const { route = "(none)", consumer, client, reason, policy, attempts, method, url } = request;
+  const node = known.cluster?.members.find((member) => member.id === request.node_id);
+  const source = attempts.length ? "from the target" : "from the route or a policy";
+  const similar = link({ page: "requests", route, reason: reason ?? "(target)", status: request.status });
+  /** @type {[string, Child][]} */
+  const facts = [
+    ["Time", `${new Date(request.at_ms).toLocaleString()}, ${relative(request.at_ms / 1000)}`],
+    ["Node", [node?.name ?? `${request.node_id}`, ", with ", revisionLink(request.revision)]],
+    ["Request", h("code", {}, requestLine(request))],
+    ["Route", named("route", route)],
+    ["Caller", consumer ? [named("consumer", consumer), `, from ${client}`] : client],
+    ["Status", [status(request), !reason && source]],
+    ["Refused by", policy && named("policy", policy)],
+    ["Took", duration(request.duration_ms)],
+    ["Bodies", `${count(request.bytes_in)} bytes in, ${count(request.bytes_out)} bytes out`],
+    [
+      "Findings",
+      FIREWALL_REASONS.includes(reason ?? "") && copyable(gwctl(["waf", "explain", request.request_id])),
+    ],
+    ["See also", [
+      h("a", { href: similar }, "Similar requests"),
+      url?.startsWith("http") && [", ", h("a", { href: link({ page: "explain", method, url }) }, "Explain")],
+    ]],
+  ];
+  const shown = facts.filter(([, value]) => value);
+  return [
+    card(
+      "",
+      h(
+        "dl",
+        { class: "request-facts" },
+        shown.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
+      ),
+    ),
+    attempts.length > 0 && card("Attempts", attemptTable(attempts)),
+  ];
+}
+
+/** @param {Api.RequestAttempt[]} attempts */
+function attemptTable(attempts) {
+  return table({
+    label: "Attempts",
+    rows: attempts.map((attempt, at) => ({ ...attempt, number: at + 1 })),
+    key: (row) => row.number,
+    empty: "",
+    columns: [
+      { name: "Attempt", style: "short", value: (row) => row.step ? `step ${row.step}` : row.number },
+      { name: "Upstream", cell: (row) => named("upstream", row.upstream) },
+      { name: "Target", style: "code", value: (row) => row.target },
+      { name: "After", style: "number", cell: (row) => duration(row.start_ms) },
+      { name: "Took", style: "number", cell: (row) => duration(row.duration_ms) },
+      { name: "Result", value: (row) => [row.status, row.reason].join(" ").trim() || "no response yet" },
+    ],
+  });
+}

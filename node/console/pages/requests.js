@@ -1,0 +1,80 @@
+// The recent failed and refused requests of all nodes.
+
+import * as api from "../api.js";
+import { card, heading, named, notice } from "../parts/blocks.js";
+import { h } from "../parts/dom.js";
+import { duration, gwctl, relative, sentence } from "../parts/format.js";
+import { table } from "../parts/table.js";
+import { go, link, parameter } from "../state.js";
+import { requestLine, status } from "./request.js";
+
+/** The parameters of the URL, with an example of each. */
+const FILTERS = { route: "orders", consumer: "acme", reason: "key_missing", status: "429 or 5xx" };
+const REQUESTS_MAX = 300;
+
+const filters = () => Object.fromEntries(Object.keys(FILTERS).map((name) => [name, parameter(name)]));
+
+export const title = () => "Requests";
+export const command = () => gwctl(["requests"], filters());
+
+export async function load() {
+  const limit = Number(parameter("limit")) || REQUESTS_MAX;
+  const found = await api.failedRequests({ ...filters(), limit }).catch((error) => {
+    // The form must stay, so that the user can correct the error.
+    if (error instanceof api.Failure && error.status === 400) return error;
+    throw error;
+  });
+  return () => [
+    heading(
+      "Requests",
+      "Recent failed and refused requests, the newest first. To find one, paste its id into the search.",
+    ),
+    card("", form()),
+    found instanceof Error ? notice("bad", sentence(found.message)) : card("", list(found.items)),
+  ];
+}
+
+function form() {
+  /** @param {SubmitEvent} event */
+  function submit(event) {
+    event.preventDefault();
+    const data = new FormData(/** @type {HTMLFormElement} */ (event.currentTarget));
+    go(link(Object.fromEntries([...data].map(([name, value]) => [name, String(value).trim()]))));
+  }
+  return h(
+    "form",
+    { class: "filters", onsubmit: submit, spellcheck: "false" },
+    Object.entries(FILTERS).map(([name, example]) =>
+      h(
+        "label",
+        { class: "field" },
+        h("span", {}, name[0].toUpperCase() + name.slice(1)),
+        h("input", { name, value: parameter(name), placeholder: `such as ${example}` }),
+      )
+    ),
+    h("button", { class: "primary" }, "Filter"),
+  );
+}
+
+/** @param {import("../types.d.ts").FailedRequest[]} rows */
+function list(rows) {
+  return table({
+    label: "Requests",
+    rows,
+    key: (row) => `${row.request_id} ${row.at_ms}`,
+    empty: "No recent failed or refused request was found.",
+    columns: [
+      { name: "When", style: "short", cell: (row) => relative(row.at_ms / 1000) },
+      {
+        name: "Request",
+        style: "code",
+        cell: (row) =>
+          h("a", { href: link({ page: "request", name: row.request_id }) }, requestLine(row, 80)),
+      },
+      { name: "Status", cell: status },
+      { name: "Route", cell: (row) => named("route", row.route ?? "(none)") },
+      { name: "Caller", cell: (row) => row.consumer ? named("consumer", row.consumer) : row.client },
+      { name: "Took", style: "number", cell: (row) => duration(row.duration_ms) },
+    ],
+  });
+}
