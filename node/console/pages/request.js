@@ -1,4 +1,4 @@
-// What has happened to one failed or refused request.
+// The details of one failed or refused request.
 
 import * as api from "../api.js";
 import { badge, card, copyable, heading, named, notice, revisionLink } from "../parts/blocks.js";

@@ -1,4 +1,4 @@
-//! `gwctl request` finds a failed request on any node, and says what has happened to it.
+//! `gwctl request` finds a failed request on any node, and shows its details.
 
 use phalanx_tests::{gwctl::formed, http, until};
 use serde_json::json;
