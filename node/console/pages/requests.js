@@ -67,11 +67,10 @@ function list(rows) {
       { name: "When", style: "short", cell: (row) => relative(row.at_ms / 1000) },
       {
         name: "Request",
-        style: "code",
         cell: (row) =>
           h("a", { href: link({ page: "request", name: row.request_id }) }, requestLine(row, 80)),
       },
-      { name: "Status", cell: status },
+      { name: "Status", style: "short", cell: status },
       { name: "Route", cell: (row) => named("route", row.route ?? "(none)") },
       { name: "Caller", cell: (row) => row.consumer ? named("consumer", row.consumer) : row.client },
       { name: "Took", style: "number", cell: (row) => duration(row.duration_ms) },
