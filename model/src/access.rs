@@ -28,6 +28,7 @@ impl Config {
                     new.disabled
                         && is_subset(&new.groups, &old.spec.groups)
                         && is_subset(&new.aliases, &old.spec.aliases)
+                        && new.labels == old.spec.labels
                 })
             }
             Op::Put { kind: Kind::Policy, name, doc } => {

@@ -154,7 +154,8 @@ fn check_object(config: &Config, kind: Kind, name: &Name, violations: &mut Viola
         Kind::Requirement => requirement::check(&config.requirements.get(name)?.spec, violations),
         Kind::Secret => check_secret(&config.secrets.get(name)?.spec, violations),
         Kind::Revocation => check_revocation(&config.revocations.get(name)?.spec, violations),
-        Kind::Policy | Kind::Group | Kind::Consumer | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
+        Kind::Consumer => route::check_labels(&config.consumers.get(name)?.spec.labels, violations),
+        Kind::Policy | Kind::Group | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
         Kind::Schema | Kind::RuleSet => {}
     }
     Some(())

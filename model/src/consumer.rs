@@ -6,7 +6,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::Name;
+use crate::{
+    Name,
+    route::{LABELS_MAX, Labels},
+};
 
 /// The maximum number of aliases of an object.
 pub(crate) const ALIASES_MAX: usize = 100;
@@ -26,6 +29,10 @@ pub struct Consumer {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = ALIASES_MAX), inner(length(min = 1, max = ALIAS_BYTES_MAX)))]
     pub aliases: Vec<String>,
+    /// Values that `gwctl usage --month` shows with the consumer, as `{customer: C-4711}`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = LABELS_MAX))]
+    pub labels: Labels,
 }
 
 /// A group of consumers, which can have different policy settings.

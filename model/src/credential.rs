@@ -108,7 +108,7 @@ fn redact(path: &[&str], is_item: bool, text: &str) -> String {
         ["policies", "keys", "set", .., "kty" | "kid" | "alg" | "crv" | "use"]
         | ["routes", "match", "path", _]
         | ["policies", "origins", "regex"] => str::to_owned,
-        ["routes", "labels", _] | [.., "edit", "rename", _] => hide_in_urls,
+        ["routes" | "consumers", "labels", _] | [.., "edit", "rename", _] => hide_in_urls,
         [.., "edit", "set", _] => hide_in_expression,
         [.., "headers" | "query", _, "exact" | "regex"]
         | ["policies", "keys", "set", ..]

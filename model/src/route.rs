@@ -120,7 +120,7 @@ pub struct Route {
     pub compose: Option<Box<Compose>>,
 }
 
-/// The labels of a route, by their names.
+/// The labels of a route or consumer, by their names.
 pub type Labels = BTreeMap<Name, Box<str>>;
 
 impl Blank for Labels {

@@ -4,7 +4,12 @@ use clap::Args;
 use model::Kind;
 use serde_json::Value;
 
-use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_strings};
+use crate::{
+    command::{object::Spec, route::split},
+    failure::Failure,
+    input::field,
+    output::table::join_strings,
+};
 
 /// The options for a consumer.
 #[derive(Debug, Args)]
@@ -12,6 +17,9 @@ pub(crate) struct ConsumerSpec {
     /// Group that the consumer belongs to. Repeat it for several.
     #[arg(long)]
     group: Vec<String>,
+    /// Label that `gwctl usage --month` shows, such as a customer number.
+    #[arg(long, value_name = "NAME=VALUE")]
+    label: Vec<String>,
     /// Refuse all requests of the consumer. `--disabled=false` accepts them again.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     disabled: Option<bool>,
@@ -21,7 +29,7 @@ impl Spec for ConsumerSpec {
     const KIND: Kind = Kind::Consumer;
     const ADD: &'static str = "\
 Examples:
-  gwctl consumer add acme --group gold";
+  gwctl consumer add acme --group gold --label customer=4711";
     const SET: &'static str = "\
 Examples:
   gwctl consumer set acme --disabled
@@ -31,6 +39,10 @@ Examples:
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
         field::put_option(spec, &["groups"], &self.group);
         field::put_option(spec, &["disabled"], self.disabled);
+        for label in &self.label {
+            let (name, value) = split(label)?;
+            field::put_option(spec, &["labels", name], value);
+        }
         Ok(())
     }
 

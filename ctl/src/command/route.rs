@@ -278,7 +278,7 @@ pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
     upstreams.iter().map(weighted).collect()
 }
 
-fn split(pair: &str) -> Result<(&str, &str), Failure> {
+pub(super) fn split(pair: &str) -> Result<(&str, &str), Failure> {
     pair.split_once('=').ok_or_else(|| Failure::usage(format!("{pair:?} must have the form NAME=VALUE")))
 }
 

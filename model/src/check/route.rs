@@ -7,7 +7,7 @@ use crate::{
     Name, Route, TextOrSecret,
     policy::POLICIES_MAX,
     route::{
-        BODY_BYTES_MAX, HOSTS_MAX, HeaderChanges, LABELS_MAX, MATCHES_MAX, MIRRORS_MAX, Match,
+        BODY_BYTES_MAX, HOSTS_MAX, HeaderChanges, LABELS_MAX, Labels, MATCHES_MAX, MIRRORS_MAX, Match,
         PREDICATES_MAX, REDIRECT_STATUSES, Redirect, RequestChanges, Respond, ResponseChanges, UPSTREAMS_MAX,
         ValueMatch,
     },
@@ -15,6 +15,17 @@ use crate::{
 
 const LABEL_BYTES_MAX: usize = 253;
 const CHANGES_MAX: usize = 64;
+
+/// Checks the labels of a route or consumer.
+pub(super) fn check_labels(labels: &Labels, violations: &mut Violations) {
+    violations.check_length("labels", labels.len(), LABELS_MAX);
+    for (name, value) in labels {
+        if value.is_empty() || value.len() > LABEL_BYTES_MAX || value.chars().any(char::is_control) {
+            violations
+                .add(format!("labels.{name}"), "must be a text of 1 to 253 bytes without control characters");
+        }
+    }
+}
 
 pub(super) fn check(route: &Route, violations: &mut Violations) {
     violations.check_length("hosts", route.hosts.len(), HOSTS_MAX);
@@ -29,13 +40,7 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     for (at, matching) in route.matches.iter().enumerate() {
         check_match(at, matching, route.raw_path, violations);
     }
-    violations.check_length("labels", route.labels.len(), LABELS_MAX);
-    for (name, value) in &*route.labels {
-        if value.is_empty() || value.len() > LABEL_BYTES_MAX || value.chars().any(char::is_control) {
-            violations
-                .add(format!("labels.{name}"), "must be a text of 1 to 253 bytes without control characters");
-        }
-    }
+    check_labels(&route.labels, violations);
     check_policies("policies", &route.policies, violations);
     check_action(route, violations);
     check_mirrors(route, violations);

@@ -20,7 +20,7 @@ pub(super) type Traffic = HashMap<String, TrafficRow>;
 fn text_fields(kind: Kind) -> &'static [&'static str] {
     match kind {
         Kind::Route => &["name", "host", "path", "upstream", "policy", "label"],
-        Kind::Consumer => &["name", "group", "alias"],
+        Kind::Consumer => &["name", "group", "alias", "label"],
         Kind::Upstream => &["name", "target"],
         Kind::Key => &["name", "consumer", "label", "hint"],
         Kind::Policy => &["name", "type"],
@@ -53,6 +53,7 @@ fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'st
             let consumer = &config.consumers.get(name)?.spec;
             texts.extend(consumer.groups.iter().map(|group| ("group", group.as_str())));
             texts.extend(consumer.aliases.iter().map(|alias| ("alias", alias.as_str())));
+            texts.extend(consumer.labels.values().map(|value| ("label", &**value)));
         }
         Kind::Upstream => {
             let targets = &config.upstreams.get(name)?.spec.targets;
@@ -309,7 +310,7 @@ mod tests {
     fn mistakes_say_what_is_possible() {
         let error =
             |filter, sort| format!("{:?}", Search::read(Kind::Consumer, filter, sort, false).unwrap_err());
-        assert!(error("", Some("host")).contains("name, group, alias, changed"));
+        assert!(error("", Some("host")).contains("name, group, alias, label, changed"));
         assert!(
             error("errors>1", None).contains("traffic=1h") && error("", Some("-p99")).contains("traffic=1h")
         );
