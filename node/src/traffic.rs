@@ -33,7 +33,7 @@ use self::{
 };
 use crate::cluster::{clocks::Clocks, member::Membership, questions::Responders};
 
-pub(crate) use report::{Received, Span, Steps, TrafficQuestion, ask, installed_at};
+pub(crate) use report::{Received, Span, StepFilter, Steps, TrafficQuestion, ask, installed_at};
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
 pub(crate) use spans::{SPAN_S, compared_spans};
 pub(crate) use steps::STEP_S;

@@ -5,12 +5,14 @@ use ahash::HashMap;
 use crate::{
     ROWS_MAX, Record, RequestStats, Sampled, Tally, Totals,
     epoch::{ByKind, Epoch, IdMap},
+    grid::Grid,
     histogram,
-    names::{Names, OTHERS_ID, Table},
-    stats::{Caller, Mergeable, Target},
+    names::{NONE_ID, Names, OTHERS_ID, Table},
+    stats::{Caller, Mergeable},
 };
 
-/// The traffic in an interval, by route, consumer and target. [`ROWS_MAX`] bounds its memory.
+/// The traffic in an interval, by route, consumer, upstream and target. [`ROWS_MAX`] bounds its
+/// memory.
 #[derive(Debug, Clone, Default)]
 pub struct Counts {
     pub(crate) totals: Totals,
@@ -18,7 +20,16 @@ pub struct Counts {
     pub(crate) consumers: Names,
     /// Keyed by route id and consumer id.
     pub(crate) callers: HashMap<(u32, u32), Caller>,
-    pub(crate) targets: Table<Target>,
+    /// All names in the keys of the following three grids.
+    pub(crate) keys: Names,
+    /// Requests and their durations, by route and upstream.
+    pub(crate) upstreams: Grid<2>,
+    /// Attempts and their response times, by route, upstream and target.
+    pub(crate) targets: Grid<3>,
+    /// Refused and failed requests, by route, code, policy and consumer. They have no times.
+    pub(crate) failures: Grid<4>,
+    /// Maps the ids of routes, consumers and codes to the ids of the same names in `keys`.
+    key_ids: ByKind<IdMap>,
     pub(crate) codes: Names,
     /// The id translation tables for the epochs of the added batches.
     pub(crate) translations: HashMap<Epoch, ByKind<IdMap>>,
@@ -48,16 +59,32 @@ impl Counts {
         self.consumers.id(name)
     }
 
-    /// Counts an attempt at a target. `response_us` is the time until the response began, in
-    /// microseconds. With retries, one client request causes several attempts.
-    pub fn count_attempt(&mut self, target: &str, has_failed: bool, response_us: Option<u64>) {
-        let id = self.targets.id(target);
-        self.count_attempt_by_id(id, has_failed, response_us);
+    /// Returns the id of a name for [`Record::upstream`] or [`Record::policy`].
+    pub fn key_id(&mut self, name: &str) -> u32 {
+        self.keys.id(name)
     }
 
-    pub(crate) fn count_attempt_by_id(&mut self, target: u32, has_failed: bool, response_us: Option<u64>) {
-        self.targets.row(target).count(has_failed, response_us);
-        if let Some(us) = response_us {
+    /// Returns the id in `keys` for the id of a route.
+    fn route_key(&mut self, route: u32) -> u32 {
+        self.key_ids.routes.translate(route, &self.routes.names.list, &mut self.keys)
+    }
+
+    /// Counts an attempt at a target. `route` is an id as in [`Record::route`]. `response` is the
+    /// status and the time until the response began, in microseconds. With retries, one client
+    /// request causes several attempts.
+    pub fn count_attempt(&mut self, route: u32, upstream: &str, target: &str, response: Option<(u16, u64)>) {
+        let ids = [route, self.keys.id(upstream), self.keys.id(target)];
+        self.count_attempt_by_ids(ids, response);
+    }
+
+    pub(crate) fn count_attempt_by_ids(
+        &mut self,
+        [route, upstream, target]: [u32; 3],
+        response: Option<(u16, u64)>,
+    ) {
+        let key = [self.route_key(route), upstream, target];
+        self.targets.row(key).count_attempt(response);
+        if let Some((_, us)) = response {
             self.totals.response_times.add(histogram::bucket(us), 1);
         }
     }
@@ -74,7 +101,23 @@ impl Counts {
         let route = self.routes.names.known(record.route);
         self.routes.row(route).count(&tally, bucket, record.status, code);
         let caller = Caller { tally, last_s: record.ended_ms / 1_000 };
-        self.add_caller(route, self.consumers.known(record.consumer), &caller);
+        let consumer = self.consumers.known(record.consumer);
+        self.add_caller(route, consumer, &caller);
+        if record.upstream != NONE_ID {
+            let key = [self.route_key(route), self.keys.known(record.upstream)];
+            let row = self.upstreams.row(key);
+            row.tally.merge(&tally);
+            row.times.add(bucket, 1);
+        }
+        if code != NONE_ID || tally.errors > 0 {
+            let key = [
+                self.route_key(route),
+                self.key_ids.codes.translate(code, &self.codes.list, &mut self.keys),
+                self.keys.known(record.policy),
+                self.key_ids.consumers.translate(consumer, &self.consumers.list, &mut self.keys),
+            ];
+            self.failures.row(key).tally.merge(&Tally { requests: 1, ..Tally::default() });
+        }
     }
 
     /// Adds other counts.
@@ -92,10 +135,10 @@ impl Counts {
         for ((route, consumer), caller) in &other.callers {
             self.add_caller(routes[*route as usize], consumers[*consumer as usize], caller);
         }
-        for (name, target) in other.targets.iter().filter(|(_, target)| target.requests > 0) {
-            let id = self.targets.id(name);
-            self.targets.row(id).merge(target);
-        }
+        let keys: Vec<u32> = other.keys.iter().map(|name| self.keys.id(name)).collect();
+        self.upstreams.merge(&other.upstreams, &keys);
+        self.targets.merge(&other.targets, &keys);
+        self.failures.merge(&other.failures, &keys);
     }
 
     /// Records when a revision of the config was installed, in seconds since 1970.
@@ -121,5 +164,11 @@ impl Counts {
     #[must_use]
     pub fn route(&self, name: &str) -> Option<&RequestStats> {
         self.routes.find(name).filter(|stats| stats.tally.requests > 0)
+    }
+
+    /// Returns the upstreams that a route has chosen for its requests, in any order.
+    pub(crate) fn upstreams_of(&self, route: &str) -> impl Iterator<Item = (&str, &Tally)> {
+        let rows = self.upstreams.iter(&self.keys).filter(move |(names, _)| names[0] == route);
+        rows.map(|([_, upstream], row)| (upstream, &row.tally))
     }
 }

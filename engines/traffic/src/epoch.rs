@@ -21,7 +21,8 @@ impl Epoch {
 pub(crate) struct ByKind<T> {
     pub(crate) routes: T,
     pub(crate) consumers: T,
-    pub(crate) targets: T,
+    /// Upstreams, targets and policies.
+    pub(crate) keys: T,
     pub(crate) codes: T,
 }
 

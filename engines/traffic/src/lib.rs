@@ -1,4 +1,4 @@
-//! Counts requests by route, consumer and target, and finds the routes that have become worse.
+//! Counts requests by route, consumer, upstream and target, and finds the routes that have become worse.
 //!
 //! - A [`Recorder`] collects the [`Record`]s of the requests of one thread in a [`Batch`].
 //! - [`Counts`] adds up batches, and the summaries of other minutes and nodes.
@@ -15,7 +15,7 @@
 //! minute.count(&Record { route, status: 504, code: 1, duration_us: 30_000_000, ..Record::default() });
 //! let stored = minute.summary(60, 120, Parts::ALL).encode();
 //!
-//! let query = Query::new("code".parse().unwrap());
+//! let query = Query::new("reason".parse().unwrap());
 //! let mut sum = Sum::default();
 //! sum.add("node-1", &Summary::decode(&stored, query.parts()).unwrap());
 //! let answer = query.answer(&sum, |_| None).unwrap();
@@ -29,6 +29,7 @@ mod change;
 mod counts;
 mod epoch;
 mod frequent;
+mod grid;
 mod histogram;
 mod names;
 pub mod otlp;
@@ -43,9 +44,9 @@ pub use counts::Counts;
 pub use epoch::Epoch;
 pub use frequent::{Frequent, Sampled, path_shape};
 pub use histogram::Histogram;
-pub use names::{NONE, OTHERS, TARGET_ERROR};
+pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Row, Sum};
-pub use record::Record;
+pub use record::{Record, Verdict};
 pub use recorder::{Batch, Recorder};
 pub use stats::{RequestStats, Tally, Totals};
 pub use summary::{InvalidSummary, Parts, Summary};

@@ -12,6 +12,8 @@ pub const NONE: &str = "(none)";
 pub const OTHERS: &str = "(others)";
 /// The code for errors that come from a target rather than from the gateway.
 pub const TARGET_ERROR: &str = "(target)";
+/// The code for a status of 400 or more that the route itself answers with, by `respond`.
+pub const RESPOND: &str = "(respond)";
 
 /// The id of [`NONE`].
 pub(crate) const NONE_ID: u32 = 0;

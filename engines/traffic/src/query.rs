@@ -5,9 +5,9 @@ mod rows;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use crate::{Counts, Parts, Summary, Totals, names::Table};
+use crate::{Counts, Parts, Summary};
 
 pub use by::{By, QueryError};
 
@@ -20,6 +20,8 @@ pub struct Query {
     pub route: Option<String>,
     /// Counts only requests of this consumer.
     pub consumer: Option<String>,
+    /// Counts only requests to this upstream.
+    pub upstream: Option<String>,
     /// The maximum number of rows in the answer.
     pub top: usize,
 }
@@ -36,7 +38,8 @@ pub struct Answer {
 /// The statistics of one group of requests.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
-    /// One value per dimension of [`By`], such as the route name and the consumer name.
+    /// One value per dimension of [`By`], such as the route name and the consumer name. A target is
+    /// followed by its upstream.
     pub keys: Vec<String>,
     /// The number of requests.
     pub requests: u64,
@@ -66,6 +69,10 @@ pub enum Columns {
         client_errors: u64,
         /// Server errors.
         errors: u64,
+        /// Requests that the gateway has refused.
+        refused: u64,
+        /// Requests that the gateway has answered with a 5xx of its own.
+        failed: u64,
         /// The total size of request and response bodies.
         bytes: u64,
         /// The average time from the request head to the end of the response.
@@ -73,14 +80,17 @@ pub enum Columns {
         /// The time of the last request, in seconds since 1970.
         last_s: u64,
     },
-    /// For targets and nodes.
-    Target {
+    /// For upstreams, targets and nodes, and for the routes of an upstream.
+    Part {
+        /// 4xx responses.
+        client_errors: u64,
         /// Server errors.
         errors: u64,
-        /// The time until the target's response began. `None` if no target has responded.
-        response_times: Option<Quantiles>,
+        /// For targets, and for nodes without a filter: the time until the target's response began.
+        /// Otherwise from the request head to the end of the response.
+        times: Option<Quantiles>,
     },
-    /// For statuses, codes, addresses and paths, which have only a number of requests.
+    /// For statuses, reasons, addresses and paths, which have only a number of requests.
     Count,
 }
 
@@ -108,16 +118,15 @@ pub struct Busiest {
 #[derive(Debug, Clone, Default)]
 pub struct Sum {
     pub(crate) counts: Counts,
-    nodes: Table<Totals>,
+    /// The summaries by node. Only queries by node add them up.
+    nodes: BTreeMap<String, Vec<Summary>>,
 }
 
 impl Sum {
     /// Adds a summary from the node named `node`.
     pub fn add(&mut self, node: &str, summary: &Summary) {
         self.counts.add(summary);
-        let codes = summary.totals.stats.code_ids(&mut self.counts.codes);
-        let id = self.nodes.id(node);
-        summary.totals.add_to(self.nodes.row(id), &codes);
+        self.nodes.entry(node.to_owned()).or_default().push(summary.clone());
     }
 
     /// The traffic of all nodes together.
@@ -131,39 +140,44 @@ impl Query {
     /// A query without filters, for 20 rows.
     #[must_use]
     pub fn new(by: By) -> Self {
-        Self { by, route: None, consumer: None, top: 20 }
+        Self { by, route: None, consumer: None, upstream: None, top: 20 }
     }
 
     /// The parts of summaries that the answer needs.
     #[must_use]
     pub fn parts(&self) -> Parts {
-        let is_filtered = self.route.is_some() || self.consumer.is_some();
-        match &self.by {
+        let rows = match &self.by {
             By::Route | By::Label(_) => Parts { consumers: true, ..Parts::ROUTES },
-            By::Consumer | By::RouteConsumer | By::LabelConsumer(_) => {
-                Parts { consumers: true, routes: self.route.is_some(), ..Parts::default() }
+            By::Consumer | By::RouteConsumer | By::LabelConsumer(_) | By::Reason | By::ReasonPolicy => {
+                Parts { consumers: true, ..Parts::default() }
             }
+            By::Upstream => Parts::ROUTES,
             By::Target => Parts { targets: true, ..Parts::default() },
-            By::Node => Parts::default(),
-            By::Status | By::Code => Parts { routes: is_filtered, ..Parts::default() },
+            By::Node | By::Status => Parts::default(),
             By::Address | By::Path => Parts { sampled: true, ..Parts::default() },
+        };
+        Parts {
+            routes: rows.routes || self.route.is_some() || self.upstream.is_some(),
+            consumers: rows.consumers || self.consumer.is_some(),
+            ..rows
         }
     }
 
     /// Fails if the numbers for this combination of rows and filters are not counted.
     ///
     /// # Errors
-    /// [`QueryError::Filter`], which says what to do instead.
+    /// The error says what to do instead.
     pub fn check(&self) -> Result<(), QueryError> {
+        if self.consumer.is_some() && self.upstream.is_some() {
+            return Err(QueryError::ConsumerAndUpstream);
+        }
         let (filter, instead) = match &self.by {
-            By::Target | By::Node | By::Address | By::Path if self.route.is_some() => {
-                ("route", "without the filter")
+            By::Address | By::Path if self.route.is_some() => ("route", "without the filter"),
+            By::Upstream | By::Target | By::Status | By::Address | By::Path if self.consumer.is_some() => {
+                ("consumer", "by reason, route or node")
             }
-            By::Target | By::Node | By::Status | By::Code | By::Address | By::Path
-                if self.consumer.is_some() =>
-            {
-                ("consumer", "by route,consumer")
-            }
+            By::Route | By::Upstream | By::Target | By::Node => return Ok(()),
+            _ if self.upstream.is_some() => ("upstream", "by target, route or node"),
             _ => return Ok(()),
         };
         Err(QueryError::Filter { by: self.by.to_string(), filter, instead })
@@ -182,14 +196,16 @@ impl Query {
         self.check()?;
         let counts = &sum.counts;
         let mut rows = match &self.by {
+            By::Route if self.upstream.is_some() => self.upstreams(counts),
             By::Route | By::Label(_) if self.consumer.is_none() => self.routes(counts, label),
             By::Route | By::Label(_) | By::Consumer | By::RouteConsumer | By::LabelConsumer(_) => {
                 self.consumers(counts, label)
             }
-            By::Target => rows::targets(counts),
-            By::Node => rows::nodes(&sum.nodes),
+            By::Upstream => self.upstreams(counts),
+            By::Target => self.targets(counts),
+            By::Node => self.nodes(&sum.nodes),
             By::Status => self.statuses(counts),
-            By::Code => self.codes(counts),
+            By::Reason | By::ReasonPolicy => self.reasons(counts),
             By::Address => rows::frequent(&counts.sampled.addresses),
             By::Path => rows::frequent(&counts.sampled.paths),
         };

@@ -2,7 +2,20 @@
 
 use crate::names::{NONE_ID, OTHERS_ID};
 
-/// The counted properties of a finished request. Routes and consumers are ids from one
+/// Whether the gateway has served a request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Verdict {
+    /// The request has passed the policies, whatever status it got from its target.
+    #[default]
+    Admitted,
+    /// A policy or a rule of the gateway has refused the request.
+    Refused,
+    /// The gateway has answered with a 5xx of its own, for example because no target responded.
+    /// Quotas don't count such requests.
+    Failed,
+}
+
+/// The counted properties of a finished request. Objects of the config are ids from one
 /// [`Recorder`](crate::Recorder) or [`Counts`](crate::Counts); 0 means none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Record {
@@ -18,6 +31,12 @@ pub struct Record {
     pub route: u32,
     /// The consumer that sent the request.
     pub consumer: u32,
+    /// The upstream that the route has chosen.
+    pub upstream: u32,
+    /// The policy that has refused the request.
+    pub policy: u32,
+    /// Whether the gateway has served the request.
+    pub verdict: Verdict,
     /// The status of the response.
     pub status: u16,
     /// The error code if the gateway itself rejected or failed the request: a 1-based index into

@@ -10,16 +10,18 @@ use crate::{
     names::{NONE_ID, NameList, Names, OTHERS_ID},
 };
 
-/// The number of requests or attempts at which a batch is full. Such a batch has 128 KiB.
+/// The number of requests or attempts at which a batch is full. Such a batch has 160 KiB.
 const BATCH_RECORDS_MAX: usize = 2_048;
 
 /// A request that was sent to a target.
 #[derive(Debug, Clone, Copy)]
 struct Attempt {
     response_us: u64,
+    route: u32,
+    upstream: u32,
     target: u32,
-    has_response: bool,
-    has_failed: bool,
+    /// 0 if there was no response.
+    status: u16,
 }
 
 /// Requests that are not yet aggregated, with the names for their ids. See [`Counts::add_batch`].
@@ -71,24 +73,35 @@ impl Recorder {
         self.names.consumers.id(name)
     }
 
+    /// Returns the id of a name for [`Record::upstream`] or [`Record::policy`].
+    pub fn key_id(&mut self, name: &str) -> u32 {
+        self.names.keys.id(name)
+    }
+
     /// Records a request whose ids are from this epoch. If the epoch is over, the request counts
     /// for [`OTHERS`](crate::OTHERS).
     #[inline]
     pub fn record(&mut self, epoch: Epoch, mut record: Record) {
         if epoch != self.epoch && record.route != NONE_ID {
             (record.route, record.consumer) = (OTHERS_ID, OTHERS_ID);
+            (record.upstream, record.policy) = (NONE_ID, NONE_ID);
         }
         self.records.requests.push(record);
     }
 
-    /// Records a request that was sent to a target, as [`Counts::count_attempt`] counts it.
-    pub fn record_attempt(&mut self, target: &str, has_failed: bool, response_us: Option<u64>) {
-        self.records.attempts.push(Attempt {
-            response_us: response_us.unwrap_or_default(),
-            target: self.names.targets.id(target),
-            has_response: response_us.is_some(),
-            has_failed,
-        });
+    /// Records a request that was sent to a target, as [`Counts::count_attempt`] counts it. `route`
+    /// is an id with its epoch, and `upstream` is from [`Recorder::key_id`] in the current epoch.
+    pub fn record_attempt(
+        &mut self,
+        (epoch, route): (Epoch, u32),
+        upstream: u32,
+        target: &str,
+        response: Option<(u16, u64)>,
+    ) {
+        let route = if epoch == self.epoch || route == NONE_ID { route } else { OTHERS_ID };
+        let (status, response_us) = response.unwrap_or_default();
+        let target = self.names.keys.id(target);
+        self.records.attempts.push(Attempt { response_us, route, upstream, target, status });
     }
 
     /// True if nothing was recorded since the last batch was taken.
@@ -105,7 +118,7 @@ impl Recorder {
 
     /// Takes the batch out, and starts the next one. This may end the epoch.
     pub fn take(&mut self) -> Batch {
-        let ByKind { routes, consumers, targets, codes } = &self.names;
+        let ByKind { routes, consumers, keys, codes } = &self.names;
         let next = Records {
             requests: Vec::with_capacity(self.records.requests.len()),
             attempts: Vec::with_capacity(self.records.attempts.len()),
@@ -116,12 +129,12 @@ impl Recorder {
             names: ByKind {
                 routes: routes.list.clone(),
                 consumers: consumers.list.clone(),
-                targets: targets.list.clone(),
+                keys: keys.list.clone(),
                 codes: codes.list.clone(),
             },
             records: std::mem::replace(&mut self.records, next),
         };
-        if routes.is_full() || consumers.is_full() || targets.is_full() {
+        if routes.is_full() || consumers.is_full() || keys.is_full() {
             self.names = ByKind { codes: codes.clone(), ..ByKind::default() };
             self.epoch = Epoch::next();
         }
@@ -148,11 +161,18 @@ impl Counts {
             let route = ids.routes.translate(record.route, &names.routes, &mut self.routes.names);
             let consumer = ids.consumers.translate(record.consumer, &names.consumers, &mut self.consumers);
             let code = ids.codes.translate(record.code_id(), &names.codes, &mut self.codes);
-            self.count_with_code(&Record { route, consumer, ..*record }, code);
+            let upstream = ids.keys.translate(record.upstream, &names.keys, &mut self.keys);
+            let policy = ids.keys.translate(record.policy, &names.keys, &mut self.keys);
+            self.count_with_code(&Record { route, consumer, upstream, policy, ..*record }, code);
         }
-        for Attempt { response_us, target, has_response, has_failed } in &records.attempts {
-            let target = ids.targets.translate(*target, &names.targets, &mut self.targets.names);
-            self.count_attempt_by_id(target, *has_failed, has_response.then_some(*response_us));
+        for &Attempt { response_us, route, upstream, target, status } in &records.attempts {
+            let route = ids.routes.translate(route, &names.routes, &mut self.routes.names);
+            let upstream = ids.keys.translate(upstream, &names.keys, &mut self.keys);
+            let target = ids.keys.translate(target, &names.keys, &mut self.keys);
+            self.count_attempt_by_ids(
+                [route, upstream, target],
+                (status > 0).then_some((status, response_us)),
+            );
         }
         self.translations.insert(*epoch, ids);
         if let Some(earlier) = &records.earlier {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Histogram, Record, histogram, names::OTHERS_ID};
+use crate::{Histogram, Record, Verdict, histogram, names::OTHERS_ID};
 
 /// The maximum number of distinct statuses that are counted per route.
 const KEYS_MAX: usize = 64;
@@ -24,6 +24,10 @@ pub struct Tally {
     pub client_errors: u64,
     /// Server errors: see [`Record::is_error`].
     pub errors: u64,
+    /// Requests with [`Verdict::Refused`].
+    pub refused: u64,
+    /// Requests with [`Verdict::Failed`].
+    pub failed: u64,
     /// The total size of request and response bodies.
     pub bytes: u64,
     /// The sum of the durations, in microseconds.
@@ -36,6 +40,8 @@ impl From<&Record> for Tally {
             requests: 1,
             client_errors: record.is_client_error().into(),
             errors: record.is_error().into(),
+            refused: (record.verdict == Verdict::Refused).into(),
+            failed: (record.verdict == Verdict::Failed).into(),
             bytes: record.bytes_in.saturating_add(record.bytes_out),
             duration_us: record.duration_us,
         }
@@ -51,6 +57,8 @@ impl Mergeable for Tally {
         self.requests = self.requests.saturating_add(other.requests);
         self.client_errors = self.client_errors.saturating_add(other.client_errors);
         self.errors = self.errors.saturating_add(other.errors);
+        self.refused = self.refused.saturating_add(other.refused);
+        self.failed = self.failed.saturating_add(other.failed);
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.duration_us = self.duration_us.saturating_add(other.duration_us);
     }
@@ -140,35 +148,38 @@ impl Mergeable for Caller {
     }
 }
 
-/// The statistics of a target.
+/// Totals with a distribution of times.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Target {
-    pub(crate) requests: u64,
-    pub(crate) errors: u64,
-    /// The time until the response began.
-    pub(crate) response_times: Histogram,
+pub(crate) struct Timed {
+    pub(crate) tally: Tally,
+    pub(crate) times: Histogram,
 }
 
-impl Target {
-    /// Counts a request that was sent to the target.
-    pub(crate) fn count(&mut self, has_failed: bool, response_us: Option<u64>) {
-        self.requests = self.requests.saturating_add(1);
-        self.errors = self.errors.saturating_add(has_failed.into());
-        if let Some(us) = response_us {
-            self.response_times.add(histogram::bucket(us), 1);
+impl Timed {
+    /// Counts an attempt at a target. `response` is its status and the time until it began, in
+    /// microseconds. An attempt without a response is an error.
+    pub(crate) fn count_attempt(&mut self, response: Option<(u16, u64)>) {
+        let status = response.map(|(status, _)| status);
+        self.tally.merge(&Tally {
+            requests: 1,
+            client_errors: matches!(status, Some(400..500)).into(),
+            errors: matches!(status, None | Some(500..)).into(),
+            ..Tally::default()
+        });
+        if let Some((_, us)) = response {
+            self.times.add(histogram::bucket(us), 1);
         }
     }
 }
 
-impl Mergeable for Target {
+impl Mergeable for Timed {
     fn requests(&self) -> u64 {
-        self.requests
+        self.tally.requests
     }
 
     fn merge(&mut self, other: &Self) {
-        self.requests = self.requests.saturating_add(other.requests);
-        self.errors = self.errors.saturating_add(other.errors);
-        self.response_times.merge(&other.response_times);
+        self.tally.merge(&other.tally);
+        self.times.merge(&other.times);
     }
 }
 

@@ -10,13 +10,13 @@ mod tests;
 use prost::Message;
 
 use self::{
-    columns::{Callers, Routes, Targets, TotalsPart},
+    columns::{Callers, GridColumns, Routes, TotalsPart},
     sampled::SampledPart,
 };
 
 /// The format version. It changes only if older versions would misread the numbers.
 const FORMAT: u32 = 1;
-/// The maximum size of a part before compression, in bytes. 20,000 routes need about 6 MB.
+/// The maximum size of a part before compression, in bytes. 20,000 routes need about 12 MB.
 const PART_BYTES_MAX: usize = 16 << 20;
 /// The maximum size of all parts together.
 const BYTES_MAX: u64 = 32 << 20;
@@ -26,9 +26,9 @@ const LEVEL: i32 = 3;
 /// The parts of a summary besides the totals. Reading only some parts is faster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Parts {
-    /// The statistics of each route.
+    /// The statistics of each route, and of its upstreams.
     pub routes: bool,
-    /// The consumers of each route.
+    /// The consumers of each route, and the reasons of failures.
     pub consumers: bool,
     /// The statistics of each target.
     pub targets: bool,
@@ -55,7 +55,7 @@ pub struct Summary {
     pub(crate) totals: TotalsPart,
     pub(crate) routes: Option<Routes>,
     pub(crate) callers: Option<Callers>,
-    pub(crate) targets: Option<Targets>,
+    pub(crate) targets: Option<GridColumns>,
     pub(crate) sampled: Option<SampledPart>,
 }
 
@@ -183,7 +183,7 @@ impl Summary {
             totals: totals.ok_or(InvalidSummary::Damaged("totals"))?,
             routes: unpack(&envelope.routes, parts.routes, "routes", Routes::is_valid)?,
             callers: unpack(&envelope.callers, parts.consumers, "consumers", Callers::is_valid)?,
-            targets: unpack(&envelope.targets, parts.targets, "targets", Targets::is_valid)?,
+            targets: unpack(&envelope.targets, parts.targets, "targets", GridColumns::is_valid::<3>)?,
             sampled: unpack(&envelope.sampled, parts.sampled, "samples", SampledPart::is_valid)?,
         })
     }

@@ -28,7 +28,8 @@ fn check_summary(bytes: &[u8]) {
     let Ok(summary) = Summary::decode(bytes, Parts::ALL) else { return };
     let mut sum = Sum::default();
     sum.add("one", &summary);
-    for by in ["route", "route,consumer", "target", "node", "status", "code", "address", "path"] {
+    for by in ["route", "route,consumer", "upstream", "target", "node", "status", "reason", "address", "path"]
+    {
         let query = Query::new(by.parse().expect("a grouping"));
         query.answer(&sum, |_| None).expect("a query without filters");
     }

@@ -41,7 +41,7 @@ use gateway_core::{
         refusal::Refusal,
         websocket,
     },
-    observe::{access::LogRule, metrics::CountedResponse},
+    observe::{access::LogRule, metrics::CountedResponse, traffic::Verdict},
     support::limits::Limit,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
@@ -300,6 +300,7 @@ impl<'a> Flow<'a> {
                 return Ok(self.finish_route_response(route, response));
             }
             Action::Respond(fixed) => {
+                self.ending.labels.is_fixed_response = true;
                 let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
                 *response.status_mut() = fixed.status;
                 *response.headers_mut() = fixed.headers.clone();
@@ -314,6 +315,7 @@ impl<'a> Flow<'a> {
             return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
         }
         let (upstream, split) = self.upstream(route, weighted).await?;
+        self.services.client.traffic.upstream(&mut self.ending.labels, &upstream.name);
         let client = client.nearest();
         if let Some(rules) = &upstream.affinity {
             let (headers, query) =
@@ -321,21 +323,12 @@ impl<'a> Flow<'a> {
             let affinity = rules.read(&headers, query.as_deref(), || client);
             head.extensions.insert(affinity);
         }
-        let scheme = self.connection.arrival().scheme(&head.headers);
-        let forwarding = Forwarding {
-            matched,
-            upstream: &upstream,
-            split,
-            new_path,
-            client,
-            scheme,
-            found,
-            is_repeated: false,
-        };
+        let (scheme, upstream) = (self.connection.arrival().scheme(&head.headers), &upstream);
+        let to = Forwarding { matched, upstream, split, new_path, client, scheme, found, is_repeat: false };
         if self.hooks.needs_whole_body(None) && head.headers.contains_key(header::RANGE) {
-            return Box::pin(self.forward_range(head, target, query.as_deref(), forwarding)).await;
+            return Box::pin(self.forward_range(head, target, query.as_deref(), to)).await;
         }
-        self.forward(head, target, query.as_deref(), forwarding).await
+        self.forward(head, target, query.as_deref(), to).await
     }
 
     /// Checks the head of the request, and moves the headers that clients may not send to
@@ -533,6 +526,9 @@ impl<'a> Flow<'a> {
         form: &ResponseForm,
     ) -> Response<ResponseBody> {
         let mut is_failure = outcome.as_ref().is_err_and(Rejection::is_failure);
+        if outcome.is_err() {
+            self.ending.labels.verdict = if is_failure { Verdict::Failed } else { Verdict::Refused };
+        }
         let (mut response, mut reason, mut problem) = self.outcome_to_response(outcome, form);
         self.ending.guards = self.hooks.take_guards();
         while let Some(hook) = self.hooks.next(&mut response) {
@@ -554,6 +550,7 @@ impl<'a> Flow<'a> {
             } else if facts.has_recovered.get() {
                 (reason, problem) = (None, None);
                 (self.is_from_policy, is_failure) = (true, false);
+                self.ending.labels.verdict = Verdict::Admitted;
             }
             self.hooks.log_fields.take_from(&mut facts.log_fields.borrow_mut());
         }

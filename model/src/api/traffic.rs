@@ -1,7 +1,7 @@
 //! Types for the traffic of the cluster. Times are in seconds since 1970, durations in
 //! milliseconds.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 use crate::{Name, NodeId, Revision, defaults::is_default, duration::OptionalText};
 
 crate::operations! {
-    /// Show requests and errors by route, consumer or target.
+    /// Show requests and errors by route, consumer, upstream, target, node or reason.
     #[derive(Default)]
     GetTraffic {
         /// The period of the report.
         #[serde(flatten)]
         pub period: TrafficPeriod,
-        /// How the rows are grouped: `route` (the default), `consumer`, `route,consumer`, `target`,
-        /// `node`, `status`, `code`, `address`, `path`, `label:NAME` or `label:NAME,consumer`.
+        /// How the rows are grouped: `route` (the default), `consumer`, `route,consumer`, `upstream`,
+        /// `target`, `node`, `status`, `reason`, `reason,policy`, `address`, `path`, `label:NAME` or
+        /// `label:NAME,consumer`. `code` is the same as `reason`.
         pub by: Option<String>,
         /// The maximum number of rows. The default is 20.
         #[schemars(range(min = 1, max = 1_000))]
@@ -25,6 +26,8 @@ crate::operations! {
         pub route: Option<String>,
         /// Only the requests of this consumer.
         pub consumer: Option<String>,
+        /// Only the requests to this upstream. It excludes `consumer`.
+        pub upstream: Option<String>,
         /// Only the requests that this node has served.
         pub node: Option<NodeId>,
     }: GET "/v1/traffic", Viewer => 200 TrafficReport;
@@ -36,7 +39,22 @@ crate::operations! {
         pub period: TrafficPeriod,
         /// Only the requests of this route.
         pub route: Option<String>,
+        /// Only the requests of this consumer. The points then have no durations.
+        pub consumer: Option<String>,
+        /// Only the requests to this upstream. It excludes `consumer`.
+        pub upstream: Option<String>,
+        /// Only the requests that this node has served.
+        pub node: Option<NodeId>,
     }: GET "/v1/traffic/series", Viewer => 200 TrafficSeries;
+
+    /// Show the admitted requests of all consumers, for billing.
+    GetAdmittedRequests {
+        /// The period of the report.
+        #[serde(flatten)]
+        pub period: TrafficPeriod,
+        /// Only this consumer.
+        pub consumer: Option<String>,
+    }: GET "/v1/traffic/admitted", Viewer => 200 AdmittedReport;
 
     /// Compare the traffic before and after a change of the config.
     CompareTraffic {
@@ -169,7 +187,8 @@ pub enum Worse {
 /// Requests with something in common. Which fields a row has depends on how the rows are grouped.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficRow {
-    /// A value for each word in `by`, such as the names of a route and a consumer.
+    /// A value for each word in `by`, such as the names of a route and a consumer. A target is
+    /// followed by its upstream.
     pub keys: Vec<String>,
     /// The number of requests.
     pub requests: u64,
@@ -179,11 +198,14 @@ pub struct TrafficRow {
     /// Errors of the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub errors: Option<u64>,
+    /// For consumers: requests that the gateway has refused, for example by a rate limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused: Option<u64>,
     /// The size of the bodies of requests and responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// For routes: from the request head to the end of the response. For targets and nodes: until
-    /// the target's response began.
+    /// For targets, and for nodes without a filter: until the target's response began. Otherwise
+    /// from the request head to the end of the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ms: Option<Quantiles>,
     /// For consumers: the average duration of a request.
@@ -204,6 +226,45 @@ pub struct BusiestConsumer {
     pub consumer: String,
     /// The number of its requests.
     pub requests: u64,
+}
+
+/// The admitted requests of all consumers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AdmittedReport {
+    /// The start of the statistics. It is later than requested if no node has older statistics.
+    /// Missing if no node has statistics for the period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from_s: Option<u64>,
+    /// The end of the statistics.
+    pub to_s: u64,
+    /// All consumers of the config, and deleted consumers with requests, by name.
+    pub items: Vec<ConsumerRequests>,
+    /// Admitted requests that are in no item, because there were more than 20,000 pairs of route
+    /// and consumer.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unassigned: u64,
+    /// Nodes that did not answer. Their requests count as far as the answering node has copies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent: Vec<NodeId>,
+    /// Former members whose requests are partly missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left: Vec<NodeId>,
+}
+
+/// The requests of a consumer. Each request is admitted, refused or failed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ConsumerRequests {
+    /// The name of the consumer.
+    pub consumer: String,
+    /// The labels that the consumer has now.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Requests that have passed all policies, whatever status their target sent.
+    pub admitted: u64,
+    /// Requests that the gateway has refused, for example by a rate limit.
+    pub refused: u64,
+    /// Requests that got a 5xx from the gateway itself, for example because no target responded.
+    pub failed: u64,
 }
 
 /// The traffic over time.

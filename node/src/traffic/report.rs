@@ -13,7 +13,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use model::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
-use traffic::{Counts, Parts, Summary};
+use traffic::{By, Counts, Parts, Query, Summary};
 
 use super::{DAY_S, MINUTE_S, STEP_S, Traffic};
 use crate::cluster::{
@@ -64,7 +64,7 @@ pub(super) async fn respond(
 impl TrafficQuestion {
     /// Rejects a member's query if it is much larger than any that the admin API sends.
     fn check(&self) -> Result<(), &'static str> {
-        let is_small = |Steps { times_s, length_s, routes }: &Steps| {
+        let is_small = |Steps { times_s, length_s, routes, .. }: &Steps| {
             // The 10 s and daily series need no step limit, because few of their steps are stored.
             let is_short = !(MINUTE_S..DAY_S).contains(length_s)
                 || times_s.end.saturating_sub(times_s.start) / length_s <= STEPS_MAX;
@@ -96,6 +96,25 @@ pub(crate) struct Steps {
     pub(crate) length_s: u64,
     /// Counts only these routes. If there are none, there are only totals.
     pub(crate) routes: Vec<String>,
+    /// Replaces `routes`: the steps have only totals, of the requests that pass this filter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) filter: Option<StepFilter>,
+}
+
+/// Selects the requests of a time series.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StepFilter {
+    pub(crate) route: Option<String>,
+    pub(crate) consumer: Option<String>,
+    pub(crate) upstream: Option<String>,
+}
+
+impl StepFilter {
+    /// Returns a query that needs only the parts of summaries for this filter.
+    pub(crate) fn query(&self) -> Query {
+        let Self { route, consumer, upstream } = self.clone();
+        Query { route, consumer, upstream, ..Query::new(By::Node) }
+    }
 }
 
 /// A time range in Unix seconds, and the summary parts to return.
@@ -138,11 +157,13 @@ impl Steps {
         let parts = Parts { routes: !self.routes.is_empty(), ..Parts::default() };
         let length_s = self.length_s.max(STEP_S);
         let mut steps = BTreeMap::<u64, Counts>::new();
-        read(parts, &mut |summary: &Summary| {
+        let query = self.filter.as_ref().map(StepFilter::query);
+        read(query.as_ref().map_or(parts, Query::parts), &mut |summary: &Summary| {
             let counts = steps.entry(summary.from_s / length_s * length_s).or_default();
-            match self.routes.is_empty() {
-                true => counts.add(summary),
-                false => counts.add_routes(summary, |name| self.routes.iter().any(|route| route == name)),
+            match &query {
+                Some(query) => query.add_total(summary, counts),
+                None if self.routes.is_empty() => counts.add(summary),
+                None => counts.add_routes(summary, |name| self.routes.iter().any(|route| route == name)),
             }
         });
         let summary =
@@ -326,17 +347,17 @@ mod tests {
     #[test]
     fn a_small_answer_cannot_unpack_to_any_size() {
         let mut counts = Counts::default();
-        (0..2_000).for_each(|number| counts.count_attempt(&format!("{number:0500}"), false, None));
+        (0..2_000).for_each(|number| counts.count_attempt(0, "u", &format!("{number:0500}"), None));
         let megabyte = STANDARD.encode(counts.summary(0, 60, Parts::ALL).encode());
         let answer = |steps: usize| TrafficAnswer { sums: Vec::new(), steps: vec![megabyte.clone(); steps] };
-        assert!(megabyte.len() < 20_000, "{}", megabyte.len());
+        assert!(megabyte.len() < 40_000, "{}", megabyte.len());
         assert!(receive(&answer(2)).is_some() && receive(&answer(400)).is_none());
     }
 
     #[test]
     fn members_cannot_ask_for_any_amount_of_work() {
         let is_allowed = |sums: usize, length_s: u64, end_s: u64| {
-            let steps = Some(Steps { times_s: 0..end_s, length_s, routes: Vec::new() });
+            let steps = Some(Steps { times_s: 0..end_s, length_s, routes: Vec::new(), filter: None });
             TrafficQuestion { sums: vec![Span::new(0..end_s, Parts::ALL); sums], steps }.check().is_ok()
         };
         assert!(

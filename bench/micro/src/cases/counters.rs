@@ -60,7 +60,7 @@ fn count_minute(load: &Load, minute: u64) -> (Counts, Duration) {
             counts.count(record);
             let target =
                 &targets[(record.route as usize * 2 + usize::from(record.bytes_in % 2 == 0)) % targets.len()];
-            counts.count_attempt(target, false, Some(record.duration_us * 9 / 10));
+            counts.count_attempt(record.route, "services", target, Some((200, record.duration_us * 9 / 10)));
         }
     });
     (counts, time.div_f64(records.len() as f64))

@@ -15,14 +15,18 @@ pub enum By {
     RouteConsumer,
     /// `label:NAME,consumer`
     LabelConsumer(String),
-    /// `target`
+    /// `upstream`: by the upstream that the route has chosen.
+    Upstream,
+    /// `target`: attempts by target and by its upstream.
     Target,
     /// `node`
     Node,
     /// `status`
     Status,
-    /// `code`: by the gateway's own error code. All errors from targets share one row.
-    Code,
+    /// `reason` or `code`: by the gateway's reason. All errors from targets share one row.
+    Reason,
+    /// `reason,policy`: also by the policy that has refused the requests.
+    ReasonPolicy,
     /// `address`: by the address of the client. The numbers are approximate.
     Address,
     /// `path`: requests that matched no route, by path. The counts are approximate.
@@ -34,9 +38,12 @@ pub enum By {
 pub enum QueryError {
     /// The string is not a valid [`By`].
     #[error(
-        "'{0}' is not possible: use route, consumer, target, node, status, code, address, path, label:NAME, 'route,consumer' or 'label:NAME,consumer'"
+        "'{0}' is not possible: use route, consumer, upstream, target, node, status, reason, address, path, label:NAME, 'route,consumer', 'reason,policy' or 'label:NAME,consumer'"
     )]
     By(String),
+    /// The query has a consumer and an upstream.
+    #[error("the requests of a consumer are not counted for each upstream: leave out one filter")]
+    ConsumerAndUpstream,
     /// Requests are not counted for this combination of rows and filters.
     #[error("requests by {by} are not counted for each {filter}: ask {instead}")]
     Filter {
@@ -70,10 +77,12 @@ impl FromStr for By {
             "route" => Some(Self::Route),
             "consumer" => Some(Self::Consumer),
             "route,consumer" => Some(Self::RouteConsumer),
+            "upstream" => Some(Self::Upstream),
             "target" => Some(Self::Target),
             "node" => Some(Self::Node),
             "status" => Some(Self::Status),
-            "code" => Some(Self::Code),
+            "reason" | "code" => Some(Self::Reason),
+            "reason,policy" => Some(Self::ReasonPolicy),
             "address" => Some(Self::Address),
             "path" => Some(Self::Path),
             _ => match text.strip_suffix(",consumer") {
@@ -93,10 +102,12 @@ impl fmt::Display for By {
             Self::Consumer => f.write_str("consumer"),
             Self::RouteConsumer => f.write_str("route,consumer"),
             Self::LabelConsumer(name) => write!(f, "label:{name},consumer"),
+            Self::Upstream => f.write_str("upstream"),
             Self::Target => f.write_str("target"),
             Self::Node => f.write_str("node"),
             Self::Status => f.write_str("status"),
-            Self::Code => f.write_str("code"),
+            Self::Reason => f.write_str("reason"),
+            Self::ReasonPolicy => f.write_str("reason,policy"),
             Self::Address => f.write_str("address"),
             Self::Path => f.write_str("path"),
         }

@@ -6,9 +6,9 @@ use ahash::HashMap;
 
 use super::{Busiest, By, Columns, Quantiles, Query, Row};
 use crate::{
-    Counts, Frequent, Histogram, NONE, OTHERS, RequestStats, TARGET_ERROR, Tally, Totals,
-    names::{NONE_ID, OTHERS_ID, Table},
-    stats::{Caller, Mergeable},
+    Counts, Frequent, Histogram, NONE, OTHERS, RequestStats, Summary, TARGET_ERROR, Tally,
+    names::OTHERS_ID,
+    stats::{Caller, Mergeable, Timed},
 };
 
 impl Quantiles {
@@ -23,24 +23,22 @@ impl Quantiles {
     }
 }
 
-fn target_row(name: &str, requests: u64, errors: u64, response_times: &Histogram) -> Row {
-    let columns = Columns::Target { errors, response_times: Quantiles::from_durations(response_times) };
-    Row { keys: vec![name.to_owned()], requests, columns }
+/// True if `name` passes a filter.
+fn passes(filter: Option<&str>, name: &str) -> bool {
+    filter.is_none_or(|only| only == name)
 }
 
-pub(super) fn targets(counts: &Counts) -> Vec<Row> {
-    let used = counts.targets.iter().filter(|(_, target)| target.requests > 0);
-    used.map(|(name, target)| target_row(name, target.requests, target.errors, &target.response_times))
-        .collect()
+/// Adds up the rows that have the same key.
+fn add_up<'a, K: Ord>(rows: impl Iterator<Item = (K, &'a Timed)>) -> BTreeMap<K, Timed> {
+    let mut sums = BTreeMap::<K, Timed>::new();
+    rows.for_each(|(key, row)| sums.entry(key).or_default().merge(row));
+    sums
 }
 
-pub(super) fn nodes(nodes: &Table<Totals>) -> Vec<Row> {
-    let used = nodes.iter().filter(|(_, totals)| totals.stats.tally.requests > 0);
-    used.map(|(name, totals)| {
-        let tally = &totals.stats.tally;
-        target_row(name, tally.requests, tally.errors, &totals.response_times)
-    })
-    .collect()
+fn part_row(keys: &[&str], Timed { tally, times }: &Timed) -> Row {
+    let Tally { requests, client_errors, errors, .. } = *tally;
+    let columns = Columns::Part { client_errors, errors, times: Quantiles::from_durations(times) };
+    Row { keys: keys.iter().copied().map(str::to_owned).collect(), requests, columns }
 }
 
 /// Returns a row for each name, and one for all other requests.
@@ -58,7 +56,7 @@ fn count_rows<K>(counts: impl Iterator<Item = (K, u64)>, name: impl Fn(K) -> Str
 impl Query {
     /// Returns the group of a route. `None` if the query excludes the route.
     fn group<'a>(&self, route: &'a str, label: impl Fn(&str) -> Option<&'a str>) -> Option<&'a str> {
-        if self.route.as_ref().is_some_and(|only| only != route) {
+        if !passes(self.route.as_deref(), route) {
             return None;
         }
         Some(match &self.by {
@@ -114,7 +112,7 @@ impl Query {
         let mut groups = HashMap::<(&str, &str), Caller>::default();
         for ((route, consumer), caller) in &counts.callers {
             let consumer = counts.consumers.name(*consumer);
-            if self.consumer.as_ref().is_some_and(|only| only != consumer) {
+            if !passes(self.consumer.as_deref(), consumer) {
                 continue;
             }
             let Some(group) = self.group(counts.routes.names.name(*route), &label) else { continue };
@@ -131,12 +129,49 @@ impl Query {
             columns: Columns::Consumer {
                 client_errors: tally.client_errors,
                 errors: tally.errors,
+                refused: tally.refused,
+                failed: tally.failed,
                 bytes: tally.bytes,
                 average_us: tally.duration_us.checked_div(tally.requests).unwrap_or_default(),
                 last_s,
             },
         });
         rows.collect()
+    }
+
+    /// True if a route and an upstream pass the filters.
+    fn selects(&self, route: &str, upstream: &str) -> bool {
+        passes(self.route.as_deref(), route) && passes(self.upstream.as_deref(), upstream)
+    }
+
+    /// Returns a row for each upstream, or for each route of the upstream in the filter.
+    pub(super) fn upstreams(&self, counts: &Counts) -> Vec<Row> {
+        let rows = counts.upstreams.iter(&counts.keys).filter_map(|([route, upstream], row)| {
+            self.selects(route, upstream)
+                .then_some((if self.by == By::Route { route } else { upstream }, row))
+        });
+        add_up(rows).into_iter().map(|(name, row)| part_row(&[name], &row)).collect()
+    }
+
+    pub(super) fn targets(&self, counts: &Counts) -> Vec<Row> {
+        let rows = counts.targets.iter(&counts.keys).filter_map(|([route, upstream, target], row)| {
+            self.selects(route, upstream).then_some(([target, upstream], row))
+        });
+        add_up(rows).into_iter().map(|(keys, row)| part_row(&keys, &row)).collect()
+    }
+
+    pub(super) fn nodes(&self, nodes: &BTreeMap<String, Vec<Summary>>) -> Vec<Row> {
+        let is_filtered = self.route.is_some() || self.consumer.is_some() || self.upstream.is_some();
+        let rows = nodes.iter().map(|(name, summaries)| {
+            let mut counts = Counts::default();
+            summaries.iter().for_each(|summary| counts.add(summary));
+            let mut selected = self.select(&counts);
+            if !is_filtered {
+                selected.times = counts.totals.response_times;
+            }
+            part_row(&[name.as_str()], &selected)
+        });
+        rows.filter(|row| row.requests > 0).collect()
     }
 
     /// The statistics of the route in the filter, or of all requests.
@@ -150,18 +185,39 @@ impl Query {
     /// Returns the sum of all requests that pass the filters. Quantiles are not known for a consumer.
     #[must_use]
     pub fn total(&self, counts: &Counts) -> (Tally, Option<Quantiles>) {
-        let Some(only) = &self.consumer else {
-            let total = |stats: &RequestStats| (stats.tally, Quantiles::from_durations(&stats.durations));
-            return self.stats(counts).map(total).unwrap_or_default();
-        };
-        let mut tally = Tally::default();
-        for ((route, consumer), caller) in &counts.callers {
-            let route = counts.routes.names.name(*route);
-            if counts.consumers.name(*consumer) == only.as_str() && self.group(route, |_| None).is_some() {
-                tally.merge(&caller.tally);
+        let Timed { tally, times } = self.select(counts);
+        (tally, Quantiles::from_durations(&times))
+    }
+
+    /// Adds the requests of `summary` that pass the filters to the totals of `counts`.
+    pub fn add_total(&self, summary: &Summary, counts: &mut Counts) {
+        let mut all = Counts::default();
+        all.add(summary);
+        let Timed { tally, times } = self.select(&all);
+        counts.totals.stats.tally.merge(&tally);
+        counts.totals.stats.durations.merge(&times);
+    }
+
+    /// Adds up the requests that pass the filters.
+    fn select(&self, counts: &Counts) -> Timed {
+        let mut sum = Timed::default();
+        if let Some(only) = self.consumer.as_deref() {
+            for ((route, consumer), caller) in &counts.callers {
+                let route = counts.routes.names.name(*route);
+                if counts.consumers.name(*consumer) == only && passes(self.route.as_deref(), route) {
+                    sum.tally.merge(&caller.tally);
+                }
             }
+        } else if self.upstream.is_some() {
+            for ([route, upstream], row) in counts.upstreams.iter(&counts.keys) {
+                if self.selects(route, upstream) {
+                    sum.merge(row);
+                }
+            }
+        } else if let Some(stats) = self.stats(counts) {
+            sum = Timed { tally: stats.tally, times: stats.durations.clone() };
         }
-        (tally, None)
+        sum
     }
 
     pub(super) fn statuses(&self, counts: &Counts) -> Vec<Row> {
@@ -172,11 +228,18 @@ impl Query {
         self.stats(counts).map(|stats| count_rows(stats.statuses.iter(), name)).unwrap_or_default()
     }
 
-    pub(super) fn codes(&self, counts: &Counts) -> Vec<Row> {
-        let name = |code| match code {
-            NONE_ID => TARGET_ERROR.to_owned(),
-            code => counts.codes.name(code).to_owned(),
-        };
-        self.stats(counts).map(|stats| count_rows(stats.codes.iter(), name)).unwrap_or_default()
+    pub(super) fn reasons(&self, counts: &Counts) -> Vec<Row> {
+        let rows = counts.failures.iter(&counts.keys).filter_map(|([route, code, policy, consumer], row)| {
+            let reason = if code == NONE { TARGET_ERROR } else { code };
+            let is_selected =
+                passes(self.route.as_deref(), route) && passes(self.consumer.as_deref(), consumer);
+            is_selected.then_some(((reason, (self.by == By::ReasonPolicy).then_some(policy)), row))
+        });
+        let rows = add_up(rows).into_iter().map(|((reason, policy), row)| Row {
+            keys: [reason].into_iter().chain(policy).map(str::to_owned).collect(),
+            requests: row.tally.requests,
+            columns: Columns::Count,
+        });
+        rows.collect()
     }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::{NONE, Record, TARGET_ERROR};
+use crate::{NONE, Record, TARGET_ERROR, Verdict};
 
 /// Two nodes with requests of two consumers on three routes.
 fn sum() -> Sum {
@@ -33,7 +33,7 @@ fn sum() -> Sum {
                     ..Record::default()
                 });
                 if !target.is_empty() {
-                    counts.count_attempt(target, status >= 500, Some(2_000));
+                    counts.count_attempt(route, "u", target, Some((status, 2_000)));
                 }
             }
         }
@@ -71,10 +71,10 @@ fn each_grouping_has_its_rows() {
             &[("orders acme", 20), ("search shop", 16), ("orders shop", 8), ("(none) (none)", 2)],
         ),
         ("label:team,consumer", &[("shop shop", 24), ("shop acme", 20), ("(none) (none)", 2)]),
-        ("target", &[("a:80", 28), ("b:80", 16)]),
+        ("target", &[("a:80 u", 28), ("b:80 u", 16)]),
         ("node", &[("node-1", 23), ("node-2", 23)]),
         ("status", &[("200", 32), ("500", 6), ("504", 6), ("404", 2)]),
-        ("code", &[(TARGET_ERROR, 6), ("timeout", 6)]),
+        ("reason", &[(TARGET_ERROR, 6), ("timeout", 6)]),
         ("address", &[("10.0.0.7", 46)]),
         ("path", &[("/users/{id}", 2)]),
     ] {
@@ -93,8 +93,8 @@ fn filters_and_the_number_of_rows_apply() {
     assert_eq!(rows("status", |query| query.route = Some("unknown".into())), []);
     let answer = ask("route", |query| query.top = 1).unwrap();
     assert_eq!((answer.rows.len(), answer.more), (1, 2));
-    assert!(ask("target", orders).unwrap_err().to_string().contains("not counted for each route"));
-    assert!(ask("status", shop).is_err() && ask("node", shop).is_err() && ask("address", orders).is_err());
+    assert!(ask("address", orders).unwrap_err().to_string().contains("not counted for each route"));
+    assert!(ask("status", shop).is_err() && ask("target", shop).is_err());
     assert!("label:".parse::<By>().is_err() && "host".parse::<By>().is_err());
 }
 
@@ -123,7 +123,67 @@ fn rows_have_the_columns_of_their_kind() {
     assert_eq!(busiest, Some(Busiest { consumer: "acme".into(), requests: 20 }));
     let Columns::Consumer { average_us, last_s, .. } = first("consumer") else { panic!() };
     assert_eq!((average_us, last_s), (4_000, 67));
-    let Columns::Target { errors, response_times } = first("target") else { panic!() };
+    let Columns::Part { errors, times, .. } = first("target") else { panic!() };
     assert_eq!(errors, 8);
-    assert!((response_times.unwrap().p50 / 2_000.0 - 1.0).abs() < 0.044);
+    assert!((times.unwrap().p50 / 2_000.0 - 1.0).abs() < 0.044);
+}
+
+/// A split whose canary fails, another route on the same address, and a consumer at its limit.
+fn split() -> Sum {
+    let mut sum = Sum::default();
+    for (node, route, consumer, upstream, status, requests) in [
+        ("one", "orders", "acme", "stable", 200, 9),
+        ("two", "orders", "shop", "canary", 500, 2),
+        ("two", "search", "shop", "stable", 404, 3),
+        ("one", "orders", "acme", NONE, 429, 5),
+    ] {
+        let mut counts = Counts::new(&["rate_limited"]);
+        let (route, consumer) = (counts.route_id(route), counts.consumer_id(consumer));
+        let mut record =
+            Record { route, consumer, upstream: counts.key_id(upstream), status, ..Record::default() };
+        if status == 429 {
+            (record.code, record.policy, record.verdict) = (1, counts.key_id("plan"), Verdict::Refused);
+        }
+        for _ in 0..requests {
+            counts.count(&record);
+            if upstream != NONE {
+                counts.count_attempt(route, upstream, "a:80", Some((status, 1)));
+            }
+        }
+        sum.add(node, &counts.summary(0, 60, Parts::ALL));
+    }
+    sum
+}
+
+#[test]
+fn each_part_has_only_its_own_requests() {
+    let sum = split();
+    for (by, [route, consumer, upstream], expected) in [
+        ("upstream", ["orders", "", ""], "stable 9 0 0, canary 2 0 2"),
+        ("upstream", ["", "", ""], "stable 12 3 0, canary 2 0 2"),
+        ("target", ["", "", ""], "a:80 stable 12 3 0, a:80 canary 2 0 2"),
+        ("target", ["search", "", ""], "a:80 stable 3 3 0"),
+        ("target", ["", "", "canary"], "a:80 canary 2 0 2"),
+        ("route", ["", "", "stable"], "orders 9 0 0, search 3 3 0"),
+        ("node", ["orders", "", ""], "one 14 5 0, two 2 0 2"),
+        ("node", ["", "shop", ""], "two 5 3 2"),
+        ("reason", ["", "shop", ""], "(target) 2"),
+        ("reason,policy", ["", "acme", ""], "rate_limited plan 5"),
+        ("consumer", ["orders", "", ""], "acme 14 5, shop 2 0"),
+    ] {
+        let filter = |name: &str| (!name.is_empty()).then(|| name.to_owned());
+        let [route, consumer, upstream] = [route, consumer, upstream].map(filter);
+        let query = Query { route, consumer, upstream, ..Query::new(by.parse().unwrap()) };
+        let rows = query.answer(&sum, |_| None).unwrap().rows.into_iter().map(|row| {
+            let more = match row.columns {
+                Columns::Part { client_errors, errors, .. } => format!(" {client_errors} {errors}"),
+                Columns::Consumer { refused, .. } => format!(" {refused}"),
+                _ => String::new(),
+            };
+            format!("{} {}{more}", row.keys.join(" "), row.requests)
+        });
+        assert_eq!(rows.collect::<Vec<_>>().join(", "), expected, "{query:?}");
+    }
+    let upstreams = sum.counts().upstreams_of("search").map(|(name, tally)| (name, tally.requests));
+    assert_eq!(upstreams.collect::<Vec<_>>(), [("stable", 3)]);
 }

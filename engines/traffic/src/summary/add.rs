@@ -1,10 +1,10 @@
 //! Adds a summary to counts.
 
 use super::Summary;
-use crate::{Counts, stats::Mergeable};
+use crate::Counts;
 
 impl Counts {
-    /// Adds the statistics of these routes, and nothing else.
+    /// Adds the statistics of these routes and of their upstreams, and nothing else.
     pub fn add_routes(&mut self, summary: &Summary, is_wanted: impl Fn(&str) -> bool) {
         let Some(routes) = &summary.routes else { return };
         let codes = routes.stats.code_ids(&mut self.codes);
@@ -12,6 +12,7 @@ impl Counts {
             let id = self.routes.id(name);
             row.add_to(self.routes.row(id), &codes);
         }
+        routes.upstreams.add_to(&mut self.upstreams, &mut self.keys, is_wanted);
     }
 
     /// Adds the summary of another time or node.
@@ -28,12 +29,10 @@ impl Counts {
                     self.add_caller(*route, *consumer, &caller);
                 }
             }
+            callers.failures.add_to(&mut self.failures, &mut self.keys, |_| true);
         }
         if let Some(targets) = &summary.targets {
-            for (name, target) in targets.rows() {
-                let id = self.targets.id(name);
-                self.targets.row(id).merge(&target);
-            }
+            targets.add_to(&mut self.targets, &mut self.keys, |_| true);
         }
     }
 }

@@ -4,11 +4,12 @@ use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
 use super::{
     Parts, Summary,
-    columns::{Callers, Routes, StatsColumns, StringColumn, Targets, TotalsPart, clear_if_all_zero},
+    columns::{Callers, GridColumns, Routes, StatsColumns, StringColumn, TotalsPart, clear_if_all_zero},
     sampled::SampledPart,
 };
 use crate::{
     Counts, RequestStats, SUMMARY_ROWS_MAX,
+    grid::Grid,
     names::{Names, OTHERS},
     stats::Mergeable,
 };
@@ -92,7 +93,7 @@ impl Counts {
             totals: self.totals_part(),
             routes: parts.routes.then(|| self.routes_part()),
             callers: parts.consumers.then(|| self.callers_part(to_s)),
-            targets: parts.targets.then(|| self.targets_part()),
+            targets: parts.targets.then(|| self.grid_columns(&self.targets)),
             sampled: parts.sampled.then(|| SampledPart::new(&self.sampled)),
         }
     }
@@ -112,11 +113,11 @@ impl Counts {
             names.push(name);
             stats.push(&row);
         }
-        Routes { names, stats: stats.finish() }
+        Routes { names, stats: stats.finish(), upstreams: self.grid_columns(&self.upstreams) }
     }
 
     fn callers_part(&self, to_s: u64) -> Callers {
-        let mut part = Callers::default();
+        let mut part = Callers { failures: self.grid_columns(&self.failures), ..Callers::default() };
         let name = |(route, consumer)| (self.routes.names.name(route), self.consumers.name(consumer));
         let callers = self.callers.iter().map(|(ids, caller)| (name(*ids), caller));
         let rows = busiest(callers, |(route, _)| (route, OTHERS));
@@ -144,15 +145,25 @@ impl Counts {
         part
     }
 
-    fn targets_part(&self) -> Targets {
-        let mut part = Targets::default();
-        for (name, target) in busiest(self.targets.iter(), |_| OTHERS) {
-            part.names.push(name);
-            part.requests.push(target.requests);
-            part.errors.push(target.errors);
-            part.response_times.push(&target.response_times);
+    fn grid_columns<const N: usize>(&self, grid: &Grid<N>) -> GridColumns {
+        let rows = busiest(grid.iter(&self.keys), |mut key| {
+            key[N - 1] = OTHERS;
+            key
+        });
+        let (mut columns, mut positions) = (GridColumns::default(), BTreeMap::<&str, u32>::new());
+        for (key, row) in rows {
+            for name in key {
+                let next = u32::try_from(positions.len()).unwrap_or(u32::MAX);
+                let position = *positions.entry(name).or_insert_with(|| {
+                    columns.names.push(name);
+                    next
+                });
+                columns.keys.push(position);
+            }
+            columns.tallies.push(&row.tally);
+            columns.times.push(&row.times);
         }
-        clear_if_all_zero(&mut part.errors);
-        part
+        columns.tallies.finish();
+        columns
     }
 }

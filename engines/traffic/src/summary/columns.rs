@@ -9,9 +9,10 @@ use prost::Message;
 
 use crate::{
     Histogram, RequestStats, Tally, Totals,
+    grid::Grid,
     histogram::BUCKETS,
     names::Names,
-    stats::{Caller, Mergeable, Target},
+    stats::{Caller, Mergeable},
 };
 
 /// The maximum length of a name in a summary, in bytes. Sums keep the names of many summaries.
@@ -89,6 +90,10 @@ pub(super) struct Tallies {
     bytes: Vec<u64>,
     #[prost(uint64, repeated, tag = "5")]
     durations_us: Vec<u64>,
+    #[prost(uint64, repeated, tag = "6")]
+    refused: Vec<u64>,
+    #[prost(uint64, repeated, tag = "7")]
+    failed: Vec<u64>,
 }
 
 impl Tallies {
@@ -98,6 +103,8 @@ impl Tallies {
         self.errors.push(tally.errors);
         self.bytes.push(tally.bytes);
         self.durations_us.push(tally.duration_us);
+        self.refused.push(tally.refused);
+        self.failed.push(tally.failed);
     }
 
     /// Drops the columns that contain only zeros.
@@ -108,6 +115,8 @@ impl Tallies {
             &mut self.errors,
             &mut self.bytes,
             &mut self.durations_us,
+            &mut self.refused,
+            &mut self.failed,
         ] {
             clear_if_all_zero(column);
         }
@@ -118,6 +127,8 @@ impl Tallies {
             requests: value(&self.requests, row),
             client_errors: value(&self.client_errors, row),
             errors: value(&self.errors, row),
+            refused: value(&self.refused, row),
+            failed: value(&self.failed, row),
             bytes: value(&self.bytes, row),
             duration_us: value(&self.durations_us, row),
         }
@@ -297,6 +308,9 @@ pub(crate) struct Routes {
     pub(super) names: StringColumn,
     #[prost(message, required, tag = "2")]
     pub(crate) stats: StatsColumns,
+    /// By route and upstream.
+    #[prost(message, required, tag = "3")]
+    pub(super) upstreams: GridColumns,
 }
 
 impl Routes {
@@ -305,7 +319,7 @@ impl Routes {
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        self.names.is_valid() && self.stats.is_valid(self.names.len())
+        self.names.is_valid() && self.stats.is_valid(self.names.len()) && self.upstreams.is_valid::<2>()
     }
 }
 
@@ -327,6 +341,9 @@ pub(crate) struct Callers {
     /// The time from the last request to the end of the summary, in seconds.
     #[prost(uint64, repeated, tag = "6")]
     pub(super) idle_s: Vec<u64>,
+    /// By route, code, policy and consumer.
+    #[prost(message, required, tag = "7")]
+    pub(super) failures: GridColumns,
 }
 
 impl Callers {
@@ -346,33 +363,50 @@ impl Callers {
             && self.lengths.len() == self.routes.len()
             && sum(&self.lengths) == self.positions.len() as u64
             && self.positions.iter().all(|position| (*position as usize) < self.consumers.len())
+            && self.failures.is_valid::<4>()
     }
 }
 
-/// The part with the statistics of each target.
+/// The columns for a [`Grid`].
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Targets {
+pub(crate) struct GridColumns {
     #[prost(message, required, tag = "1")]
     pub(super) names: StringColumn,
-    #[prost(uint64, repeated, tag = "2")]
-    pub(super) requests: Vec<u64>,
-    #[prost(uint64, repeated, tag = "3")]
-    pub(super) errors: Vec<u64>,
+    /// The positions in `names` of the key of each row.
+    #[prost(uint32, repeated, tag = "2")]
+    pub(super) keys: Vec<u32>,
+    #[prost(message, required, tag = "3")]
+    pub(super) tallies: Tallies,
     #[prost(message, required, tag = "4")]
-    pub(super) response_times: Histograms,
+    pub(super) times: Histograms,
 }
 
-impl Targets {
-    pub(crate) fn rows(&self) -> impl Iterator<Item = (&str, Target)> {
-        self.names.iter().zip(self.response_times.rows()).enumerate().map(|(row, (name, (first, counts)))| {
-            let mut response_times = Histogram::default();
-            response_times.merge_counts(first, counts);
-            let (requests, errors) = (value(&self.requests, row), value(&self.errors, row));
-            (name, Target { requests, errors, response_times })
-        })
+impl GridColumns {
+    /// Adds the rows whose first name is wanted. `ids` has the names of the grid's keys.
+    pub(super) fn add_to<const N: usize>(
+        &self,
+        grid: &mut Grid<N>,
+        ids: &mut Names,
+        is_wanted: impl Fn(&str) -> bool,
+    ) {
+        let mut names: Vec<(&str, Option<u32>)> = self.names.iter().map(|name| (name, None)).collect();
+        let (keys, _) = self.keys.as_chunks::<N>();
+        for (at, (key, (first, counts))) in keys.iter().zip(self.times.rows()).enumerate() {
+            if is_wanted(names[key[0] as usize].0) {
+                let row = grid.row(key.map(|position| {
+                    let (name, id) = &mut names[position as usize];
+                    *id.get_or_insert_with(|| ids.id(name))
+                }));
+                row.tally.merge(&self.tallies.row(at));
+                row.times.merge_counts(first, counts);
+            }
+        }
     }
 
-    pub(super) fn is_valid(&self) -> bool {
-        self.names.is_valid() && self.response_times.is_valid(self.names.len())
+    pub(super) fn is_valid<const N: usize>(&self) -> bool {
+        self.names.is_valid()
+            && self.keys.len().is_multiple_of(N)
+            && self.keys.iter().all(|position| (*position as usize) < self.names.len())
+            && self.times.is_valid(self.keys.len() / N)
     }
 }

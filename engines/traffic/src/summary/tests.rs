@@ -6,18 +6,20 @@ use crate::{By, Counts, Query, Record, Sum};
 fn counts() -> Counts {
     let mut counts = Counts::new(&["timeout"]);
     let (route, consumer) = (counts.route_id("orders"), counts.consumer_id("acme"));
+    let upstream = counts.key_id("shop");
     for number in 0..100_u64 {
         counts.count(&Record {
             ended_ms: 1_000 * number,
             duration_us: 100 * number,
             bytes_in: number,
             route,
+            upstream,
             consumer: if number % 3 == 0 { 0 } else { consumer },
             status: if number % 7 == 0 { 504 } else { 200 },
             code: u8::from(number % 7 == 0),
             ..Record::default()
         });
-        counts.count_attempt("a:80", number % 7 == 0, (number % 7 != 0).then_some(50 * number));
+        counts.count_attempt(route, "shop", "a:80", (number % 7 != 0).then_some((200, 50 * number)));
     }
     counts.sampled.addresses.add("10.0.0.7", 100);
     counts.sampled.paths.add("/users/{id}", 3);
@@ -29,7 +31,16 @@ fn counts() -> Counts {
 fn use_summary(summary: &Summary) {
     let mut sum = Sum::default();
     (0..2).for_each(|_| sum.add("one", summary));
-    for by in [By::Route, By::RouteConsumer, By::Target, By::Node, By::Status, By::Code, By::Path] {
+    for by in [
+        By::Route,
+        By::RouteConsumer,
+        By::Upstream,
+        By::Target,
+        By::Node,
+        By::Status,
+        By::ReasonPolicy,
+        By::Path,
+    ] {
         Query::new(by).answer(&sum, |_| None).unwrap();
     }
     let _ = crate::compare(&counts(), sum.counts());
@@ -107,7 +118,7 @@ fn a_newer_format_and_a_part_that_is_too_large_are_rejected() {
 #[test]
 fn long_names_and_large_summaries_are_rejected() {
     let mut long = counts();
-    long.count_attempt(&"a".repeat(513), false, None);
+    long.count_attempt(0, "shop", &"a".repeat(513), None);
     let refused = Summary::decode(&long.summary(0, 60, Parts::ALL).encode(), Parts::ALL);
     assert_eq!(refused, Err(InvalidSummary::Damaged("targets")));
     let mut envelope = Envelope::decode(&counts().summary(0, 60, Parts::ALL).encode()[..]).unwrap();

@@ -34,10 +34,13 @@ fn count(counts: &mut Counts, (_, record, [route, consumer, target]): &Request) 
     if !consumer.is_empty() {
         record.consumer = counts.consumer_id(consumer);
     }
-    counts.count(&record);
-    if !target.is_empty() {
-        counts.count_attempt(target, record.is_error(), Some(record.duration_us / 2));
+    if target.is_empty() {
+        record.policy = counts.key_id("plan");
+    } else {
+        record.upstream = counts.key_id("shop");
+        counts.count_attempt(record.route, "shop", target, Some((record.status, record.duration_us / 2)));
     }
+    counts.count(&record);
 }
 
 fn record(recorder: &mut Recorder, (_, record, [route, consumer, target]): &Request) {
@@ -48,10 +51,14 @@ fn record(recorder: &mut Recorder, (_, record, [route, consumer, target]): &Requ
     if !consumer.is_empty() {
         record.consumer = recorder.consumer_id(consumer);
     }
-    recorder.record(recorder.epoch(), record);
-    if !target.is_empty() {
-        recorder.record_attempt(target, record.is_error(), Some(record.duration_us / 2));
+    if target.is_empty() {
+        record.policy = recorder.key_id("plan");
+    } else {
+        record.upstream = recorder.key_id("shop");
+        let response = Some((record.status, record.duration_us / 2));
+        recorder.record_attempt((recorder.epoch(), record.route), record.upstream, target, response);
     }
+    recorder.record(recorder.epoch(), record);
 }
 
 fn stored(summary: &Summary) -> Summary {

@@ -1,6 +1,6 @@
-//! Records the route, consumer and targets of each request. Each worker records locally and sends
-//! batches to the owner of the gateway, which aggregates them. So a request needs no lock, and no
-//! memory that another worker writes.
+//! Records the route, consumer, upstream and targets of each request. Each worker records locally
+//! and sends batches to the owner of the gateway, which aggregates them. So a request needs no
+//! lock, and no memory that another worker writes.
 
 use std::{
     cell::{Cell, RefCell},
@@ -11,14 +11,19 @@ use ahash::HashMap;
 use base::clock;
 use http::{HeaderMap, StatusCode};
 use model::Name;
-use traffic::{Batch, Epoch, Record, Recorder};
+use traffic::{Batch, Epoch, RESPOND, Record, Recorder};
 
 use super::Outcome;
 use crate::{message::reason::Reason, support::timer};
 
+pub use traffic::Verdict;
+
 /// The maximum time that a worker keeps a batch, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
-const _: () = assert!(Reason::COUNT_MAX < u8::MAX as usize, "the number of a reason must fit into a record");
+/// The [`Record::code`] of [`RESPOND`]. The reasons follow it.
+const RESPOND_CODE: u8 = 1;
+const _: () =
+    assert!(Reason::COUNT_MAX + 1 < u8::MAX as usize, "the number of a reason must fit into a record");
 
 /// The records of one worker.
 #[derive(Debug, Default)]
@@ -27,26 +32,29 @@ pub struct Traffic(Option<WorkerRecorder>);
 #[derive(Debug)]
 struct WorkerRecorder {
     recorder: RefCell<Recorder>,
-    route_ids: RefCell<RouteIds>,
+    route_ids: RefCell<NameIds>,
+    /// The ids of upstreams and policies.
+    key_ids: RefCell<NameIds>,
     to: SyncSender<Batch>,
     given_at_ms: Cell<u64>,
     /// The Unix time in milliseconds, updated on each tick of the worker.
     unix_ms: Cell<u64>,
 }
 
-/// Route ids, keyed by the pointer to the route's name. With many routes, reading the name itself
-/// would usually miss the CPU cache.
+/// Ids, keyed by the pointer to their name. With many routes, reading the name itself would
+/// usually miss the CPU cache.
 #[derive(Debug, Default)]
-struct RouteIds {
+struct NameIds {
     /// Holding the name keeps its address from being reused.
     by_address: HashMap<usize, (Name, u32)>,
     id_max: u32,
     epoch: Epoch,
 }
 
-impl RouteIds {
-    fn get(&mut self, route: &Name, recorder: &mut Recorder) -> u32 {
-        let address = route.as_str().as_ptr().addr();
+impl NameIds {
+    /// Returns the id of a name. `intern` returns it for a name that is not cached.
+    fn get(&mut self, name: &Name, recorder: &mut Recorder, intern: fn(&mut Recorder, &str) -> u32) -> u32 {
+        let address = name.as_str().as_ptr().addr();
         if let Some((_, id)) = self.by_address.get(&address)
             && self.epoch == recorder.epoch()
         {
@@ -56,23 +64,41 @@ impl RouteIds {
         if self.epoch != recorder.epoch() || self.by_address.len() > 2 * self.id_max as usize {
             *self = Self { epoch: recorder.epoch(), ..Self::default() };
         }
-        let id = recorder.route_id(route.as_str());
+        let id = intern(recorder, name.as_str());
         self.id_max = self.id_max.max(id);
-        self.by_address.insert(address, (route.clone(), id));
+        self.by_address.insert(address, (name.clone(), id));
         id
     }
+}
+
+/// The route for which a request or an attempt counts. The default stands for no route.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RouteLabel {
+    epoch: Epoch,
+    id: u32,
 }
 
 /// The parts of a request's record that are known before the request ends.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Labels {
-    epoch: Epoch,
-    route: u32,
+    /// The route of the request.
+    pub route: RouteLabel,
+    /// Whether the gateway has served the request.
+    pub verdict: Verdict,
+    /// True if the route has answered with its `respond`.
+    pub is_fixed_response: bool,
     consumer: u32,
+    upstream: u32,
+    policy: u32,
     pub(super) grpc_status: u8,
 }
 
 impl Labels {
+    /// Returns the labels of a request that was refused before it had a route.
+    pub fn refused() -> Self {
+        Self { verdict: Verdict::Refused, ..Self::default() }
+    }
+
     /// Records the gRPC status in the headers or trailers of a response, if they have one.
     pub fn read_grpc_status(&mut self, headers: &HeaderMap) {
         if let Some(status) = headers.get("grpc-status") {
@@ -87,10 +113,11 @@ impl Labels {
 impl Traffic {
     /// Creates a recorder that sends its batches to `to`. With `None`, nothing is counted.
     pub fn new(to: Option<SyncSender<Batch>>) -> Self {
-        let reasons: Vec<&str> = Reason::all().map(Reason::as_str).collect();
+        let codes: Vec<&str> = [RESPOND].into_iter().chain(Reason::all().map(Reason::as_str)).collect();
         Self(to.map(|to| WorkerRecorder {
-            recorder: RefCell::new(Recorder::new(&reasons)),
+            recorder: RefCell::new(Recorder::new(&codes)),
             route_ids: RefCell::default(),
+            key_ids: RefCell::default(),
             to,
             given_at_ms: Cell::default(),
             unix_ms: Cell::new(clock::unix_ms()),
@@ -101,16 +128,16 @@ impl Traffic {
     pub fn route(&self, labels: &mut Labels, route: &Name) {
         if let Some(counting) = &self.0 {
             let mut recorder = counting.recorder.borrow_mut();
-            labels.route = counting.route_ids.borrow_mut().get(route, &mut recorder);
-            labels.epoch = recorder.epoch();
+            let id = counting.route_ids.borrow_mut().get(route, &mut recorder, Recorder::route_id);
+            labels.route = RouteLabel { epoch: recorder.epoch(), id };
         }
     }
 
     /// Returns the route that was recorded for a request, if it is still known. This is slow.
     pub fn route_name(&self, labels: &Labels) -> Option<Name> {
         let ids = self.0.as_ref()?.route_ids.borrow();
-        let mut routes = ids.by_address.values().filter(|(_, id)| *id == labels.route);
-        let (name, _) = routes.next().filter(|_| ids.epoch == labels.epoch)?;
+        let mut routes = ids.by_address.values().filter(|(_, id)| *id == labels.route.id);
+        let (name, _) = routes.next().filter(|_| ids.epoch == labels.route.epoch)?;
         // Routes beyond the limit of names share one id.
         routes.all(|(other, _)| other == name).then(|| name.clone())
     }
@@ -122,32 +149,63 @@ impl Traffic {
         }
     }
 
+    /// Records the upstream that the route of a request has chosen.
+    pub fn upstream(&self, labels: &mut Labels, upstream: &Name) {
+        if let Some(counting) = &self.0 {
+            labels.upstream = counting.key_id(upstream, &mut counting.recorder.borrow_mut());
+        }
+    }
+
+    /// Records the policy that has refused a request, after its route.
+    pub fn policy(&self, labels: &mut Labels, policy: &Name) {
+        if let Some(counting) = &self.0 {
+            labels.policy = counting.key_id(policy, &mut counting.recorder.borrow_mut());
+        }
+    }
+
     /// Counts a finished request.
     pub fn count(&self, labels: &Labels, outcome: &Outcome) {
         let Some(counting) = &self.0 else { return };
         let Outcome { status, reason, bytes_in, bytes_out, duration } = outcome;
+        let code = match reason {
+            Some(reason) => u8::try_from(reason.index() + 1).map_or(0, |number| RESPOND_CODE + number),
+            None if labels.is_fixed_response && status.as_u16() >= 400 => RESPOND_CODE,
+            None => 0,
+        };
         let record = Record {
             ended_ms: counting.unix_ms.get(),
             duration_us: u64::try_from(duration.as_micros()).unwrap_or(u64::MAX),
             bytes_in: *bytes_in,
             bytes_out: *bytes_out,
-            route: labels.route,
+            route: labels.route.id,
             consumer: labels.consumer,
+            upstream: labels.upstream,
+            policy: labels.policy,
+            verdict: labels.verdict,
             status: status.as_u16(),
-            // 0 stands for no reason.
-            code: reason.map_or(0, |reason| u8::try_from(reason.index() + 1).unwrap_or(0)),
+            code,
             grpc_status: labels.grpc_status,
         };
-        counting.record(|recorder| recorder.record(labels.epoch, record));
+        counting.record(|recorder| recorder.record(labels.route.epoch, record));
     }
 
     /// Counts a request that was sent to this target. `status` is `None` if there was no response.
-    pub fn count_attempt(&self, target: &str, status: Option<StatusCode>, began: std::time::Instant) {
+    pub fn count_attempt(
+        &self,
+        route: RouteLabel,
+        upstream: &Name,
+        target: &str,
+        status: Option<StatusCode>,
+        began: std::time::Instant,
+    ) {
         let Some(counting) = &self.0 else { return };
-        let has_failed = status.is_none_or(|status| status.is_server_error());
         let took = timer::refresh().saturating_duration_since(began);
-        let response_us = status.map(|_| u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
-        counting.record(|recorder| recorder.record_attempt(target, has_failed, response_us));
+        let response =
+            status.map(|status| (status.as_u16(), u64::try_from(took.as_micros()).unwrap_or(u64::MAX)));
+        counting.record(|recorder| {
+            let upstream = counting.key_id(upstream, recorder);
+            recorder.record_attempt((route.epoch, route.id), upstream, target, response);
+        });
     }
 
     /// Sends the batch if it is due. If the receiver is behind, the requests are carried over to
@@ -162,6 +220,10 @@ impl Traffic {
 }
 
 impl WorkerRecorder {
+    fn key_id(&self, name: &Name, recorder: &mut Recorder) -> u32 {
+        self.key_ids.borrow_mut().get(name, recorder, Recorder::key_id)
+    }
+
     fn record(&self, add: impl FnOnce(&mut Recorder)) {
         let mut recorder = self.recorder.borrow_mut();
         add(&mut recorder);
@@ -240,10 +302,11 @@ mod tests {
 
     #[test]
     fn names_of_earlier_configs_keep_their_ids_and_are_released() {
-        let (mut ids, mut recorder) = (RouteIds::default(), Recorder::new(&[]));
+        let (mut ids, mut recorder) = (NameIds::default(), Recorder::new(&[]));
         for _ in 0..1_000 {
             for route in ["orders", "search"] {
-                assert_eq!(ids.get(&Name::new(route).unwrap(), &mut recorder), recorder.route_id(route));
+                let id = ids.get(&Name::new(route).unwrap(), &mut recorder, Recorder::route_id);
+                assert_eq!(id, recorder.route_id(route));
             }
         }
         assert!(ids.by_address.len() < 10);

@@ -82,6 +82,7 @@ impl Flow<'_> {
         let outcome = self.services.run_policies(policies, &mut exchange).await;
         if let Err(Refused { policy: Some(policy), .. }) = &outcome {
             self.ending.record.rejected_by(policy);
+            self.services.client.traffic.policy(&mut self.ending.labels, policy);
         }
         if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref()) {
             self.ending.record.authenticated_by(policy);

@@ -122,6 +122,7 @@ impl Flow<'_> {
             plan: self.plan,
             composition,
             route,
+            route_label: self.ending.labels.route,
             id: self.id,
             client,
             caller: caller.as_ref(),

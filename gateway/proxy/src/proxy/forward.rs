@@ -74,7 +74,7 @@ pub(super) struct Forwarding<'f> {
     /// The options from the client's hop-by-hop headers.
     pub(super) found: headers::HopInfo,
     /// True if the mirrors have got their copies already.
-    pub(super) is_repeated: bool,
+    pub(super) is_repeat: bool,
 }
 
 /// True if a body may take a long time to transfer.
@@ -205,7 +205,7 @@ impl Flow<'_> {
             if response.status() != StatusCode::PARTIAL_CONTENT || !self.hooks.needs_whole_body(partial) {
                 return Ok(response);
             }
-            (self.caller, to.is_repeated) = (caller, true);
+            (self.caller, to.is_repeat) = (caller, true);
         }
         self.forward(whole, target, query, to).await
     }
@@ -237,10 +237,10 @@ impl Flow<'_> {
         let timeout = self.call.as_ref().and_then(|call| call.timeout);
         let times = Timeouts::new(upstream, route.timeout()).capped_at(timeout);
         let has_secrets = self.protect_secrets(route, &request)?;
-        let copies = if to.is_repeated { None } else { self.mirror(route, upstream, &mut request) };
+        let copies = if to.is_repeat { None } else { self.mirror(route, upstream, &mut request) };
         // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
         let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
-        let caller = Caller::client(self.connection, address, version);
+        let caller = Caller::client(self.connection, address, version).for_route(self.ending.labels.route);
         let forwarded = {
             let record = &mut self.ending.record;
             let forwarding =

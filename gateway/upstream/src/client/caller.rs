@@ -9,6 +9,7 @@ use gateway_core::{
         connection_auth::{self, LoginOwner},
     },
     message::{h1::encode, headers},
+    observe::traffic::RouteLabel,
 };
 use http::{HeaderMap, StatusCode, Version, response::Parts};
 
@@ -26,6 +27,8 @@ pub struct Caller<'a> {
     gets_interim_responses: bool,
     /// True if the response goes to the client, so that the client's logins at targets apply.
     is_client: bool,
+    /// The route for which the attempts count in the traffic statistics.
+    pub(crate) route: RouteLabel,
 }
 
 impl<'a> Caller<'a> {
@@ -33,12 +36,20 @@ impl<'a> Caller<'a> {
     /// responses: HTTP/1.0 has none (RFC 9110, section 15.2), and hyper can't send them over
     /// HTTP/2.
     pub fn client(connection: &'a Connection, address: IpAddr, version: Version) -> Self {
-        Self { connection, address, gets_interim_responses: version == Version::HTTP_11, is_client: true }
+        let gets_interim_responses = version == Version::HTTP_11;
+        Self { connection, address, gets_interim_responses, is_client: true, route: RouteLabel::default() }
     }
 
     /// The gateway itself, which sends a request because of this client connection.
     pub fn gateway(connection: &'a Connection) -> Self {
-        Self { connection, address: connection.peer.ip(), gets_interim_responses: false, is_client: false }
+        let (address, route) = (connection.peer.ip(), RouteLabel::default());
+        Self { connection, address, gets_interim_responses: false, is_client: false, route }
+    }
+
+    /// Counts the attempts of this caller for a route.
+    #[must_use]
+    pub fn for_route(self, route: RouteLabel) -> Self {
+        Self { route, ..self }
     }
 
     /// Returns the owner to which the upstream connection must be pinned, if the request begins a

@@ -49,7 +49,7 @@ impl<'a> Forwarding<'a> {
             attempted = Box::pin(self.read_call_status(attempted)).await;
         }
         let status = attempted.as_ref().ok().map(|answer| answer.status);
-        client.traffic.count_attempt(&target.label, status, sent);
+        client.traffic.count_attempt(self.caller.route, &upstream.name, &target.label, status, sent);
         match attempted {
             Ok(mut answer) => {
                 match self.failure_reason(answer.status, took) {

@@ -1,5 +1,6 @@
 //! Cluster traffic reports: requests, errors and degraded routes.
 
+mod admitted;
 mod cause;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
@@ -19,18 +20,19 @@ use traffic::{
     Columns, Comparison, Counts, Parts, Query, Row, Side, Sum, Tally, Trace, find_changes, find_suspects,
 };
 
+use self::admitted::admitted_requests;
 use super::{limits, search};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::{member::Member, questions::Answers},
     node::Node,
     traffic::{
-        HOUR_S, MINUTE_S, Received, SPAN_S, STEP_S, Span, Steps, TrafficQuestion, ask, compared_spans,
-        installed_at,
+        HOUR_S, MINUTE_S, Received, SPAN_S, STEP_S, Span, StepFilter, Steps, TrafficQuestion, ask,
+        compared_spans, installed_at,
     },
 };
 
-endpoints!(report, compare, series, unused);
+endpoints!(report, compare, series, unused, admitted_requests);
 
 /// The default report period.
 const DEFAULT_PERIOD_S: u64 = 5 * MINUTE_S;
@@ -62,6 +64,7 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
     let query = Query {
         route: parameters.route.clone(),
         consumer: parameters.consumer.clone(),
+        upstream: parameters.upstream.clone(),
         top: parameters.limit.unwrap_or(limits::TOP),
         ..Query::new(by.map_err(|error: traffic::QueryError| Refusal::invalid(format!("by: {error}")))?)
     };
@@ -83,13 +86,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
         ask(&node.traffic, member, TrafficQuestion { sums, steps: None }, &[]).await;
     let all_silent = silent.clone();
     let cluster = member.consensus.cluster().borrow().clone();
-    if let Some(only) = call.parameters.node {
-        if !cluster.nodes.contains_key(&only) && !answers.contains_key(&only) {
-            return Err(Refusal::not_found(format!("there is no node {only}")));
-        }
-        answers.retain(|id, _| *id == only);
-        silent.retain(|id| *id == only);
-    }
+    select_node(member, call.parameters.node, &mut answers, &mut silent)?;
     let (mut sum, mut from_s) = (Sum::default(), None);
     for (id, received) in &answers {
         if let Some(Some(summary)) = received.sums.first() {
@@ -126,6 +123,22 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     reply::json(&report)
 }
 
+/// Keeps only the answer of one node, if the request names one.
+fn select_node(
+    member: &Member,
+    only: Option<NodeId>,
+    answers: &mut BTreeMap<NodeId, Received>,
+    silent: &mut Vec<NodeId>,
+) -> Result<(), Refusal> {
+    let Some(only) = only else { return Ok(()) };
+    if !member.consensus.cluster().borrow().nodes.contains_key(&only) && !answers.contains_key(&only) {
+        return Err(Refusal::not_found(format!("there is no node {only}")));
+    }
+    answers.retain(|id, _| *id == only);
+    silent.retain(|id| *id == only);
+    Ok(())
+}
+
 /// Adds up the totals at `index` across the answers of all nodes.
 fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Counts {
     let mut counts = Counts::default();
@@ -156,7 +169,7 @@ async fn worse_routes(
         return Vec::new();
     }
     let routes = traces.iter().map(|trace| trace.route.clone()).collect();
-    let steps = Steps { times_s, length_s: MINUTE_S, routes };
+    let steps = Steps { times_s, length_s: MINUTE_S, routes, filter: None };
     let question = TrafficQuestion { sums: Vec::new(), steps: Some(steps) };
     let minutes = ask(&node.traffic, member, question, silent).await.answers;
     let mut installs = BTreeMap::new();
@@ -214,17 +227,27 @@ fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
     Quantiles { p50: ms(quantiles.p50), p95: ms(quantiles.p95), p99: ms(quantiles.p99) }
 }
 
-/// Returns the sum of the requests that pass the filters. Refuses a filter whose name is not known.
-fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal, Refusal> {
-    let (Tally { requests, client_errors, errors, bytes, .. }, durations) = query.total(counts);
-    for (kind, name) in [(Kind::Route, &query.route), (Kind::Consumer, &query.consumer)] {
-        // A deleted object can still have requests. `(none)` is a placeholder, not a name.
-        if requests == 0
-            && let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok())
+/// Refuses a filter that names no object of the config. Call this only if the filters match no
+/// request, because a deleted object can still have requests.
+fn check_names(query: &Query, config: &Config) -> Result<(), Refusal> {
+    for (kind, name) in
+        [(Kind::Route, &query.route), (Kind::Consumer, &query.consumer), (Kind::Upstream, &query.upstream)]
+    {
+        // `(none)` is a placeholder, not a name.
+        if let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok())
             && config.get(kind, &name).is_none()
         {
             return Err(Refusal::unknown_object(config, kind, &name));
         }
+    }
+    Ok(())
+}
+
+/// Returns the sum of the requests that pass the filters. Refuses a filter whose name is not known.
+fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal, Refusal> {
+    let (Tally { requests, client_errors, errors, bytes, .. }, durations) = query.total(counts);
+    if requests == 0 {
+        check_names(query, config)?;
     }
     Ok(TrafficTotal { requests, client_errors, errors, bytes, ms: durations.map(quantiles) })
 }
@@ -241,7 +264,8 @@ fn row(Row { keys, requests, columns }: Row) -> TrafficRow {
                 .map(|busiest| BusiestConsumer { consumer: busiest.consumer, requests: busiest.requests }),
             ..row
         },
-        Columns::Consumer { client_errors, errors, bytes, average_us, last_s } => TrafficRow {
+        Columns::Consumer { client_errors, errors, refused, bytes, average_us, last_s, .. } => TrafficRow {
+            refused: Some(refused),
             client_errors: Some(client_errors),
             errors: Some(errors),
             bytes: Some(bytes),
@@ -249,9 +273,12 @@ fn row(Row { keys, requests, columns }: Row) -> TrafficRow {
             last_s: Some(last_s),
             ..row
         },
-        Columns::Target { errors, response_times } => {
-            TrafficRow { errors: Some(errors), ms: response_times.map(quantiles), ..row }
-        }
+        Columns::Part { client_errors, errors, times } => TrafficRow {
+            client_errors: Some(client_errors),
+            errors: Some(errors),
+            ms: times.map(quantiles),
+            ..row
+        },
         Columns::Count => row,
     }
 }
@@ -350,11 +377,23 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         21_661..=1_209_660 => HOUR_S,
         _ => 24 * HOUR_S,
     };
-    let routes: Vec<String> = call.parameters.route.iter().cloned().collect();
+    let GetTrafficSeries { route, consumer, upstream, .. } = &call.parameters;
+    // Reading a single route is faster than applying a filter.
+    let filter = (consumer.is_some() || upstream.is_some()).then(|| StepFilter {
+        route: route.clone(),
+        consumer: consumer.clone(),
+        upstream: upstream.clone(),
+    });
+    let routes: Vec<String> = route.iter().filter(|_| filter.is_none()).cloned().collect();
+    if let Some(filter) = &filter {
+        filter.query().check().map_err(|error| Refusal::invalid(error.to_string()))?;
+    }
     let member = &*node.member().await?;
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
-    let steps = Some(Steps { times_s: times_s.clone(), length_s, routes: routes.clone() });
-    let Answers { answers, silent } = ask(&node.traffic, member, TrafficQuestion { sums, steps }, &[]).await;
+    let steps = Some(Steps { times_s: times_s.clone(), length_s, routes: routes.clone(), filter });
+    let Answers { mut answers, mut silent } =
+        ask(&node.traffic, member, TrafficQuestion { sums, steps }, &[]).await;
+    select_node(member, call.parameters.node, &mut answers, &mut silent)?;
     let mut steps = BTreeMap::<u64, Counts>::new();
     for step in answers.values().flat_map(|received| &received.steps) {
         steps.entry(step.from_s).or_default().add(step);

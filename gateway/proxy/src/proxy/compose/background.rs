@@ -112,6 +112,7 @@ impl Detached {
             caller: caller.as_ref(),
             // The request is already complete, so it needs nothing from the client's request.
             headers: HeaderMap::new(),
+            route_label: Default::default(),
             client_headers: &no_headers,
             client_body: None,
             budget,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use gateway_core::{
     client::{client_address::ClientAddress, connection::Connection, upload},
     message::{header_map::AppendLine, headers, reason::Reason},
-    observe::access::ExchangeRecord,
+    observe::{access::ExchangeRecord, traffic::RouteLabel},
     support::{memory::Memory, timer},
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
@@ -46,6 +46,8 @@ pub(super) struct Upstreams<'f> {
     pub(super) plan: &'f Rc<PinnedPlan>,
     pub(super) composition: &'f Composition,
     pub(super) route: &'f Arc<CompiledRoute>,
+    /// The route in the traffic statistics.
+    pub(super) route_label: RouteLabel,
     /// The id of the client's request.
     pub(super) id: &'f HeaderValue,
     pub(super) client: ClientAddress,
@@ -161,7 +163,8 @@ impl Upstreams<'_> {
         let request_timeout = sending.end_ms.map(until).or(of_route.request);
         let times =
             Timeouts::new(upstream, &RouteTimeout { request: request_timeout, attempt: of_route.attempt });
-        let (client, caller) = (&self.services.client, Caller::gateway(self.connection));
+        let (client, caller) =
+            (&self.services.client, Caller::gateway(self.connection).for_route(self.route_label));
         let mut response = client.request(upstream, times, &caller, request, &mut sending.record).await?;
         headers::clean_response(response.headers_mut(), false);
         Ok(response)

@@ -1,0 +1,81 @@
+//! The admitted requests of each consumer, for billing (docs/adr/0114).
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use base::clock;
+use model::{
+    Consumer, Kind,
+    api::{AdmittedReport, ConsumerRequests, GetAdmittedRequests},
+    credential,
+};
+use serde_json::json;
+use traffic::{By, Columns, NONE, OTHERS, Query, Sum};
+
+use super::{check_names, times};
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::questions::Answers,
+    node::Node,
+    traffic::{Span, TrafficQuestion, ask},
+};
+
+pub(super) async fn admitted_requests(
+    node: Arc<Node>,
+    call: Call<GetAdmittedRequests>,
+) -> Answer<AdmittedReport> {
+    let now_s = clock::unix_s();
+    let times_s = times(&call.parameters.period, now_s)?;
+    let query =
+        Query { consumer: call.parameters.consumer.clone(), top: usize::MAX, ..Query::new(By::Consumer) };
+    let member = &*node.member().await?;
+    let question = TrafficQuestion { sums: vec![Span::new(times_s.clone(), query.parts())], steps: None };
+    let Answers { answers, silent } = ask(&node.traffic, member, question, &[]).await;
+    let summaries =
+        || answers.iter().filter_map(|(id, received)| Some((id, received.sums.first()?.as_ref()?)));
+    let mut sum = Sum::default();
+    summaries().for_each(|(id, summary)| sum.add(&id.to_string(), summary));
+    let rows = query.answer(&sum, |_| None).map_err(|error| Refusal::invalid(error.to_string()))?.rows;
+
+    let mut items = BTreeMap::<String, ConsumerRequests>::new();
+    for row in rows {
+        if let Columns::Consumer { refused, failed, .. } = row.columns {
+            let admitted = row.requests.saturating_sub(refused).saturating_sub(failed);
+            items.insert(
+                row.keys.concat(),
+                ConsumerRequests { admitted, refused, failed, ..Default::default() },
+            );
+        }
+    }
+    let config = member.consensus.config().borrow().clone();
+    if items.is_empty() {
+        check_names(&query, &config)?;
+    }
+    items.remove(NONE);
+    let unassigned = items.remove(OTHERS).map_or(0, |others| others.admitted);
+    for (name, entry) in config.consumers.iter() {
+        if query.consumer.as_deref().is_none_or(|only| only == name.as_str()) {
+            items.entry(name.to_string()).or_default().labels =
+                labels(&entry.spec, call.caller.role.may_see_values());
+        }
+    }
+    let partial = answers.iter().filter(|(id, received)| received.is_partial && !silent.contains(id));
+    let left = partial.map(|(id, _)| *id).collect();
+    let report = AdmittedReport {
+        from_s: summaries().map(|(_, summary)| summary.from_s).min(),
+        to_s: times_s.end.min(now_s),
+        items: items.into_iter().map(|(consumer, item)| ConsumerRequests { consumer, ..item }).collect(),
+        unassigned,
+        silent,
+        left,
+    };
+    reply::json(&report)
+}
+
+/// Returns the labels of a consumer as the caller may see them in the config.
+fn labels(consumer: &Consumer, may_see_values: bool) -> BTreeMap<String, String> {
+    let mut spec = json!({"labels": consumer.labels});
+    if !may_see_values {
+        credential::hide(Kind::Consumer, &mut spec);
+    }
+    serde_json::from_value(spec["labels"].take()).unwrap_or_default()
+}
