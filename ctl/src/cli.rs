@@ -172,7 +172,7 @@ Examples:
     Request(request::Request),
     /// List recent failed and refused requests of all nodes.
     Requests(request::Requests),
-    /// Show how much of each quota is used, or reset it.
+    /// Show how much of each quota is used, or the admitted requests of a month.
     Usage(usage::Usage),
     /// The cluster and its members.
     #[command(subcommand)]
@@ -216,6 +216,15 @@ impl Cli {
 
     /// Runs the command.
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
+        let has_csv = match &self.command {
+            Command::Traffic(traffic) => traffic.has_csv(),
+            Command::Usage(usage) => usage.has_csv(),
+            _ => false,
+        };
+        if self.global.output == crate::output::Format::Csv && !has_csv {
+            let hint = "use `-o json`; only the tables of `gwctl usage` and `gwctl traffic` have CSV";
+            return Err(Failure::usage("this command can't print CSV").hint(hint));
+        }
         if !self.is_wide {
             output::fit::use_terminal_width();
         }

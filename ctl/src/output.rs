@@ -1,5 +1,6 @@
-//! Prints results: tables for people, and JSON or YAML for programs.
+//! Prints results: tables for people, and JSON, YAML or CSV for programs.
 
+pub(crate) mod csv;
 pub(crate) mod diff;
 pub(crate) mod fit;
 pub(crate) mod table;
@@ -22,6 +23,7 @@ pub(crate) enum Format {
     Table,
     Json,
     Yaml,
+    Csv,
 }
 
 /// Writes `text` to standard output. A closed pipe is not an error.
@@ -40,14 +42,15 @@ pub(crate) fn note(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
-/// Prints `value` in the selected format. `table` formats it for people.
+/// Prints `value` in the selected format. `table` formats it for people, or as CSV if the command
+/// supports that format.
 pub(crate) fn print<T: Serialize>(
     format: Format,
     value: &T,
     table: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
     write(&match format {
-        Format::Table => table(value),
+        Format::Table | Format::Csv => table(value),
         Format::Json => {
             let text = serde_json::to_string_pretty(value);
             escape(&text.map_err(|error| Failure::refused(format!("not JSON: {error}")))?) + "\n"

@@ -138,7 +138,7 @@ impl Common {
     fn write(&self, global: &Global, imported: &Imported) -> Result<(), Failure> {
         let document = match global.output {
             Format::Json => format!("{:#}\n", imported.value),
-            Format::Table | Format::Yaml => imported.document.clone(),
+            Format::Table | Format::Yaml | Format::Csv => imported.document.clone(),
         };
         if let Some(file) = &self.credentials {
             let failed = |error: std::io::Error| Failure::refused(format!("{}: {error}", file.display()));

@@ -125,7 +125,7 @@ impl Tap {
 /// Prints a request. Returns false if the pipe was closed, for example by `head`.
 fn print(request: &TappedRequest, format: Format, layout: &Layout) -> Result<bool, Failure> {
     let text = match format {
-        Format::Table => describe(request, TimeZone::system(), layout),
+        Format::Table | Format::Csv => describe(request, TimeZone::system(), layout),
         Format::Json => output::escape(&serde_json::json!(request).to_string()) + "\n",
         Format::Yaml => format!("---\n{}", output::yaml(request)?),
     };

@@ -1,5 +1,6 @@
 //! `gwctl traffic`: statistics of requests, errors and latency.
 
+mod csv;
 pub(crate) mod format;
 
 use std::time::Duration;
@@ -8,7 +9,7 @@ use clap::Args;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use model::{
     Name, NodeId, Revision,
-    api::{CompareTraffic, GetCluster, GetTraffic, ListUnusedRoutes, TrafficPeriod},
+    api::{CompareTraffic, GetTraffic, ListUnusedRoutes, TrafficPeriod},
     duration,
 };
 
@@ -24,12 +25,15 @@ use crate::{
 Examples:
   gwctl traffic
   gwctl traffic --route orders --by consumer --since 1h
+  gwctl traffic --route orders --by upstream
+  gwctl traffic --consumer acme --by reason
   gwctl traffic --by address
   gwctl traffic --compare 42
   gwctl traffic --unused 90d")]
 pub(crate) struct Traffic {
-    /// Group requests by `route`, `consumer`, `route,consumer`, `target`, `node`, `status`, `code`,
-    /// `label:NAME`, `label:NAME,consumer`, `address` of the client, or `path` if no route matches.
+    /// Group requests by `route`, `consumer`, `route,consumer`, `upstream`, `target`, `node`,
+    /// `status`, `reason`, `reason,policy`, `label:NAME`, `label:NAME,consumer`, `address` of the
+    /// client, or `path` if no route matches.
     #[arg(long, default_value = "route", conflicts_with_all = ["compare", "unused"])]
     by: String,
     /// Count only requests of this route.
@@ -38,9 +42,12 @@ pub(crate) struct Traffic {
     /// Count only requests of this consumer.
     #[arg(long, conflicts_with_all = ["compare", "unused"])]
     consumer: Option<Name>,
-    /// Count only requests to the node with this id.
-    #[arg(long, value_name = "ID", conflicts_with_all = ["compare", "unused"])]
-    node: Option<u64>,
+    /// Count only requests to this upstream.
+    #[arg(long, conflicts_with_all = ["compare", "unused", "consumer"])]
+    upstream: Option<Name>,
+    /// Count only requests to the node with this name or id.
+    #[arg(long, conflicts_with_all = ["compare", "unused"])]
+    node: Option<String>,
     /// Count only requests that are newer than this, such as `1h` or `90d`.
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration::parse, conflicts_with_all = ["compare", "unused"])]
     since: Duration,
@@ -71,16 +78,24 @@ fn parse_time(text: &str) -> Result<u64, String> {
 }
 
 impl Traffic {
+    /// True if the command can print CSV with these options.
+    pub(crate) fn has_csv(&self) -> bool {
+        self.compare.is_none() && self.unused.is_none()
+    }
+
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
+        let names = client.node_names().await;
         if let Some(revision) = self.compare {
             let compared = client.call(&CompareTraffic { revision: Revision(revision) }).await?;
-            return output::print(global.output, &compared, format::comparison);
+            return output::print(global.output, &compared, |compared| format::comparison(compared, &names));
         }
         if let Some(since) = self.unused {
             let unused = client.call(&ListUnusedRoutes { since: Some(since) }).await?;
-            return output::print(global.output, &unused, |unused| format::unused(unused, since.as_secs()));
+            return output::print(global.output, &unused, |unused| {
+                format::unused(unused, since.as_secs(), &names)
+            });
         }
         let traffic = GetTraffic {
             period: TrafficPeriod { since: Some(self.since), from_s: self.from, to_s: self.to },
@@ -88,18 +103,22 @@ impl Traffic {
             limit: Some(self.limit),
             route: self.route.as_ref().map(Name::to_string),
             consumer: self.consumer.as_ref().map(Name::to_string),
-            node: self.node.map(NodeId),
+            upstream: self.upstream.as_ref().map(Name::to_string),
+            node: self.node.as_deref().map(|node| names.id(node)).transpose()?,
         };
         let mut report = client.call(&traffic).await?;
-        if report.by == "node" && global.output == Format::Table {
-            let status = client.call(&GetCluster {}).await?;
+        if report.by == "node" && matches!(global.output, Format::Table | Format::Csv) {
             for key in report.rows.iter_mut().flat_map(|row| &mut row.keys) {
-                if let Some(member) = status.members.iter().find(|member| member.id.to_string() == *key) {
-                    *key = format!("{} ({key})", member.name);
+                if let Ok(id) = key.parse() {
+                    *key = names.name(NodeId(id));
                 }
             }
         }
-        output::print(global.output, &report, format::report)
+        if global.output == Format::Csv {
+            format::omissions(&report, &names).lines().for_each(output::note);
+            return output::write(&csv::report(&report));
+        }
+        output::print(global.output, &report, |report| format::report(report, &names))
     }
 }
 

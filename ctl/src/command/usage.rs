@@ -1,4 +1,6 @@
-//! `gwctl usage`: shows and resets the usage of quotas.
+//! `gwctl usage`: shows and resets the usage of quotas, and shows the admitted requests of a month.
+
+mod month;
 
 use clap::{Args, Subcommand};
 use model::{
@@ -6,25 +8,39 @@ use model::{
     api::{GetQuotas, QuotaReport, QuotaReportItem, ResetQuotas},
 };
 
+use self::month::Month;
 use crate::{
     client::{Call, NodeNames},
     command::{limits::format_nodes, reset, token::format_expiry},
     failure::Failure,
     global::Global,
-    output::{self, table::Columns},
+    output::{
+        self, Format, csv,
+        table::{Columns, omitted_rows, optional},
+    },
 };
 
 /// The options of the command.
 #[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    before_help = "\
+Examples:
+  gwctl usage --consumer acme
+  gwctl usage --month 2026-11 -o csv > november.csv"
+)]
 pub(crate) struct Usage {
+    /// Instead of quotas, show the admitted requests of all consumers in this month (UTC), such as
+    /// `2026-11` or `last`.
+    #[arg(long, value_parser = Month::parse, conflicts_with_all = ["limit", "policy"])]
+    month: Option<Month>,
     /// Number of quotas to show, sorted by usage.
     #[arg(long, default_value_t = 20, value_name = "NUMBER")]
     limit: usize,
     /// Show only the quotas of this policy.
     #[arg(long)]
     policy: Option<Name>,
-    /// Show only the quotas of this consumer.
+    /// Show only this consumer.
     #[arg(long, value_name = "NAME")]
     consumer: Option<Name>,
     #[command(subcommand)]
@@ -43,9 +59,14 @@ Examples:
 }
 
 impl Usage {
+    /// True if the command can print CSV with these options.
+    pub(crate) fn has_csv(&self) -> bool {
+        self.command.is_none()
+    }
+
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (Self { limit, policy, consumer, command }, client) = (self, global.client()?);
+        let (Self { month, limit, policy, consumer, command }, client) = (self, global.client()?);
         if let Some(Command::Reset(options)) = command {
             let (selection, parameters) = options.into_request();
             return reset::print(
@@ -53,10 +74,33 @@ impl Usage {
                 &client.send(Call::new(&ResetQuotas {}, &selection, &parameters)).await?,
             );
         }
+        if let Some(month) = month {
+            return month.run(global, &client, consumer).await;
+        }
         let used = client.call(&GetQuotas { limit: Some(limit), policy, consumer }).await?;
+        if global.output == Format::Csv {
+            omitted_rows(used.keys.saturating_sub(used.items.len())).lines().for_each(output::note);
+            return output::write(&format_csv(&used));
+        }
         let names = client.node_names().await;
         output::print(global.output, &used, |used| format_usage(used, &names))
     }
+}
+
+fn format_csv(used: &QuotaReport) -> String {
+    let head = ["policy", "limit", "by", "used", "requests", "previous", "ends_at_s"].map(str::to_owned);
+    let rows = used.items.iter().map(|item| {
+        vec![
+            item.policy.clone(),
+            item.limit.clone(),
+            item.by.clone(),
+            item.used.to_string(),
+            item.requests.to_string(),
+            optional(item.previous),
+            item.ends_at_s.to_string(),
+        ]
+    });
+    csv::text([head.to_vec()].into_iter().chain(rows))
 }
 
 fn format_usage(used: &QuotaReport, names: &NodeNames) -> String {

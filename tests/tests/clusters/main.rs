@@ -6,6 +6,7 @@
 mod acme;
 mod backup;
 mod balancing;
+mod billing;
 mod cache;
 mod checks;
 mod cluster;

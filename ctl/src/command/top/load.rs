@@ -76,6 +76,7 @@ impl Scope {
             limit: Some(1_000),
             route: only(View::Routes),
             consumer: only(View::Consumers),
+            upstream: None,
             node: only(View::Nodes).map(|node| names.id(&node)).transpose()?,
         })
     }
@@ -210,17 +211,20 @@ pub(super) fn combine(
 ) -> Snapshot {
     let names = NodeNames::from(status);
     let seconds = report.to_s.saturating_sub(report.from_s).max(1) as f64;
-    let traffic = |key: &str| {
-        let found = report.rows.iter().find(|row| row.keys.first().is_some_and(|first| first == key));
+    let traffic = |keys: &[&str]| {
+        let found = report.rows.iter().find(|row| row.keys == keys);
         found.map(|found| traffic_row(found, seconds)).unwrap_or_default()
     };
     let rows = match view {
         View::Routes | View::Consumers => report.rows.iter().map(|row| traffic_row(row, seconds)).collect(),
-        View::Upstreams => targets.iter().map(|target| target_row(target, traffic(&target.target))).collect(),
+        View::Upstreams => targets
+            .iter()
+            .map(|target| target_row(target, traffic(&[target.target.as_str(), target.upstream.as_str()])))
+            .collect(),
         View::Nodes => status
             .members
             .iter()
-            .map(|node| node_row(node, names.name(node.id), traffic(&node.id.to_string())))
+            .map(|node| node_row(node, names.name(node.id), traffic(&[node.id.to_string().as_str()])))
             .collect(),
     };
     Snapshot {

@@ -25,7 +25,8 @@ fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
     let ms = json!({"p50": 4.0, "p95": 9.0, "p99": 18.0});
     let row = |(name, requests, errors): &(&str, u64, u64)| {
         let busiest = json!({"consumer": "acme", "requests": requests / 2});
-        json!({"keys": [name], "requests": requests, "client_errors": 0, "errors": errors, "ms": ms, "average_ms": 5.0, "busiest": busiest})
+        let keys: Vec<&str> = name.split(' ').collect();
+        json!({"keys": keys, "requests": requests, "client_errors": 0, "errors": errors, "ms": ms, "average_ms": 5.0, "busiest": busiest})
     };
     let report = json!({
         "from_s": 100, "to_s": 110, "by": "route", "nodes": [1, 2], "silent": [3],
@@ -100,7 +101,7 @@ fn each_view_has_its_own_columns() {
     let consumers = screen(&mut open(View::Consumers, &[("acme", 50, 0)]));
     assert_eq!(consumers[4], "CONSUMER *REQUESTS/S 4XX ERRORS AVERAGE");
     assert!(consumers[5].starts_with("> acme 5.0 ▇ 0.0 % 0.0 % 5.0 ms"), "{consumers:?}");
-    let upstreams = screen(&mut open(View::Upstreams, &[("10.0.1.11:8080", 900, 0)]));
+    let upstreams = screen(&mut open(View::Upstreams, &[("10.0.1.11:8080 orders", 900, 0)]));
     assert!(upstreams[5].starts_with(">! orders 10.0.1.12:8080 0.0 - - - ejected: refused"), "{upstreams:?}");
     assert_eq!(upstreams[6], "orders 10.0.1.11:8080 90 0.0 % 0.0 % 18 ms in use");
     let nodes = screen(&mut open(View::Nodes, &[("1", 900, 0)]));

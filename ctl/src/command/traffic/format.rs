@@ -11,6 +11,7 @@ use model::{
 };
 
 use crate::{
+    client::NodeNames,
     command::token::format_span,
     output::table::{Table, omitted_rows},
     text::{LINE_WIDTH, sanitize, wrap},
@@ -65,16 +66,27 @@ pub(crate) fn time(at_s: u64) -> String {
     at.strftime(pattern).to_string()
 }
 
-fn format_silent_nodes(nodes: &[NodeId]) -> String {
-    nodes
-        .iter()
-        .map(|node| format!("node {node}: no response, so its newest requests are missing here\n"))
-        .collect()
+fn format_silent_nodes(nodes: &[NodeId], names: &NodeNames) -> String {
+    let line = |id: &NodeId| {
+        format!("node {}: no response, so its newest requests are missing here\n", names.name(*id))
+    };
+    nodes.iter().map(line).collect()
+}
+
+/// Returns a line for the rows and for each node that the report lacks.
+pub(super) fn omissions(report: &TrafficReport, names: &NodeNames) -> String {
+    let mut text = omitted_rows(report.more);
+    for node in &report.left {
+        text.push_str(&format!(
+            "node {node}: has left the cluster, so some of its requests are missing here\n"
+        ));
+    }
+    text + &format_silent_nodes(&report.silent, names)
 }
 
 /// Formats the report: a summary line, a line for each route that has regressed, and a table with
 /// the rows.
-pub(super) fn report(report: &TrafficReport) -> String {
+pub(super) fn report(report: &TrafficReport, names: &NodeNames) -> String {
     let TrafficReport { from_s, to_s, total, nodes, .. } = report;
     let seconds = to_s.saturating_sub(*from_s).max(1);
     let rate = total.requests as f64 / seconds as f64;
@@ -97,18 +109,12 @@ pub(super) fn report(report: &TrafficReport) -> String {
     if !report.rows.is_empty() {
         text.push('\n');
         text.push_str(&table(report));
-        text.push_str(&omitted_rows(report.more));
     } else if report.by == "path" && total.requests > 0 {
         text.push_str("No request without a route was found\n");
-    } else if report.by == "code" && total.requests > 0 {
+    } else if report.by.starts_with("reason") && total.requests > 0 {
         text.push_str("No request has failed\n");
     }
-    for node in &report.left {
-        text.push_str(&format!(
-            "node {node}: has left the cluster, so some of its requests are missing here\n"
-        ));
-    }
-    text + &format_silent_nodes(&report.silent)
+    text + &omissions(report, names)
 }
 
 fn change(change: Worse) -> String {
@@ -139,19 +145,22 @@ pub(crate) fn worse_route(route: &WorseRoute) -> String {
 }
 
 /// Returns the headings of the key columns.
-fn headings(by: &str) -> Vec<String> {
+pub(super) fn headings(by: &str) -> Vec<String> {
+    let by = if by == "target" { "target,upstream" } else { by };
     by.split(',').map(|word| word.trim_start_matches("label:").to_uppercase()).collect()
 }
 
 /// Formats the rows. If long names make the table too wide, it has fewer columns.
 fn table(report: &TrafficReport) -> String {
     let mut columns = match report.by.as_str() {
-        "status" | "code" => vec!["REQUESTS"],
+        "status" | "reason" | "reason,policy" => vec!["REQUESTS", "SHARE"],
         "address" | "path" => vec!["REQUESTS (APPROXIMATE)"],
-        "target" | "node" => vec!["REQUESTS", "ERRORS", "P50", "P95", "P99"],
+        _ if report.rows.iter().all(|row| row.bytes.is_none()) => {
+            vec!["REQUESTS", "4XX", "ERRORS", "P50", "P95", "P99"]
+        }
         // Per-consumer rows, including those of `--consumer`, have averages instead of quantiles.
         _ if report.rows.iter().any(|row| row.average_ms.is_some()) => {
-            vec!["REQUESTS", "4XX", "ERRORS", "AVERAGE", "BYTES", "LAST"]
+            vec!["REQUESTS", "REFUSED", "4XX", "ERRORS", "AVERAGE", "BYTES", "LAST"]
         }
         _ => vec!["REQUESTS", "4XX", "ERRORS", "P50", "P95", "P99", "BYTES", "BUSIEST CONSUMER"],
     };
@@ -171,7 +180,11 @@ fn table_with(report: &TrafficReport, columns: &[&str]) -> String {
     let numbers = keys.len()..head.len() - usize::from(columns.contains(&"BUSIEST CONSUMER"));
     let mut table = Table::new(&head).with_numbers(numbers);
     for row in &report.rows {
-        table.row(row.keys.iter().cloned().chain(columns.iter().map(|column| cell(row, column))));
+        let cells = columns.iter().map(|column| match *column {
+            "SHARE" => part(row.requests, report.total.requests),
+            column => cell(row, column),
+        });
+        table.row(row.keys.iter().cloned().chain(cells));
     }
     table.text()
 }
@@ -181,6 +194,7 @@ pub(crate) fn cell(row: &TrafficRow, column: &str) -> String {
     let of_all = |number: Option<u64>| number.map(|number| part(number, row.requests));
     let cell = match column {
         "REQUESTS" | "REQUESTS (APPROXIMATE)" => Some(count(row.requests)),
+        "REFUSED" => row.refused.map(count),
         "4XX" => of_all(row.client_errors),
         "ERRORS" => of_all(row.errors),
         "P50" => quantile(|ms| ms.p50),
@@ -200,7 +214,7 @@ pub(crate) fn cell(row: &TrafficRow, column: &str) -> String {
 }
 
 /// Formats the traffic before and after a revision.
-pub(super) fn comparison(compared: &TrafficComparison) -> String {
+pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> String {
     let TrafficComparison { revision, installed_s, routes, .. } = compared;
     let mut text = format!("revision {revision}, installed at {}: ", time(*installed_s));
     match routes.iter().filter(|route| route.worse.is_some()).count() {
@@ -226,7 +240,7 @@ pub(super) fn comparison(compared: &TrafficComparison) -> String {
             + &table.text()
             + "Each pair of columns has up to 10 minutes before and after the revision.\n";
     }
-    text + &format_silent_nodes(&compared.silent)
+    text + &format_silent_nodes(&compared.silent, names)
 }
 
 /// True if the error rate rose by more than 10 points. With few requests, this may be noise.
@@ -256,7 +270,7 @@ fn compared_row(compared: &ComparedRoute) -> [String; 8] {
 }
 
 /// Lists unused routes. `period_s` is the length of the requested period.
-pub(super) fn unused(unused: &UnusedRoutes, period_s: u64) -> String {
+pub(super) fn unused(unused: &UnusedRoutes, period_s: u64, names: &NodeNames) -> String {
     let mut text = match unused.routes.len() {
         0 => "every route was used".to_owned(),
         1 => "1 route was not used".to_owned(),
@@ -268,7 +282,7 @@ pub(super) fn unused(unused: &UnusedRoutes, period_s: u64) -> String {
         text.push_str(&format!("Warning: the nodes have statistics for only {}\n", format_span(known_s)));
     }
     unused.routes.iter().for_each(|route| text.push_str(&format!("{route}\n")));
-    text + &format_silent_nodes(&unused.silent)
+    text + &format_silent_nodes(&unused.silent, names)
 }
 
 #[cfg(test)]
@@ -279,6 +293,10 @@ mod tests {
     };
 
     use super::*;
+
+    fn comparison(compared: &TrafficComparison) -> String {
+        super::comparison(compared, &NodeNames::default())
+    }
 
     fn example() -> TrafficReport {
         let ms = Some(Quantiles { p50: 4.04, p95: 9.9, p99: 18.3 });
@@ -315,7 +333,7 @@ mod tests {
 
     #[test]
     fn a_report_says_first_whether_all_is_well() {
-        let text = report(&example());
+        let text = report(&example(), &NodeNames::default());
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "372,000 requests (1,240/s), 2.7 % errors, p99 18 ms (last 5m, 2 of 3 nodes)");
         assert!(lines[1].starts_with("orders: errors rose from 0.1 % to 4.1 % at "), "{text}");
@@ -359,7 +377,8 @@ mod tests {
         assert!(compared(9, 0).contains("no requests to compare yet"));
         assert!(compared(0, 9).contains("no requests before it"));
         let routes = UnusedRoutes { from_s: clock::unix_s() - 3_600, routes: Vec::new(), silent: Vec::new() };
-        assert!(unused(&routes, 86_400).contains("only 60m") && !unused(&routes, 3_600).contains("only"));
+        let text = |period_s| unused(&routes, period_s, &NodeNames::default());
+        assert!(text(86_400).contains("only 60m") && !text(3_600).contains("only"));
     }
 
     #[test]

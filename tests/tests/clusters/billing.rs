@@ -1,0 +1,60 @@
+//! The requests of a consumer and of each side of a split, by their outcome.
+
+use phalanx_tests::{Origin, gwctl::formed, http, until};
+use serde_json::{Value, json};
+
+#[test]
+fn only_admitted_requests_are_billed_and_each_failure_has_its_part() {
+    let (dir, origin) = (tempfile::tempdir().unwrap(), Origin::start());
+    let (cluster, gwctl) = formed(dir.path());
+    let on = |path: &str| json!([{"path": {"prefix": path}}]);
+    let document = json!({
+        "version": 1,
+        "upstreams": {
+            "up": {"targets": [{"address": origin.address.to_string()}]},
+            "down": {"targets": [{"address": "127.0.0.1:1"}]},
+        },
+        "policies": {
+            "keys": {"type": "api-key", "in": {"header": "x-api-key"}},
+            "plan": {"type": "rate-limit", "by": "consumer", "limit": {"requests": 2, "per": "1h"}},
+        },
+        "consumers": {"acme": {"labels": {"customer": "=4711"}}, "idle": {}},
+        "routes": {
+            "orders": {"match": on("/orders"), "policies": ["keys", "plan"], "upstream": "up"},
+            "broken": {"match": on("/broken"), "policies": ["keys"], "upstream": "down"},
+            "closed": {"match": on("/closed"), "respond": {"status": 503}},
+        },
+    });
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    let issued: Value =
+        serde_json::from_str(&gwctl.must("key create --consumer acme --wait all -o json")).unwrap();
+    let headers = [("x-api-key", issued["key"].as_str().unwrap())];
+    for path in ["/orders", "/orders", "/orders", "/orders", "/orders", "/broken", "/closed"] {
+        http::get(cluster.nodes[0].proxy, path, &headers).unwrap();
+    }
+    let ask = |path: &str| cluster.admin(0).must("GET", &format!("/v1/traffic{path}"), &Value::Null);
+    until("all requests are counted", || (ask("")["total"]["requests"] == 7).then_some(()));
+
+    let acme = json!({"consumer": "acme", "labels": {"customer": "=4711"}, "admitted": 2, "refused": 3, "failed": 1});
+    let idle = json!({"consumer": "idle", "admitted": 0, "refused": 0, "failed": 0});
+    assert_eq!(ask("/admitted?since=1h")["items"], json!([acme, idle]));
+    gwctl.fails("usage --month 2001-01 -o csv", 8, "no node has statistics for this month");
+    for (options, row) in [
+        ("--consumer acme --by reason,policy", "rate_limited,plan,3,".to_owned()),
+        ("--route closed --by code", "(respond),1,".to_owned()),
+        ("--route broken --by upstream", "down,1,0,1,".to_owned()),
+        ("--route orders --by target", format!("{},up,2,0,0,", origin.address)),
+    ] {
+        let printed = gwctl.must(&format!("traffic -o csv {options}"));
+        assert!(printed.lines().nth(1).is_some_and(|line| line.starts_with(&row)), "{options}: {printed}");
+    }
+    for (filter, requests) in [("consumer=acme", 6), ("upstream=up", 2), ("consumer=acme&route=broken", 1)] {
+        let series = ask(&format!("/series?{filter}"));
+        let points = series["points"].as_array().unwrap().iter();
+        assert_eq!(
+            points.map(|point| point["requests"].as_u64().unwrap()).sum::<u64>(),
+            requests,
+            "{filter}"
+        );
+    }
+}
