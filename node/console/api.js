@@ -130,11 +130,11 @@ export const failedRequests = (query) => get("requests", query);
 /** @param {string} id @returns {Promise<Api.FailedRequests>} */
 export const failedRequest = (id) => get(`requests/${segment(id)}`);
 
-/** @returns {Promise<Api.LimitReport>} */
-export const limits = () => get("limits", { limit: 1000 });
+/** @param {string} [consumer] @returns {Promise<Api.LimitReport>} */
+export const limits = (consumer) => get("limits", { limit: 1000, consumer });
 
-/** @returns {Promise<Api.QuotaReport>} */
-export const quotas = () => get("usage", { limit: 1000 });
+/** @param {string} [consumer] @returns {Promise<Api.QuotaReport>} */
+export const quotas = (consumer) => get("usage", { limit: 1000, consumer });
 
 /** @param {Query} query @returns {Promise<Api.TrafficReport>} */
 export const traffic = (query) => get("traffic", query);

@@ -1,80 +1,52 @@
 // One consumer: why it gets errors, whether a limit is near, and its keys.
 
 import * as api from "../api.js";
-import { badge, card, changeButton, heading, joined, named } from "../parts/blocks.js";
+import { badge, card, changeButton, examplesLink, heading, joined, named, notice } from "../parts/blocks.js";
 import { figures, subject } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
-import { count, gwctl, relative } from "../parts/format.js";
+import { count, gwctl, percent, relative } from "../parts/format.js";
 import { loadLimits, usage } from "../parts/limits.js";
 import { actions, configAndHistory } from "../parts/objects.js";
 import { table } from "../parts/table.js";
-import { parameter, timeRange } from "../state.js";
+import { parameter, timeOptions, timeRange } from "../state.js";
 import { ending } from "./consumers.js";
 import { reason } from "./route.js";
 
 /** @import * as Api from "../types.d.ts" */
 
-/** The most routes for which the reasons of failures are loaded. */
-const EXPLAINED_MAX = 3;
+/** From this share of the requests on, the page begins with the refusals of a policy. */
+const NOTICEABLE = 0.01;
 
 export const title = () => parameter("name");
-export const command = () => gwctl(["traffic"], { consumer: title(), since: timeRange() });
-
-/** @param {Api.TrafficRow} row */
-const failures = (row) => (row.errors ?? 0) + (row.client_errors ?? 0);
+export const command = () => gwctl(["traffic"], { consumer: title(), by: "reason,policy", ...timeOptions() });
 
 export async function load() {
   const name = title();
-  const [consumer, routes, keys, limitsOf, history] = await Promise.all([
+  const query = { consumer: name, since: timeRange() };
+  const [consumer, routes, reasons, keys, limitsOf, history] = await Promise.all([
     api.object("consumers", name),
-    api.traffic({ consumer: name, since: timeRange(), limit: 300 }),
+    api.traffic({ ...query, limit: 300 }),
+    api.traffic({ ...query, by: "reason,policy", limit: 50 }),
     api.list("keys", { q: `consumer=${name}`, last_use: true }),
-    loadLimits(),
+    loadLimits(name),
     api.history({ consumer: name, limit: 10 }),
   ]);
-  const failing = routes.rows.filter(failures).sort((one, other) => failures(other) - failures(one)).slice(
-    0,
-    EXPLAINED_MAX,
-  );
-  // Reasons are counted by route, and not by consumer.
-  const reasons = new Map(
-    await Promise.all(failing.map(async ({ keys: [route] }) => {
-      const { rows } = await api.traffic({ route, by: "code", since: timeRange(), limit: 2 });
-      return /** @type {const} */ ([route, rows.map((row) => reason(row.keys[0])).join(", ")]);
-    })),
-  );
-  const { groups, disabled } = consumer.spec;
+  const { groups, disabled, labels } = consumer.spec;
   return () => [
     heading(
       [name, " ", disabled && badge("warn", "disabled")],
-      groups
-        ? ["Consumer in ", joined(groups.map((name) => named("group", name)))]
-        : "Consumer without a group",
+      [
+        groups
+          ? ["Consumer in ", joined(groups.map((name) => named("group", name)))]
+          : "Consumer without a group",
+        Object.entries(labels ?? {}).map(([label, value]) => `, ${label}: ${value}`),
+      ],
       changeButton("Edit", (forms) => forms.editConsumer(consumer), "", true),
       actions(consumer),
       changeButton("Issue a key", (forms) => forms.issueKey(name), "primary"),
     ),
-    card(
-      "Routes",
-      table({
-        label: "Routes",
-        rows: routes.rows,
-        key: (row) => row.keys[0],
-        empty: "There were no requests in this time.",
-        columns: [
-          subject("route"),
-          {
-            name: "Why the route fails most",
-            field: "why",
-            value: (row) => reasons.get(row.keys[0]) || undefined,
-          },
-          ...figures(
-            ["requests", "4xx", "errors", "average", "last_use"],
-            (/** @type {Api.TrafficRow} */ row) => row,
-          ),
-        ],
-      }),
-    ),
+    refusals(reasons, limitsOf(name)),
+    reasons.rows.length > 0 && card("Why requests fail", reasonTable(reasons)),
     card(
       "Limits and quotas",
       table({
@@ -98,8 +70,72 @@ export async function load() {
       }),
     ),
     card("Keys", keyTable(keys.items)),
+    card(
+      "Routes",
+      table({
+        label: "Routes",
+        rows: routes.rows,
+        key: (row) => row.keys[0],
+        empty: "There were no requests in this time.",
+        columns: [
+          subject("route"),
+          ...figures(
+            ["requests", "4xx", "errors", "average", "last_use"],
+            (/** @type {Api.TrafficRow} */ row) => row,
+            (row) => ({ consumer: name, route: row.keys[0] }),
+          ),
+        ],
+      }),
+    ),
     configAndHistory(consumer, history),
   ];
+}
+
+/** False for placeholders such as "(none)". @param {string} key */
+const isName = (key) => !key.startsWith("(");
+
+/** A link to the recent requests of a row of reasons. @param {Api.TrafficRow} row @param {string} text */
+const examples = ({ keys: [code] }, text) =>
+  examplesLink({ consumer: title(), reason: code === "(respond)" ? "(target)" : code }, text);
+
+/**
+ * A notice for each policy that refuses many requests, as "81 % refused by per-client (30 a minute)".
+ * @param {Api.TrafficReport} report by reason and policy
+ * @param {import("../parts/limits.js").Limit[]} limits
+ */
+function refusals({ rows, total }, limits) {
+  return rows.filter((row) => isName(row.keys[1]) && row.requests >= NOTICEABLE * total.requests).map(
+    (row) => {
+      const [code, policy] = row.keys;
+      const limit = limits.find((limit) => limit.policy === policy);
+      return notice(
+        "warn",
+        examples(row, `${percent(row.requests / total.requests)} refused`),
+        " by ",
+        named("policy", policy),
+        ` (${limit ? `${count(limit.allowed)} ${limit.period}` : reason(code)})`,
+      );
+    },
+  );
+}
+
+/** @param {Api.TrafficReport} report by reason and policy */
+function reasonTable({ rows, total }) {
+  return table({
+    label: "Reasons",
+    rows,
+    key: (row) => row.keys.join(" "),
+    empty: "No request has failed.",
+    columns: [
+      { name: "Reason", field: "reason", value: (row) => reason(row.keys[0]) },
+      {
+        name: "Policy",
+        cell: ({ keys: [, policy] }) => isName(policy) ? named("policy", policy) : undefined,
+      },
+      { name: "Requests", style: "number", cell: (row) => examples(row, count(row.requests)) },
+      { name: "Share", style: "number", cell: (row) => percent(row.requests / total.requests) },
+    ],
+  });
 }
 
 /** @param {Api.Item<Api.ShownKey>[]} rows */

@@ -16,8 +16,8 @@ export const command = () => "gwctl targets";
 
 /** @param {Api.TargetHealth[]} targets @param {Api.TrafficReport} traffic @returns {Target[]} */
 function withTraffic(targets, { rows }) {
-  const byAddress = new Map(rows.map((row) => [row.keys[0], row]));
-  return targets.map((target) => ({ ...target, traffic: byAddress.get(target.target) }));
+  const byKeys = new Map(rows.map((row) => [row.keys.join(" "), row]));
+  return targets.map((target) => ({ ...target, traffic: byKeys.get(`${target.target} ${target.upstream}`) }));
 }
 
 const loadTraffic = () => api.traffic({ by: "target", since: timeRange(), limit: 1000 });

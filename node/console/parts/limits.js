@@ -9,11 +9,22 @@ export const NEAR = 0.8;
 
 /** @typedef {{policy: string, used: number, allowed: number, period: string, share: number}} Limit */
 
-/** Returns a function that lists the limits of a consumer, the fullest first. */
-export async function loadLimits() {
-  const [limits, quotas] = await Promise.all([api.limits(), api.quotas()]);
+/** @type {Record<string, string | undefined>} */
+const PERIODS = { "1s": "a second", "1m": "a minute", "1h": "an hour", "1d": "a day" };
+
+/**
+ * Returns a function that lists the limits of a consumer, the fullest first.
+ * @param {string} [only] the only consumer whose limits are needed
+ */
+export async function loadLimits(only) {
+  const [limits, quotas] = await Promise.all([api.limits(only), api.quotas(only)]);
   const all = [
-    ...limits.items.map((item) => ({ ...item, used: item.admitted, period: `in ${item.per}` })),
+    ...limits.items.map((item) => ({
+      ...item,
+      // `admitted` begins at 0 in each window, but the window before it still counts.
+      used: item.requests - item.remaining,
+      period: PERIODS[item.per] ?? `in ${item.per}`,
+    })),
     ...quotas.items.filter((item) => !item.over).map((item) => ({ ...item, period: "in this period" })),
   ].map(({ policy, by, used, requests, period }) => ({
     policy: policy ?? "",
