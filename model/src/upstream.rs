@@ -76,6 +76,14 @@ pub struct Upstream {
     /// The targets. At least one.
     #[schemars(length(min = 1, max = TARGETS_MAX))]
     pub targets: Vec<Target>,
+    /// The maximum time between two DNS lookups of a target's name, from 1s to 1h. The default is
+    /// 5s. A shorter TTL or a failing address causes a lookup sooner.
+    #[serde(
+        default = "Upstream::dns_refresh_default",
+        with = "crate::duration::Text",
+        skip_serializing_if = "Upstream::is_dns_refresh_default"
+    )]
+    pub dns_refresh: Duration,
     /// Health checks, which decide when a failing target is ejected.
     #[serde(default)]
     pub health: Health,
@@ -116,6 +124,14 @@ pub struct Upstream {
 }
 
 impl Upstream {
+    fn dns_refresh_default() -> Duration {
+        Duration::from_secs(5)
+    }
+
+    fn is_dns_refresh_default(refresh: &Duration) -> bool {
+        *refresh == Self::dns_refresh_default()
+    }
+
     /// Returns the references to the secrets in `headers` and `token`.
     pub fn secret_references(&self) -> Vec<Reference> {
         let mut references = text_or_secret::references("headers", &self.headers);

@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering},
     },
     thread,
 };
@@ -45,6 +45,7 @@ struct Shared {
     names: Mutex<HashMap<String, Vec<Record>>>,
     queries: AtomicUsize,
     is_silent: AtomicBool,
+    ttl_s: AtomicU16,
 }
 
 impl Dns {
@@ -52,7 +53,7 @@ impl Dns {
     pub fn start() -> Self {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback has a free port");
         let address = socket.local_addr().expect("the socket is bound");
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::new(Shared { ttl_s: AtomicU16::new(1), ..Shared::default() });
         let serving = shared.clone();
         thread::spawn(move || {
             let mut query = [0; 512];
@@ -69,7 +70,12 @@ impl Dns {
         Self { address, shared }
     }
 
-    /// Sets the records of a name, with a time to live of one second.
+    /// Sets the TTL of all records. The default is one second.
+    pub fn set_ttl(&self, seconds: u16) {
+        self.shared.ttl_s.store(seconds, Ordering::Relaxed);
+    }
+
+    /// Sets the records of a name.
     pub fn set(&self, name: &str, records: &[Record]) {
         self.shared.names().insert(name.to_owned(), records.to_vec());
     }
@@ -124,9 +130,10 @@ impl Shared {
             answer.extend(number.to_be_bytes());
         }
         answer.extend(question);
+        let ttl_s = self.ttl_s.load(Ordering::Relaxed);
         for (kind, data) in answers {
             // A pointer to the name in the question, and class IN.
-            for number in [0xC00C, kind, 1, 0, 1, u16::try_from(data.len()).ok()?] {
+            for number in [0xC00C, kind, 1, 0, ttl_s, u16::try_from(data.len()).ok()?] {
                 answer.extend(number.to_be_bytes());
             }
             answer.extend(data);

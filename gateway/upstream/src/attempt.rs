@@ -4,6 +4,7 @@ mod extended_connect;
 pub(crate) mod first_message;
 pub(crate) mod outcome;
 pub mod response;
+mod silence;
 pub(crate) mod timeouts;
 
 use std::{
@@ -28,6 +29,7 @@ use http::{Request, Response, StatusCode};
 use self::{
     extended_connect::open_websocket,
     response::{Lease, TargetResponse},
+    silence::Waited,
     timeouts::{Timeouts, next_check_ms, remaining_time, timeout_reason},
 };
 use crate::{
@@ -200,7 +202,7 @@ async fn send_on_http1(
     let mut wait = limit;
     let received = loop {
         // Interim responses do not extend the time limit.
-        let reading_head = std::future::poll_fn(|cx| {
+        let mut reading_head = std::future::poll_fn(|cx| {
             loop {
                 match ready!(exchange.poll_head(bytes_max, cx)) {
                     Ok(head) if head.is_interim() => caller.forward_interim(client, head.parts),
@@ -208,11 +210,19 @@ async fn send_on_http1(
                 }
             }
         });
-        if let Some(received) = client.deadlines.until(Some(next_check_ms(wait, end_ms)), reading_head).await
-        {
+        let check_ms = next_check_ms(wait, end_ms);
+        let silent_at_ms = Some(upstream.silent_at_ms(check_ms));
+        if let Some(received) = client.deadlines.until(silent_at_ms, &mut reading_head).await {
             break received;
         }
-        match remaining_time(limit, end_ms, upload.as_deref(), |_| exchange.blocked_since_ms()) {
+        let remaining = match Box::pin(silence::wait(to, check_ms, reading_head)).await {
+            Waited::Response(received) => break received,
+            Waited::Deadline => {
+                remaining_time(limit, end_ms, upload.as_deref(), |_| exchange.blocked_since_ms())
+            }
+            Waited::Gone => Err(FailureKind::Timeout),
+        };
+        match remaining {
             Ok(left) => wait = left,
             Err(why) => {
                 let (request, unsent) = exchange.into_request();
@@ -276,11 +286,18 @@ async fn send_on_http2(
     let mut sending = std::pin::pin!(slot.send(*request));
     let mut wait = limit;
     let sent = loop {
-        if let Some(sent) = client.deadlines.until(Some(next_check_ms(wait, end_ms)), sending.as_mut()).await
+        let check_ms = next_check_ms(wait, end_ms);
+        if let Some(sent) =
+            client.deadlines.until(Some(upstream.silent_at_ms(check_ms)), sending.as_mut()).await
         {
             break sent;
         }
-        match remaining_time(limit, end_ms, upload.as_deref(), Progress::unread_since_ms) {
+        let remaining = match Box::pin(silence::wait(to, check_ms, sending.as_mut())).await {
+            Waited::Response(sent) => break sent,
+            Waited::Deadline => remaining_time(limit, end_ms, upload.as_deref(), Progress::unread_since_ms),
+            Waited::Gone => Err(FailureKind::Timeout),
+        };
+        match remaining {
             Ok(left) => wait = left,
             Err(why) => {
                 slot.timed_out();

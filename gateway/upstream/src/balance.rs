@@ -71,7 +71,10 @@ impl<'u> Choice<'u> {
     pub fn pick(&mut self) -> Option<PickedEndpoint<'u>> {
         let endpoints = &self.upstream.endpoints;
         let at = match (endpoints.all(), endpoints.levels()) {
-            ([], _) => return None,
+            ([], _) => {
+                self.upstream.suspect_names();
+                return None;
+            }
             ([_], [_]) => 0,
             _ => self.choose()?,
         };

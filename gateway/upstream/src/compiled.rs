@@ -1,6 +1,7 @@
 //! Compiles upstreams: parses their targets, and attaches the state that survives config changes.
 
 pub mod affinity;
+pub(crate) mod dns;
 mod gather;
 pub mod headers;
 pub(crate) mod state;
@@ -20,7 +21,7 @@ use self::{
 use crate::{
     connection::{breaker::Connections, transport::Transport},
     endpoint::Endpoints,
-    names::{Names, WatchedName},
+    names::{Names, WatchedName, schedule::IntervalLimit},
     retry::{FailureConditions, RetryRule},
 };
 
@@ -58,6 +59,8 @@ pub struct CompiledUpstream {
     pub token: Option<Arc<Token>>,
     /// The DNS names of the targets, each with the version of the result that was used.
     names: Box<[(Arc<WatchedName>, u64)]>,
+    /// Applies `dns_refresh` to these names.
+    _interval_limits: Box<[IntervalLimit]>,
 }
 
 /// The address of a target as in the config.
@@ -130,6 +133,10 @@ impl CompiledUpstream {
             connections: Connections::new(spec.limits.connections, connections),
             headers,
             token,
+            _interval_limits: names
+                .iter()
+                .map(|(name, _)| name.schedule.limit_interval(spec.dns_refresh))
+                .collect(),
             names,
         })
     }

@@ -240,6 +240,11 @@ impl<'a> Forwarding<'a> {
                     if failed.why == FailureKind::Overflow {
                         self.stats.overflows.add(1);
                     }
+                    let is_last_chance = failed.why == FailureKind::Connect && !has_untried_targets;
+                    if is_last_chance && self.upstream.has_left_dns(target) {
+                        // A retry would only wait for the old address again.
+                        return Err(failed.error);
+                    }
                     suspect_targets.push(target.state.id);
                     let delay = || self.delay_after_failure(&failed, has_untried_targets);
                     let Some(wait) = has_retries_left.then(delay).flatten() else { return Err(failed.error) };

@@ -6,6 +6,7 @@
 
 mod lookup;
 pub mod resolver;
+pub(crate) mod schedule;
 
 use std::{
     collections::HashMap,
@@ -20,6 +21,8 @@ use std::{
 };
 
 use tokio::sync::{mpsc, watch};
+
+use self::schedule::Schedule;
 
 pub use lookup::{DnsMetrics, start};
 
@@ -77,10 +80,12 @@ pub enum Resolution {
 /// A name that at least one upstream uses.
 #[derive(Debug)]
 pub struct WatchedName {
-    query: DnsQuery,
+    pub(crate) query: DnsQuery,
     resolution: Mutex<Resolution>,
     /// Increases with each change of the answer.
     version: AtomicU64,
+    /// When the name is resolved again.
+    pub(crate) schedule: Arc<Schedule>,
 }
 
 impl WatchedName {
@@ -140,6 +145,7 @@ impl Names {
             query: query.clone(),
             resolution: Mutex::default(),
             version: AtomicU64::new(0),
+            schedule: Arc::default(),
         });
         known.insert(query, Arc::downgrade(&watched));
         // Fails only if the lookup thread has ended. The name then stays unresolved.

@@ -1,6 +1,6 @@
 //! Validates the load balancing settings of an upstream.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use super::{Violations, text};
 use crate::{
@@ -9,6 +9,7 @@ use crate::{
 };
 
 const SLOW_START_MAX: Duration = Duration::from_secs(3_600);
+const DNS_REFRESH: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3_600);
 const NAME_BYTES_MAX: usize = 256;
 const PATH_BYTES_MAX: usize = 1_024;
 /// The maximum time for which browsers keep a cookie (RFC 6265bis, section 5.5).
@@ -31,6 +32,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
         check_sticky(sticky, violations);
     }
     violations.check_range("slow_start", upstream.slow_start, ..=SLOW_START_MAX, "from 0s (off) to 1h");
+    violations.check_range("dns_refresh", upstream.dns_refresh, DNS_REFRESH, "from 1s to 1h");
     violations.check_max("panic_percent", upstream.panic_percent, 100);
     for (at, target) in upstream.targets.iter().enumerate() {
         violations.check_max(format_args!("targets[{at}].priority"), target.priority, PRIORITY_MAX);

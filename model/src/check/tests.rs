@@ -193,6 +193,7 @@ fn errors_in_upstreams_are_reported() {
             "upstreams.x.sticky.same_site",
         ),
         (json!({"targets": [{"address": "a:1"}], "slow_start": "2h"}), "upstreams.x.slow_start"),
+        (json!({"targets": [{"address": "a:1"}], "dns_refresh": "0s"}), "upstreams.x.dns_refresh"),
         (json!({"targets": [{"address": "a:1"}], "panic_percent": 101}), "upstreams.x.panic_percent"),
         (json!({"targets": [{"address": "a:1", "priority": 128}]}), "upstreams.x.targets[0].priority"),
         (json!({"targets": [{"address": "a:1", "zone": ""}]}), "upstreams.x.targets[0].zone"),

@@ -18,6 +18,7 @@ mod containers;
 mod contexts;
 mod counts;
 mod disks;
+mod dns;
 mod docs;
 mod doctor;
 mod extremes;

@@ -8,7 +8,7 @@ use gateway_core::{
         h1::{self, io::Io},
         reason::Reason,
     },
-    support::socket::KEEPALIVE,
+    support::{socket::KEEPALIVE, timer},
 };
 use hyper_util::rt::TokioIo;
 use rustix::io::Errno;
@@ -180,13 +180,29 @@ pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
     with_connect_timeout(to, &to.pool(), Box::pin(connecting)).await
 }
 
+/// True if the target's host neither accepts nor refuses a connection within `timeout.connect`.
+pub(crate) async fn is_unreachable(to: Destination<'_>) -> bool {
+    match to.client.deadlines.within(to.upstream.spec.timeout.connect, Box::pin(open(to))).await {
+        None => true,
+        Some(Err(ConnectError::Refused(error))) => {
+            matches!(error.kind(), io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)
+        }
+        Some(_) => false,
+    }
+}
+
 /// Waits for a connection for at most `timeout.connect`, and reports a failure.
 async fn with_connect_timeout<T>(
     to: Destination<'_>,
     pool: &Pool,
-    connecting: impl Future<Output = Result<T, ConnectError>> + Unpin,
+    mut connecting: impl Future<Output = Result<T, ConnectError>> + Unpin,
 ) -> Result<T, Reason> {
-    let connected = to.client.deadlines.within(to.upstream.spec.timeout.connect, connecting).await;
+    let (deadlines, end_ms) = (&to.client.deadlines, timer::after(to.upstream.spec.timeout.connect));
+    let mut connected = deadlines.until(Some(to.upstream.silent_at_ms(end_ms)), &mut connecting).await;
+    if connected.is_none() {
+        to.upstream.suspect_address(to.target);
+        connected = deadlines.until(Some(end_ms), &mut connecting).await;
+    }
     connected.unwrap_or(Err(ConnectError::Timeout)).map_err(|error| {
         report(to, pool, &error);
         error.reason()
@@ -198,6 +214,9 @@ async fn with_connect_timeout<T>(
 pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
     let Destination { client, upstream, target } = to;
     client.counts.connect_failed(error);
+    if !matches!(error, ConnectError::Exhausted(_)) {
+        upstream.suspect_address(target);
+    }
     let (upstream, target) = (&upstream.name, &target.label);
     let needs_operator = !matches!(error, ConnectError::Refused(_) | ConnectError::Timeout);
     if needs_operator && pool.warnings.admit() {

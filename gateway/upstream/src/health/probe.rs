@@ -45,14 +45,18 @@ pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(
             check_connection(to).await
         }
     };
-    match tokio::time::timeout(active.time_limit(), checking).await {
+    let result = match tokio::time::timeout(active.time_limit(), checking).await {
         Ok(Ok(())) => Some(Ok(())),
         Ok(Err(failure)) => failure.map(Err),
         Err(_) => {
             let timeout = model::duration::format(active.time_limit());
             Some(Err(format!("there was no response within {timeout}").into()))
         }
+    };
+    if matches!(result, Some(Err(_))) {
+        to.upstream.suspect_address(to.target);
     }
+    result
 }
 
 /// Returns the reason of a failed attempt, or `None` if the target is not responsible for it.

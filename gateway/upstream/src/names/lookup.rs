@@ -1,4 +1,4 @@
-//! The thread that resolves names, and resolves them again when their TTL expires.
+//! The thread that resolves names, and resolves them again when their schedule says so.
 
 use std::{
     cell::RefCell,
@@ -8,16 +8,20 @@ use std::{
     time::Duration,
 };
 
-use base::{backoff::Backoff, random};
+use base::backoff::Backoff;
 use futures::{StreamExt, stream::FuturesUnordered};
 use gateway_core::{message::error::Error, observe::metrics::Registry};
 use prometheus::{IntCounter, IntGauge};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::{
+    sync::{Semaphore, mpsc, watch},
+    time::Instant,
+};
 
 use super::{Names, Resolution, WatchedName, resolver::Resolver};
 
-/// The limits for the time until a name is resolved again, whatever its TTL is.
-const TTL_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
+/// How many queries follow the failure of an address, unless the addresses change. A record often
+/// changes some seconds after its server has stopped.
+const QUERIES_AFTER_FAILURE: u32 = 5;
 /// The backoff after a failure.
 const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// The maximum number of concurrent queries.
@@ -109,12 +113,18 @@ async fn run(
 /// Resolves the name regularly until no upstream uses it.
 async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedName>) {
     let mut failures: u32 = 0;
+    let mut urgent_queries: u32 = 0;
     while let Some(name) = watched.upgrade() {
+        let (began, version, schedule) = (Instant::now(), name.version(), name.schedule.clone());
+        if schedule.take_failure() {
+            urgent_queries = QUERIES_AFTER_FAILURE;
+        }
         let resolved = panics::catch_future(resolve(&resolving, &name, &mut failures)).await;
+        urgent_queries = if name.version() == version { urgent_queries.saturating_sub(1) } else { 0 };
         let delay = resolved.unwrap_or(BACKOFF.max);
         // Holding the name during the backoff would keep it in use.
         drop(name);
-        tokio::time::sleep(delay).await;
+        schedule.wait(began, if urgent_queries > 0 { Duration::ZERO } else { delay }).await;
     }
     resolving.names.remove_unused();
     if failures > 0 {
@@ -122,7 +132,7 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedName>)
     }
 }
 
-/// Resolves the name once. Returns the time until the next query.
+/// Resolves the name once. Returns the maximum time until the next query.
 async fn resolve(resolving: &LookupContext, watched: &WatchedName, failures: &mut u32) -> Duration {
     let Ok(_slot) = resolving.query_slots.acquire().await else { return BACKOFF.max };
     resolving.resolver.borrow_mut().refresh();
@@ -138,9 +148,7 @@ async fn resolve(resolving: &LookupContext, watched: &WatchedName, failures: &mu
             }
             *failures = 0;
             resolving.names.store(watched, Resolution::Resolved(found.addresses));
-            // A random delay keeps nodes that started together from sending their queries together.
-            let ttl = found.ttl.clamp(TTL_RANGE.0, TTL_RANGE.1);
-            ttl + random::duration_below(ttl / 10)
+            found.ttl
         }
         Err(error) => {
             resolving.metrics.failures.inc();
@@ -150,7 +158,7 @@ async fn resolve(resolving: &LookupContext, watched: &WatchedName, failures: &mu
                 tracing::warn!(%name, %error, keeps_addresses, "can't resolve a target's name; known addresses stay in use");
             }
             resolving.names.store(watched, Resolution::Failed);
-            let delay = BACKOFF.jittered_delay(*failures);
+            let delay = BACKOFF.delay(*failures);
             *failures = failures.saturating_add(1);
             delay
         }

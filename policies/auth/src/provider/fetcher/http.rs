@@ -179,7 +179,11 @@ impl Client {
         // Boxed, because the TLS handshake state makes the future large.
         let sending = Box::pin(sending);
         let sent = tokio::time::timeout(timeout, sending).await;
-        sent.unwrap_or_else(|_| Err(FetchError::Timeout(url.to_owned(), timeout)))
+        sent.unwrap_or_else(|_| {
+            // The provider may have moved. A new connection resolves its name again.
+            self.idle.borrow_mut().remove(&destination);
+            Err(FetchError::Timeout(url.to_owned(), timeout))
+        })
     }
 
     fn take_idle(&self, destination: &Destination) -> Option<Sender> {

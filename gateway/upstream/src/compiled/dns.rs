@@ -1,0 +1,56 @@
+//! Reports failing endpoints to their DNS names, because the target may have moved.
+
+use std::time::Duration;
+
+use gateway_core::support::timer;
+
+use super::{CompiledUpstream, TargetHost};
+use crate::{
+    endpoint::Endpoint,
+    names::{DnsQuery, Resolution, ResolvedAddress, WatchedName},
+};
+
+/// How long an address may be silent before its name is resolved again. The address of a removed
+/// container drops all packets, so its requests would only fail after their timeout.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
+
+impl CompiledUpstream {
+    /// Returns the DNS name from which an endpoint has its address.
+    fn dns_name(&self, endpoint: &Endpoint) -> Option<&WatchedName> {
+        let query = match TargetHost::parse(endpoint.label.split_once('/')?.0)? {
+            TargetHost::Address(_) => return None,
+            TargetHost::Dns(host, _) => DnsQuery::Host(host),
+            TargetHost::Service(name) => DnsQuery::Service(name),
+        };
+        self.names.iter().map(|(name, _)| &**name).find(|name| name.query == query)
+    }
+
+    /// Resolves the name of a failing or silent endpoint again, if it has a name.
+    pub(crate) fn suspect_address(&self, endpoint: &Endpoint) {
+        if let Some(name) = self.dns_name(endpoint) {
+            name.schedule.report_failure();
+        }
+    }
+
+    /// Resolves all names again, because a request has found no target.
+    pub(crate) fn suspect_names(&self) {
+        self.names.iter().for_each(|(name, _)| name.schedule.report_failure());
+    }
+
+    /// Returns when a wait for a target that begins now counts as silence, at the latest `end_ms`.
+    pub(crate) fn silent_at_ms(&self, end_ms: u64) -> u64 {
+        if self.names.is_empty() { end_ms } else { end_ms.min(timer::after(SILENCE_MAX)) }
+    }
+
+    /// True if the endpoint's name no longer has this address.
+    pub(crate) fn has_left_dns(&self, endpoint: &Endpoint) -> bool {
+        let is_same = |resolved: &ResolvedAddress| {
+            resolved.ip == endpoint.address.ip()
+                && resolved.record.as_ref().is_none_or(|record| record.port == endpoint.address.port())
+        };
+        match self.dns_name(endpoint).map(|name| name.resolution().0) {
+            Some(Resolution::Resolved(addresses)) => !addresses.iter().any(is_same),
+            _ => false,
+        }
+    }
+}

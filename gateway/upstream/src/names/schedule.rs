@@ -1,0 +1,88 @@
+//! Decides when a name is resolved again: after its TTL, after the upstreams' `dns_refresh`, or
+//! when one of its addresses fails.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use base::backoff::jitter;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep_until, timeout_at},
+};
+
+use super::lock;
+
+/// The minimum time between two queries for a name.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// Limits the time between the queries for a name, until it is dropped.
+pub(crate) type IntervalLimit = Arc<()>;
+
+/// The schedule of the queries for one name.
+#[derive(Debug, Default)]
+pub(crate) struct Schedule {
+    /// The `dns_refresh` of the upstreams that use the name.
+    limits: Mutex<BTreeMap<Duration, Weak<()>>>,
+    /// True if a failure was reported since the last query began.
+    has_failure: AtomicBool,
+    wake: Notify,
+}
+
+impl Schedule {
+    /// Requests a query as soon as possible. Only the first call after a query wakes the thread.
+    pub(crate) fn report_failure(&self) {
+        if !self.has_failure.load(Relaxed) && !self.has_failure.swap(true, Relaxed) {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Returns `true` if a failure was reported since the last call.
+    pub(super) fn take_failure(&self) -> bool {
+        self.has_failure.swap(false, Relaxed)
+    }
+
+    /// Limits the time between two queries to `interval`.
+    pub(crate) fn limit_interval(&self, interval: Duration) -> IntervalLimit {
+        if self.interval_max().is_some_and(|current| interval < current) {
+            self.wake.notify_one();
+        }
+        let mut limits = lock(&self.limits);
+        let limit = limits.get(&interval).and_then(Weak::upgrade).unwrap_or_default();
+        limits.insert(interval, Arc::downgrade(&limit));
+        limit
+    }
+
+    fn interval_max(&self) -> Option<Duration> {
+        let mut limits = lock(&self.limits);
+        limits.retain(|_, limit| limit.strong_count() > 0);
+        limits.keys().next().copied()
+    }
+
+    /// Waits until the next query is due, at most until `delay` after the `last` query began.
+    pub(super) async fn wait(&self, last: Instant, delay: Duration) {
+        sleep_until(last + INTERVAL_MIN).await;
+        let delay = jitter(delay.min(self.interval_max().unwrap_or(INTERVAL_MIN)));
+        let _ = timeout_at(last + delay, self.wake.notified()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shortest_interval_of_the_current_upstreams_counts() {
+        let schedule = Schedule::default();
+        let [_long, short, same] = [60, 2, 2].map(|s| schedule.limit_interval(Duration::from_secs(s)));
+        drop(short);
+        assert_eq!(schedule.interval_max(), Some(Duration::from_secs(2)));
+        drop(same);
+        assert_eq!(schedule.interval_max(), Some(Duration::from_secs(60)));
+    }
+}

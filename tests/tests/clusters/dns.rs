@@ -1,0 +1,103 @@
+//! Nodes follow targets that move, and keep their addresses while the DNS is down.
+
+use std::{
+    collections::BTreeMap,
+    io::{Read, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    thread,
+    time::Duration,
+};
+
+use phalanx_tests::{Cluster, Origin, dns::Dns, gwnode, http, until};
+use serde_json::{Value, json};
+
+/// Returns a name server with long TTLs, and a node that uses it.
+fn start() -> (Dns, Cluster) {
+    let dns = Dns::start();
+    dns.set_ttl(3_600);
+    let environment = BTreeMap::from([("PHALANX_DNS_SERVERS".to_owned(), dns.address.to_string())]);
+    (dns, Cluster::form_of(gwnode(), environment, 1))
+}
+
+/// Routes all requests to `web.test`. Unless `upstream` says otherwise, only a failure causes a
+/// second lookup.
+fn route_to_name(cluster: &Cluster, port: u16, mut upstream: Value) {
+    upstream["targets"] = json!([{"address": format!("web.test:{port}")}]);
+    if upstream["dns_refresh"].is_null() {
+        upstream["dns_refresh"] = json!("1h");
+    }
+    let document = json!({"version": 1, "upstreams": {"u": upstream}, "routes": {"all": {"upstream": "u"}}});
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+}
+
+fn status(cluster: &Cluster, index: usize) -> u16 {
+    http::get(cluster.nodes[index].proxy, "/", &[]).expect("the node responds").status
+}
+
+fn until_served(cluster: &Cluster) {
+    until("the target responds", || (status(cluster, 0) == 200).then_some(()));
+}
+
+#[test]
+fn a_refused_connection_causes_a_lookup() {
+    let ((dns, cluster), origin) = (start(), Origin::start());
+    dns.set_addresses("web.test", &["127.0.0.2"]);
+    route_to_name(&cluster, origin.address.port(), json!({}));
+    until("the old address refuses", || (status(&cluster, 0) == 502).then_some(()));
+    dns.set_addresses("web.test", &["127.0.0.1"]);
+    until_served(&cluster);
+}
+
+#[test]
+fn a_failed_health_check_causes_a_lookup() {
+    let ((dns, cluster), origin) = (start(), Origin::start());
+    let old = Origin::start_on(SocketAddr::from(([127, 0, 0, 2], origin.address.port())));
+    dns.set_addresses("web.test", &["127.0.0.2"]);
+    let active = json!({"http": {"statuses": ["4xx"]}, "interval": "1s", "timeout": "500ms"});
+    route_to_name(&cluster, origin.address.port(), json!({"health": {"active": active}}));
+    until("the old address is checked", || (old.served() > 0).then_some(()));
+    dns.set_addresses("web.test", &["127.0.0.1"]);
+    until("the new address is checked", || (origin.served() > 0).then_some(()));
+}
+
+#[test]
+fn a_request_does_not_wait_for_a_host_that_is_gone() {
+    let ((dns, cluster), origin) = (start(), Origin::start());
+    let address = SocketAddr::from(([127, 0, 0, 2], origin.address.port()));
+    let old = TcpListener::bind(address).unwrap();
+    dns.set_addresses("web.test", &["127.0.0.2"]);
+    route_to_name(&cluster, address.port(), json!({"timeout": {"response": "1h"}}));
+    let proxy = cluster.nodes[0].proxy;
+    let _open = thread::scope(|scope| {
+        let first = scope.spawn(|| {
+            until("the old host responds", || {
+                http::get(proxy, "/", &[]).ok().filter(|answer| answer.status == 200).map(drop)
+            })
+        });
+        let (mut stream, _) = old.accept().unwrap();
+        assert!(stream.read(&mut [0; 4_096]).unwrap() > 0);
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
+        first.join().unwrap();
+        stream
+    });
+    // With a full backlog, the listener drops the packets of new connections.
+    rustix::net::listen(&old, 0).unwrap();
+    let connect = || TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok();
+    let _backlog: Vec<TcpStream> = std::iter::from_fn(connect).take(8).collect();
+    dns.set_addresses("web.test", &["127.0.0.1"]);
+    until_served(&cluster);
+}
+
+#[test]
+fn an_added_address_is_found_before_the_ttl_expires() {
+    let ((dns, cluster), origin) = (start(), Origin::start());
+    let added = Origin::start_on(SocketAddr::from(([127, 0, 0, 2], origin.address.port())));
+    dns.set_addresses("web.test", &["127.0.0.1"]);
+    route_to_name(&cluster, origin.address.port(), json!({}));
+    until_served(&cluster);
+    dns.set_addresses("web.test", &["127.0.0.1", "127.0.0.2"]);
+    route_to_name(&cluster, origin.address.port(), json!({"dns_refresh": "1s"}));
+    until("the added address gets requests", || {
+        (status(&cluster, 0) == 200 && added.served() > 0).then_some(())
+    });
+}
