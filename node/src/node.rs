@@ -1,5 +1,6 @@
 //! The state of a running node, as the admin API and the doctor see it.
 
+pub(crate) mod dns;
 mod policy_cluster;
 pub(crate) mod questions;
 pub(crate) mod refusals;
@@ -21,7 +22,7 @@ use model::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::refusals::Refusals;
+use self::{dns::Dns, refusals::Refusals};
 use crate::{
     auth_failures::AuthFailures,
     cluster::{
@@ -92,6 +93,7 @@ pub(crate) struct Node {
     pub(crate) traffic: Arc<Traffic>,
     /// `None` once the node drains.
     pub(crate) gateway: Mutex<Option<Gateway>>,
+    pub(crate) dns: Dns,
     /// The newest committed config.
     pub(crate) config: watch::Receiver<Arc<Config>>,
     pub(crate) installed: watch::Receiver<Revision>,
@@ -222,7 +224,11 @@ impl Node {
             {
                 Err("the node has just started, and asks the others for the counts of rate limits".to_owned())
             }
-            Some(member) => member.consensus.outdated().map_or(Ok(()), |why| Err(why.to_string())),
+            Some(member) => match member.consensus.outdated() {
+                Some(why) => Err(why.to_string()),
+                None if self.dns.check_ready(member.since.elapsed()) => Ok(()),
+                None => Err("the node has just started, and waits for the addresses of targets".to_owned()),
+            },
         }
     }
 

@@ -73,6 +73,7 @@ pub struct Gateway {
     settings: Arc<Settings>,
     plan: Arc<ArcSwap<Plan>>,
     installed: watch::Receiver<Installed>,
+    names: Arc<Names>,
     started_s: u64,
     /// Dropping this sender stops the threads that install configs and resolve DNS names.
     _running: watch::Sender<()>,
@@ -105,9 +106,19 @@ impl Gateway {
         let installed = installer.publish.subscribe();
         let (running, ended) = watch::channel(());
         let dns_metrics = names::DnsMetrics::new(registry)?;
-        names::start(names, unresolved, settings.options.dns_servers.clone(), dns_metrics, ended.clone())?;
+        names::start(
+            names.clone(),
+            unresolved,
+            settings.options.dns_servers.clone(),
+            dns_metrics,
+            ended.clone(),
+        )?;
         start_policy_types(&plan, &settings, registry, ended.clone())?;
-        panics::with_stack(INSTALL_THREAD, STACK_BYTES, || installer.install(&first));
+        panics::with_stack(INSTALL_THREAD, STACK_BYTES, || {
+            installer.install(&first);
+            names.adopt(&settings.dns_answers);
+            installer.refresh();
+        });
         let settings = Arc::new(settings);
         let sink_counts = WorkerCounts::default();
         let all_counts = (&counts[..], sink_counts.clone());
@@ -118,7 +129,7 @@ impl Gateway {
         register_body_memory(registry, server.memories.clone())?;
         installer.spawn(config, changes, ended)?;
         let started_s = clock::unix_s();
-        Ok(Self { server, settings, plan, installed, started_s, _running: running })
+        Ok(Self { server, settings, plan, installed, names, started_s, _running: running })
     }
 
     /// Returns the address of the HTTP listener.
@@ -139,6 +150,11 @@ impl Gateway {
     /// Returns the state of the config, as a channel that reports changes.
     pub fn installed(&self) -> watch::Receiver<Installed> {
         self.installed.clone()
+    }
+
+    /// Returns the DNS names of the targets.
+    pub fn names(&self) -> Arc<Names> {
+        self.names.clone()
     }
 
     /// Returns the state that the policy types created at startup.

@@ -43,6 +43,7 @@ pub use gateway_core::{
 pub use policy::Catalog;
 pub use upstream::{
     health::checks::{CheckResult, Checks},
+    names::{DnsAnswers, DnsQuery, Names, Resolution},
     retry::retry_after,
 };
 

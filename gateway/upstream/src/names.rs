@@ -4,6 +4,7 @@
 //! upstream starts to watch its names, and the upstream is compiled again when a name resolves to
 //! other addresses.
 
+mod answers;
 mod lookup;
 pub mod resolver;
 pub(crate) mod schedule;
@@ -20,14 +21,17 @@ use std::{
     },
 };
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use self::schedule::Schedule;
 
+pub use answers::DnsAnswers;
 pub use lookup::{DnsMetrics, start};
 
 /// A DNS query.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum DnsQuery {
     /// For the addresses of a host (A and AAAA records).
     Host(Box<str>),
@@ -44,7 +48,7 @@ impl DnsQuery {
 }
 
 /// One address that a name resolves to.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ResolvedAddress {
     /// The IP address.
     pub ip: IpAddr,
@@ -53,7 +57,7 @@ pub struct ResolvedAddress {
 }
 
 /// The contents of an SRV record.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct SrvRecord {
     /// The host name.
     pub(crate) host: Box<str>,

@@ -14,6 +14,7 @@ use crate::cluster::questions::{Question, Responders};
 
 /// Adds the responders for the questions in this file.
 pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
+    responders.add(node, super::dns::get_answers);
     responders.add(node, get_key_uses);
     responders.add(node, get_refusals);
     responders.add(node, get_recent_requests);

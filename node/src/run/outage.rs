@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     admin::{self, Outage},
     identity::NodeIdentity,
+    node::dns,
     os::{
         data_dir::{self, SOCKET_FILE},
         descriptors::Descriptors,
@@ -40,7 +41,8 @@ pub(super) async fn serve_last_config(
          the disk has space again"
     );
     let (_config, configs) = watch::channel(Arc::new(config));
-    let proxy = settings.data_plane(&descriptors);
+    let mut proxy = settings.data_plane(&descriptors);
+    proxy.dns_answers = dns::load(&settings.data);
     let gateway = Gateway::start(proxy, catalog.clone(), configs, &gateway::Registry::new())
         .with_context(|| format!("serve clients on {}", settings.proxy))?;
     let stop = CancellationToken::new();

@@ -26,7 +26,11 @@ use crate::{
     },
     doctor::{self, Doctor},
     identity::NodeIdentity,
-    node::{self, Node, Phase, refusals::Refusals},
+    node::{
+        self, Node, Phase,
+        dns::{self, Dns},
+        refusals::Refusals,
+    },
     os::{data_dir, descriptors::Descriptors},
     settings::Settings,
     tasks::{acme, audit_log, certificates, purges},
@@ -101,6 +105,8 @@ pub(super) async fn start(
     let (sender, from_workers) = std::sync::mpsc::sync_channel(traffic::WAITING_MAX);
     proxy.traffic = Some(sender);
     proxy.samples = traffic.samples.clone();
+    let dns_answers = dns::load(&settings.data);
+    proxy.dns_answers.clone_from(&dns_answers);
     let health = HealthGossip::new(proxy.checks.clone(), &registry).context("metrics of checks")?;
     let gateway = Gateway::start(proxy, catalog.clone(), storage.config(), &registry)
         .with_context(|| format!("serve clients on {}", settings.proxy))?;
@@ -123,6 +129,7 @@ pub(super) async fn start(
             auth_failures,
             refusals,
             traffic,
+            dns: Dns::new(gateway.names(), dns_answers),
             gateway: Mutex::new(Some(gateway)),
             config: storage.config(),
             installed,
@@ -170,6 +177,8 @@ pub(super) async fn start(
     }
 
     runner.spawn_until_stop(announce(node.clone()));
+    runner.spawn_restarted(|node| dns::keep_stored(node.clone()));
+    runner.spawn_restarted(|node| dns::fill_missing(node.clone()));
     runner.spawn_restarted(|node| certificates::watch(node.member.clone()));
     runner.spawn_restarted(move |node| doctor::watch(doctor.clone(), node.clone()));
     runner.spawn_until_stop(audit_log::publish(

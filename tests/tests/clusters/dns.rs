@@ -101,3 +101,20 @@ fn an_added_address_is_found_before_the_ttl_expires() {
         (status(&cluster, 0) == 200 && added.served() > 0).then_some(())
     });
 }
+
+#[test]
+fn restarted_and_new_nodes_have_addresses_while_the_dns_is_down() {
+    let ((dns, mut cluster), origin) = (start(), Origin::start());
+    dns.set_addresses("web.test", &["127.0.0.1"]);
+    route_to_name(&cluster, origin.address.port(), json!({}));
+    until("the answer is stored", || cluster.nodes[0].data.join("dns-answers").exists().then_some(()));
+    dns.silence(true);
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    until("the node is ready", || cluster.admin(0).is_ready().then_some(()));
+    assert_eq!(status(&cluster, 0), 200);
+
+    cluster.leader();
+    cluster.join();
+    until("the new node has asked the first one", || (status(&cluster, 1) == 200).then_some(()));
+}

@@ -20,7 +20,7 @@ use super::{DnsQuery, Resolution, ResolvedAddress, SrvRecord};
 /// Files that configure DNS on this system. Changes take effect without a restart.
 const SYSTEM_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 /// The maximum number of addresses that are used per name.
-const ADDRESSES_MAX: usize = 1_000;
+pub(super) const ADDRESSES_MAX: usize = 1_000;
 /// The maximum number of SRV records of a service whose hosts are resolved.
 const HOSTS_MAX: usize = 256;
 

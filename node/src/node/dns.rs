@@ -1,0 +1,188 @@
+//! Keeps the addresses of targets while the DNS is down (docs/adr/0115). A node stores its DNS
+//! answers in a file, and asks the other members for names without an address.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, ErrorKind},
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use base::{backoff::Backoff, file::write_atomically};
+use gateway::{DnsAnswers, DnsQuery, Names, Resolution};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::Node;
+use crate::cluster::questions::Question;
+
+/// The name of the file in the data directory.
+const FILE: &str = "dns-answers";
+/// The delay after a change. It combines writes, and lets the DNS answer before members are asked.
+const DELAY: Duration = Duration::from_millis(200);
+/// How often a failed write is repeated, and unused names are removed from the file.
+const WRITE_INTERVAL: Duration = Duration::from_secs(30);
+/// The backoff between questions to the members while a name has no address.
+const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(10) };
+/// How long the stored answers for unused names stay after a start. After a crash, the first
+/// config can lack the newest upstreams.
+const UNUSED_KEPT: Duration = Duration::from_secs(60);
+/// How long a new member delays readiness while it waits for addresses.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of names in a question. They fit into a request of 128 KiB.
+const NAMES_MAX: usize = 400;
+
+/// The DNS names of this node's targets.
+pub(crate) struct Dns {
+    names: Arc<Names>,
+    /// The answers of the previous process.
+    stored: DnsAnswers,
+    started: Instant,
+    /// True once the members were asked for missing addresses.
+    has_asked: AtomicBool,
+    /// True once the node no longer waits for its first addresses.
+    is_ready: AtomicBool,
+}
+
+impl Dns {
+    pub(crate) fn new(names: Arc<Names>, stored: DnsAnswers) -> Self {
+        Self { names, stored, started: Instant::now(), has_asked: false.into(), is_ready: false.into() }
+    }
+
+    /// True if each name has an address, or if neither the DNS nor the members have one. `waited` is
+    /// the time since the node became a member. The result never changes back to `false`.
+    pub(super) fn check_ready(&self, waited: Duration) -> bool {
+        let is_settled = |(_, resolution): &(DnsQuery, Resolution)| match resolution {
+            Resolution::Pending => false,
+            Resolution::Failed => self.has_asked.load(Relaxed),
+            Resolution::Resolved(_) => true,
+        };
+        if self.is_ready.load(Relaxed) || waited >= READY_TIMEOUT {
+            return true;
+        }
+        let is_ready = self.names.resolutions().iter().all(is_settled);
+        self.is_ready.fetch_or(is_ready, Relaxed);
+        is_ready
+    }
+
+    /// Returns the names that have addresses.
+    fn answers(&self) -> DnsAnswers {
+        let resolved =
+            self.names.resolutions().into_iter().filter_map(|(query, resolution)| match resolution {
+                Resolution::Resolved(addresses) => Some((query, addresses)),
+                Resolution::Pending | Resolution::Failed => None,
+            });
+        resolved.collect()
+    }
+
+    /// Returns the names without an address.
+    fn missing(&self) -> Vec<DnsQuery> {
+        let results = self.names.resolutions().into_iter();
+        results
+            .filter(|(_, result)| !matches!(result, Resolution::Resolved(_)))
+            .map(|(query, _)| query)
+            .collect()
+    }
+
+    /// Returns the answers that belong into the file.
+    fn answers_to_store(&self) -> DnsAnswers {
+        let mut answers = self.answers();
+        if self.started.elapsed() < UNUSED_KEPT {
+            // The sort is stable, so the current answer for a name stays.
+            answers.extend(self.stored.iter().cloned());
+            answers.sort_by(|(one, _), (other, _)| one.cmp(other));
+            answers.dedup_by(|(one, _), (other, _)| one == other);
+        }
+        answers
+    }
+}
+
+/// Returns the answers in the data directory `data`. Blocks on file I/O.
+pub(crate) fn load(data: &Path) -> DnsAnswers {
+    let file = data.join(FILE);
+    let read = || -> anyhow::Result<DnsAnswers> {
+        match std::fs::read(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(DnsAnswers::new()),
+            sealed => Ok(serde_json::from_slice(journal::open(FILE.as_bytes(), &sealed?)?)?),
+        }
+    };
+    read().unwrap_or_else(|error| {
+        tracing::warn!(%error, file = %file.display(), "can't read the stored DNS answers; they are ignored");
+        DnsAnswers::new()
+    })
+}
+
+fn save(data: &Path, answers: &DnsAnswers) -> io::Result<()> {
+    write_atomically(&data.join(FILE), &journal::seal(FILE.as_bytes(), &serde_json::to_vec(answers)?))
+}
+
+/// Stores the answers whenever they change.
+pub(crate) async fn keep_stored(node: Arc<Node>) {
+    let (mut changes, mut written) = (node.dns.names.changes(), node.dns.stored.clone());
+    loop {
+        let answers = node.dns.answers_to_store();
+        if answers != written {
+            let data = node.settings.data.clone();
+            match panics::spawn_blocking(move || save(&data, &answers).map(|()| answers)).await {
+                Ok(Ok(answers)) => written = answers,
+                Ok(Err(error)) => tracing::warn!(%error, "can't store the DNS answers"),
+                // The panic was reported, or the node is stopping.
+                Err(_) => {}
+            }
+        }
+        sleep(DELAY).await;
+        let _ = tokio::time::timeout(WRITE_INTERVAL, changes.changed()).await;
+    }
+}
+
+/// Asks a member for its addresses of these names.
+#[derive(Serialize, Deserialize)]
+pub(super) struct GetDnsAnswers(BTreeSet<DnsQuery>);
+
+impl Question for GetDnsAnswers {
+    const NAME: &'static str = "dns_answers";
+    type Answer = DnsAnswers;
+}
+
+pub(super) async fn get_answers(node: Arc<Node>, question: GetDnsAnswers) -> Result<DnsAnswers, String> {
+    let mut answers = node.dns.answers();
+    answers.retain(|(query, _)| question.0.contains(query));
+    Ok(answers)
+}
+
+/// Gets addresses for the names that have none, after each change of the config and at intervals.
+pub(crate) async fn fill_missing(node: Arc<Node>) {
+    let (mut installed, mut attempt) = (node.installed.clone(), 0_u32);
+    loop {
+        if node.dns.started.elapsed() < UNUSED_KEPT {
+            node.dns.names.adopt(&node.dns.stored);
+        }
+        sleep(DELAY).await;
+        let missing = node.dns.missing();
+        if !missing.is_empty() {
+            ask_members(&node, &missing).await;
+        }
+        tokio::select! {
+            Ok(()) = installed.changed() => attempt = 0,
+            () = sleep(BACKOFF.jittered_delay(attempt)) => attempt = attempt.saturating_add(1),
+        }
+    }
+}
+
+async fn ask_members(node: &Node, missing: &[DnsQuery]) {
+    let member = node.member.read().await;
+    let Some(member) = member.as_ref() else { return };
+    let mut is_answered = true;
+    for names in missing.chunks(NAMES_MAX) {
+        let question = GetDnsAnswers(names.iter().cloned().collect());
+        let received = member.ask(&question).await;
+        // This node answers too.
+        is_answered &= received.silent.is_empty() || received.answers.len() > 1;
+        received.answers.values().for_each(|answers| node.dns.names.adopt(answers));
+    }
+    node.dns.has_asked.fetch_or(is_answered, Relaxed);
+}
