@@ -31,8 +31,8 @@ def add_options(parser):
 
 
 def read_frames(backup):
-    """Returns the frames of a backup, without the last one."""
-    frames, at = [], len(MAGIC)
+    """Returns the frames of a backup's snapshot, without the last one."""
+    frames, at = [], backup.index(MAGIC) + len(MAGIC)
     while at < len(backup):
         end = at + 4 + struct.unpack_from("<I", backup, at)[0]
         frames.append(backup[at + 9:end])

@@ -3,6 +3,7 @@
 //! into minute, hour and day summaries on disk (docs/adr/0045). The node also stores the daily
 //! summaries of all other nodes.
 
+pub(crate) mod backup;
 mod copies;
 mod report;
 mod sharing;
@@ -39,6 +40,10 @@ pub(crate) use spans::{SPAN_S, compared_spans};
 pub(crate) use steps::STEP_S;
 pub(crate) use store::{HOUR_S, MINUTE_S};
 
+/// The folder of the statistics in the data directory.
+pub(crate) const FOLDER: &str = "traffic";
+/// The folder of the other nodes' days in [`FOLDER`].
+const COPIES_FOLDER: &str = "copies";
 /// The capacity of the batch queue, which takes up to 16 MiB. While it is full, workers aggregate
 /// their requests locally.
 pub(crate) const WAITING_MAX: usize = 128;
@@ -94,7 +99,7 @@ impl Traffic {
             current: Mutex::new(CurrentStep { from_s: clock::unix_s(), counts: Counts::default() }),
             steps: RwLock::default(),
             store: Store::open(folder, bytes_max),
-            copies: Copies::open(folder.join("copies"), bytes_max / 2),
+            copies: Copies::open(folder.join(COPIES_FOLDER), bytes_max / 2),
             bytes_max,
             disk_bytes,
             readers: Arc::new(Semaphore::new(READERS_MAX)),

@@ -19,6 +19,7 @@ use crate::{
     os::data_dir::lock,
     settings::Settings,
     tokens,
+    traffic::backup::{Days, restore_from_member},
 };
 
 /// The maximum number of secrets of each kind that are listed by name.
@@ -29,13 +30,16 @@ const NAMES_MAX: usize = 1_000;
 /// on stdout are ignored, because a reader such as `head` may have exited.
 pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> anyhow::Result<()> {
     let _source = if from.is_dir() { Some(lock_member(&from)?) } else { None };
-    let remains = if from.is_dir() {
+    let (remains, days) = if from.is_dir() {
         if !key.is_none() {
             bail!("{} is a data directory, which is never encrypted: leave out the key", from.display());
         }
-        RestoreSource::from_data_dir(&from)
+        (RestoreSource::from_data_dir(&from), None)
     } else {
-        RestoreSource::from_backup(&from, key.open(&from)?)
+        let read = Days::read(key.open(&from)?);
+        let (days, snapshot) =
+            read.map_err(|error| anyhow::anyhow!("nothing was restored: {}: {error:#}", from.display()))?;
+        (RestoreSource::from_backup(&from, snapshot), Some(days))
     };
     // Erase the error type, so that a corrupt source is not mistaken for corrupt local data.
     let remains = remains.map_err(|error| anyhow::anyhow!("nothing was restored: {error}"))?;
@@ -51,6 +55,9 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
         cluster.nodes.len(),
         cluster.admin_tokens.len(),
     );
+    if let Some(days) = &days {
+        let _ = writeln!(io::stdout(), "Days of traffic statistics: {}", days.count());
+    }
     let _ = writeln!(io::stdout(), "It contains these secrets:");
     for secrets in remains.secrets(NAMES_MAX) {
         let _ = writeln!(io::stdout(), "  {secrets}");
@@ -68,6 +75,15 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;
+    match days {
+        Some(days) => days.restore(&data).context("restore the traffic statistics")?,
+        // A damaged disk must not prevent the recovery of the cluster.
+        None => {
+            if let Err(error) = restore_from_member(&from, &data) {
+                let _ = writeln!(io::stderr(), "Some traffic statistics were not restored: {error}");
+            }
+        }
+    }
     // Store the identity last, because it marks the data directory as a member's.
     identity.store()?;
     let socket = data.join(crate::os::data_dir::SOCKET_FILE).display().to_string();
@@ -79,7 +95,7 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
          3. Delete the admin tokens that were revoked since the backup: gwctl --socket {socket} token list\n\
          4. Rotate the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
          5. Let the other nodes join with empty data directories: gwctl --socket {socket} cluster token create --uses 16\n\n\
-         All changes since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \
+         All changes and traffic statistics since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \
          revoke them once more.",
         data.display(),
         identity.node_id,

@@ -99,9 +99,13 @@ pub(super) async fn start(
     proxy.audit_log = audit_log.subscribe();
     let audit_delivered = proxy.audit_delivered.clone();
     let clocks = watch::Sender::new(Clocks::default());
-    let traffic =
-        Traffic::open(&settings.data.join("traffic"), settings.traffic_disk, clocks.subscribe(), &registry)
-            .context("metrics of the traffic")?;
+    let traffic = Traffic::open(
+        &settings.data.join(traffic::FOLDER),
+        settings.traffic_disk,
+        clocks.subscribe(),
+        &registry,
+    )
+    .context("metrics of the traffic")?;
     let (sender, from_workers) = std::sync::mpsc::sync_channel(traffic::WAITING_MAX);
     proxy.traffic = Some(sender);
     proxy.samples = traffic.samples.clone();

@@ -1,7 +1,7 @@
 //! Replicates daily summaries to all nodes, so that the statistics outlive the node that counted
 //! them (docs/adr/0063).
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use base::clock;
@@ -36,7 +36,7 @@ const SETTLE_DELAY: Duration = Duration::from_secs(5);
 /// How long a member may take for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for copying the daily summaries of a node that stops or is removed.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Asks which daily summaries a node stores, for itself and for former members.
 #[derive(Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl Question for ListDays {
 
 /// Asks for the summary of a day.
 #[derive(Serialize, Deserialize)]
-pub(super) struct FetchDay(Day);
+pub(super) struct FetchDay(pub(super) Day);
 
 impl Question for FetchDay {
     const NAME: &'static str = "fetch_day";
@@ -68,15 +68,31 @@ impl Question for CopyDays {
 
 impl Traffic {
     /// Returns the days on which this node, `me`, had requests, including today.
-    fn own_days(&self, me: NodeId) -> Vec<Day> {
+    pub(super) fn own_days(&self, me: NodeId) -> Vec<Day> {
         let today = clock::unix_s() / DAY_S;
-        let ended = self.store.days().into_iter().filter(|(number, _)| *number != today);
-        let days = ended.chain([(today, self.requests_today())]).filter(|(_, requests)| *requests > 0);
+        let mut days: BTreeMap<u64, u64> = self.store.days().into_iter().collect();
+        // Yesterday has no summary until its last hour is closed.
+        let yesterday = today.saturating_sub(1);
+        days.entry(yesterday).or_insert_with(|| self.requests_on(yesterday));
+        days.insert(today, self.requests_on(today));
+        let days = days.into_iter().filter(|(_, requests)| *requests > 0);
         days.map(|(number, requests)| Day { number, node: me, requests }).collect()
     }
 
+    /// Returns the encoded summary of a day of this node, `me`, or of a copy.
+    pub(super) fn load_day(&self, me: NodeId, day: Day) -> Option<Vec<u8>> {
+        match day.node == me {
+            true => self.own_day(day.number, DAY_PARTS).map(|summary| summary.encode()),
+            false => self.copies.load(day),
+        }
+    }
+
+    fn requests_on(&self, number: u64) -> u64 {
+        self.own_day(number, Parts::default()).map_or(0, |day| day.requests())
+    }
+
     fn requests_today(&self) -> u64 {
-        self.own_day(clock::unix_s() / DAY_S, Parts::default()).map_or(0, |today| today.requests())
+        self.requests_on(clock::unix_s() / DAY_S)
     }
 
     fn own_day(&self, number: u64, parts: Parts) -> Option<Summary> {
@@ -96,10 +112,10 @@ impl Traffic {
 }
 
 /// The member's handles that copying needs. Holding them does not block a shutdown.
-struct Sharing {
-    traffic: Arc<Traffic>,
+pub(super) struct Sharing {
+    pub(super) traffic: Arc<Traffic>,
     consensus: Consensus,
-    identity: NodeIdentity,
+    pub(super) identity: NodeIdentity,
 }
 
 impl Sharing {
@@ -109,21 +125,24 @@ impl Sharing {
     }
 
     /// Fails if the node is in no cluster.
-    async fn from_membership(traffic: &Arc<Traffic>, membership: &Membership) -> Result<Self, &'static str> {
+    pub(super) async fn from_membership(
+        traffic: &Arc<Traffic>,
+        membership: &Membership,
+    ) -> Result<Self, &'static str> {
         let member = membership.read().await;
         member.as_ref().map(|member| Self::new(traffic, member)).ok_or("the node is in no cluster")
     }
 
     /// Returns all members except `but`. Empty if this node was removed, since they would reject
     /// it.
-    fn others(&self, but: NodeId) -> Vec<NodeId> {
+    pub(super) fn others(&self, but: NodeId) -> Vec<NodeId> {
         let cluster = self.consensus.cluster().borrow().clone();
         let is_member =
             cluster.nodes.contains_key(&self.identity.node_id) && !self.consensus.was_removed_itself();
         if is_member { others(&cluster, but) } else { Vec::new() }
     }
 
-    async fn ask<Q: Question>(&self, id: NodeId, question: Q) -> anyhow::Result<Q::Answer> {
+    pub(super) async fn ask<Q: Question>(&self, id: NodeId, question: Q) -> anyhow::Result<Q::Answer> {
         Ok(peer_service::ask(&self.consensus, &self.identity, id, &question, ANSWER_TIMEOUT).await?)
     }
 
@@ -203,10 +222,7 @@ pub(super) async fn fetch_day(
     FetchDay(day): FetchDay,
 ) -> Result<Option<String>, String> {
     let me = Sharing::from_membership(&traffic, &membership).await?.identity.node_id;
-    let load = move |traffic: &Traffic| match day.node == me {
-        true => traffic.own_day(day.number, DAY_PARTS).map(|summary| summary.encode()),
-        false => traffic.copies.load(day),
-    };
+    let load = move |traffic: &Traffic| traffic.load_day(me, day);
     let encoded = traffic.run_blocking(load).await.map_err(|error| error.to_string())?;
     Ok(encoded.map(|encoded| STANDARD.encode(encoded)))
 }

@@ -8,7 +8,7 @@ use phalanx_tests::{
     invariant::{Restored, State},
     until,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 fn backup(cluster: &Cluster, index: usize, file: &Path) {
     let socket = cluster.nodes[index].data.join("admin.sock");
@@ -154,4 +154,39 @@ fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
     let identity = fs::read(node.data.join("identity.json")).unwrap();
     assert!(!node.restore(&file).status.success());
     assert_eq!(fs::read(node.data.join("identity.json")).unwrap(), identity);
+}
+
+#[test]
+fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
+    let (mut old, origin, dir) = (Cluster::form(2), Origin::start(), tempfile::tempdir().unwrap());
+    old.route_to(&origin, 0);
+    let send = |node: &Node| assert_eq!(http::get(node.proxy, "/", &[]).unwrap().status, 200);
+    let until_counted = |cluster: &Cluster, index: usize, requests: u64| {
+        until("each request counts once", || {
+            let report = cluster.admin(index).must("GET", "/v1/traffic?since=90d", &Value::Null);
+            (report["silent"].is_null() && report["total"]["requests"] == requests).then_some(())
+        });
+    };
+    old.nodes.iter().for_each(send);
+    until_counted(&old, 0, 2);
+    backup(&old, 0, &dir.path().join("first"));
+    old.nodes.iter_mut().for_each(Node::kill);
+
+    let mut second = Cluster::restored(&dir.path().join("first"));
+    wait_until_ready(&second);
+    second.join();
+    send(&second.nodes[0]);
+    until_counted(&second, 1, 3);
+    backup(&second, 1, &dir.path().join("second"));
+    second.nodes.iter_mut().for_each(Node::kill);
+
+    let mut third = Cluster::restored(&dir.path().join("second"));
+    wait_until_ready(&third);
+    send(&third.nodes[0]);
+    until_counted(&third, 0, 4);
+    third.nodes[0].stop();
+
+    let fourth = Cluster::restored(&third.nodes[0].data);
+    wait_until_ready(&fourth);
+    until_counted(&fourth, 0, 4);
 }

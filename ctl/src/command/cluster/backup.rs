@@ -55,6 +55,8 @@ impl Backup {
         let secrets = backup.headers().get("x-phalanx-secrets").map(|secrets| secrets.as_bytes());
         let secrets: Vec<StoredSecrets> =
             secrets.and_then(|secrets| serde_json::from_slice(secrets).ok()).unwrap_or_default();
+        let count = |name: &str| -> Option<u64> { backup.headers().get(name)?.to_str().ok()?.parse().ok() };
+        let traffic = describe_traffic(count("x-phalanx-traffic-days"), count("x-phalanx-silent"));
 
         let mut to = Output::create(&self.file, encryptor).map_err(failed)?;
         while let Some(part) = backup.next().await? {
@@ -62,17 +64,28 @@ impl Backup {
         }
         let bytes = to.finish(&self.file).map_err(failed)?;
         match is_stdout {
-            true => output::note(summary("backup", bytes, encrypted, &secrets).trim_end()),
+            true => output::note((summary("backup", bytes, encrypted, &secrets) + &traffic).trim_end()),
             false => {
                 let check = format!(
                     "To check the file: gwnode restore --check {file}{}\n",
                     self.encryption.restore_option()
                 );
-                output::write(&(summary(&file.to_string(), bytes, encrypted, &secrets) + &check))?;
+                output::write(&(summary(&file.to_string(), bytes, encrypted, &secrets) + &traffic + &check))?;
             }
         }
         Ok(())
     }
+}
+
+/// Describes the traffic statistics in a backup. `silent` members have not sent theirs.
+fn describe_traffic(days: Option<u64>, silent: Option<u64>) -> String {
+    let mut text = format!("Days of traffic statistics: {}\n", days.unwrap_or_default());
+    if let Some(silent @ 1..) = silent {
+        text.push_str(&format!(
+            "Nodes that did not answer: {silent}. Their newest requests may be missing.\n"
+        ));
+    }
+    text
 }
 
 fn summary(file: &str, bytes: u64, encrypted: bool, secrets: &[StoredSecrets]) -> String {

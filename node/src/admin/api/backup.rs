@@ -1,6 +1,6 @@
-//! Streams the whole replicated state as one file.
+//! Streams the whole replicated state and the days of traffic statistics as one file.
 
-use std::{sync::Arc, time::Duration};
+use std::{os::unix::fs::FileExt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderValue, header};
@@ -17,6 +17,7 @@ use super::{
 use crate::{
     admin::server::{Answer, Call, Refusal, Reply},
     node::Node,
+    traffic,
 };
 
 endpoints!(backup);
@@ -46,15 +47,26 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         backup
     };
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, revision = %backup.revision, "backup");
-    let (length, revision) = (backup.bytes, backup.revision);
+    // Boxed, because the future is large.
+    let exported = Box::pin(traffic::backup::export(&node.traffic, &node.member, &node.settings.data)).await;
+    let export = exported.map_err(|error| {
+        let reason = format!("can't collect the traffic statistics: {error:#}. Try another node");
+        Refusal::from_code(model::Code::Unavailable, reason)
+    })?;
+    let (days, silent) = (export.days.len(), export.silent.len());
+    let (length, revision) = (export.bytes + backup.bytes, backup.revision);
     let secrets = serde_json::to_string(&backup.secrets).unwrap_or_default();
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(panics::contain(panics::Operation::Admin, async move {
         let _slot = slot;
-        let mut at = 0;
+        let mut at = 0_u64;
         while at < length {
             let mut part = vec![0; PART_BYTES];
-            let read = backup.read_at(&mut part, at).map(|read| {
+            let read = match at.checked_sub(export.bytes) {
+                Some(at) => backup.read_at(&mut part, at),
+                None => export.file.read_at(&mut part, at),
+            };
+            let read = read.map(|read| {
                 part.truncate(read);
                 at += read as u64;
                 Frame::data(Bytes::from(part))
@@ -72,6 +84,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let reply = Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync());
     let reply =
         reply.with_header(header::CONTENT_LENGTH, length).with_header("x-phalanx-revision", revision.0);
+    let reply = reply.with_header("x-phalanx-traffic-days", days).with_header("x-phalanx-silent", silent);
     Ok(match HeaderValue::try_from(secrets) {
         Ok(secrets) => reply.with_header("x-phalanx-secrets", secrets),
         Err(_) => reply,

@@ -1,0 +1,251 @@
+//! Puts the daily summaries of all nodes into backups, and restores them (docs/adr/0063).
+//!
+//! The summaries precede the snapshot in a backup, unless there are none. They begin with
+//! `PHXDAYS1`. Then follow frames of `[length u32][record]`, whose number is the record's key. A
+//! payload is `[day u64][node u64][requests u64][summary]`. An empty payload marks the end.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    io::{self, Cursor, ErrorKind, Read, Write},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, ensure};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use futures::future::join_all;
+use model::NodeId;
+
+use super::{
+    COPIES_FOLDER, FOLDER, Traffic,
+    copies::{Copies, Day},
+    sharing::{FetchDay, HAND_OVER_TIMEOUT, ListDays, Sharing},
+};
+use crate::cluster::member::Membership;
+
+const MAGIC: &[u8] = b"PHXDAYS1";
+/// How long workers may take to pass on the counts of finished requests.
+const BATCH_DELAY: Duration = Duration::from_millis(1_200);
+
+/// The first part of a backup.
+pub(crate) struct Export {
+    /// A temporary file without a name.
+    pub(crate) file: File,
+    /// The size of the file.
+    pub(crate) bytes: u64,
+    /// The days with requests, in days since the Unix epoch.
+    pub(crate) days: BTreeSet<u64>,
+    /// The members that have not answered. Their newest requests may be missing.
+    pub(crate) silent: BTreeSet<NodeId>,
+    frames: u64,
+}
+
+impl Export {
+    fn new(file: File) -> Self {
+        Self { file, bytes: 0, days: BTreeSet::new(), silent: BTreeSet::new(), frames: 0 }
+    }
+
+    fn add(mut self, day: Day, summary: &[u8]) -> io::Result<Self> {
+        let numbers = [day.number, day.node.0, day.requests].map(u64::to_le_bytes);
+        self.write_frame(&[numbers.as_flattened(), summary].concat())?;
+        self.days.insert(day.number);
+        Ok(self)
+    }
+
+    fn finish(mut self) -> io::Result<Self> {
+        if self.frames > 0 {
+            self.write_frame(&[])?;
+        }
+        Ok(self)
+    }
+
+    fn write_frame(&mut self, payload: &[u8]) -> io::Result<()> {
+        let record = journal::seal(&self.frames.to_le_bytes(), payload);
+        let length = u32::try_from(record.len()).map_err(io::Error::other)?.to_le_bytes();
+        let magic: &[u8] = if self.frames == 0 { MAGIC } else { &[] };
+        let frame = [magic, &length[..], &record[..]].concat();
+        self.file.write_all(&frame)?;
+        self.bytes += frame.len() as u64;
+        self.frames += 1;
+        Ok(())
+    }
+}
+
+/// Collects the most complete summary of each node and day, in a temporary file in `data`.
+///
+/// # Errors
+/// Fails if the file can't be written, or if the node is stopping.
+pub(crate) async fn export(
+    traffic: &Arc<Traffic>,
+    membership: &Membership,
+    data: &Path,
+) -> anyhow::Result<Export> {
+    let sharing = Sharing::from_membership(traffic, membership).await.map_err(anyhow::Error::msg)?;
+    let (me, data) = (sharing.identity.node_id, data.to_owned());
+    let mut export = Export::new(traffic.run_blocking(move |_| tempfile::tempfile_in(data)).await??);
+    tokio::time::sleep(BATCH_DELAY).await;
+    let local = traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
+    let mut lists = vec![(me, local.await?)];
+    let members = sharing.others(me);
+    let listed = join_all(members.iter().map(|id| list(&sharing, *id))).await;
+    for (id, days) in members.into_iter().zip(listed) {
+        match days {
+            Some(days) => lists.push((id, days)),
+            None => drop(export.silent.insert(id)),
+        }
+    }
+    let mut sources = BTreeMap::<(u64, NodeId), Vec<(Day, NodeId)>>::new();
+    for (holder, days) in lists {
+        for day in days {
+            sources.entry((day.number, day.node)).or_default().push((day, holder));
+        }
+    }
+    for mut sources in sources.into_values() {
+        // The sort is stable, so this node's copy is preferred to equal ones.
+        sources.sort_by_key(|(day, _)| Reverse(day.requests));
+        for (day, holder) in sources {
+            if export.silent.contains(&holder) {
+                continue;
+            }
+            match fetch(&sharing, holder, day).await {
+                Ok(Some(summary)) => {
+                    export = traffic.run_blocking(move |_| export.add(day, &summary)).await??;
+                    break;
+                }
+                Ok(None) => {}
+                Err(error) if holder == me => return Err(error),
+                Err(_) => drop(export.silent.insert(holder)),
+            }
+        }
+    }
+    Ok(traffic.run_blocking(move |_| export.finish()).await??)
+}
+
+async fn list(sharing: &Sharing, member: NodeId) -> Option<Vec<Day>> {
+    tokio::time::timeout(HAND_OVER_TIMEOUT, sharing.ask(member, ListDays)).await.ok()?.ok()
+}
+
+async fn fetch(sharing: &Sharing, holder: NodeId, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
+    if holder == sharing.identity.node_id {
+        return sharing.traffic.run_blocking(move |traffic| traffic.load_day(holder, day)).await;
+    }
+    let text = sharing.ask(holder, FetchDay(day)).await?;
+    Ok(text.map(|text| STANDARD.decode(text)).transpose()?)
+}
+
+/// The encoded daily summaries of a backup.
+pub(crate) struct Days(Vec<(Day, Vec<u8>)>);
+
+impl Days {
+    /// Reads and verifies the summaries of a backup. Also returns the rest of the backup.
+    ///
+    /// # Errors
+    /// Fails if a frame is damaged or can't be read.
+    pub(crate) fn read(mut input: Box<dyn Read>) -> anyhow::Result<(Self, Box<dyn Read>)> {
+        let (mut days, mut start) = (Vec::new(), Vec::new());
+        (&mut input).take(MAGIC.len() as u64).read_to_end(&mut start)?;
+        if start != MAGIC {
+            return Ok((Self(days), Box::new(Cursor::new(start).chain(input))));
+        }
+        loop {
+            let number = days.len() as u64;
+            let frame = read_frame(&mut input, number);
+            match frame.with_context(|| format!("frame {number} of the traffic statistics"))? {
+                Some(day) => days.push(day),
+                None => return Ok((Self(days), input)),
+            }
+        }
+    }
+
+    /// Returns the number of days on which any node had requests.
+    pub(crate) fn count(&self) -> usize {
+        self.0.iter().map(|(day, _)| day.number).collect::<BTreeSet<_>>().len()
+    }
+
+    /// Stores the summaries in the data directory `data`, as copies from former members. The nodes
+    /// of a restored cluster have new ids, so no request counts twice.
+    ///
+    /// # Errors
+    /// The error of the operating system.
+    pub(crate) fn restore(&self, data: &Path) -> io::Result<()> {
+        // The node applies its `traffic_disk` when it starts.
+        let copies = Copies::open(data.join(FOLDER).join(COPIES_FOLDER), u64::MAX);
+        self.0.iter().try_for_each(|(day, summary)| copies.store(*day, summary))
+    }
+}
+
+/// Returns the next summary, or `None` at the end.
+fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<(Day, Vec<u8>)>> {
+    let (mut length, mut record) = ([0; 4], Vec::new());
+    input.read_exact(&mut length)?;
+    let length = u64::from(u32::from_le_bytes(length));
+    // The buffer only grows with the input, so a wrong length allocates nothing.
+    let received = input.take(length).read_to_end(&mut record)? as u64;
+    ensure!(received == length, "the file ends too early");
+    let mut payload = journal::open(&number.to_le_bytes(), &record)?;
+    if payload.is_empty() {
+        return Ok(None);
+    }
+    let mut numbers = [[0; 8]; 3];
+    payload.read_exact(numbers.as_flattened_mut())?;
+    let [number, node, requests] = numbers.map(u64::from_le_bytes);
+    Ok(Some((Day { number, node: NodeId(node), requests }, payload.to_vec())))
+}
+
+/// Copies all statistics from the data directory of a stopped member to the data directory `data`.
+/// The member's own requests then count for the new node.
+///
+/// # Errors
+/// The error of the operating system.
+pub(crate) fn restore_from_member(member: &Path, data: &Path) -> io::Result<()> {
+    copy_folder(&member.join(FOLDER), &data.join(FOLDER))
+}
+
+fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(from) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    fs::create_dir_all(to)?;
+    for entry in entries {
+        let entry = entry?;
+        let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));
+        if kind.is_dir() {
+            copy_folder(&entry.path(), &target)?;
+        } else if kind.is_file() {
+            fs::copy(entry.path(), &target)?;
+            File::open(&target)?.sync_all()?;
+        }
+    }
+    File::open(to)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Seek;
+
+    use super::*;
+
+    #[test]
+    fn summaries_are_read_back_and_damage_is_found() {
+        let day = Day { number: 20_000, node: NodeId(2), requests: 7 };
+        let export = Export::new(tempfile::tempfile().unwrap()).add(day, b"summary").unwrap();
+        let (mut file, mut bytes) = (export.finish().unwrap().file, Vec::new());
+        file.rewind().unwrap();
+        file.read_to_end(&mut bytes).unwrap();
+        let read = |bytes: Vec<u8>| Days::read(Box::new(Cursor::new(bytes)));
+        for (before, expected) in [(&bytes[..], vec![(day, b"summary".to_vec())]), (&bytes[..0], Vec::new())]
+        {
+            let (days, rest) = read([before, &b"the snapshot"[..]].concat()).unwrap();
+            assert_eq!((days.0, io::read_to_string(rest).unwrap()), (expected, "the snapshot".to_owned()));
+        }
+        for at in MAGIC.len()..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            assert!(read(damaged).is_err() && read(bytes[..at].to_vec()).is_err(), "{at}");
+        }
+    }
+}
