@@ -16,7 +16,7 @@ pub use self::{
     change::{ClusterChange, ClusterOutcome},
     voting::{Presence, Voting},
 };
-use crate::{NodeId, feature::FeatureLevel, orders::Orders};
+use crate::{Drains, NodeId, feature::FeatureLevel, orders::Orders};
 
 /// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 64;
@@ -65,6 +65,8 @@ pub struct Cluster {
     pub feature_level: FeatureLevel,
     /// If set, the configuration cannot be changed.
     pub freeze: Option<ConfigFreeze>,
+    /// The targets that get no new requests.
+    pub drains: Drains,
 }
 
 /// A freeze of the configuration: only changes that take access away are possible.

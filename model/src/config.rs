@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::StoredObject;
 use crate::{
-    Certificate, Consumer, Entry, FileSet, Group, Key, Kind, Name, NamedSecret, Objects, Policy, Requirement,
-    Revision, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
+    Certificate, Consumer, Drains, Entry, FileSet, Group, Key, Kind, Name, NamedSecret, Objects, Policy,
+    Requirement, Revision, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
     claims::{self, Claims},
     key::{Keys, StoredKey},
     requirement::RoutePolicies,
@@ -96,6 +96,8 @@ pub struct Config {
     pub unreadable: OrdMap<(Kind, Name), UnreadableObject>,
     /// The cluster's secrets that the data plane uses; `None` before the cluster is formed.
     pub cluster_secrets: Option<Arc<Secrets>>,
+    /// The drains of the cluster. Like its secrets, they change without a new revision.
+    pub drains: Drains,
     /// Which requests each route takes, for finding overlaps.
     pub(crate) claims: Claims,
     /// Which connections each TCP route takes, for finding overlaps.
@@ -199,7 +201,8 @@ impl Config {
     }
 
     /// Returns this configuration with those parts of a newer one that can revoke access: API keys,
-    /// consumers, revocations, and the keys for tokens and sessions.
+    /// consumers, revocations, and the keys for tokens and sessions. The drains are also the newer
+    /// ones.
     #[must_use]
     pub fn with_callers_of(&self, newer: &Self) -> Self {
         Self {
@@ -209,6 +212,7 @@ impl Config {
             revocations: newer.revocations.clone(),
             rotating_keys: newer.rotating_keys.clone(),
             cluster_secrets: newer.cluster_secrets.clone(),
+            drains: newer.drains.clone(),
             ..self.clone()
         }
     }

@@ -100,6 +100,9 @@ impl ClusterChange {
             Self::Order { change: OrderChange::Request { name, .. } } => {
                 vec![Subject::object(Kind::Certificate, name)]
             }
+            Self::Drain { upstream, address } | Self::Undrain { upstream, address } => {
+                [one("target", address.clone()), vec![Subject::object(Kind::Upstream, upstream)]].concat()
+            }
             Self::ResetUsage { keys } => {
                 let subjects = keys.iter().map(|used| {
                     let kind = if used.is_quota() { "quota" } else { "rate_limit" };

@@ -63,6 +63,7 @@ pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredS
         orders: _,
         feature_level: _,
         freeze: _,
+        drains: _,
     } = cluster;
     let mut list = Vec::new();
     let mut add = |kind: &str, names: &mut dyn Iterator<Item = String>| {

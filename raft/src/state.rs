@@ -201,7 +201,7 @@ impl State {
                 Response::Cluster(ClusterOutcome::Done)
             }
             Command::Cluster(change) if has_long_id(change) => {
-                let reason = "the id of a token or of a wait is too long".to_owned();
+                let reason = "the id of a token, a wait or a drain is too long".to_owned();
                 Response::Cluster(ClusterOutcome::Refused { code: Code::Invalid, reason })
             }
             Command::Cluster(change) => {
@@ -214,6 +214,7 @@ impl State {
                     outcome
                 });
                 self.config.cluster_secrets = secrets(&self.cluster);
+                self.config.drains = self.cluster.drains.clone();
                 Response::Cluster(self.confirm(change, outcome, &mut touched))
             }
         };

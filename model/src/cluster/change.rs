@@ -8,7 +8,7 @@ use super::{
     AdminToken, Cluster, ConfigFreeze, Founding, GossipKey, JoinToken, MemberSecrets, NODES_MAX, Node,
     Secret, TOKENS_MAX,
 };
-use crate::{Code, Name, NodeId, Purge, Revision, orders::OrderChange, usage::QuotaUsage};
+use crate::{Code, Name, NodeId, Purge, Revision, drain::DRAINS_MAX, orders::OrderChange, usage::QuotaUsage};
 
 /// A change of the [`Cluster`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +114,20 @@ pub enum ClusterChange {
     },
     /// Allow changes to the configuration again.
     Unfreeze,
+    /// Send no new requests to a target.
+    Drain {
+        /// The upstream of the target.
+        upstream: Name,
+        /// The target, in the form of [`canonical_address`](crate::drain::canonical_address).
+        address: String,
+    },
+    /// End a drain.
+    Undrain {
+        /// The upstream of the target.
+        upstream: Name,
+        /// The address of the drain.
+        address: String,
+    },
     /// Confirm the config change of this revision, so that it is not reverted.
     Confirm {
         /// The revision.
@@ -277,6 +291,17 @@ impl Cluster {
             }
             ClusterChange::Unfreeze => {
                 self.freeze = None;
+                ClusterOutcome::Done
+            }
+            ClusterChange::Drain { upstream, address } => {
+                if self.drains.iter().count() >= DRAINS_MAX && !self.drains.contains(upstream, address) {
+                    return refused(Code::Exhausted, "1,000 targets are already drained: undrain some first");
+                }
+                self.drains.insert(upstream.clone(), address.clone());
+                ClusterOutcome::Done
+            }
+            ClusterChange::Undrain { upstream, address } => {
+                self.drains.remove(upstream, address);
                 ClusterOutcome::Done
             }
             // These changes are applied outside `Cluster`.

@@ -24,6 +24,7 @@ pub(super) fn has_long_id(change: &ClusterChange) -> bool {
     match change {
         ClusterChange::PutJoinToken { id, .. }
         | ClusterChange::PutAdminToken { id, .. }
+        | ClusterChange::Drain { address: id, .. }
         | ClusterChange::Order { change: OrderChange::Wait { key: id, .. } } => id.len() > ID_BYTES_MAX,
         _ => false,
     }
@@ -55,6 +56,9 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     }
     for (key, until_s) in &cluster.orders.waits {
         parts.insert([b"w", key.as_bytes()].concat(), json(until_s));
+    }
+    for drain @ (upstream, address) in cluster.drains.iter() {
+        parts.insert(format!("d{upstream}/{address}").into_bytes(), json(&drain));
     }
     if !cluster.gossip_keys.is_empty() {
         parts.insert(b"g".to_vec(), json(&cluster.gossip_keys));
@@ -89,6 +93,10 @@ pub(super) fn insert_cluster_part(cluster: &mut Cluster, part: &[u8], value: &[u
         Some((b'o', name)) => {
             let name = Name::new(&text(name)?).map_err(|_| bad("a certificate's name is not valid"))?;
             cluster.orders.pending.insert(name, read_json(value)?);
+        }
+        Some((b'd', _)) => {
+            let (upstream, address) = read_json(value)?;
+            cluster.drains.insert(upstream, address);
         }
         Some((b'w', key)) => {
             cluster.orders.waits.insert(text(key)?, read_json(value)?);

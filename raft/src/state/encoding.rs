@@ -115,6 +115,7 @@ impl State {
             CLUSTER => {
                 insert_cluster_part(Arc::make_mut(&mut self.cluster), rest, payload)?;
                 self.config.cluster_secrets = secrets(&self.cluster);
+                self.config.drains = self.cluster.drains.clone();
             }
             OUTCOME => {
                 let (index, outcome) = (number()?, record::decode::<OutcomeRecord>(payload)?);

@@ -154,7 +154,9 @@ impl StateMachine {
         });
         replace(&self.cluster, cluster, |old, new| old == new);
         replace(&self.config, config, |old, new| {
-            old.revision == new.revision && old.cluster_secrets == new.cluster_secrets
+            old.revision == new.revision
+                && old.cluster_secrets == new.cluster_secrets
+                && old.drains == new.drains
         });
         replace(&self.usage, usage, Usage::is_same);
         replace(&self.purges, purges, |old, new| old.newest() == new.newest());
