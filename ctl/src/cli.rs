@@ -21,9 +21,7 @@ use crate::{
         requirement::RequirementSpec,
         revocation, route, rule_set, schema, secret,
         sink::SinkSpec,
-        tap, targets, tcp_route, token, top, traffic, undo,
-        upstream::UpstreamSpec,
-        usage, waf,
+        tap, targets, tcp_route, token, top, traffic, undo, upstream, usage, waf,
     },
     failure::Failure,
     global::Global,
@@ -67,7 +65,7 @@ enum Command {
     TcpRoute(tcp_route::Command),
     /// Upstreams: groups of servers to which routes forward requests.
     #[command(subcommand)]
-    Upstream(Verbs<UpstreamSpec>),
+    Upstream(upstream::Command),
     /// Consumers: clients that have API keys.
     #[command(subcommand)]
     Consumer(Verbs<ConsumerSpec>),
@@ -158,7 +156,7 @@ Examples:
     RuleSet(rule_set::Command),
     /// Show the rate limits that are closest to being reached, or reset them.
     Limits(limits::Limits),
-    /// Show the health of upstream targets on a node.
+    /// Show the state and the open requests of upstream targets.
     Targets(targets::Targets),
     /// Open the web console, with the role of the current context.
     Console(console::Console),
@@ -248,7 +246,7 @@ impl Command {
         match self {
             Command::Route(command) => command.run(global).await,
             Command::TcpRoute(command) => command.run(global).await,
-            Command::Upstream(verb) => verb.run(global).await,
+            Command::Upstream(command) => command.run(global).await,
             Command::Consumer(verb) => verb.run(global).await,
             Command::Policy(verb) => verb.run(global).await,
             Command::Group(verb) => verb.run(global).await,
@@ -424,6 +422,8 @@ mod tests {
             "cluster ca",
             "limits --limit 5 --policy per-client",
             "targets --upstream orders",
+            "upstream drain orders 10.0.1.11:8080 --timeout 5m -m deploy",
+            "upstream undrain orders 10.0.1.11:8080",
             "usage --policy monthly -o json",
             "schema config",
             "waf explain 9c1e04b7d25fa630-18",

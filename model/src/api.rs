@@ -19,6 +19,7 @@ mod report;
 mod requests;
 mod session;
 mod tap;
+mod targets;
 mod traffic;
 mod trial;
 mod waf;
@@ -31,8 +32,8 @@ use serde_json::Value;
 
 pub use self::{
     cache::*, certificates::*, cluster::*, doctor::*, explain::*, history::*, keys::*, node::*, objects::*,
-    openapi::*, operation::*, parameters::*, report::*, requests::*, session::*, tap::*, traffic::*,
-    trial::*, waf::*,
+    openapi::*, operation::*, parameters::*, report::*, requests::*, session::*, tap::*, targets::*,
+    traffic::*, trial::*, waf::*,
 };
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};
 

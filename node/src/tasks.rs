@@ -4,6 +4,7 @@ pub(crate) mod acme;
 pub(crate) mod audit_log;
 pub(crate) mod certificates;
 pub(crate) mod clocks;
+pub(crate) mod drains;
 pub(crate) mod expiry;
 pub(crate) mod lease;
 pub(crate) mod listing;

@@ -1,15 +1,16 @@
-//! `gwctl targets`: shows the health of upstream targets on a node.
+//! `gwctl targets`: shows the state of upstream targets in the cluster.
 
 use std::time::Duration;
 
 use clap::Args;
 use model::{
     Name,
-    api::{GetTargetHealth, TargetCheckResult, TargetHealth, TargetHealthReport},
+    api::{GetTargetHealth, TargetHealth, TargetHealthReport},
     duration,
 };
 
 use crate::{
+    client::NodeNames,
     failure::Failure,
     global::Global,
     output::{
@@ -29,83 +30,84 @@ pub(crate) struct Targets {
 impl Targets {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let health = global.client()?.call(&GetTargetHealth { upstream: self.upstream }).await?;
-        output::print(global.output, &health, format_health)
+        let client = global.client()?;
+        let health = client.call(&GetTargetHealth { upstream: self.upstream, target: None }).await?;
+        let names = client.node_names().await;
+        output::print(global.output, &health, |health| format_health(health, &names))
     }
 }
 
-fn format_health(health: &TargetHealthReport) -> String {
-    let table = Columns::new(&health.items)
+fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
+    let items = &health.items;
+    let mut table = Columns::new(items)
         .column("UPSTREAM", |item| &item.upstream)
         .column("TARGET", |item| &item.target)
-        .column("STATE", format_state)
-        .column("CHECKS", format_checks)
-        .column("WHY", |item| item.why.as_deref().unwrap_or_default());
-    let (out, targets) = (health.out, health.targets);
-    let omitted_rows = omitted_rows(targets.saturating_sub(health.items.len()));
-    format!("{}{omitted_rows}{out} of {targets} targets are unavailable on this node\n", table.text())
+        .column("WEIGHT", |item| item.weight)
+        .column("OPEN", |item| item.open_requests)
+        .column("STATE", format_state);
+    if items.iter().any(|item| item.checked) {
+        table = table.column("CHECKS", |item| format_checks(item, names));
+    }
+    let table = table.column("WHY", |item| item.why.as_deref().unwrap_or_default());
+    let mut text = table.with_optional(&["CHECKS", "WEIGHT"]).text();
+    text.push_str(&omitted_rows(health.targets.saturating_sub(items.len())));
+    let drained = items.iter().filter(|item| item.state == "drained").count();
+    let failing = health.out.saturating_sub(drained);
+    text.push_str(&format!("{failing} of {} targets are unavailable", health.targets));
+    if drained > 0 {
+        text.push_str(&format!(", {drained} drained"));
+    }
+    if !health.silent.is_empty() {
+        text.push_str(&format!("; no answer from {}", names.list(&health.silent)));
+    }
+    text + "\n"
 }
 
 fn format_state(item: &TargetHealth) -> String {
     match item.back_in_ms {
-        Some(ms) => {
+        Some(ms) if item.summary == item.state => {
             format!("{} for {}", item.state, duration::format(Duration::from_secs(ms.div_ceil(1_000))))
         }
-        None => item.state.clone(),
+        _ => item.summary.clone(),
     }
 }
 
 /// Formats the results of health checks by node.
-fn format_checks(item: &TargetHealth) -> String {
+fn format_checks(item: &TargetHealth, names: &NodeNames) -> String {
     let by = |is_healthy: bool| {
-        let node = |found: &TargetCheckResult| match found.node_id.0 {
-            0 => "this node".to_owned(),
-            node => node.to_string(),
-        };
-        let nodes: Vec<String> =
-            item.found.iter().filter(|found| found.well == is_healthy).map(node).collect();
-        let word = if is_healthy { "healthy" } else { "unhealthy" };
-        let (last, others) = nodes.split_last()?;
-        let nodes = match others {
-            [] if last == "this node" => last.clone(),
-            [] => format!("node {last}"),
-            others => format!("nodes {} and {last}", others.join(", ")),
-        };
-        Some(format!("{word} according to {nodes}"))
+        let found = item.found.iter().filter(|found| found.well == is_healthy);
+        let nodes: Vec<_> = found.map(|found| found.node_id).collect();
+        let word = if is_healthy { "pass" } else { "fail" };
+        (!nodes.is_empty()).then(|| format!("{word} on {}", names.list(&nodes)))
     };
     let found: Vec<String> = [by(false), by(true)].into_iter().flatten().collect();
-    match (item.checked, found.is_empty()) {
-        (false, _) => "none".to_owned(),
-        (true, true) => "not yet".to_owned(),
-        (true, false) => found.join("; "),
-    }
+    if item.checked && found.is_empty() { "not yet".to_owned() } else { found.join("; ") }
 }
 
 #[cfg(test)]
 mod tests {
     use model::NodeId;
+    use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn unused_targets_are_shown_with_the_reason() {
-        let item = TargetHealth {
-            upstream: Name::new("orders").unwrap(),
-            target: "10.0.0.1:80".into(),
-            state: "ejected".into(),
-            why: Some("there was no response in time".into()),
-            back_in_ms: Some(9_100),
-            failures: 5,
-            checked: true,
-            found: [(1, false), (2, true), (3, false)]
-                .map(|(node, well)| TargetCheckResult { node_id: NodeId(node), well, age_ms: 10 })
-                .to_vec(),
-        };
-        let text = format_health(&TargetHealthReport { targets: 2, out: 1, items: vec![item] });
-        assert!(text.contains("ejected for 10s  unhealthy according to nodes 1 and 3; healthy according to node 2  there was no"), "{text}");
-        assert!(
-            text.ends_with("1 more are not shown\n1 of 2 targets are unavailable on this node\n"),
-            "{text}"
-        );
+    fn unused_targets_are_shown_with_the_reason_and_nodes_by_name() {
+        let ejected = json!({
+            "upstream": "u", "target": "a:1", "state": "ejected", "summary": "ejected", "why": "reset",
+            "back_in_ms": 9_100, "failures": 5, "checked": true,
+            "found": [{"node_id": 1, "well": false, "age_ms": 10}],
+        });
+        let drained = json!({
+            "upstream": "u", "target": "b:1", "state": "drained", "summary": "drained", "weight": 2,
+            "open_requests": 7, "failures": 0, "checked": false,
+        });
+        let report = json!({"targets": 3, "out": 2, "items": [ejected, drained], "silent": [2]});
+        let names: NodeNames = [(NodeId(1), "gw-1"), (NodeId(2), "gw-2")].into_iter().collect();
+        let text = format_health(&serde_json::from_value(report).unwrap(), &names);
+        let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(words.contains("ejected for 10s fail on gw-1 reset u b:1 2 7 drained"), "{text}");
+        let end = "1 more are not shown\n1 of 3 targets are unavailable, 1 drained; no answer from gw-2\n";
+        assert!(text.ends_with(end), "{text}");
     }
 }

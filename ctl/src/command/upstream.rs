@@ -1,12 +1,19 @@
-//! `gwctl upstream`: options for upstreams, and the columns of the list.
+//! `gwctl upstream`: its commands, options for upstreams, and the columns of the list.
 
-use clap::Args;
+mod drain;
+
+use clap::{Args, Subcommand};
 use model::Kind;
 use serde_json::{Value, json};
 
+use self::drain::Drain;
 use crate::{
-    command::{object::Spec, read},
+    command::{
+        object::{Spec, Verbs},
+        read,
+    },
     failure::Failure,
+    global::Global,
     input::field,
     output::table::join_items,
 };
@@ -15,6 +22,31 @@ use crate::{
 pub(crate) const PROTOCOLS: [&str; 3] = ["http1", "http2", "auto"];
 /// The load balancing strategies without settings. See docs/reference/load-balancing.md.
 const STRATEGIES: [&str; 4] = ["round_robin", "random", "least_requests", "p2c"];
+
+/// Commands for upstreams.
+#[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "there is one in a process")]
+pub(crate) enum Command {
+    #[command(flatten)]
+    Object(Verbs<UpstreamSpec>),
+    /// Send no new requests to a target, and wait until its open requests have ended on all nodes.
+    #[command(before_help = drain::DRAIN_EXAMPLES)]
+    Drain(Drain),
+    /// Send requests to a drained target again.
+    #[command(before_help = drain::UNDRAIN_EXAMPLES)]
+    Undrain(Drain),
+}
+
+impl Command {
+    /// Runs the command.
+    pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
+        match self {
+            Self::Object(verb) => verb.run(global).await,
+            Self::Drain(drain) => Box::pin(drain.begin(global)).await,
+            Self::Undrain(drain) => Box::pin(drain.end(global)).await,
+        }
+    }
+}
 
 /// The most common options for an upstream. Other fields can be set with `--set` or a file.
 #[derive(Debug, Default, Args)]

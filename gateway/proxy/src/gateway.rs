@@ -204,9 +204,18 @@ impl Gateway {
         self.plan.load().explain_tcp(request)
     }
 
-    /// Returns the health of the targets of this upstream, or of all upstreams.
+    /// Returns the state of the targets of this upstream, or of all upstreams, on this node.
     pub fn targets(&self, upstream: Option<&Name>) -> TargetHealthReport {
-        view::targets_health(self.plan.load().endpoints(), upstream)
+        self.find_targets(upstream, None)
+    }
+
+    /// Like [`Self::targets`]. `target` limits the result to an address or a DNS name.
+    pub fn find_targets(&self, upstream: Option<&Name>, target: Option<&str>) -> TargetHealthReport {
+        let plan = self.plan.load_full();
+        match upstream {
+            Some(name) => view::targets_health(plan.upstream(name).into_iter(), target),
+            None => view::targets_health(plan.upstreams.values(), target),
+        }
     }
 
     /// Notifies clients that the node will stop soon, so that they open connections to other nodes:
@@ -330,12 +339,19 @@ impl Installer {
         Ok(())
     }
 
+    /// Replaces the Plan that new requests use.
+    fn activate(&self, old: &Plan, new: Plan) {
+        let names = old.config.drains.upstreams().chain(new.config.drains.upstreams());
+        names.filter_map(|name| new.upstream(name)).for_each(|upstream| upstream.enforce_drains());
+        self.plan.store(Arc::new(new));
+    }
+
     /// Updates the Plan after DNS names have changed, and notifies requests that wait for the first
     /// addresses.
     fn refresh(&self) {
         let old = self.plan.load_full();
         let Ok(Some(new)) = panics::catch(|| old.refreshed()) else { return };
-        self.plan.store(Arc::new(new));
+        self.activate(&old, new);
         for upstream in old.upstreams.values().filter(|upstream| upstream.is_resolving) {
             upstream.state.resolved.notify_waiters();
         }
@@ -347,7 +363,7 @@ impl Installer {
         let (error, panic_location) = match panics::catch(|| old.install(config)) {
             Ok(Ok(new)) => {
                 let revision = new.revision();
-                self.plan.store(Arc::new(new));
+                self.activate(&old, new);
                 self.failed_revision.set(0);
                 self.publish.send_replace(Installed::new(revision));
                 return;
@@ -365,7 +381,7 @@ impl Installer {
         self.publish.send_replace(Installed { revision: old.revision(), error: Some(error), panic_location });
         // Even so, callers whose access was revoked must be refused.
         if let Ok(Ok(new)) = panics::catch(|| old.install(&old.config().with_callers_of(config))) {
-            self.plan.store(Arc::new(new));
+            self.activate(&old, new);
         }
     }
 }

@@ -48,7 +48,6 @@ use policy::{
 };
 use upstream::{
     compiled::{CompileContext, CompiledUpstream},
-    endpoint::Endpoint,
     names::Names,
 };
 
@@ -215,13 +214,6 @@ impl Plan {
     /// Returns the upstreams with active health checks.
     pub(crate) fn checked(&self) -> impl Iterator<Item = &Arc<CompiledUpstream>> {
         self.checked.iter().filter_map(|name| self.upstreams.get(name))
-    }
-
-    /// Returns all endpoints of all upstreams, each with its upstream. The time is proportional to
-    /// their number.
-    pub fn endpoints(&self) -> impl Iterator<Item = (&Arc<CompiledUpstream>, &Endpoint)> {
-        let upstreams = self.upstreams.values();
-        upstreams.flat_map(|upstream| upstream.endpoints.all().iter().map(move |one| (upstream, one)))
     }
 
     /// Returns when the API keys in this range of names were last used, in seconds since the Unix epoch.

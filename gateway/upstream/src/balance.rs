@@ -5,6 +5,8 @@
 mod load;
 mod slow_start;
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use base::random;
 use gateway_core::support::timer;
 use http::{HeaderValue, Request, Response};
@@ -67,7 +69,7 @@ impl<'u> Choice<'u> {
     }
 
     /// Returns the next endpoint. Available, untried endpoints come first, then other untried ones,
-    /// then any. Returns `None` if the upstream has no endpoints.
+    /// then any. Returns `None` if the upstream has no endpoints, or only drained ones.
     pub fn pick(&mut self) -> Option<PickedEndpoint<'u>> {
         let endpoints = &self.upstream.endpoints;
         let at = match (endpoints.all(), endpoints.levels()) {
@@ -75,7 +77,7 @@ impl<'u> Choice<'u> {
                 self.upstream.suspect_names();
                 return None;
             }
-            ([_], [_]) => 0,
+            ([only], [_]) if !is_drained(only) => 0,
             _ => self.choose()?,
         };
         Some(self.take(at))
@@ -175,7 +177,8 @@ impl<'u> Choice<'u> {
 
     fn draw_from_level(&self, level: &Level, is_eligible: impl Fn(usize) -> bool) -> Option<usize> {
         let (endpoints, draw) = (self.upstream.endpoints.in_level(level), &level.draw);
-        let is_eligible = |index: &usize| is_eligible(level.first + *index);
+        let is_eligible =
+            |index: &usize| !is_drained(&endpoints[*index]) && is_eligible(level.first + *index);
         let first_of = |choices: &mut dyn Iterator<Item = usize>| {
             let mut last = 0;
             let found = choices.inspect(|index| last = *index).find(&is_eligible);
@@ -210,7 +213,12 @@ impl<'u> Choice<'u> {
 
 /// True if requests may go to the endpoint.
 fn is_available(endpoint: &Endpoint) -> bool {
-    !health::is_unavailable(&endpoint.state)
+    !health::is_unavailable(&endpoint.state) && !is_drained(endpoint)
+}
+
+/// True if the endpoint was drained after its upstream was compiled.
+fn is_drained(endpoint: &Endpoint) -> bool {
+    endpoint.state.is_drained.load(Relaxed)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 pub mod affinity;
 pub(crate) mod dns;
+mod drained;
 mod gather;
 pub mod headers;
 pub(crate) mod state;
@@ -11,12 +12,12 @@ pub mod token;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 use gateway_core::message::oauth::TokenSource;
-use model::{Name, NamedSecret, Objects, Violation, upstream::Condition};
+use model::{Drains, Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
 
 use self::{
-    affinity::AffinityRules, gather::GatheredEndpoints, headers::UpstreamHeaders, state::UpstreamState,
-    token::Token,
+    affinity::AffinityRules, drained::Drained, gather::GatheredEndpoints, headers::UpstreamHeaders,
+    state::UpstreamState, token::Token,
 };
 use crate::{
     connection::{breaker::Connections, transport::Transport},
@@ -38,9 +39,11 @@ pub struct CompiledUpstream {
     pub spec: Arc<model::Upstream>,
     /// Protocol and TLS settings for connections.
     pub transport: Arc<Transport>,
-    /// The addresses of its targets. Targets with weight 0 are included only if the upstream uses
-    /// sticky cookies.
+    /// The addresses of its targets, without drained ones. Targets with weight 0 are included only
+    /// if the upstream uses sticky cookies.
     pub endpoints: Endpoints,
+    /// The other addresses of its targets.
+    pub(crate) drained: Drained,
     /// True if there are no endpoints yet, because no DNS query was answered.
     pub is_resolving: bool,
     /// How to read the session affinity of requests, if it is configured.
@@ -107,7 +110,7 @@ impl CompiledUpstream {
         context: &CompileContext,
         certificates: impl Fn(&Name) -> Option<Arc<CertifiedKey>>,
     ) -> Result<Self, Vec<Violation>> {
-        let gathered = gather::gather(name, spec, old.map(|old| &old.endpoints), context);
+        let gathered = gather::gather(name, spec, old, context);
         let transport =
             Transport::compile(name, spec, old.map(|old| (&*old.spec, &old.transport)), certificates);
         let (gathered, transport) = match (gathered, transport) {
@@ -115,7 +118,7 @@ impl CompiledUpstream {
             (first, second) => return Err(first.err().into_iter().chain(second.err()).flatten().collect()),
         };
         let state = old.map_or_else(Arc::default, |old| old.state.clone());
-        let GatheredEndpoints { endpoints, names, is_resolving } = gathered;
+        let GatheredEndpoints { endpoints, drained, names, is_resolving } = gathered;
         let affinity = AffinityRules::compile(name, spec, &endpoints, context.secret)?;
         let headers = UpstreamHeaders::compile(name, spec, &context.secrets)?;
         let token = token::compile(name, spec, old, context)?;
@@ -125,6 +128,7 @@ impl CompiledUpstream {
             spec: spec.clone(),
             transport,
             endpoints,
+            drained,
             is_resolving,
             affinity,
             state,
@@ -168,6 +172,8 @@ pub struct CompileContext {
     pub secret: (u64, u64),
     /// The secrets of the config.
     pub secrets: Objects<NamedSecret>,
+    /// The drains of the cluster.
+    pub drains: Drains,
     /// Gets the access tokens of upstreams. Without it, upstreams that need a token refuse requests.
     pub tokens: Option<Arc<dyn TokenSource>>,
 }
@@ -175,6 +181,13 @@ pub struct CompileContext {
 impl CompileContext {
     /// Creates a context without secrets. They are set later.
     pub fn new(names: Arc<Names>, zone: Option<String>) -> Self {
-        Self { names, zone, secret: (0, 0), secrets: Objects::default(), tokens: None }
+        Self {
+            names,
+            zone,
+            secret: (0, 0),
+            secrets: Objects::default(),
+            drains: Drains::default(),
+            tokens: None,
+        }
     }
 }

@@ -13,7 +13,7 @@ use std::{net::SocketAddr, sync::Arc};
 use self::{draw::WeightedChoice, levels::LevelShares, maglev::Table, state::TargetState};
 
 /// One address of a target, to which requests can be sent.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Endpoint {
     /// The target as in the config. For a DNS name it is followed by the address:
     /// `orders:80/10.0.1.7:80`.
@@ -29,6 +29,13 @@ pub struct Endpoint {
     pub state: Arc<TargetState>,
     /// The order in which endpoints are preferred.
     pub(crate) rank: Rank,
+}
+
+impl Endpoint {
+    /// Returns the target as in the config.
+    pub(crate) fn target(&self) -> &str {
+        self.label.split_once('/').map_or(&*self.label, |(target, _)| target)
+    }
 }
 
 /// The order in which endpoints are preferred: by the target's `priority`, then by the priority of

@@ -6,12 +6,6 @@ use serde::{Deserialize, Serialize};
 use crate::{Name, NodeId};
 
 crate::operations! {
-    /// Show which targets this node uses, and why it does not use the others.
-    GetTargetHealth {
-        /// Only the targets of this upstream.
-        pub upstream: Option<Name>,
-    }: GET "/v1/health/targets", Viewer => 200 TargetHealthReport;
-
     /// Show the rate limits that are used most, by node.
     GetLimits {
         /// The maximum number of keys. The default is 20.
@@ -140,52 +134,6 @@ pub struct QuotaReportItem {
     pub previous: Option<u64>,
     /// The replicated usage by node.
     pub nodes: Vec<NodeCount>,
-}
-
-/// The health of targets as this node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct TargetHealthReport {
-    /// The total number of targets, of all upstreams or of the requested one.
-    pub targets: usize,
-    /// The number of targets that receive no requests.
-    pub out: usize,
-    /// The targets, at most 1,000. Targets that receive no requests come first.
-    pub items: Vec<TargetHealth>,
-}
-
-/// The health of a target as one node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct TargetHealth {
-    /// The name of the upstream.
-    pub upstream: Name,
-    /// The address of the target.
-    pub target: String,
-    /// `in_use`, `ejected` (requests failed) or `unhealthy` (health checks failed).
-    pub state: String,
-    /// Why the target is unhealthy.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub why: Option<String>,
-    /// The time until the ejection ends, in milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub back_in_ms: Option<u64>,
-    /// The number of consecutive failed requests.
-    pub failures: u32,
-    /// True if there are active health checks for the target.
-    pub checked: bool,
-    /// The recent results of health checks by node.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub found: Vec<TargetCheckResult>,
-}
-
-/// The result of one node's health checks for a target.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct TargetCheckResult {
-    /// The id of the node. 0 if the responding node is not in a cluster.
-    pub node_id: NodeId,
-    /// True if the target is healthy.
-    pub well: bool,
-    /// The age of the result in milliseconds.
-    pub age_ms: u64,
 }
 
 /// The usage of rate limits, as far as this node knows.

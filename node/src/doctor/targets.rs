@@ -25,7 +25,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let gateway = visit.node.gateway.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(gateway) = gateway.as_ref() else { return Vec::new() };
     let mut out: BTreeMap<Name, Vec<TargetHealth>> = BTreeMap::new();
-    for target in gateway.targets(None).items.into_iter().filter(|target| target.state != "in_use") {
+    let is_failing = |target: &TargetHealth| !matches!(target.state.as_str(), "in_use" | "drained");
+    for target in gateway.targets(None).items.into_iter().filter(is_failing) {
         out.entry(target.upstream.clone()).or_default().push(target);
     }
     if out.is_empty() {
@@ -124,16 +125,11 @@ mod tests {
     #[test]
     fn an_upstream_without_a_history_has_no_suggestion_to_revert() {
         let name = Name::new("orders").unwrap();
-        let out = [TargetHealth {
-            upstream: name.clone(),
-            target: "10.0.1.13:8080".into(),
-            state: "ejected".into(),
-            why: Some("connection refused".into()),
-            back_in_ms: None,
-            failures: 5,
-            checked: false,
-            found: Vec::new(),
-        }];
+        let target = serde_json::json!({
+            "upstream": "orders", "target": "10.0.1.13:8080", "state": "ejected", "why": "connection refused",
+            "failures": 5, "checked": false,
+        });
+        let out: [TargetHealth; 1] = [serde_json::from_value(target).unwrap()];
         let past = Past { config: Config::default(), history: raft::History::default() };
         let found = describe(&policies::standard(), &past, &name, &out, 3);
         assert_eq!(found.what, "1 of 3 targets of upstream orders is unavailable (connection refused)");

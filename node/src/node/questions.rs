@@ -5,12 +5,15 @@ use std::{collections::BTreeMap, sync::Arc};
 use gateway::{MatchedNames, RecentRequest, TapBatch, TapError};
 use model::{
     Name,
-    api::{FailedRequest, ListFailedRequests, RefusedAttempt, TapFilter},
+    api::{FailedRequest, ListFailedRequests, RefusedAttempt, TapFilter, TargetHealthReport},
 };
 use serde::{Deserialize, Serialize};
 
 use super::Node;
-use crate::cluster::questions::{Question, Responders};
+use crate::cluster::{
+    questions::{Question, Responders},
+    targets::FindTargets,
+};
 
 /// Adds the responders for the questions in this file.
 pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
@@ -21,6 +24,11 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, get_failures);
     responders.add(node, poll_tap);
     responders.add(node, close_tap);
+    responders.add(node, find_targets);
+}
+
+async fn find_targets(node: Arc<Node>, question: FindTargets) -> Result<TargetHealthReport, String> {
+    node.with_gateway(|gateway| gateway.find_targets(question.upstream.as_ref(), question.target.as_deref()))
 }
 
 /// Asks when the API keys in this range of names were last used.

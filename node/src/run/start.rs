@@ -33,7 +33,7 @@ use crate::{
     },
     os::{data_dir, descriptors::Descriptors},
     settings::Settings,
-    tasks::{acme, audit_log, certificates, purges},
+    tasks::{acme, audit_log, certificates, drains, purges},
     tokens,
     traffic::{self, Traffic},
 };
@@ -184,6 +184,7 @@ pub(super) async fn start(
     runner.spawn_restarted(|node| dns::keep_stored(node.clone()));
     runner.spawn_restarted(|node| dns::fill_missing(node.clone()));
     runner.spawn_restarted(|node| certificates::watch(node.member.clone()));
+    runner.spawn_restarted(|node| expire_drains(node.clone()));
     runner.spawn_restarted(move |node| doctor::watch(doctor.clone(), node.clone()));
     runner.spawn_until_stop(audit_log::publish(
         node.member.clone(),
@@ -226,6 +227,14 @@ fn log_listeners(gateway: &Gateway, storage: &Storage) {
         tracing::info!(%listener, %address, "serving clients of TCP routes");
     }
     tracing::info!(address = %gateway.address(), revision = %storage.config().borrow().revision, "serving clients");
+}
+
+/// Ends the drains of addresses that have left their upstream.
+async fn expire_drains(node: Arc<Node>) {
+    let is_missing = |upstream: &model::Name, address: &str| {
+        node.with_gateway(|gateway| gateway.find_targets(Some(upstream), Some(address)).targets) == Ok(0)
+    };
+    drains::expire(node.member.clone(), is_missing).await;
 }
 
 /// Announces the state of the node at intervals, and after each installed revision.

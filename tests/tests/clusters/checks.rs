@@ -39,14 +39,16 @@ fn checkers(cluster: &Cluster, indexes: &[usize]) -> Vec<usize> {
     indexes.iter().copied().filter(|index| metric(cluster, *index, here) == 1.0).collect()
 }
 
-/// Returns the state of the target as reported by this node, and the results of the checks by node
+/// Returns the state of the target on this node, and the results of the checks by node
 /// id.
 fn target_health(cluster: &Cluster, index: usize) -> (String, Vec<(u64, bool)>) {
     let health = cluster.admin(index).must("GET", "/v1/health/targets", &Value::Null);
     let item = &health["items"][0];
     let found = item["found"].as_array().into_iter().flatten();
     let found = found.filter_map(|found| Some((found["node_id"].as_u64()?, found["well"].as_bool()?)));
-    (item["state"].as_str().unwrap_or_default().to_owned(), found.collect())
+    let id = cluster.admin(index).id();
+    let own = item["nodes"].as_array().into_iter().flatten().find(|node| node["node_id"] == id);
+    (own.and_then(|node| node["state"].as_str()).unwrap_or_default().to_owned(), found.collect())
 }
 
 #[test]
@@ -78,7 +80,7 @@ fn another_node_checks_a_target_if_its_checker_dies() {
     );
     let output =
         cluster.gwctl(&["--socket", &cluster.admin(others[0]).socket().display().to_string(), "targets"]);
-    assert!(output.contains(&format!("healthy according to node {}", cluster.admin(only).id())), "{output}");
+    assert!(output.contains("pass on "), "{output}");
 
     cluster.nodes[only].kill();
     // The checker may change until both nodes know of the failure.

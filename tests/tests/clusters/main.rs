@@ -21,6 +21,7 @@ mod disks;
 mod dns;
 mod docs;
 mod doctor;
+mod drains;
 mod extremes;
 mod failures;
 mod fields;

@@ -160,7 +160,7 @@ pub(super) async fn snapshot(client: &Client, scope: &Scope) -> Result<Snapshot,
     let report = client.call(&scope.operation(&NodeNames::from(&status))?).await?;
     let problems = client.call(&ListProblems {}).await?.problems;
     let targets = match scope.view {
-        View::Upstreams => client.call(&GetTargetHealth { upstream: None }).await?.items,
+        View::Upstreams => client.call(&GetTargetHealth { upstream: None, target: None }).await?.items,
         _ => Vec::new(),
     };
     Ok(Snapshot { problems, ..combine(scope.view, &status, &report, &targets) })
@@ -262,12 +262,12 @@ fn traffic_row(row: &TrafficRow, seconds: f64) -> Row {
 }
 
 fn target_row(target: &TargetHealth, traffic: Row) -> Row {
-    let state = target.state.replace('_', " ");
+    let state = target.summary.clone();
     Row {
         name: format!("{} {}", target.upstream, target.target),
         id: target.upstream.to_string(),
         note: target.why.as_ref().map_or_else(|| state.clone(), |why| format!("{state}: {why}")),
-        is_unhealthy: target.state != "in_use",
+        is_unhealthy: !matches!(target.state.as_str(), "in_use" | "drained"),
         ..traffic
     }
 }

@@ -34,8 +34,8 @@ fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
         "rows": rows.iter().map(row).collect::<Vec<_>>(),
     });
     let targets = json!([
-        {"upstream": "orders", "target": "10.0.1.11:8080", "state": "in_use", "failures": 0, "checked": false},
-        {"upstream": "orders", "target": "10.0.1.12:8080", "state": "ejected", "why": "refused", "failures": 5, "checked": false},
+        {"upstream": "orders", "target": "10.0.1.11:8080", "state": "in_use", "summary": "in use", "failures": 0, "checked": false},
+        {"upstream": "orders", "target": "10.0.1.12:8080", "state": "ejected", "summary": "ejected", "why": "refused", "failures": 5, "checked": false},
     ]);
     let targets: Vec<_> = from_value(targets).unwrap();
     let (routes, revision) = (vec!["orders".parse().unwrap()], Some(Revision(41)));

@@ -40,7 +40,7 @@ impl Plan {
     /// Creates the Plan of `config`, and reuses everything that has not changed. The time is
     /// proportional to the changes, with two exceptions: all routes are examined if a policy or
     /// upstream was deleted, a policy has a new type or stage, or a requirement or secret has changed.
-    /// All upstreams are examined if a certificate or secret has changed.
+    /// All upstreams are examined if a certificate, secret or drain has changed.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
         let mut violations = Violations::default();
@@ -53,8 +53,12 @@ impl Plan {
             next.install_cluster_secrets(config);
         }
         let old_secrets = std::mem::replace(&mut next.compile_context.secrets, config.secrets.clone());
+        next.compile_context.drains = config.drains.clone();
         let renewed = next.install_certificates(config, &mut violations);
         let has_removed_upstream = next.install_upstreams(config, &mut violations);
+        if self.config.drains != config.drains {
+            next.recompile(|one| self.config.drains.get(&one.name) != config.drains.get(&one.name));
+        }
         if !renewed.is_empty() {
             next.recompile(|upstream| upstream.uses_certificate(&renewed));
         }

@@ -1,4 +1,4 @@
-//! Records the load of endpoints, for the strategies that use it.
+//! Counts the requests at endpoints, and records their load for the strategies that use it.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -8,16 +8,22 @@ use std::{
 use gateway_core::support::timer;
 use model::upstream::Balance;
 
-use crate::endpoint::{Endpoint, state::TargetState};
+use crate::endpoint::{
+    Endpoint,
+    state::{Stripe, TargetState},
+};
 
 /// The assumed response time of an endpoint that has not responded yet (as in Finagle's
 /// `PeakEwma`).
 const UNKNOWN_COST: f32 = 1e15;
 
-/// Counts a request at its endpoint until it is dropped. Empty if the strategy does not use the
-/// load.
+/// Counts a request at its endpoint until it is dropped.
 #[derive(Debug, Default)]
-pub struct Load(Option<InFlightRequest>);
+pub struct Load {
+    _open: Option<Arc<Stripe>>,
+    /// `None` if the strategy does not use the load.
+    request: Option<InFlightRequest>,
+}
 
 #[derive(Debug)]
 struct InFlightRequest {
@@ -29,13 +35,17 @@ struct InFlightRequest {
 impl Load {
     /// Counts a request that is sent to this endpoint.
     pub(crate) fn begin(balance: &Balance, endpoint: &Endpoint) -> Self {
+        let open = Some(endpoint.state.open_requests.begin());
         let is_timed = match balance {
-            Balance::RoundRobin | Balance::Random | Balance::Maglev(_) => return Self(None),
+            Balance::RoundRobin | Balance::Random | Balance::Maglev(_) => {
+                return Self { _open: open, request: None };
+            }
             Balance::LeastRequests => false,
             Balance::P2c => true,
         };
         endpoint.state.load.in_flight.fetch_add(1, Relaxed);
-        Self(Some(InFlightRequest { state: endpoint.state.clone(), sent: is_timed.then(Instant::now) }))
+        let request = InFlightRequest { state: endpoint.state.clone(), sent: is_timed.then(Instant::now) };
+        Self { _open: open, request: Some(request) }
     }
 
     /// Records the response time when the head of the response has arrived.
@@ -53,7 +63,7 @@ impl Load {
     }
 
     fn timed(&mut self) -> Option<(&TargetState, Instant)> {
-        let request = self.0.as_mut()?;
+        let request = self.request.as_mut()?;
         Some((&request.state, request.sent.take()?))
     }
 }
@@ -64,7 +74,7 @@ impl Drop for Load {
         if let Some((state, sent)) = self.timed() {
             state.load.latency.record_minimum(micros_since(sent), timer::now_ms());
         }
-        if let Some(request) = &self.0 {
+        if let Some(request) = &self.request {
             request.state.load.in_flight.fetch_sub(1, Relaxed);
         }
     }

@@ -1,6 +1,6 @@
 //! Tests of load balancing: shares, skipped endpoints, and the strategies.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::Arc;
 
 use gateway_core::support::timer;
 use model::Name;

@@ -8,7 +8,7 @@ use model::{
     upstream::{Balance, Target},
 };
 
-use super::{CompileContext, TargetHost};
+use super::{CompileContext, CompiledUpstream, TargetHost, drained::Drained};
 use crate::{
     endpoint::{Endpoint, Endpoints, Rank, state::TargetState},
     names::{DnsQuery, Resolution, ResolvedAddress, WatchedName},
@@ -21,6 +21,7 @@ const ENDPOINTS_MAX: usize = 10_000;
 #[derive(Debug)]
 pub(crate) struct GatheredEndpoints {
     pub(crate) endpoints: Endpoints,
+    pub(crate) drained: Drained,
     /// The DNS names of the targets, each with the version of the result that was used.
     pub(crate) names: Box<[(Arc<WatchedName>, u64)]>,
     /// True if there are no endpoints yet, because no DNS query was answered.
@@ -31,10 +32,10 @@ pub(crate) struct GatheredEndpoints {
 pub(crate) fn gather(
     upstream: &Name,
     spec: &Upstream,
-    old: Option<&Endpoints>,
+    old: Option<&CompiledUpstream>,
     context: &CompileContext,
 ) -> Result<GatheredEndpoints, Vec<Violation>> {
-    let known_states = old.into_iter().flat_map(|old| old.all().iter());
+    let known_states = old.into_iter().flat_map(|old| old.endpoints.all().iter().chain(old.drained.all()));
     let known_states = known_states.map(|endpoint| (&*endpoint.label, &endpoint.state)).collect();
     let mut collector = Collector { known_states, all: Vec::with_capacity(spec.targets.len()) };
     let (mut names, mut violations) = (Vec::new(), Vec::new());
@@ -47,9 +48,6 @@ pub(crate) fn gather(
             });
             continue;
         };
-        if target.weight == 0 && spec.sticky.is_none() {
-            continue;
-        }
         let is_other_zone = context.zone.is_some() && target.zone != context.zone;
         let rank = Rank { priority: target.priority, srv_priority: 0, is_other_zone };
         let query = match host {
@@ -65,7 +63,7 @@ pub(crate) fn gather(
         let name = context.names.watch(query);
         let (resolution, version) = name.resolution();
         match resolution {
-            Resolution::Pending => is_any_pending = true,
+            Resolution::Pending => is_any_pending |= target.weight > 0,
             Resolution::Failed => {}
             Resolution::Resolved(addresses) => {
                 addresses
@@ -82,10 +80,13 @@ pub(crate) fn gather(
     if collector.all.len() == ENDPOINTS_MAX && !names.is_empty() {
         tracing::warn!(%upstream, limit = ENDPOINTS_MAX, "the names of targets have more addresses than an upstream can use");
     }
+    let drains = context.drains.get(upstream).cloned().unwrap_or_default();
+    let drained = Drained::take_from(&mut collector.all, spec, drains, old.map(|old| &old.drained));
     let is_resolving = is_any_pending && collector.all.is_empty();
     let is_hashed = matches!(spec.balance, Balance::Maglev(_));
-    let endpoints = Endpoints::new(collector.all, is_hashed, spec.panic_percent > 0, old);
-    Ok(GatheredEndpoints { endpoints, names: names.into(), is_resolving })
+    let endpoints =
+        Endpoints::new(collector.all, is_hashed, spec.panic_percent > 0, old.map(|old| &old.endpoints));
+    Ok(GatheredEndpoints { endpoints, drained, names: names.into(), is_resolving })
 }
 
 struct Collector<'o> {

@@ -1,9 +1,15 @@
 //! The health and load of a target, which are kept when the config changes.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+};
 
 use arc_swap::ArcSwapOption;
-use gateway_core::support::timer;
+use gateway_core::support::{
+    stripes::{self, STRIPES},
+    timer,
+};
 
 use super::latency::Latency;
 
@@ -32,6 +38,11 @@ pub struct TargetState {
     pub failure_window: AtomicU64,
     /// Why it was last ejected or found unhealthy.
     pub problem: ArcSwapOption<String>,
+    /// True while the target is drained. The current Plan leaves such a target out, but a request
+    /// may still use an older Plan.
+    pub(crate) is_drained: AtomicBool,
+    /// Its requests in flight.
+    pub(crate) open_requests: OpenRequests,
     /// Its load.
     pub load: TargetLoad,
 }
@@ -45,6 +56,28 @@ pub struct TargetLoad {
     pub in_flight: AtomicU32,
     /// The recent response times.
     pub latency: Latency,
+}
+
+/// Counts the requests in flight at a target. Each request holds a reference to its thread's
+/// [`Stripe`]. So workers write to separate cache lines, unlike with [`TargetLoad::in_flight`].
+#[derive(Debug, Default)]
+pub(crate) struct OpenRequests([OnceLock<Arc<Stripe>>; STRIPES]);
+
+/// Gives the reference count of its `Arc` a cache line of its own.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub(crate) struct Stripe;
+
+impl OpenRequests {
+    /// Counts a request until the result is dropped.
+    pub(crate) fn begin(&self) -> Arc<Stripe> {
+        self.0[stripes::thread_number() % STRIPES].get_or_init(Arc::default).clone()
+    }
+
+    /// Returns the number of requests in flight.
+    pub(crate) fn count(&self) -> usize {
+        self.0.iter().filter_map(OnceLock::get).map(|stripe| Arc::strong_count(stripe) - 1).sum()
+    }
 }
 
 impl TargetState {
@@ -63,6 +96,8 @@ impl TargetState {
             is_checked_by_others: AtomicBool::new(false),
             failure_window: AtomicU64::new(0),
             problem: ArcSwapOption::const_empty(),
+            is_drained: AtomicBool::new(false),
+            open_requests: OpenRequests::default(),
             load: TargetLoad::default(),
         }
     }

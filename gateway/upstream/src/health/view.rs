@@ -1,66 +1,138 @@
-//! The health of targets for the admin API.
+//! The state of targets on this node, for the admin API.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    collections::HashSet,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use gateway_core::support::timer;
 use model::{
-    Name, NodeId,
-    api::{TargetCheckResult, TargetHealth, TargetHealthReport},
+    NodeId,
+    api::{LISTED_TARGETS_MAX, TargetCheckResult, TargetHealth, TargetHealthReport},
+    drain::canonical_address,
 };
 
 use super::check_history::result_ttl_ms;
 use crate::{
     compiled::CompiledUpstream,
-    endpoint::{
-        Endpoint,
-        health::{is_ejected, is_unavailable},
-    },
+    endpoint::{Endpoint, health::is_ejected},
 };
 
-/// The maximum number of targets in one response. Unavailable targets come first.
-const TARGETS_MAX: usize = 1_000;
-
-/// Describes the health of these endpoints. `only` limits the result to one upstream.
-pub fn targets_health<'p>(
-    endpoints: impl Iterator<Item = (&'p Arc<CompiledUpstream>, &'p Endpoint)>,
-    only: Option<&Name>,
-) -> TargetHealthReport {
-    timer::refresh();
-    let mut all: Vec<_> =
-        endpoints.filter(|(upstream, _)| only.is_none_or(|name| upstream.name == *name)).collect();
-    let out = all.iter().filter(|(_, endpoint)| is_unavailable(&endpoint.state)).count();
-    let targets = all.len();
-    all.sort_by_key(|(upstream, endpoint)| {
-        (!is_unavailable(&endpoint.state), &upstream.name, &endpoint.label)
-    });
-    all.truncate(TARGETS_MAX);
-    let items = all.into_iter().map(|(upstream, endpoint)| describe(upstream, endpoint)).collect();
-    TargetHealthReport { targets, out, items }
+/// One address of a target, or a DNS name without an address.
+struct Row<'u> {
+    upstream: &'u CompiledUpstream,
+    /// The target as in the config.
+    target: &'u str,
+    endpoint: Option<&'u Endpoint>,
 }
 
-fn describe(upstream: &CompiledUpstream, endpoint: &Endpoint) -> TargetHealth {
-    let state = &endpoint.state;
-    let why = || state.problem.load().as_ref().map(|why| why.to_string());
-    let (text, why, for_ms) = if state.unhealthy.load(Relaxed) {
-        ("unhealthy", why(), None)
-    } else if is_ejected(state) {
-        ("ejected", why(), Some(state.ejected_until_ms.load(Relaxed).saturating_sub(timer::now_ms())))
-    } else {
-        ("in_use", None, None)
-    };
-    TargetHealth {
-        upstream: upstream.name.clone(),
-        target: endpoint.label.to_string(),
-        state: text.to_owned(),
-        why,
-        back_in_ms: for_ms,
-        failures: state.failures.load(Relaxed),
-        checked: upstream.spec.health.active.is_some(),
-        found: check_results(upstream, endpoint),
+/// Describes the targets of these upstreams. `only` limits the result to an address or a DNS name.
+pub fn targets_health<'u>(
+    upstreams: impl Iterator<Item = &'u Arc<CompiledUpstream>>,
+    only: Option<&str>,
+) -> TargetHealthReport {
+    timer::refresh();
+    let only = only.map(canonical_address);
+    let rows = upstreams.flat_map(|upstream| list_rows(upstream));
+    let rows = rows.filter(|row| only.as_deref().is_none_or(|address| row.matches(address)));
+    // Each state is read once, because it may change during the sort.
+    let mut rows: Vec<_> = rows.map(|row| (row.state(), row)).collect();
+    let (targets, out) = (rows.len(), rows.iter().filter(|(state, _)| *state != "in_use").count());
+    rows.sort_by_key(|(state, row)| (*state == "in_use", row.key()));
+    let items = rows.iter().take(LISTED_TARGETS_MAX).map(|(state, row)| row.describe(state)).collect();
+    TargetHealthReport { targets, out, items, silent: Vec::new() }
+}
+
+/// Returns at least one row for each target in the config.
+fn list_rows(upstream: &CompiledUpstream) -> Vec<Row<'_>> {
+    let departed = upstream.drained.departed.iter().filter(|one| one.state.open_requests.count() > 0);
+    let endpoints = upstream.endpoints.all().iter().chain(&upstream.drained.endpoints).chain(departed);
+    let mut rows: Vec<_> =
+        endpoints.map(|one| Row { upstream, target: one.target(), endpoint: Some(one) }).collect();
+    let resolved: HashSet<&str> = rows.iter().map(|row| row.target).collect();
+    let unresolved = upstream.spec.targets.iter().filter(|one| !resolved.contains(one.address.as_str()));
+    rows.extend(unresolved.map(|one| Row { upstream, target: &one.address, endpoint: None }));
+    rows
+}
+
+impl<'u> Row<'u> {
+    /// Returns the name of the upstream, and the label of the endpoint or else the DNS name.
+    fn key(&self) -> (&'u str, &'u str) {
+        (self.upstream.name.as_str(), self.endpoint.map_or(self.target, |endpoint| &*endpoint.label))
+    }
+
+    fn address(&self) -> Option<SocketAddr> {
+        self.endpoint.map(|endpoint| endpoint.address)
+    }
+
+    /// True if the row has this IP address and port, or this DNS name.
+    fn matches(&self, address: &str) -> bool {
+        self.target.eq_ignore_ascii_case(address)
+            || address.parse::<SocketAddr>().is_ok_and(|address| self.address() == Some(address))
+    }
+
+    fn drain(&self) -> Option<&'u String> {
+        self.upstream.drained.drain(self.target, self.address())
+    }
+
+    fn spec(&self) -> Option<&'u model::upstream::Target> {
+        self.upstream.spec.targets.iter().find(|target| target.address == self.target)
+    }
+
+    fn weight(&self) -> u32 {
+        match self.endpoint {
+            Some(endpoint) => endpoint.weight,
+            None => self.spec().map_or(0, |target| u32::from(target.weight)),
+        }
+    }
+
+    fn state(&self) -> &'static str {
+        match self.endpoint {
+            _ if self.drain().is_some() || self.weight() == 0 => "drained",
+            None => "unresolved",
+            Some(endpoint) if endpoint.state.unhealthy.load(Relaxed) => "unhealthy",
+            Some(endpoint) if is_ejected(&endpoint.state) => "ejected",
+            Some(_) => "in_use",
+        }
+    }
+
+    fn describe(&self, state: &str) -> TargetHealth {
+        let (health, drain) = (self.endpoint.map(|endpoint| &*endpoint.state), self.drain());
+        let why = match state {
+            "drained" if drain.is_none() => Some("its weight is 0".to_owned()),
+            "unresolved" => Some("the DNS has returned no address".to_owned()),
+            "unhealthy" | "ejected" => {
+                health.and_then(|one| one.problem.load_full()).map(|why| why.to_string())
+            }
+            _ => None,
+        };
+        let ejected = health.filter(|_| state == "ejected");
+        let is_balanced = drain.is_none() && (self.weight() > 0 || self.upstream.spec.sticky.is_some());
+        let checked = self.endpoint.filter(|_| is_balanced && self.upstream.spec.health.active.is_some());
+        let source = if self.target.parse::<SocketAddr>().is_ok() { "config" } else { "dns" };
+        TargetHealth {
+            upstream: self.upstream.name.clone(),
+            target: self.key().1.to_owned(),
+            address: self.address().map(|address| address.to_string()),
+            zone: self.spec().and_then(|target| target.zone.clone()),
+            source: source.to_owned(),
+            weight: self.weight(),
+            state: state.to_owned(),
+            summary: String::new(),
+            why,
+            drain: drain.cloned(),
+            open_requests: health.map_or(0, |one| one.open_requests.count()),
+            back_in_ms: ejected.map(|one| one.ejected_until_ms.load(Relaxed).saturating_sub(timer::now_ms())),
+            failures: health.map_or(0, |one| one.failures.load(Relaxed)),
+            checked: checked.is_some(),
+            found: checked.map(|endpoint| check_results(self.upstream, endpoint)).unwrap_or_default(),
+            nodes: Vec::new(),
+        }
     }
 }
 
-/// Returns the results of health checks that are still valid.
+/// Returns the results of health checks that are still valid. The node 0 stands for this node.
 fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<TargetCheckResult> {
     let Some(active) = &upstream.spec.health.active else { return Vec::new() };
     let (result_ttl_ms, now_ms) = (result_ttl_ms(active), timer::now_ms());
@@ -73,3 +145,6 @@ fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<Target
     });
     found.filter(|found| found.age_ms <= result_ttl_ms).collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,17 +1,86 @@
-//! Reports the health of the targets as this node sees it, with the reason for each ejection.
+//! Reports the state of targets in the cluster, and drains them (docs/adr/0116).
 
 use std::sync::Arc;
 
-use model::api::{GetTargetHealth, TargetHealthReport};
+use model::{
+    Name, Upstream,
+    api::{DrainTarget, GetTargetHealth, TargetHealth, TargetHealthReport, UndrainTarget},
+    cluster::ClusterChange,
+    drain::canonical_address,
+    suggest::unknown_name,
+};
 
+use super::{
+    cluster::propose,
+    write::{WriteOptions, catch_up},
+};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
+    cluster::{member::Member, targets::FindTargets},
     node::Node,
 };
 
-endpoints!(targets);
+endpoints!(targets, drain, undrain);
 
 async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetHealthReport> {
-    let health = node.with_gateway(|gateway| gateway.targets(call.parameters.upstream.as_ref()));
-    reply::json(&health.map_err(|_| Refusal::invalid("this node is stopping and no longer serves clients"))?)
+    let member = &*node.member().await?;
+    let GetTargetHealth { upstream, target } = call.parameters.clone();
+    if let Some(name) = &upstream {
+        find_upstream(member, name)?;
+    }
+    let question = FindTargets { upstream, target };
+    reply::json(&question.ask_all(member).await)
+}
+
+async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
+    let (upstream, address) = (call.parameters.name.clone(), canonical_address(&call.body.target));
+    let member = &*node.member().await?;
+    catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
+    if !has_drain(member, &upstream, &address) {
+        find_target(member, &upstream, &address).await?;
+    }
+    propose(member, &call, ClusterChange::Drain { upstream, address }).await?;
+    Ok(reply::empty())
+}
+
+async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<()> {
+    let (upstream, address) = (call.parameters.name.clone(), canonical_address(&call.body.target));
+    let member = &*node.member().await?;
+    catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
+    if has_drain(member, &upstream, &address) {
+        propose(member, &call, ClusterChange::Undrain { upstream, address }).await?;
+        return Ok(reply::empty());
+    }
+    let mut drains = find_target(member, &upstream, &address).await?.into_iter().filter_map(|row| row.drain);
+    match drains.find(|other| has_drain(member, &upstream, other)) {
+        Some(other) => Err(Refusal::invalid(format!(
+            "{address} was drained as {other}: gwctl upstream undrain {upstream} {other}"
+        ))),
+        None => Ok(reply::empty()),
+    }
+}
+
+fn has_drain(member: &Member, upstream: &Name, address: &str) -> bool {
+    member.consensus.cluster().borrow().drains.contains(upstream, address)
+}
+
+fn find_upstream(member: &Member, name: &Name) -> Result<Arc<Upstream>, Refusal> {
+    let config = member.consensus.config().borrow().clone();
+    config.upstreams.get(name).map(|entry| entry.spec.clone()).ok_or_else(|| {
+        let known = config.upstreams.iter().map(|(known, _)| known.as_str());
+        Refusal::not_found(unknown_name("upstream", name.as_str(), known))
+    })
+}
+
+/// Returns the rows of a target. Fails unless the config or a node has the target.
+async fn find_target(member: &Member, upstream: &Name, address: &str) -> Result<Vec<TargetHealth>, Refusal> {
+    let spec = find_upstream(member, upstream)?;
+    let question = FindTargets::one(upstream, address);
+    let rows = question.ask_all(member).await.items;
+    if rows.is_empty() && spec.targets.iter().all(|target| canonical_address(&target.address) != address) {
+        return Err(Refusal::not_found(format!(
+            "upstream {upstream} has no target {address}: `gwctl targets --upstream {upstream}` lists them"
+        )));
+    }
+    Ok(rows)
 }

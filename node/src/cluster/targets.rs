@@ -1,0 +1,148 @@
+//! Combines the state of targets on all nodes into one list.
+
+use std::collections::BTreeMap;
+
+use model::{
+    Name, NodeId,
+    api::{LISTED_TARGETS_MAX, TargetCheckResult, TargetHealth, TargetHealthReport, TargetOnNode},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{member::Member, questions::Question};
+
+/// The states of a target. If nodes differ, the first one counts for the cluster.
+const STATES: [&str; 5] = ["unhealthy", "ejected", "unresolved", "drained", "in_use"];
+/// The maximum number of nodes that a summary names for one state.
+const NAMES_MAX: usize = 2;
+
+/// Asks for the state of targets on a node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FindTargets {
+    pub(crate) upstream: Option<Name>,
+    /// An address or a DNS name.
+    pub(crate) target: Option<String>,
+}
+
+impl Question for FindTargets {
+    const NAME: &'static str = "find_targets";
+    type Answer = TargetHealthReport;
+}
+
+impl FindTargets {
+    /// Selects one target of an upstream.
+    pub(crate) fn one(upstream: &Name, target: &str) -> Self {
+        Self { upstream: Some(upstream.clone()), target: Some(target.to_owned()) }
+    }
+
+    /// Returns the state of the selected targets in the cluster.
+    pub(crate) async fn ask_all(&self, member: &Member) -> TargetHealthReport {
+        let asked = member.ask(self).await;
+        let cluster = member.consensus.cluster().borrow().clone();
+        let name = |id: NodeId| match cluster.nodes.get(&id) {
+            Some(node) if !node.name.is_empty() => node.name.clone(),
+            _ => format!("node {id}"),
+        };
+        let silent = asked.silent.into_iter().filter(|id| !cluster.is_stopped(*id)).collect();
+        TargetHealthReport { silent, ..merge(asked.answers, &name) }
+    }
+}
+
+fn merge(
+    reports: BTreeMap<NodeId, TargetHealthReport>,
+    name: &dyn Fn(NodeId) -> String,
+) -> TargetHealthReport {
+    let (answered, mut targets, mut out) = (reports.len(), 0, 0);
+    let mut rows: BTreeMap<(Name, String), Vec<(NodeId, TargetHealth)>> = BTreeMap::new();
+    for (id, report) in reports {
+        // A node may have more targets than it lists.
+        (targets, out) = (report.targets.max(targets), report.out.max(out));
+        for item in report.items {
+            rows.entry((item.upstream.clone(), item.target.clone())).or_default().push((id, item));
+        }
+    }
+    let mut items: Vec<TargetHealth> = rows.values().filter_map(|views| merge_target(views)).collect();
+    items.sort_by_key(|item| item.state == "in_use");
+    targets = targets.max(items.len());
+    out = out.max(items.iter().filter(|item| item.state != "in_use").count());
+    items.truncate(LISTED_TARGETS_MAX);
+    for item in &mut items {
+        item.summary = summarize(&item.nodes, answered, name);
+    }
+    TargetHealthReport { targets, out, items, silent: Vec::new() }
+}
+
+/// Combines what the nodes report about one target.
+fn merge_target(views: &[(NodeId, TargetHealth)]) -> Option<TargetHealth> {
+    let all = || views.iter().map(|(_, view)| view);
+    let worst = STATES.into_iter().find_map(|state| all().find(|view| view.state == state))?;
+    let mut found: Vec<TargetCheckResult> = Vec::new();
+    for (id, view) in views {
+        found.extend(view.found.iter().cloned().map(|mut result| {
+            if result.node_id == NodeId(0) {
+                result.node_id = *id;
+            }
+            result
+        }));
+    }
+    // Nodes share their results. The newest copy counts.
+    found.sort_by_key(|result| (result.node_id, result.age_ms));
+    found.dedup_by_key(|result| result.node_id);
+    let nodes = views.iter().map(|(id, view)| TargetOnNode {
+        node_id: *id,
+        state: view.state.clone(),
+        has_drain: view.drain.is_some(),
+        open_requests: view.open_requests,
+    });
+    Some(TargetHealth {
+        drain: all().find_map(|view| view.drain.clone()),
+        open_requests: all().map(|view| view.open_requests).fold(0, usize::saturating_add),
+        found,
+        nodes: nodes.collect(),
+        ..worst.clone()
+    })
+}
+
+/// Describes the states of a target. Nodes are only named if they differ.
+fn summarize(nodes: &[TargetOnNode], answered: usize, name: &dyn Fn(NodeId) -> String) -> String {
+    let parts = STATES.into_iter().filter_map(|state| {
+        let names: Vec<String> =
+            nodes.iter().filter(|node| node.state == state).map(|node| name(node.node_id)).collect();
+        let (words, names_max) = (state.replace('_', " "), if state == "in_use" { 1 } else { NAMES_MAX });
+        match names.len() {
+            0 => None,
+            count if count == answered => Some(words),
+            count if count <= names_max => Some(format!("{words} on {}", names.join(" and "))),
+            count => Some(format!("{words} on {count} nodes")),
+        }
+    });
+    parts.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_target_has_the_worst_state_of_any_node_and_names_that_node() {
+        for (states, state, summary) in [
+            (["in_use", "in_use", "in_use"], "in_use", "in use"),
+            (["in_use", "in_use", "ejected"], "ejected", "ejected on gw-3, in use on 2 nodes"),
+            (["drained", "in_use", "drained"], "drained", "drained on gw-1 and gw-3, in use on gw-2"),
+        ] {
+            let reports = (1..).map(NodeId).zip(states).map(|(id, state)| {
+                let item = json!({
+                    "upstream": "u", "target": "a:1", "state": state, "open_requests": 2, "failures": 0,
+                    "checked": true, "found": [{"node_id": 0, "well": true, "age_ms": 1}],
+                });
+                (id, serde_json::from_value(json!({"targets": 1, "out": 0, "items": [item]})).unwrap())
+            });
+            let report = merge(reports.collect(), &|id| format!("gw-{id}"));
+            let item = &report.items[0];
+            assert_eq!((&*item.state, &*item.summary), (state, summary));
+            assert_eq!((item.open_requests, item.found.len()), (6, 3));
+            assert_eq!((report.targets, report.out), (1, usize::from(state != "in_use")));
+        }
+    }
+}

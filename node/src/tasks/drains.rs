@@ -1,0 +1,108 @@
+//! Ends the drains of addresses that have left their upstream, because a new server may get such an
+//! address later.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use model::{Name, cluster::ClusterChange, event::Action};
+use tokio::time::Instant;
+
+use crate::cluster::{
+    member::{Member, Membership},
+    targets::FindTargets,
+};
+
+/// How often a node checks whether the drained addresses still exist.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How long a drain lasts after its address has left the upstream.
+const RETENTION: Duration = Duration::from_secs(600);
+/// The author in the audit log.
+const AUTHOR: &str = "expiry";
+/// Time limit for committing a change.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An upstream and an address.
+type Drain = (Name, String);
+
+/// Since when the address of each drain has been missing.
+#[derive(Default)]
+struct Absences(BTreeMap<Drain, Instant>);
+
+impl Absences {
+    /// Records which addresses are missing now. Returns the drains that have expired.
+    fn update(&mut self, missing: Vec<Drain>, now: Instant) -> Vec<Drain> {
+        let old = std::mem::take(&mut self.0);
+        for drain in missing {
+            let since = old.get(&drain).copied().unwrap_or(now);
+            self.0.insert(drain, since);
+        }
+        self.0
+            .iter()
+            .filter(|(_, since)| now - **since >= RETENTION)
+            .map(|(drain, _)| drain.clone())
+            .collect()
+    }
+}
+
+/// Ends expired drains while this node is the leader. Followers also keep the time, so that a new
+/// leader does not begin again. `is_missing` is true if this node's data plane lacks an address.
+pub(crate) async fn expire(membership: Membership, is_missing: impl Fn(&Name, &str) -> bool) {
+    let mut absences = Absences::default();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let guard = membership.read().await;
+        let Some(member) = &*guard else { continue };
+        let drains = member.consensus.cluster().borrow().drains.clone();
+        let missing: Vec<Drain> = drains
+            .iter()
+            .filter(|(upstream, address)| is_missing(upstream, address))
+            .map(|(upstream, address)| (upstream.clone(), address.clone()))
+            .collect();
+        let expired = absences.update(missing, Instant::now());
+        if member.consensus.status().leader != Some(member.identity.node_id) {
+            continue;
+        }
+        for drain in expired {
+            if let Err(error) = Box::pin(end_if_missing_everywhere(member, drain.clone())).await {
+                tracing::debug!(%error, "an expired drain ends later");
+                break;
+            }
+            absences.0.remove(&drain);
+        }
+    }
+}
+
+/// Ends a drain, unless the DNS of another node still returns its address.
+async fn end_if_missing_everywhere(member: &Member, (upstream, address): Drain) -> Result<(), raft::Error> {
+    let question = FindTargets::one(&upstream, &address);
+    if question.ask_all(member).await.targets > 0 {
+        return Ok(());
+    }
+    let request = format!("POST /v1/upstreams/{upstream}/undrain");
+    let action = Action::of_cluster(&request, format!("{address} left the upstream 10 minutes ago"));
+    let change = ClusterChange::Undrain { upstream: upstream.clone(), address: address.clone() };
+    member.consensus.act(change, AUTHOR, Some(action), None, TIMEOUT).await?;
+    tracing::info!(target: "audit", author = AUTHOR, %upstream, %address, "ended an expired drain");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_expires_when_its_address_was_missing_for_ten_minutes_in_a_row() {
+        let drains = || vec![(Name::new("u").unwrap(), "10.0.0.1:80".to_owned())];
+        let (mut absences, start) = (Absences::default(), Instant::now());
+        for (seconds, is_missing, has_expired) in [
+            (0, true, false),
+            (599, false, false),
+            (600, true, false),
+            (1_199, true, false),
+            (1_200, true, true),
+        ] {
+            let missing = if is_missing { drains() } else { Vec::new() };
+            let expired = absences.update(missing, start + Duration::from_secs(seconds));
+            assert_eq!(expired == drains(), has_expired, "{seconds}");
+        }
+    }
+}
