@@ -127,6 +127,10 @@ export const targets = (upstream) => get("health/targets", { upstream });
 /** @param {Query} query @returns {Promise<Api.FailedRequests>} */
 export const failedRequests = (query) => get("requests", query);
 
+/** @param {"drain" | "undrain"} verb @param {string} upstream @param {string} target @param {string} message */
+export const drain = (verb, upstream, target, message) =>
+  request("POST", `upstreams/${segment(upstream)}/${verb}`, { query: { message }, body: { target } });
+
 /** @param {string} id @returns {Promise<Api.FailedRequests>} */
 export const failedRequest = (id) => get(`requests/${segment(id)}`);
 

@@ -1,9 +1,10 @@
-// All targets: which are unavailable, and why.
+// All targets: their state in the cluster, and their drains.
 
 import * as api from "../api.js";
-import { badge, card, changeButton, heading, named } from "../parts/blocks.js";
+import { badge, card, changeButton, copyable, heading, named, notice } from "../parts/blocks.js";
 import { figures } from "../parts/columns.js";
-import { count, plural, span } from "../parts/format.js";
+import { h } from "../parts/dom.js";
+import { count, gwctl, plural, span } from "../parts/format.js";
 import { table } from "../parts/table.js";
 import { timeRange } from "../state.js";
 
@@ -35,9 +36,12 @@ export async function loadTargets(upstreams) {
 export async function load() {
   const [{ items, targets, out }, traffic] = await Promise.all([api.targets(), loadTraffic()]);
   const rows = withTraffic(items, traffic);
-  const state = out === 0
-    ? "The servers behind the routes. All of them are healthy."
-    : `Unavailable on this node: ${count(out)} of ${plural(targets, "target")}.`;
+  const drained = items.filter((item) => item.state === "drained").length;
+  const state = out === 0 ? "The servers behind the routes. All of them are in use." : [
+    out > drained &&
+    `Unavailable on at least one node: ${count(out - drained)} of ${plural(targets, "target")}. `,
+    drained > 0 && `Drained: ${plural(drained, "target")}.`,
+  ];
   return () => [
     heading("Upstreams", [
       state,
@@ -53,6 +57,36 @@ function why({ why, back_in_ms }) {
   return [why, back_in_ms && `next attempt in ${span(back_in_ms / 1000)}`].filter((part) => part).join(
     "; ",
   ) || undefined;
+}
+
+/** @param {Target} target */
+function stateBadge({ state, summary }) {
+  return badge(state === "in_use" ? "good" : state === "drained" ? "plain" : "bad", summary);
+}
+
+/** Drains a target, or ends its drain, after a confirmation. @param {Target} target */
+async function toggleDrain({ upstream, target, address, drain }) {
+  const { perform } = await import("../parts/change.js");
+  const [verb, label] = drain
+    ? /** @type {const} */ (["undrain", "Undrain"])
+    : /** @type {const} */ (["drain", "Drain"]);
+  const which = drain ?? address ?? target;
+  const effect = drain
+    ? "The target gets new requests again."
+    : "The target gets no new requests. Without another target, clients get 503.";
+  const content = [h("p", {}, effect), copyable(gwctl(["upstream", verb, upstream, which]))];
+  perform(`${label} ${which} of ${upstream}`, content, label, async (_, message) => {
+    await api.drain(verb, upstream, which, message);
+    return notice(
+      "good",
+      drain ? "The drain has ended." : "The target is drained. It is idle when the column Open shows 0.",
+    );
+  });
+}
+
+/** A drain is no change of the config, so it also works during a freeze. @param {Target} target */
+function drainButton(target) {
+  return changeButton(target.drain ? "Undrain" : "Drain", () => toggleDrain(target), "small", true);
 }
 
 /** @param {Target[]} rows @param {string} [filter] */
@@ -76,10 +110,13 @@ export function targetTable(rows, filter) {
         name: "State",
         field: "state",
         value: (row) => row.state,
-        cell: ({ state }) => badge(state === "in_use" ? "good" : "bad", state.replace("_", " ")),
+        cell: stateBadge,
       },
       { name: "Why", field: "why", value: why },
-      ...figures(["requests", "errors", "p50", "p99"], (/** @type {Target} */ row) => row.traffic),
+      { name: "Weight", field: "weight", style: "number", value: (row) => row.weight },
+      { name: "Open", field: "open", style: "number", value: (row) => row.open_requests },
+      ...figures(["requests", "errors", "p99"], (/** @type {Target} */ row) => row.traffic),
+      { name: "Action", cell: drainButton },
     ],
   });
 }
