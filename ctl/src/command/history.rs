@@ -66,7 +66,7 @@ impl Range {
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 struct ObjectName {
-    /// Only changes of this route.
+    /// Only changes of this route, and of the upstreams and policies that it uses.
     #[arg(long, value_name = "NAME")]
     route: Option<Name>,
     /// Only changes of this upstream.

@@ -27,7 +27,7 @@ crate::operations! {
         pub group: Option<Name>,
         /// Only changes of this consumer.
         pub consumer: Option<Name>,
-        /// Only changes of this route.
+        /// Only changes of this route, and of the upstreams and policies that it uses.
         pub route: Option<Name>,
         /// Only changes of this TCP route.
         pub tcp_route: Option<Name>,

@@ -32,6 +32,8 @@ crate::operations! {
         /// For routes and consumers: add their requests of this period, such as `1h`.
         #[serde(default, with = "OptionalText")]
         pub traffic: Option<Duration>,
+        /// The end of the period of `traffic`, in seconds since the Unix epoch. The default is now.
+        pub to_s: Option<u64>,
         /// For keys: add the time of their last use.
         pub last_use: Option<bool>,
     }: GET "/v1/{kind}", Viewer => 200 Objects, common = CONFIG_READ;
@@ -93,7 +95,16 @@ crate::operations! {
 impl ListObjects {
     /// Returns a request for the first page of all objects of a kind.
     pub fn new(kind: Kind) -> Self {
-        Self { kind, limit: None, after: None, q: None, sort: None, traffic: None, last_use: None }
+        Self {
+            kind,
+            limit: None,
+            after: None,
+            q: None,
+            sort: None,
+            traffic: None,
+            to_s: None,
+            last_use: None,
+        }
     }
 }
 

@@ -278,7 +278,8 @@ pub struct TrafficSeries {
     pub step_s: u64,
     /// The steps with requests.
     pub points: Vec<TrafficPoint>,
-    /// The revisions that were installed in this time, and when the first node had them.
+    /// The revisions that were installed in this time, and when the first node had them. Only
+    /// revisions that the history lists; with `route`, only changes that concern it.
     pub installs: Vec<(Revision, u64)>,
     /// Nodes that did not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -14,7 +14,7 @@ use model::{
 };
 use raft::{CHANGES_MAX, Difference, Edit, Past};
 
-use super::{cluster, keys, objects, steps, write};
+use super::{cluster, keys, objects, steps, traffic::cause, write};
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, memory, reply},
     cluster::member::Member,
@@ -81,6 +81,13 @@ fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
     names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)))
 }
 
+/// True if the history has the diff of a revision, and the revision has changed any of `objects`.
+/// Without `objects`, any change counts.
+pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind, Name)]>) -> bool {
+    let has_changed = |(kind, name): &(Kind, Name)| past.history.has_changed(revision, *kind, name);
+    past.history.can_undo(revision) && objects.is_none_or(|objects| objects.iter().any(has_changed))
+}
+
 async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
     let (filter, object) = (Filter::new(&call.parameters.filter, CHANGES_MAX)?, object(&call.parameters));
     let past = past(&node, &call).await?;
@@ -92,13 +99,15 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     {
         return Err(Refusal::unknown_object(&past.config, kind, name));
     }
-    let is_listed = |event: &Event| {
-        event.revision.is_some_and(|revision| {
-            history.can_undo(revision)
-                && object.is_none_or(|(kind, name)| history.has_changed(revision, kind, name))
-        }) && filter.has(event.at_ms, &event.author)
+    let objects = object.map(|(kind, name)| match kind {
+        Kind::Route => cause::objects_of(&node.catalog, &past, name.as_str()),
+        _ => vec![(kind, name.clone())],
+    });
+    let is_wanted = |event: &Event| {
+        event.revision.is_some_and(|revision| is_listed(&past, revision, objects.as_deref()))
+            && filter.has(event.at_ms, &event.author)
     };
-    let items = history.events().filter(|event| is_listed(event)).take(filter.limit);
+    let items = history.events().filter(|event| is_wanted(event)).take(filter.limit);
     let report = HistoryReport {
         revision: past.config.revision,
         since: history.since(),

@@ -7,7 +7,7 @@ use model::{
     Config, Kind, Name, Op, Revision,
     api::{
         Apply, Consistency, DeleteObject, ExplainTcp, ExportConfig, ExportFormat, GetObject, ListObjects,
-        Object, ObjectSpec, Objects, PutObject, TcpExplanation, WriteResult,
+        Object, ObjectSpec, Objects, PutObject, TcpExplanation, TrafficPeriod, WriteResult,
     },
     credential,
     document::{self, Document},
@@ -98,7 +98,8 @@ async fn config_to_plan(
 }
 
 async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
-    let ListObjects { kind, limit, traffic: last, last_use, ref after, ref q, ref sort } = call.parameters;
+    let ListObjects { kind, limit, traffic: last, to_s, last_use, ref after, ref q, ref sort } =
+        call.parameters;
     let (limit, after) = (limit.unwrap_or(DEFAULT_PAGE_SIZE), after.as_deref().unwrap_or_default());
     let config = config(&node, &call).await?;
     let search = Search::read(kind, q.as_deref().unwrap_or_default(), sort.as_deref(), last.is_some())?;
@@ -106,7 +107,10 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         return Err(Refusal::invalid("a sorted list has only one page: leave out after, and raise limit"));
     }
     let (mut used, mut silent) = match last {
-        Some(last) => traffic::traffic_by_object(&node, kind, last.as_secs()).await?,
+        Some(_) => {
+            let period = TrafficPeriod { since: last, from_s: None, to_s };
+            traffic::traffic_by_object(&node, kind, &period).await?
+        }
         None => Default::default(),
     };
     let _memory = memory::for_list().await?;

@@ -1,7 +1,7 @@
 //! Cluster traffic reports: requests, errors and degraded routes.
 
 mod admitted;
-mod cause;
+pub(super) mod cause;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use traffic::{
 };
 
 use self::admitted::admitted_requests;
-use super::{limits, search};
+use super::{history, limits, search};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::{member::Member, questions::Answers},
@@ -283,12 +283,11 @@ fn row(Row { keys, requests, columns }: Row) -> TrafficRow {
     }
 }
 
-/// The traffic of each route or consumer in the last `last_s` seconds, and the nodes that did not
-/// answer.
+/// The traffic of each route or consumer in a period, and the nodes that did not answer.
 pub(super) async fn traffic_by_object(
     node: &Node,
     kind: Kind,
-    last_s: u64,
+    period: &TrafficPeriod,
 ) -> Result<(search::Traffic, Vec<NodeId>), Refusal> {
     let by = match kind {
         Kind::Route => traffic::By::Route,
@@ -297,7 +296,7 @@ pub(super) async fn traffic_by_object(
     };
     let (query, now_s) = (Query { top: usize::MAX, ..Query::new(by) }, clock::unix_s());
     let member = &*node.member().await?;
-    let sums = vec![Span::new(now_s.saturating_sub(last_s)..now_s + 1, query.parts())];
+    let sums = vec![Span::new(times(period, now_s)?, query.parts())];
     let Answers { answers, silent } =
         ask(&node.traffic, member, TrafficQuestion { sums, ..Default::default() }, &[]).await;
     let mut sum = Sum::default();
@@ -367,16 +366,26 @@ fn compared(Comparison { route, before, after, worse: change }: Comparison) -> C
     ComparedRoute { route, before: side(before), after: side(after), worse: change.map(worse) }
 }
 
-async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
-    let now_s = clock::unix_s();
-    let times_s = times(&call.parameters.period, now_s)?;
-    // Choose a step that gives at most about 400 points.
-    let length_s = match times_s.end - times_s.start {
+/// Returns the length of a chart's steps. A chart has at most about 400 steps, and none is shorter
+/// than the summaries that nodes still have of that time.
+fn step_length_s(times_s: &Range<u64>, now_s: u64) -> u64 {
+    const DAY_S: u64 = 24 * HOUR_S;
+    let by_length_s = match times_s.end - times_s.start {
         ..=300 => STEP_S,
         301..=21_660 => MINUTE_S,
         21_661..=1_209_660 => HOUR_S,
-        _ => 24 * HOUR_S,
+        _ => DAY_S,
     };
+    let age_s = now_s.saturating_sub(times_s.start);
+    let limits_s = [(5 * MINUTE_S, STEP_S), (7 * DAY_S, MINUTE_S), (60 * DAY_S, HOUR_S)];
+    let stored = limits_s.into_iter().find(|(kept_s, _)| age_s <= *kept_s);
+    by_length_s.max(stored.map_or(DAY_S, |(_, length_s)| length_s))
+}
+
+async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
+    let now_s = clock::unix_s();
+    let times_s = times(&call.parameters.period, now_s)?;
+    let length_s = step_length_s(&times_s, now_s);
     let GetTrafficSeries { route, consumer, upstream, .. } = &call.parameters;
     // Reading a single route is faster than applying a filter.
     let filter = (consumer.is_some() || upstream.is_some()).then(|| StepFilter {
@@ -410,7 +419,11 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         })
     };
     let (past, mut installs) = (member.consensus.past(), add_up(&answers, 0).totals().installs.clone());
-    installs.retain(|revision, at_s| is_timely_install(&past, *revision, *at_s));
+    let objects = routes.first().map(|route| cause::objects_of(&node.catalog, &past, route));
+    installs.retain(|revision, at_s| {
+        is_timely_install(&past, *revision, *at_s)
+            && history::is_listed(&past, Revision(*revision), objects.as_deref())
+    });
     // Trim the empty start, or a new cluster's data would be squeezed against the chart's edge.
     let first_s = steps.keys().next().map_or(0, |first_s| (*first_s).min(now_s.saturating_sub(SPAN_S)));
     let series = TrafficSeries {
@@ -441,4 +454,17 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();
     let routes = config.routes.keys().filter(is_unused).cloned().collect();
     reply::json(&UnusedRoutes { from_s: first_s.max(from_s), routes, silent })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chart_of_the_past_has_the_steps_that_nodes_still_store() {
+        let now_s = 100 * 86_400;
+        let lengths_s = [299, 3_600, 8 * 86_400, 61 * 86_400]
+            .map(|age_s| step_length_s(&(now_s - age_s..now_s - age_s + 240), now_s));
+        assert_eq!(lengths_s, [10, 60, 3_600, 86_400]);
+    }
 }

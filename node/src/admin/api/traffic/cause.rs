@@ -31,7 +31,7 @@ pub(super) fn find(
 
 /// Returns the route, its upstreams, requirements and policies, and the objects that these policies
 /// reference.
-fn objects_of(catalog: &Catalog, past: &Past, route: &str) -> Vec<(Kind, Name)> {
+pub(in crate::admin::api) fn objects_of(catalog: &Catalog, past: &Past, route: &str) -> Vec<(Kind, Name)> {
     let Ok(name) = Name::new(route) else { return Vec::new() };
     let mut objects = Vec::new();
     if let Some(route) = past.config.routes.get(&name) {
