@@ -1,6 +1,8 @@
 // A function for each operation of the admin API. All addresses are relative, because gwctl serves the page
 // below a path that nobody can guess.
 
+import { fixedRange } from "./state.js";
+
 /** @import * as Api from "./types.d.ts" */
 
 /** @typedef {Record<string, string | number | boolean | null | undefined>} Query */
@@ -141,10 +143,10 @@ export const limits = (consumer) => get("limits", { limit: 1000, consumer });
 export const quotas = (consumer) => get("usage", { limit: 1000, consumer });
 
 /** @param {Query} query @returns {Promise<Api.TrafficReport>} */
-export const traffic = (query) => get("traffic", query);
+export const traffic = (query) => get("traffic", { ...fixedRange(), ...query });
 
 /** @param {Query} query @returns {Promise<Api.TrafficSeries>} */
-export const series = (query) => get("traffic/series", query);
+export const series = (query) => get("traffic/series", { ...fixedRange(), ...query });
 
 /** @param {number} revision @returns {Promise<Api.TrafficComparison>} */
 export const comparison = (revision) => get("traffic/compare", { revision });
@@ -155,7 +157,7 @@ export const comparison = (revision) => get("traffic/compare", { revision });
  * @param {Query} query
  * @returns {Promise<Api.Items<Api.Specs[Kind]>>}
  */
-export const list = (kind, query) => get(kind, query);
+export const list = (kind, query) => get(kind, { to_s: query.traffic && fixedRange()?.to_s, ...query });
 
 /**
  * @template {keyof Api.Specs} Kind

@@ -58,8 +58,13 @@ async function loadPage() {
 async function loadCluster() {
   // Each key in a filter loads the page, but says nothing new about the cluster.
   if (document.activeElement?.matches("input") && Date.now() - clusterLoadedAt < REFRESH_MS) return;
-  const [cluster, history] = await Promise.all([api.cluster(), api.history({ limit: 1 })]);
-  Object.assign(known, { cluster, unconfirmed: history.unconfirmed });
+  const [cluster, history] = await Promise.all([api.cluster(), api.history({ limit: 1 })]).catch((error) => {
+    // gwctl and proxies respond with 502 if they reach no node.
+    const isOffline = error instanceof api.Failure && [0, 502].includes(error.status);
+    known.offlineSince = isOffline ? known.offlineSince ?? Date.now() / 1000 : undefined;
+    throw error;
+  });
+  Object.assign(known, { cluster, unconfirmed: history.unconfirmed, offlineSince: undefined });
   clusterLoadedAt = Date.now();
 }
 
@@ -115,8 +120,11 @@ function draw() {
   const title = page?.title() ?? "Not available";
   document.title = `${title} – Phalanx`;
   const age = loadedAt ? `These statistics are from ${time(loadedAt / 1000)}. ` : "";
-  const content = h("div", { class: "page", "data-key": shown.subject }, view?.() ?? h("h1", {}, title));
-  const failure = problem && notice("bad", age, sentence(problem));
+  const style = known.offlineSince ? "page stale" : "page";
+  const content = h("div", { class: style, "data-key": shown.subject }, view?.() ?? h("h1", {}, title));
+  const failure = known.offlineSince
+    ? notice("bad", `No node answers since ${time(known.offlineSince)}.`)
+    : problem && notice("bad", age, sentence(problem));
   update(root(), frame({ failure, content, silent, command: page?.command() }));
 }
 

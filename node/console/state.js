@@ -12,7 +12,13 @@ export const known = {
   cluster: undefined,
   /** @type {Api.HistoryReport["unconfirmed"]} */
   unconfirmed: undefined,
+  /** Since when no node answers, in seconds since 1970. @type {number | undefined} */
+  offlineSince: undefined,
 };
+
+/** The name of a node. A former member only has its id. @param {number | string} id */
+export const nodeName = (id) =>
+  known.cluster?.members.find((member) => `${member.id}` === `${id}`)?.name ?? `node ${id}`;
 
 /** Has the events "draw", if the data is still right, and "load". */
 export const events = new EventTarget();
@@ -23,8 +29,25 @@ export const reload = () => void events.dispatchEvent(new Event("load"));
 /** A parameter of the URL, or an empty text. @param {string} name */
 export const parameter = (name) => new URLSearchParams(location.search).get(name) ?? "";
 
-/** The time that the user has chosen, as "1h". */
-export const timeRange = () => parameter("since") || "1h";
+/**
+ * The range that `from` and `to` of the URL name, in seconds since 1970. Without `to`, it ends now.
+ * @returns {{from_s: number, to_s: number} | undefined}
+ */
+export function fixedRange() {
+  const [from, to] = ["from", "to"].map((name) => Math.floor(Date.parse(parameter(name)) / 1000));
+  const to_s = Number.isNaN(to) ? Math.ceil(Date.now() / 1000) : to;
+  return from >= 0 && from < to_s ? { from_s: from, to_s } : undefined;
+}
+
+/** The length of the time that the user has chosen, as "1h". api.js adds the end of a fixed range. */
+export function timeRange() {
+  const range = fixedRange();
+  return range ? `${range.to_s - range.from_s}s` : parameter("since") || "1h";
+}
+
+/** The chosen time as options of `gwctl traffic`. */
+export const timeOptions = () =>
+  fixedRange() ? { from: parameter("from"), to: parameter("to") } : { since: timeRange() };
 
 /**
  * The address after some changes. Another page keeps only the time.
@@ -32,9 +55,11 @@ export const timeRange = () => parameter("since") || "1h";
  */
 export function link(changes) {
   const next = new URLSearchParams("page" in changes ? "" : location.search);
-  for (const [name, value] of Object.entries({ ...changes, since: changes.since ?? parameter("since") })) {
-    if (value) next.set(name, String(value));
-    else next.delete(name);
+  const hasNewTime = "since" in changes || "from" in changes;
+  const times = ["since", "from", "to"].map((name) => [name, hasNewTime ? changes[name] : parameter(name)]);
+  for (const [name, value] of [...Object.entries(changes), ...times]) {
+    if (value) next.set(`${name}`, `${value}`);
+    else next.delete(`${name}`);
   }
   return `?${next}`;
 }

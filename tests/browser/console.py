@@ -110,8 +110,6 @@ def finds_the_consumer_with_errors_and_reverts(ana, key):
     revision = apply(orders(respond={"status": 500}), "a mistake")
     assert [status("/orders", key) for _ in range(20)] == [500] * 20
     ana.open("?", "Overview")
-    # Nodes name the route only if it has had a better minute before.
-    ana.sees(re.compile("of the requests fail|orders: errors rose"))
     expect(ana.page.get_by_role("group", name="Consumers")).to_contain_text("acme")
     ana.check_barriers()
     ana.press(f"#{revision}", "link")
@@ -124,6 +122,54 @@ def finds_the_consumer_with_errors_and_reverts(ana, key):
     assert status("/orders", key) == 200
     event = json.loads(shell("gwctl history -o json"))["items"][0]
     assert (event["author"], event["tool"], event["message"]) == ("ana", "console", "by ana"), event
+
+
+def sees_the_problems_of_the_nodes(ana):
+    """The list is made up, because real problems take minutes to begin and to end."""
+    texts = {"clients": "they get 401", "next": "revert", "nodes": [], "since_ms": 1}
+    ongoing = {"problem": "ErrorsUp", "severity": "critical", "what": "orders fails", "revision": 1, **texts,
+               "routes": ["orders", "a", "b", "c", "d"], "impact": {"usual": 0, "share": 0.89, "peak": 1}}
+    problems = [ongoing, {"problem": "FewFiles", "severity": "warning", "what": "few files", **texts}, {**ongoing, "ended_ms": 2}]
+    ana.page.route("**/v1/problems", lambda route: route.fulfill(json={"problems": problems, "checks": 1, "nodes": []}))
+    items = ana.page.locator(".problems li")
+    ana.open("?page=route&name=orders", "orders")
+    expect(items).to_contain_text([re.compile(r"89.0\s% .* and 2 other routes"), "recovered at"])
+    ana.open("?", "Overview")
+    expect(items).to_contain_text([MARKUP, "few files", "recovered at"])
+    expect(items.get_by_role("button", name="Revert")).to_have_count(1)
+    ana.check_barriers()
+    ana.page.unroute("**/v1/problems")
+
+
+def looks_at_any_time(ana):
+    ana.open("?page=routes&from=2020-01-01T00:00Z&to=2020-01-01T04:00Z", "Routes")
+    expect(ana.page.locator("tbody td[data-name=Requests]:not([data-empty])")).to_have_count(0)
+    ana.press("Zoom in")
+    assert (ana.parameter("from"), ana.parameter("to")) == ("2020-01-01T01:00Z", "2020-01-01T03:00Z")
+    ana.sees("--from 2020-01-01T01:00Z")
+    ana.open("?", "Overview")
+    plot = ana.page.locator(".plot").first
+    plot.drag_to(plot, source_position={"x": 20, "y": 40}, target_position={"x": 120, "y": 40})
+    expect(ana.page).to_have_url(re.compile("from=.*&to="))
+    ana.check_barriers()
+
+
+def sees_long_names_and_what_concerns_a_route(ana):
+    name = "recommendations-settings-admin-eu-central"
+    match = [{"path": {"template": "/admin/recommendations/{id}/settings"}}]
+    target = lambda weight: {"upstreams": {name: {"targets": [{"address": CLUSTER["origin"], "weight": weight}]}}}
+    apply({**target(1), "routes": {name: {"hosts": ["legacy-api.eu-central.example"], "match": match, "upstream": name}}}, "long names")
+    apply(target(2), "only its upstream")
+    unrelated = apply({"groups": {"unrelated": {}}}, "another object")
+    ana.open(f"?page=route&name={name}", name)
+    ana.sees("only its upstream")
+    expect(ana.page.locator(f"main a[href$='revision={unrelated}']")).to_have_count(0)
+    for query, title in ("?page=routes", "Routes"), ("?page=history", "History"):
+        ana.open(query, title)
+        for width in 390, 1280:
+            ana.page.set_viewport_size({"width": width, "height": 800})
+            assert ana.page.locator(".scroll").evaluate("box => box.scrollWidth <= box.clientWidth"), (title, width)
+    shell(f"gwctl route delete {name} --wait all")
 
 
 def adds_a_route_a_consumer_and_a_key(ana):
@@ -233,12 +279,12 @@ def finds_one_of_10000_routes(ana):
     names = ana.page.locator("tbody td:first-child")
     ana.open("?page=routes", "Routes")
     ana.sees("50 of 10,002")
-    ana.press("Requests")
     expect(names.first).to_have_text("orders")
+    ana.press("Requests")
     ana.reach("searchbox", "Filter")
     ana.page.keyboard.type("host:h999 /p9997")
     expect(names).to_have_text(["r9997"])
-    assert (ana.parameter("q"), ana.parameter("sort")) == ("host:h999 /p9997", "-requests")
+    assert (ana.parameter("q"), ana.parameter("sort")) == ("host:h999 /p9997", "requests")
     ana.page.keyboard.press("Control+k")
     expect(ana.dialog.get_by_role("option").first).to_contain_text("Overview")
     ana.check_barriers()
@@ -285,7 +331,7 @@ def survives_dead_nodes(viewer):
     viewer.check_log()
     os.kill(CLUSTER["pids"][2], signal.SIGKILL)
     viewer.refresh()
-    viewer.sees("These statistics are from")
+    expect(viewer.page.locator(".notice")).to_have_text([re.compile(r"^No node answers since [\d:]+\.$")])
     viewer.sees("Busiest routes")
     viewer.check_log(502)
 
@@ -299,6 +345,9 @@ def main():
         sees_every_page(ana, lambda: (ana.check_barriers(), shell(ana.page.locator("footer code").inner_text())))
         finds_the_consumer_with_errors_and_reverts(ana, key)
         finds_what_people_paste(ana, key)
+        sees_the_problems_of_the_nodes(ana)
+        looks_at_any_time(ana)
+        sees_long_names_and_what_concerns_a_route(ana)
         adds_a_route_a_consumer_and_a_key(ana)
         ana.check_log()
         edits_yaml_safely(ana)

@@ -1,11 +1,14 @@
 // Unit tests of the parts of the console that compute something.
 
 import assert from "node:assert/strict";
-import { failingNow, undoOf } from "../../node/console/pages/overview.js";
-import { ceiling, marks, paths, steps } from "../../node/console/parts/chart.js";
+import { headline } from "../../node/console/pages/overview.js";
+import { ceiling, marks, paths, steps, ticks } from "../../node/console/parts/chart.js";
 import { compare, shorten } from "../../node/console/parts/diff.js";
 import { count, gwctl } from "../../node/console/parts/format.js";
 import { upstreamOf } from "../../node/console/parts/forms.js";
+import { paths as matches } from "../../node/console/parts/objects.js";
+import { undoOf } from "../../node/console/parts/problems.js";
+import { wholeMinutes } from "../../node/console/parts/range.js";
 import { arrange } from "../../node/console/parts/table.js";
 import { yaml } from "../../node/console/parts/yaml.js";
 
@@ -95,15 +98,36 @@ Deno.test("of marks that are close together, the last one has the label", () => 
   ]]);
 });
 
-Deno.test("errors are blamed only on a change shortly before them", () => {
-  assert.deepEqual(failingNow(minutes([0, 0, 0, 0, 5, 5], [[7, 230]])), {
-    share: 0.05,
-    since: 240,
-    revision: 7,
-  });
-  assert.equal(failingNow(minutes([0, 0, 0, 0, 5, 5], [[7, 10], [8, 330]])).revision, undefined);
-  assert.equal(failingNow(minutes([5, 5], [[1, 0]])).revision, undefined);
-  assert.deepEqual([failingNow(minutes([5, 5, 0])), failingNow(minutes([]))], [undefined, undefined]);
+Deno.test("all is well only without an open problem and without a silent node", () => {
+  const [critical, warning] = [{ severity: "critical" }, { severity: "warning" }];
+  const ended = { ...critical, ended_ms: 1 };
+  assert.deepEqual(headline({ problems: [critical, warning] }), ["bad", "2 problems need attention"]);
+  assert.deepEqual(headline({ problems: [warning, ended] }), ["warn", "1 problem needs attention"]);
+  assert.deepEqual(headline({ problems: [], silent: [4] }), ["warn", "No answer from node 4"]);
+  assert.deepEqual(headline({ problems: [ended] }), ["good", "All is well"]);
+});
+
+Deno.test("the time axis has round local times, and dates at midnight", () => {
+  const at = (text) => Date.parse(`2026-12-${text}`) / 1000;
+  const labels = (from, to) => ticks({ from_s: at(from), to_s: at(to) }).map((tick) => tick.text);
+  assert.deepEqual(labels("24T09:28", "24T10:28"), ["09:30", "09:45", "10:00", "10:15"]);
+  assert.deepEqual(labels("24T09:28", "25T09:28"), ["12:00", "18:00", "Dec 25", "06:00"]);
+});
+
+Deno.test("a range has whole minutes, at least one, and none in the future", () => {
+  assert.deepEqual(wholeMinutes(70, 130, 1000), [60, 180]);
+  assert.deepEqual(wholeMinutes(120, 90, 1000), [120, 180]);
+  assert.deepEqual(wholeMinutes(900, 1200, 1000), [720, 1020]);
+});
+
+Deno.test("different matches look different", () => {
+  const match = [
+    { path: { exact: "/a" } },
+    { path: { prefix: "/a" }, methods: ["GET"] },
+    { path: { regex: "/a" }, scheme: "https" },
+    { headers: { beta: { exact: "1" }, cookie: { present: false } }, query: { v: { regex: "2" } } },
+  ];
+  assert.deepEqual(matches({ match }), ["/a", "GET /a*", "~/a [https]", "/* [beta: 1] [no cookie] [?v=~2]"]);
 });
 
 Deno.test("a change counts as undone only by a revert of its objects", () => {

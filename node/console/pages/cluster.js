@@ -40,7 +40,7 @@ export async function load() {
             field: "name",
             style: "short",
             value: (member) => member.name,
-            cell: ({ name, id }) => [h("strong", {}, name), h("span", { class: "quiet" }, ` (${id})`)],
+            cell: ({ name }) => h("strong", {}, name),
           },
           {
             name: "State",

@@ -7,7 +7,7 @@ import { h } from "../parts/dom.js";
 import { gwctl, relative } from "../parts/format.js";
 import { loadLimits, usage } from "../parts/limits.js";
 import { search, table } from "../parts/table.js";
-import { timeRange } from "../state.js";
+import { fixedRange, timeOptions, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -16,7 +16,9 @@ const SOON_S = 7 * 86400;
 
 export const title = () => "Consumers";
 export const command = () =>
-  gwctl(["consumer", "list"], { traffic: timeRange(), filter: search().q, sort: search().sort });
+  fixedRange()
+    ? gwctl(["traffic"], { by: "consumer", ...timeOptions() })
+    : gwctl(["consumer", "list"], { traffic: timeRange(), filter: search().q, sort: search().sort });
 
 export async function load() {
   const [{ items, total }, limitsOf] = await Promise.all([
@@ -59,6 +61,7 @@ export async function load() {
           ...figures(
             ["requests", "4xx", "errors", "average", "last_use"],
             (/** @type {Api.Item<Api.Consumer>} */ consumer) => consumer.traffic,
+            (consumer) => ({ consumer: consumer.name }),
           ),
         ],
       }),

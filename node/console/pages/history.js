@@ -2,16 +2,14 @@
 
 import * as api from "../api.js";
 import { card, changeButton, heading, tabs } from "../parts/blocks.js";
-import { ERRORS_BAD, errorShare, EVENT, shareCell } from "../parts/columns.js";
+import { EVENT } from "../parts/columns.js";
+import { h } from "../parts/dom.js";
 import { time } from "../parts/format.js";
+import { problemBadge } from "../parts/problems.js";
 import { table } from "../parts/table.js";
-import { parameter, timeRange } from "../state.js";
-
-/** @import * as Api from "../types.d.ts" */
+import { link, parameter } from "../state.js";
 
 const KINDS = { "": "Changes", audit: "Audit log", refused: "Refused requests" };
-/** The time before and after a change whose errors are compared, in seconds. */
-const COMPARED_S = 600;
 
 const kind = () => ["audit", "refused"].includes(parameter("kind")) ? parameter("kind") : "";
 
@@ -28,30 +26,11 @@ export async function load() {
   ];
 }
 
-/**
- * The share of errors before (-1) or after (1) a change. The step of the change belongs to neither side.
- * @param {Api.TrafficSeries} series
- * @param {Api.Event} event
- * @param {-1 | 1} side
- */
-function errorsAround({ points, step_s }, event, side) {
-  const step = Math.floor(event.at_ms / 1000 / step_s) * step_s;
-  const isNear = (/** @type {number} */ distance) => distance > 0 && distance <= Math.max(COMPARED_S, step_s);
-  const near = points.filter((point) => isNear(side * (point.from_s - step)));
-  const sum = (/** @type {"requests" | "errors"} */ name) =>
-    near.reduce((sum, point) => sum + point[name], 0);
-  return near.length ? errorShare({ requests: sum("requests"), errors: sum("errors") }) : undefined;
-}
-
 async function changes() {
-  const [history, series] = await Promise.all([
-    api.history({ limit: 500 }),
-    api.series({ since: timeRange() }),
-  ]);
+  const [history, { problems }] = await Promise.all([api.history({ limit: 500 }), api.problems()]);
   const rows = history.items.map((event) => ({
     ...event,
-    before: errorsAround(series, event, -1),
-    after: errorsAround(series, event, 1),
+    problem: problems.find(({ revision }) => revision && revision === event.revision),
   }));
   return () =>
     table({
@@ -63,19 +42,12 @@ async function changes() {
       columns: [
         ...EVENT,
         {
-          name: "Errors before",
-          field: "before",
-          style: "number",
-          value: ({ before }) => before && before * 100,
-          cell: ({ before }) => before === undefined ? undefined : shareCell(before, false),
-        },
-        {
-          name: "Errors after",
-          field: "after",
-          style: "number",
-          value: ({ after }) => after && after * 100,
-          cell: ({ before = 1, after }) =>
-            after === undefined ? undefined : shareCell(after, after >= before + ERRORS_BAD),
+          name: "Problem",
+          field: "problem",
+          style: "short",
+          value: ({ problem }) => problem?.what,
+          cell: ({ problem }) =>
+            problem && h("a", { href: link({ page: "" }), title: problem.what }, problemBadge(problem)),
         },
         {
           name: "Undo",

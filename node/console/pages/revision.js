@@ -2,7 +2,7 @@
 
 import * as api from "../api.js";
 import { card, changeButton, heading, named, notice } from "../parts/blocks.js";
-import { errorShare, shareCell } from "../parts/columns.js";
+import { REFUSED_BAD, shareCell } from "../parts/columns.js";
 import { diff } from "../parts/diff.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, plural, time } from "../parts/format.js";
@@ -65,16 +65,27 @@ export async function load() {
             value: (row) => row.route,
             cell: (row) => named("route", row.route),
           },
-          ...pair("Requests", (side) => side.requests, count),
-          ...pair(
-            "Errors",
-            (side) => side.requests ? errorShare(side) : undefined,
-            (share, worse) => shareCell(share, Boolean(worse?.errors)),
+          pair("Requests", (side) => side.requests, count),
+          pair(
+            "4xx",
+            (side) => side.requests ? side.client_errors / side.requests : undefined,
+            (share, row) =>
+              shareCell(
+                share,
+                Boolean(
+                  row && (row.worse?.client_errors || (share >= REFUSED_BAD && row.route !== "(none)")),
+                ),
+              ),
           ),
-          ...pair(
+          pair(
+            "Errors",
+            (side) => side.requests ? side.errors / side.requests : undefined,
+            (share, row) => shareCell(share, Boolean(row && (row.worse?.errors || share >= REFUSED_BAD))),
+          ),
+          pair(
             "p99",
             (side) => side.p99_ms,
-            (ms, worse) => h("span", { class: worse?.slower && "alarm" }, duration(ms)),
+            (ms, row) => h("span", { class: row?.worse?.slower && "alarm" }, duration(ms)),
           ),
         ],
       }),
@@ -83,21 +94,23 @@ export async function load() {
 }
 
 /**
- * The columns of a number before and after the change.
+ * The column of a number before and after the change.
  * @param {string} name
  * @param {(side: Api.ComparedSide) => number | undefined} read
- * @param {(value: number, worse?: Api.Worse) => import("../parts/dom.js").Child} format
- * @returns {import("../parts/table.js").Column<Compared>[]}
+ * @param {(value: number, row?: Compared) => import("../parts/dom.js").Child} format only the value after the change has a `row`
+ * @returns {import("../parts/table.js").Column<Compared>}
  */
 function pair(name, read, format) {
-  return /** @type {const} */ (["before", "after"]).map((side) => ({
-    name: `${name} ${side}`,
-    field: `${name.toLowerCase()}_${side}`,
+  /** @param {Api.ComparedSide} side @param {Compared} [row] */
+  function show(side, row) {
+    const value = read(side);
+    return value === undefined ? "–" : format(value, row);
+  }
+  return {
+    name,
+    field: name.toLowerCase(),
     style: "number",
-    value: (row) => read(row[side]),
-    cell: (row) => {
-      const value = read(row[side]);
-      return value === undefined ? undefined : format(value, side === "after" ? row.worse : undefined);
-    },
-  }));
+    value: (row) => read(row.after),
+    cell: (row) => [h("span", { class: "quiet" }, show(row.before), "\u00a0→ "), show(row.after, row)],
+  };
 }

@@ -1,37 +1,49 @@
-// One route: its traffic, consumers, targets, config and history.
+// One route: its problems, traffic, consumers, targets, config and history.
 
 import * as api from "../api.js";
-import { card, changeButton, heading, joined, named } from "../parts/blocks.js";
+import { card, changeButton, examplesLink, heading, joined, named } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
 import { figures, subject } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
-import { gwctl } from "../parts/format.js";
-import { actions, configAndHistory, destination, hosts, paths } from "../parts/objects.js";
+import { count, gwctl, percent } from "../parts/format.js";
+import { actions, configAndHistory, destination, hosts, paths, policiesOf } from "../parts/objects.js";
+import { problemList } from "../parts/problems.js";
 import { table } from "../parts/table.js";
-import { parameter, timeRange } from "../state.js";
+import { nodeName, parameter, timeOptions, timeRange } from "../state.js";
 import { loadTargets, targetTable } from "./upstreams.js";
 
 /** @import * as Api from "../types.d.ts" */
 
+const NO_REQUESTS = "There were no requests in this time.";
+
 export const title = () => parameter("name");
-export const command = () => gwctl(["traffic"], { route: title(), by: "consumer", since: timeRange() });
+export const command = () => gwctl(["traffic"], { route: title(), by: "consumer", ...timeOptions() });
 
 /** @param {Api.TrafficRow} row */
 const itself = (row) => row;
 
 export async function load() {
   const query = { route: title(), since: timeRange() };
-  const [route, series, consumers, statuses, reasons, history] = await Promise.all([
+  const [route, series, consumers, statuses, reasons, nodes, report, history] = await Promise.all([
     api.object("routes", query.route),
     api.series(query),
     api.traffic({ ...query, by: "consumer", limit: 300 }),
     api.traffic({ ...query, by: "status" }),
-    api.traffic({ ...query, by: "code" }),
+    api.traffic({ ...query, by: "reason,policy" }),
+    api.traffic({ ...query, by: "node", limit: 300 }),
+    api.problems(),
     api.history({ route: query.route, limit: 10 }),
   ]);
   const { spec } = route;
   const upstreams = spec.upstream ? [spec.upstream] : spec.upstreams?.map((split) => split.upstream) ?? [];
-  const targets = await loadTargets(upstreams);
+  const calls = upstreams.length > 0 || spec.compose !== undefined;
+  const [targets, byUpstream, byTarget] = await Promise.all([
+    loadTargets(upstreams),
+    calls ? api.traffic({ ...query, by: "upstream" }) : undefined,
+    calls ? api.traffic({ ...query, by: "target", limit: 300 }) : undefined,
+  ]);
+  const problems = report.problems.filter((problem) => problem.routes?.includes(route.name));
+  const policies = policiesOf(route).map(({ name, note }) => [named("policy", name), note]);
   return () => [
     heading(
       route.name,
@@ -39,34 +51,53 @@ export async function load() {
         h("code", {}, `${hosts(spec).join(", ")} ${paths(spec).join(", ")}`),
         " → ",
         destination(spec),
-        spec.policies && [", with ", joined(spec.policies.map((name) => named("policy", name)))],
+        policies.length > 0 && [", with ", joined(policies)],
       ],
       changeButton("Edit", (forms) => forms.editRoute(route)),
       actions(route),
     ),
+    problems.length > 0 && card("Problems", problemList(problems, history.items, route.name)),
     charts(series),
     h(
       "div",
-      { class: "columns" },
+      { class: "halves" },
       card(
-        "Consumers",
-        table({
-          label: "Consumers",
-          rows: consumers.rows,
-          key: (row) => row.keys[0],
-          empty: "There were no requests in this time.",
-          columns: [
-            subject("consumer"),
-            ...figures(["requests", "4xx", "errors", "average", "last_use"], itself),
-          ],
-        }),
+        "Failures by reason",
+        counts(
+          "Reason",
+          reasons,
+          "No request has failed.",
+          (code) => ({ reason: code === "(respond)" ? "(target)" : code }),
+        ),
       ),
-      h(
-        "div",
-        { class: "stack" },
-        card("Why requests fail", counts("Reason", reasons.rows, "No request has failed.")),
-        card("Responses", counts("Status", statuses.rows, "There were no requests in this time.")),
+      card(
+        "Responses by status",
+        counts("Status", statuses, NO_REQUESTS, (status) => Number(status) >= 400 && { status }),
       ),
+      card("By node", parts("Node", nodes.rows, nodeName)),
+      byUpstream && byUpstream.rows.length > 1 &&
+        card("By upstream", parts("Upstream", byUpstream.rows, (name) => named("upstream", name))),
+      byTarget && card("By target", parts("Target", byTarget.rows, (address) => h("code", {}, address))),
+    ),
+    card(
+      "Consumers",
+      table({
+        label: "Consumers",
+        rows: consumers.rows,
+        key: (row) => row.keys[0],
+        empty: NO_REQUESTS,
+        columns: [
+          subject("consumer"),
+          ...figures(
+            ["requests", "4xx", "errors", "average", "last_use"],
+            itself,
+            ({ keys: [consumer] }) => ({
+              route: route.name,
+              consumer,
+            }),
+          ),
+        ],
+      }),
     ),
     upstreams.length > 0 && card("Targets", targetTable(targets)),
     configAndHistory(route, history),
@@ -74,15 +105,59 @@ export async function load() {
 }
 
 /** The reason why requests have failed, in words. @param {string} code */
-export const reason = (code) => code === "(target)" ? "error of the target" : code.replaceAll("_", " ");
+export const reason = (code) =>
+  ({ "(target)": "error of the target", "(respond)": "fixed response of the route" })[code] ??
+    code.replaceAll("_", " ");
 
-/** @param {string} name @param {Api.TrafficRow[]} rows @param {string} empty */
-function counts(name, rows, empty) {
+/**
+ * The requests of the route by reason or status.
+ * @param {string} name
+ * @param {Api.TrafficReport} report
+ * @param {string} empty
+ * @param {(key: string) => import("../state.js").Changes | false} examples the filter for a row of failures
+ */
+function counts(name, { rows, total }, empty, examples) {
+  /** @param {Api.TrafficRow} row */
+  function cell({ keys: [key], requests }) {
+    const filter = examples(key);
+    return filter ? examplesLink({ route: title(), ...filter }, count(requests)) : count(requests);
+  }
   return table({
     label: name,
     rows,
-    key: (row) => row.keys[0],
+    key: (row) => row.keys.join(" "),
     empty,
-    columns: [{ name, field: "name", value: (row) => reason(row.keys[0]) }, ...figures(["requests"], itself)],
+    columns: [
+      {
+        name,
+        field: "name",
+        value: (row) => reason(row.keys[0]),
+        cell: (
+          { keys: [key, policy] },
+        ) => [reason(key), policy && policy !== "(none)" && [", by ", named("policy", policy)]],
+      },
+      { ...figures(["requests"], itself)[0], cell },
+      { name: "Share", style: "number", cell: (row) => percent(row.requests / Math.max(total.requests, 1)) },
+    ],
+  });
+}
+
+/**
+ * The requests of the route by node, upstream or target.
+ * @param {string} name
+ * @param {Api.TrafficRow[]} rows
+ * @param {(key: string) => import("../parts/dom.js").Child} show
+ */
+function parts(name, rows, show) {
+  return table({
+    label: `By ${name.toLowerCase()}`,
+    rows,
+    key: (row) => row.keys.join(" "),
+    empty: NO_REQUESTS,
+    order: "-errors",
+    columns: [
+      { name, field: "name", value: (row) => row.keys[0], cell: (row) => show(row.keys[0]) },
+      ...figures(["requests", "4xx", "errors", "p99"], itself, () => ({ route: title() })),
+    ],
   });
 }

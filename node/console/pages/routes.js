@@ -1,25 +1,31 @@
 // All routes, with their traffic.
 
 import * as api from "../api.js";
-import { card, changeButton, heading, joined, named } from "../parts/blocks.js";
+import { card, changeButton, heading, named } from "../parts/blocks.js";
 import { CHANGED, figures } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { gwctl } from "../parts/format.js";
-import { destination, hosts, paths } from "../parts/objects.js";
+import { destination, hosts, paths, policiesOf } from "../parts/objects.js";
 import { search, table } from "../parts/table.js";
-import { timeRange } from "../state.js";
+import { fixedRange, timeOptions, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
+/** The busiest routes come first. */
+const ORDER = "-requests";
+
 export const title = () => "Routes";
 export const command = () =>
-  gwctl(["route", "list"], { traffic: timeRange(), filter: search().q, sort: search().sort });
+  fixedRange()
+    ? gwctl(["traffic"], timeOptions())
+    : gwctl(["route", "list"], { traffic: timeRange(), filter: search().q, sort: search(ORDER).sort });
 
-/** @param {string[]} texts */
-const lines = (texts) => texts.map((text) => h("div", {}, text));
+/** A line that may be cut off. Its tooltip has the whole text. @param {string[]} texts @param {string} style */
+const line = (texts, style) =>
+  texts.length > 0 && h("div", { class: style, title: texts.join("\n") }, texts.join(", "));
 
 export async function load() {
-  const { items, total } = await api.list("routes", { ...search(), traffic: timeRange() });
+  const { items, total } = await api.list("routes", { ...search(ORDER), traffic: timeRange() });
   return () => [
     heading(
       "Routes",
@@ -32,22 +38,47 @@ export async function load() {
         label: "Routes",
         rows: items,
         total,
+        order: ORDER,
         key: (route) => route.name,
         filter: "orders, host:api or errors>1",
         empty: "There are no routes yet.",
         columns: [
-          { name: "Route", field: "name", style: "short", cell: (route) => named("route", route.name) },
-          { name: "Host", field: "host", style: "code", cell: (route) => lines(hosts(route.spec)) },
-          { name: "Path", field: "path", style: "code", cell: (route) => lines(paths(route.spec)) },
-          { name: "Upstream", field: "upstream", style: "short", cell: (route) => destination(route.spec) },
           {
-            name: "Policies",
-            field: "policy",
-            cell: ({ spec }) => spec.policies && joined(spec.policies.map((name) => named("policy", name))),
+            name: "Route",
+            field: "name",
+            style: "clipped",
+            cell: ({ name, spec }) => {
+              const labels = Object.entries(spec.labels ?? {}).map((label) => label.join("="));
+              const title = [name, ...labels].join("\n");
+              return h(
+                "p",
+                { title },
+                named("route", name),
+                labels.length > 0 && h("span", { class: "quiet" }, labels.join(", ")),
+              );
+            },
+          },
+          {
+            name: "Path and host",
+            field: "path",
+            style: "clipped",
+            isMinor: true,
+            cell: ({ spec }) => [line(paths(spec), "code"), line(hosts(spec), "code quiet")],
+          },
+          {
+            name: "Upstream and policies",
+            field: "upstream",
+            style: "clipped",
+            isMinor: true,
+            cell: (route) => [
+              h("div", {}, destination(route.spec)),
+              line(policiesOf(route).map(({ name, note }) => name + note), "quiet"),
+            ],
           },
           ...figures(
-            ["requests", "errors", "p99", "last_use"],
+            ["requests", "4xx", "errors", "p99", "last_use"],
             (/** @type {Api.Item<Api.Route>} */ route) => route.traffic,
+            (route) => ({ route: route.name }),
           ),
           CHANGED,
         ],

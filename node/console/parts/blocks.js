@@ -90,7 +90,8 @@ export function copyable(text) {
 export function changeButton(label, begin, style = "", canEndAccess = false) {
   const { session, cluster } = known;
   const onclick = async () => begin(await import("./forms.js"));
-  const disabled = !cluster?.quorum || (Boolean(cluster.freeze) && !canEndAccess);
+  const disabled = Boolean(known.offlineSince) || !cluster?.quorum ||
+    (Boolean(cluster.freeze) && !canEndAccess);
   return session?.role !== "viewer" &&
     h("button", { type: "button", class: style, disabled, onclick }, label);
 }
@@ -134,6 +135,14 @@ export function named(kind, name) {
 /** @param {number} revision @param {string} text */
 export const revisionLink = (revision, text = `revision ${revision}`) =>
   h("a", { href: link({ page: "revision", revision }) }, text);
+
+/**
+ * A link to the recent failed requests that fit a filter.
+ * @param {import("../state.js").Changes} filter
+ * @param {Child} text
+ */
+export const examplesLink = (filter, text) =>
+  h("a", { href: link({ page: "requests", ...filter }), title: "Show example requests" }, text);
 
 /** Puts commas between the items. @param {Child[]} items */
 export const joined = (items) => items.map((item, at) => [at > 0 && ", ", item]);

@@ -1,19 +1,25 @@
 // Charts of the traffic over time, with a mark for each revision of the config.
 
-import { link } from "../state.js";
+import { fixedRange, link } from "../state.js";
 import { ERRORS_BAD, errorShare } from "./columns.js";
 import { h, svg, update } from "./dom.js";
 import { duration, percent, rate, time } from "./format.js";
+import { fixRange, showRange } from "./range.js";
 
 /** @import * as Api from "../types.d.ts" */
 
 /** The distance from which two marks have their own labels, in percent of the width. */
 const LABEL_DISTANCE = 14;
 const MARKS_MAX = 40;
+/** The distances between the labels of the time axis, in minutes. */
+const TICKS_MIN = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1440, 2880, 10080, 20160, 43200, 129600];
+const TICKS_MAX = 4;
+/** A shorter drag is a click, in pixels. */
+const DRAG_MIN = 6;
 
 /**
  * `least` is the smallest value at the top, so that tiny values look tiny. `idle` is the value of a step
- * without requests; without it, the line has a gap there.
+ * without requests; without it, the line has a gap there. `layers` are parts of the value, stacked from the bottom.
  * @typedef {{
  *   title: string,
  *   value: (point: Api.TrafficPoint) => number | undefined,
@@ -21,11 +27,14 @@ const MARKS_MAX = 40;
  *   least: number,
  *   idle?: number,
  *   isBad?: (value: number) => boolean,
+ *   layers?: {name: string, tone: string, share: (point: Api.TrafficPoint) => number}[],
  * }} Measure
  */
 
 /** The time under the pointer, in all charts. @type {number | undefined} */
 let pointedAt;
+/** The start of a drag, and the box of its chart. @type {{at: number, x: number, box: DOMRect} | undefined} */
+let drag;
 
 /** The next round number from a value on, whose half is round too. @param {number} value */
 export function ceiling(value) {
@@ -57,6 +66,22 @@ export function steps(series, { value, idle }) {
 
 /** @param {Api.TrafficSeries} series @param {number} at */
 const position = ({ from_s, to_s }, at) => Math.max(0, 100 * (at - from_s) / Math.max(to_s - from_s, 1));
+
+/** Round times of the user's time zone, for the time axis. @param {Api.TrafficSeries} series */
+export function ticks(series) {
+  const { from_s, to_s } = series;
+  const step = 60 * (TICKS_MIN.find((minutes) => (to_s - from_s) / 60 <= minutes * TICKS_MAX) ?? Infinity);
+  const offset = new Date(from_s * 1000).getTimezoneOffset() * 60;
+  const all = [];
+  for (let at = Math.ceil((from_s - offset) / step) * step + offset; at <= to_s; at += step) {
+    const date = new Date(at * 1000);
+    // Midnight has the date. With steps of days, noon finds the day despite daylight saving time.
+    const isDay = (at - offset) % 86400 === 0;
+    const day = new Date((at + 43200) * 1000).toDateString().slice(4, 10);
+    all.push({ x: position(series, at), text: isDay ? day : date.toTimeString().slice(0, 5) });
+  }
+  return all;
+}
 
 /**
  * The revisions in the time of a chart. Of marks that are close together, the last one has a label.
@@ -96,15 +121,24 @@ export function paths(steps, top) {
 
 /** @param {Api.TrafficSeries} series @param {Measure} measure */
 function chart(series, measure) {
-  const { title, format, least, isBad } = measure;
+  const { title, format, least, isBad, layers = [] } = measure;
   const all = steps(series, measure);
   const highest = Math.max(0, ...all.map((step) => step.value ?? 0));
   const top = ceiling(Math.max(least, highest));
   const pointed = all.find(({ at }) =>
     pointedAt !== undefined && at <= pointedAt && pointedAt < at + series.step_s
   );
-  const { value, x = 0 } = pointed ?? all.at(-1) ?? {};
+  const { value, x = 0, at } = pointed ?? all.at(-1) ?? {};
   const { line, area } = paths(all, top);
+  const point = series.points.find((point) => point.from_s === at);
+  // Each layer reaches from zero to its top, so the highest is drawn first.
+  const stacked = layers.map(({ tone }, index) => {
+    const value = (/** @type {Api.TrafficPoint} */ point) =>
+      (measure.value(point) ?? 0) *
+      layers.slice(0, index + 1).reduce((sum, { share }) => sum + share(point), 0);
+    return svg("path", { class: `layer ${tone}`, d: paths(steps(series, { value, idle: 0 }), top).area });
+  }).reverse();
+  const dragged = drag && [drag.at, pointedAt ?? drag.at].map((at) => Math.min(100, position(series, at)));
   const label = (/** @type {number} */ part) => format(top * part).replace(/\.0(?!\d)/, "");
   return h(
     "figure",
@@ -128,14 +162,34 @@ function chart(series, measure) {
       svg(
         "svg",
         { viewBox: "0 0 100 100", preserveAspectRatio: "none", overflow: "visible" },
-        svg("path", { class: "area", d: area }),
+        layers.length > 0 ? stacked : svg("path", { class: "area", d: area }),
         svg("path", { class: "line", d: line }),
       ),
       value !== undefined &&
         svg("circle", { class: "dot", cx: `${x}%`, cy: `${100 - 100 * value / top}%`, r: 3.5 }),
+      dragged && svg("rect", {
+        class: "dragged",
+        x: `${Math.min(...dragged)}%`,
+        width: `${Math.abs(dragged[1] - dragged[0])}%`,
+        height: "100%",
+      }),
+      ticks(series).map(({ x, text }) =>
+        svg(
+          "svg",
+          { class: "tick", x: `${x.toFixed(2)}%`, y: "100%", overflow: "visible" },
+          svg("line", { y2: 4 }),
+          svg("text", { y: 17 }, text),
+        )
+      ),
       marks(series).map(mark),
     ),
-    h("div", { class: "times" }, h("span", {}, time(series.from_s)), h("span", {}, time(series.to_s))),
+    h(
+      "div",
+      { class: "legend" },
+      layers.toReversed().map(({ name, tone, share }) =>
+        h("span", { class: tone }, name, point && ` ${Math.round(100 * share(point))}\u00a0%`)
+      ),
+    ),
   );
 }
 
@@ -158,35 +212,63 @@ function mark({ revision, at, x, hasLabel }) {
 }
 
 /**
- * Requests, errors and durations side by side.
+ * Requests, errors and durations side by side. Dragging in a chart zooms in.
  * @param {Api.TrafficSeries} series
  * @returns {HTMLElement}
  */
 export function charts(series) {
   /** @param {PointerEvent} event */
   function point(event) {
-    const box = /** @type {Element} */ (event.target).closest("figure")?.querySelector(".plot")
-      ?.getBoundingClientRect();
-    const isInside = box && event.type === "pointermove" && event.clientY >= box.top;
-    pointedAt = isInside
-      ? series.from_s + (series.to_s - series.from_s) * (event.clientX - box.left) / box.width
-      : undefined;
-    update(/** @type {Element} */ (event.currentTarget), charts(series));
+    const [all, target] = /** @type {Element[]} */ ([event.currentTarget, event.target]);
+    const box = drag?.box ?? target.closest("figure")?.querySelector(".plot")?.getBoundingClientRect();
+    const isGone = event.type === "pointerleave" || event.type === "pointercancel";
+    if (box && !isGone && (drag || event.clientY >= box.top)) {
+      const part = Math.min(1, Math.max(0, (event.clientX - box.left) / box.width));
+      pointedAt = series.from_s + (series.to_s - series.from_s) * part;
+      if (
+        event.type === "pointerdown" && event.button === 0 && !target.closest("a, button") &&
+        event.clientY <= box.bottom
+      ) {
+        drag = { at: pointedAt, x: event.clientX, box };
+        all.setPointerCapture(event.pointerId);
+      }
+      if (event.type === "pointerup" && drag && Math.abs(event.clientX - drag.x) >= DRAG_MIN) {
+        showRange(Math.min(drag.at, pointedAt), Math.max(drag.at, pointedAt));
+      }
+    } else pointedAt = undefined;
+    if (isGone || event.type === "pointerup") drag = undefined;
+    update(all, charts(series));
   }
   const seconds = (/** @type {Api.TrafficPoint} */ point) =>
     Math.max(1, Math.min(series.step_s, series.to_s - point.from_s));
   return h(
     "div",
-    { class: "charts", onpointermove: point, onpointerleave: point },
+    {
+      class: "charts",
+      onpointerdown: point,
+      onpointermove: point,
+      onpointerup: point,
+      onpointercancel: point,
+      onpointerleave: point,
+    },
     chart(series, {
       title: "Requests a second",
       value: (point) => point.requests / seconds(point),
       format: rate,
       least: 1,
       idle: 0,
+      layers: [
+        { name: "5xx", tone: "bad", share: errorShare },
+        { name: "4xx", tone: "warn", share: (point) => point.client_errors / Math.max(point.requests, 1) },
+        {
+          name: "2xx, 3xx",
+          tone: "fine",
+          share: (point) => 1 - errorShare({ ...point, errors: point.errors + point.client_errors }),
+        },
+      ],
     }),
     chart(series, {
-      title: "Errors",
+      title: "Errors (5xx)",
       value: errorShare,
       format: percent,
       least: ERRORS_BAD,
@@ -198,5 +280,11 @@ export function charts(series) {
       format: duration,
       least: 10,
     }),
+    h(
+      "p",
+      { class: "quiet" },
+      `${time(series.from_s)} to ${time(series.to_s)}. Drag in a chart to zoom in.`,
+      !fixedRange() && h("button", { class: "small", onclick: fixRange }, "Choose a range"),
+    ),
   );
 }

@@ -1,6 +1,6 @@
 // Columns and cells that several tables have.
 
-import { joined, named, revisionLink } from "./blocks.js";
+import { examplesLink, joined, named, revisionLink } from "./blocks.js";
 import { h } from "./dom.js";
 import { count, duration, percent, plural, relative, time } from "./format.js";
 
@@ -10,6 +10,9 @@ import { count, duration, percent, plural, relative, time } from "./format.js";
 /** From this share of errors on, something is wrong. */
 export const ERRORS_BAD = 0.01;
 
+/** From this share of 4xx on, hardly any request succeeds. Smaller shares can be normal. */
+export const REFUSED_BAD = 0.9;
+
 /** The share of errors, from 0 to 1. @param {{requests: number, errors?: number}} figures */
 export const errorShare = ({ requests, errors = 0 }) => errors / Math.max(requests, 1);
 
@@ -18,13 +21,15 @@ export function shareCell(share, isBad = share >= ERRORS_BAD) {
   return h("span", { class: isBad ? "alarm" : share === 0 && "quiet" }, percent(share));
 }
 
-/** Name, value and cell by the name of the field. Shares are in percent, as in filters. @satisfies {Record<string, [string, (figures: Api.TrafficRow) => number | undefined, (value: number) => import("./dom.js").Child]>} */
+/** Name, value and cell by the name of the field. Shares are in percent, as in filters. @satisfies {Record<string, [string, (figures: Api.TrafficRow) => number | undefined, (value: number, figures: Api.TrafficRow) => import("./dom.js").Child]>} */
 const FIGURES = {
   requests: ["Requests", (figures) => figures.requests, count],
   "4xx": [
     "4xx",
-    ({ requests, client_errors }) => 100 * errorShare({ requests, errors: client_errors }),
-    (value) => shareCell(value / 100, false),
+    ({ requests, client_errors: errors }) =>
+      errors === undefined ? undefined : 100 * errorShare({ requests, errors }),
+    // Requests without a route or a consumer are expected to get 4xx.
+    (value, { keys }) => shareCell(value / 100, value / 100 >= REFUSED_BAD && keys[0] !== "(none)"),
   ],
   errors: ["Errors", (figures) => 100 * errorShare(figures), (value) => shareCell(value / 100)],
   p50: ["p50", (figures) => figures.ms?.p50, duration],
@@ -38,9 +43,10 @@ const FIGURES = {
  * @template Row
  * @param {(keyof typeof FIGURES)[]} fields
  * @param {(row: Row) => Api.TrafficRow | undefined} traffic
+ * @param {(row: Row) => import("../state.js").Changes} [examples] the filter that finds its failed requests
  * @returns {Column<Row>[]}
  */
-export function figures(fields, traffic) {
+export function figures(fields, traffic, examples) {
   return fields.map((field) => {
     const [name, read, format] = FIGURES[field];
     const value = (/** @type {Row} */ row) => {
@@ -48,10 +54,20 @@ export function figures(fields, traffic) {
       return found && read(found);
     };
     const cell = (/** @type {Row} */ row) => {
-      const number = value(row);
-      return number === undefined ? undefined : format(number);
+      const [number, found] = [value(row), traffic(row)];
+      if (number === undefined || !found) return undefined;
+      const status = { "4xx": "4xx", errors: "5xx" }[/** @type {string} */ (field)];
+      const content = format(number, found);
+      return examples && status && number > 0 ? examplesLink({ ...examples(row), status }, content) : content;
     };
-    return { name, field, value, cell, style: "number" };
+    return {
+      name,
+      field,
+      value,
+      cell,
+      style: "number",
+      isMinor: !["requests", "4xx", "errors"].includes(field),
+    };
   });
 }
 
@@ -72,6 +88,7 @@ export const CHANGED = {
   name: "Changed",
   field: "changed",
   style: "number",
+  isMinor: true,
   cell: (item) => revisionLink(item.changed, `#${item.changed}`),
 };
 

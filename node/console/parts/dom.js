@@ -1,6 +1,16 @@
 // Builds elements, and updates those on the page without losing focus, selection or scroll position.
 
-const LISTENERS = ["onclick", "oninput", "onsubmit", "onkeydown", "onpointermove", "onpointerleave"];
+const LISTENERS = [
+  "onclick",
+  "oninput",
+  "onsubmit",
+  "onkeydown",
+  "onpointerdown",
+  "onpointermove",
+  "onpointerup",
+  "onpointercancel",
+  "onpointerleave",
+];
 
 /** @typedef {Node | string | number | null | undefined | false | Children} Child */
 /** @typedef {{[index: number]: Child, length: number, map: unknown}} Children An array. JSDoc allows no `Child[]` here. */

@@ -1,10 +1,11 @@
 // What surrounds every page: the menu, the state of the cluster, the search and the time.
 
 import * as api from "../api.js";
-import { go, known, link, parameter, reload, timeRange } from "../state.js";
+import { known, link, nodeName, parameter, reload } from "../state.js";
 import { badge, changeButton, copyable, icon, notice, revisionLink } from "./blocks.js";
 import { h } from "./dom.js";
 import { sentence, span } from "./format.js";
+import { rangeForm, rangeSelect } from "./range.js";
 
 /** @import { Child } from "./dom.js" */
 
@@ -27,15 +28,6 @@ const PARENTS = {
   revision: "history",
   object: "config",
   request: "requests",
-};
-const TIMES = {
-  "15m": "15 minutes",
-  "1h": "hour",
-  "6h": "6 hours",
-  "1d": "day",
-  "7d": "7 days",
-  "30d": "30 days",
-  "90d": "90 days",
 };
 
 export const openFinder = async () => (await import("./finder.js")).open();
@@ -67,7 +59,8 @@ export function frame({ failure, content, silent, command }) {
       "main",
       { id: "main", tabindex: -1 },
       failure,
-      notices(silent),
+      !known.offlineSince && notices(silent),
+      rangeForm(),
       content,
       command && h("footer", {}, h("span", { class: "quiet" }, "In a terminal"), copyable(command)),
     ),
@@ -93,7 +86,7 @@ function menu() {
 /** @param {boolean} isUncertain */
 function clusterState(isUncertain) {
   const { cluster, session } = known;
-  if (!cluster) return h("div", { class: "state" });
+  if (!cluster || known.offlineSince) return h("div", { class: "state" });
   const healthy = cluster.members.filter((member) => member.health === "healthy").length;
   const expected = cluster.members.filter((member) => member.health !== "stopped").length;
   const tone = !cluster.quorum ? "bad" : healthy < expected ? "warn" : "good";
@@ -112,12 +105,7 @@ function clusterState(isUncertain) {
 
 function tools() {
   const { session } = known;
-  const choose = (/** @type {Event} */ event) =>
-    go(link({ since: /** @type {HTMLSelectElement} */ (event.target).value }));
   const logOut = () => api.logOut().finally(() => location.reload());
-  const times = Object.entries({ [timeRange()]: timeRange(), ...TIMES }).sort(([one], [other]) =>
-    Object.keys(TIMES).indexOf(one) - Object.keys(TIMES).indexOf(other)
-  );
   return h(
     "div",
     { class: "tools" },
@@ -128,11 +116,7 @@ function tools() {
       "Search",
       h("kbd", { "aria-hidden": "true" }, "Ctrl K"),
     ),
-    h(
-      "select",
-      { "aria-label": "Time", "data-value": timeRange(), oninput: choose },
-      times.map(([value, name]) => h("option", { value, selected: value === timeRange() }, `Last ${name}`)),
-    ),
+    rangeSelect(),
     session &&
       h("span", { class: "user" }, session.name, " ", h("span", { class: "quiet" }, `(${session.role})`)),
     session?.has_cookie && h("button", { onclick: logOut }, "Log out"),
@@ -142,7 +126,7 @@ function tools() {
 /** Says which data is old or missing, and why the config can't be changed. @param {number[]} silent */
 function notices(silent) {
   const { cluster, unconfirmed } = known;
-  const names = silent.map((id) => cluster?.members.find((member) => member.id === id)?.name ?? id);
+  const names = silent.map(nodeName);
   return [
     cluster?.quorum === false &&
     notice(

@@ -9,13 +9,39 @@ import { yaml } from "./yaml.js";
 /** @import * as Api from "../types.d.ts" */
 
 /** @param {Api.Route} route */
-export const hosts = (route) => route.hosts ?? ["*"];
+export const hosts = (route) => route.hosts ?? ["(any host)"];
 
-/** The methods and the path of each match. @param {Api.Route} route */
+/** As `/exact`, `/prefix*`, `/template/{id}` or `~regex`. @param {Api.PathMatch} path */
+const pathText = ({ exact, template, regex, prefix = "/" }) =>
+  exact ?? template ?? (regex ? `~${regex}` : `${prefix}*`);
+
+/** As `[x-beta: 1]` or `[no cookie]`. @param {Record<string, Api.ValueMatch>} conditions @param {string} prefix @param {string} sign */
+function conditionTexts(conditions, prefix, sign) {
+  return Object.entries(conditions).map(([name, { exact, regex, present }]) => {
+    const value = exact ?? (regex && `~${regex}`);
+    return `[${present === false ? "no " : ""}${prefix}${name}${value === undefined ? "" : sign + value}]`;
+  });
+}
+
+/** Each match in one line, with all its conditions. @param {Api.Route} route */
 export function paths(route) {
-  return (route.match ?? [{}]).map(({ path, methods }) =>
-    [methods?.join("|"), Object.values(path ?? {})[0] ?? "/"].join(" ").trim()
+  return (route.match ?? [{}]).map((
+    { path = {}, methods, headers = {}, query = {}, scheme, port, listener },
+  ) =>
+    [
+      methods?.join("|"),
+      pathText(path),
+      ...conditionTexts(headers, "", ": "),
+      ...conditionTexts(query, "?", "="),
+      ...[scheme, port && `port ${port}`, listener].map((text) => text && `[${text}]`),
+    ].filter((part) => part).join(" ")
   );
+}
+
+/** The policies of a route, with those that requirements add. @param {Api.Item<Api.Route>} route */
+export function policiesOf({ spec, required_policies: required = [] }) {
+  const own = (spec.policies ?? []).filter((name) => !required.includes(name));
+  return [...required, ...own].map((name) => ({ name, note: required.includes(name) ? " (required)" : "" }));
 }
 
 /** What a route does with requests. @param {Api.Route} route */
@@ -49,7 +75,7 @@ export function configAndHistory(item, history) {
         label: "History",
         rows: history.items,
         key: (event) => event.number,
-        columns: EVENT.slice(0, 4),
+        columns: item.kind === "route" ? EVENT : EVENT.slice(0, 4),
         empty: "The last change is older than the history.",
       }),
     ),

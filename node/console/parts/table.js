@@ -14,21 +14,27 @@ const ROWS_MAX = 300;
 
 /**
  * `field` is the name of the column in filters and in the URL. `value` is sorted and filtered, and is also
- * shown if there is no `cell`.
+ * shown if there is no `cell`. Each `div` in a "clipped" cell is one line, and a `p` two. Such cells
+ * get the width that other columns leave. Phones hide a column that `isMinor`.
  * @template Row
  * @typedef {{
  *   name: string,
  *   field?: string,
  *   value?: (row: Row) => string | number | undefined,
  *   cell?: (row: Row) => Child,
- *   style?: "number" | "code" | "short",
+ *   style?: "number" | "code" | "short" | "clipped",
+ *   isMinor?: boolean,
  * }} Column
  */
 
 const limit = (name = "rows") => Math.min(Number(parameter(name)) || ROWS, ROWS_MAX);
 
-/** The parameters with which a node filters and sorts the main table of a page. */
-export const search = () => ({ q: parameter("q"), sort: parameter("sort"), limit: limit() });
+/** The parameters with which a node filters and sorts the main table of a page. @param {string} order the default */
+export const search = (order = "") => ({
+  q: parameter("q"),
+  sort: parameter("sort") || order,
+  limit: limit(),
+});
 
 /**
  * Filters and sorts rows by the same rules as a node: all words must fit, and a word can name a column, as
@@ -68,7 +74,7 @@ export function arrange(rows, columns, filter, sort) {
 
 /**
  * The main table of a page has a `filter`: the example in its search field. `total` says that the node has
- * filtered and sorted the rows, and has found so many.
+ * filtered and sorted the rows, and has found so many. `order` is the default of the parameter `sort`.
  * @template Row
  * @param {{
  *   label: string,
@@ -78,27 +84,31 @@ export function arrange(rows, columns, filter, sort) {
  *   empty: Child,
  *   filter?: string,
  *   total?: number,
+ *   order?: string,
  * }} options
  */
-export function table({ label, rows, columns, key, empty, filter, total }) {
+export function table({ label, rows, columns, key, empty, filter, total, order = "" }) {
   const prefix = filter ? "" : `${label.toLowerCase().replaceAll(" ", "_")}_`;
   const [words, sort, shown] = [
     filter ? parameter("q") : "",
-    parameter(`${prefix}sort`),
+    parameter(`${prefix}sort`) || order,
     limit(`${prefix}rows`),
   ];
   const need = total === undefined ? "draw" : "load";
   const found = total === undefined ? arrange(rows, columns, words, sort) : rows;
   const [all, visible] = [total ?? found.length, found.slice(0, shown)];
+  // A phone has room for a name and three numbers, or for three columns of any kind.
+  const major = columns.filter((column) => !column.isMinor);
+  const isWide = major.length > (major.slice(1).every((column) => column.style === "number") ? 4 : 3);
   const type = (/** @type {Event} */ event) =>
     adjust({ q: /** @type {HTMLInputElement} */ (event.target).value, rows: undefined }, need);
   /** @param {Row} row @param {Column<Row>} column */
-  function cell(row, { name, cell, value, style }) {
+  function cell(row, { name, cell, value, style, isMinor }) {
     const content = (cell ?? value)?.(row);
     const isEmpty = content === undefined || content === null || content === false;
     return h(
       "td",
-      { class: style, "data-name": name, "data-empty": isEmpty },
+      { class: style, "data-name": name, "data-empty": isEmpty, "data-minor": isMinor },
       isEmpty ? h("span", { class: "quiet" }, "–") : content,
     );
   }
@@ -115,7 +125,7 @@ export function table({ label, rows, columns, key, empty, filter, total }) {
           icon("search"),
           h("input", {
             type: "search",
-            placeholder: `Filter, as ${filter}`,
+            placeholder: `Filter, e.g. ${filter}`,
             "aria-label": `Filter ${label}`,
             value: words,
             oninput: type,
@@ -125,7 +135,7 @@ export function table({ label, rows, columns, key, empty, filter, total }) {
         h(
           "span",
           { class: "quiet", role: "status" },
-          all > visible.length ? `${visible.length} of ${count(all)}` : `${all} in all`,
+          all > visible.length ? `${visible.length} of ${count(all)}` : `${count(all)} total`,
         ),
       ),
     visible.length === 0 ? h("p", { class: "empty" }, words ? "No row fits the filter." : empty) : h(
@@ -133,7 +143,7 @@ export function table({ label, rows, columns, key, empty, filter, total }) {
       { class: "scroll", tabindex: 0, role: "group", "aria-label": label },
       h(
         "table",
-        { class: columns.length > 3 && "wide" },
+        { class: isWide && "wide" },
         h(
           "thead",
           {},
@@ -165,12 +175,17 @@ export function table({ label, rows, columns, key, empty, filter, total }) {
  * @param {string} sort
  * @param {(sort: string) => void} sortBy
  */
-function head({ name, field, style }, sort, sortBy) {
+function head({ name, field, style, isMinor }, sort, sortBy) {
   const order = sort === field ? "ascending" : sort === `-${field}` ? "descending" : undefined;
   // Numbers begin with the largest.
   const next = (order ? order === "ascending" : style === "number") ? `-${field}` : `${field}`;
   const content = field
     ? h("button", { onclick: () => sortBy(next), title: `Sort by ${field}` }, name)
     : name;
-  return h("th", { scope: "col", "aria-sort": order, class: style === "number" && style }, content);
+  return h("th", {
+    scope: "col",
+    "aria-sort": order,
+    class: style === "number" && style,
+    "data-minor": isMinor,
+  }, content);
 }

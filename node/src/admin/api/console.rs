@@ -36,6 +36,7 @@ static FILES: &[(&str, &[u8])] = files! {
     "parts/blocks.js" "parts/change.js" "parts/chart.js" "parts/columns.js" "parts/diff.js" "parts/dom.js"
     "parts/finder.js" "parts/format.js" "parts/forms.js" "parts/frame.js" "parts/limits.js"
     "parts/objects.js" "parts/table.js" "parts/yaml.js"
+    "parts/problems.js" "parts/range.js"
     "pages/cluster.js" "pages/config.js" "pages/consumer.js" "pages/consumers.js" "pages/explain.js"
     "pages/history.js" "pages/login.js" "pages/object.js" "pages/overview.js" "pages/revision.js"
     "pages/request.js" "pages/requests.js"
