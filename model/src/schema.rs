@@ -3,6 +3,8 @@
 //! They are generated from the config types, with the doc comments as descriptions. A schema is
 //! stricter than the parser in one point: a field without a value (`tls:`) is an error, because it
 //! is probably unfinished.
+//!
+//! `defaultSnippets` has examples, which editors and the console offer for a new object.
 
 mod tidy;
 
@@ -27,6 +29,8 @@ const COMPONENTS: &str = "/components/schemas";
 pub struct PolicyType {
     /// The name of the type in a config, such as `api-key`.
     pub name: &'static str,
+    /// The fields of a typical policy as YAML, without `type`.
+    pub example: &'static str,
     /// Returns the schema of its fields, without `type`.
     pub schema: fn(&mut SchemaGenerator) -> Schema,
 }
@@ -174,7 +178,8 @@ fn object(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) 
 /// fields; with `oneOf` they would only say that no type matches.
 fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
     let (mut names, mut descriptions, mut types) = (Vec::new(), Vec::new(), Vec::new());
-    for PolicyType { name, schema } in policies {
+    let mut snippets = Vec::new();
+    for PolicyType { name, example, schema } in policies {
         let mut schema = schema(generator);
         let description = schema.get("description").cloned().unwrap_or_default();
         let fields = schema.ensure_object().entry("properties").or_insert_with(|| json!({}));
@@ -184,6 +189,9 @@ fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
             "if": {"properties": {"type": {"const": name}}, "required": ["type"]},
             "then": reference,
         }));
+        let mut body: Map<String, Value> = yaml::from_str(example).unwrap_or_default();
+        body.insert("type".to_owned(), json!(name));
+        snippets.push(json!({"label": name, "description": description, "body": body}));
         names.push(*name);
         descriptions.push(description);
     }
@@ -198,6 +206,7 @@ fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
         }},
         "additionalProperties": true,
         "allOf": types,
+        "defaultSnippets": snippets,
     });
     define(generator, component(Kind::Policy), schema)
 }
@@ -224,10 +233,11 @@ mod tests {
 
     #[test]
     fn a_policy_has_the_fields_of_its_type() {
-        let schema = document(&[PolicyType { name: "say-hello", schema: fields }]);
+        let schema = document(&[PolicyType { name: "say-hello", example: "{name: ana}", schema: fields }]);
         let policy = &schema["$defs"]["Policy"];
         assert_eq!(policy["properties"]["type"]["enum"], json!(["say-hello"]));
         assert_eq!(policy["allOf"][0]["then"]["$ref"], "#/$defs/SayHelloPolicy");
+        assert_eq!(policy["defaultSnippets"][0]["body"], json!({"type": "say-hello", "name": "ana"}));
         let of_type = &schema["$defs"]["SayHelloPolicy"];
         assert_eq!(of_type["properties"]["type"], json!({"const": "say-hello"}));
         assert_eq!(of_type["additionalProperties"], false);

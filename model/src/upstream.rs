@@ -56,6 +56,39 @@ pub(crate) const ZONE_BYTES_MAX: usize = 63;
 
 /// A named group of targets to which requests are forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("defaultSnippets" = [
+    {
+        "label": "HTTP",
+        "description": "Balances requests over servers with plain HTTP.",
+        "body": {"targets": [{"address": "10.0.1.11:8080"}, {"address": "10.0.1.12:8080"}]},
+    },
+    {
+        "label": "HTTPS",
+        "description": "Connects with TLS, and verifies the certificate of the server.",
+        "body": {"targets": [{"address": "shop.example:443"}], "tls": {}},
+    },
+    {
+        "label": "gRPC",
+        "description": "Uses HTTP/2 without TLS.",
+        "body": {"targets": [{"address": "greeter.internal:50051"}], "protocol": "http2"},
+    },
+    {
+        "label": "Health checks",
+        "description": "Probes each server, and sends requests only to healthy servers.",
+        "body": {
+            "targets": [{"address": "10.0.1.11:8080"}, {"address": "10.0.1.12:8080"}],
+            "health": {"active": {"http": {"path": "/healthz"}}},
+        },
+    },
+    {
+        "label": "Sticky sessions",
+        "description": "Sends all requests of a client to the same server, by a cookie.",
+        "body": {
+            "targets": [{"address": "10.0.1.11:8080"}, {"address": "10.0.1.12:8080"}],
+            "sticky": {"cookie": "server"},
+        },
+    },
+]))]
 pub struct Upstream {
     /// How a target is chosen for a request.
     #[serde(default)]

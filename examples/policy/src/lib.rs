@@ -62,6 +62,7 @@ fn reason() -> Reason {
 
 impl PolicyType for WebhookSignature {
     const NAME: &'static str = "webhook-signature";
+    const EXAMPLE: &'static str = "{secret: github}";
     const STAGE: Stage = Stage::Authenticate;
     const LOG_FIELDS: &'static [LogField] = &[SIGNATURE];
     const EXPLAIN: Explain = Explain::Unable("it needs the body of the request");

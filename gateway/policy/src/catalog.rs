@@ -43,6 +43,7 @@ pub struct Registration {
     pub name: &'static str,
     /// See [`PolicyType::STAGE`].
     pub stage: Stage,
+    example: &'static str,
     overridable: &'static [&'static str],
     /// See [`PolicyType::IS_FOR_STEPS`].
     pub is_for_steps: bool,
@@ -102,6 +103,7 @@ impl Catalog {
         let registration = Registration {
             name: T::NAME,
             stage: T::STAGE,
+            example: T::EXAMPLE,
             overridable: T::OVERRIDABLE,
             is_for_steps: T::IS_FOR_STEPS,
             one_per_route: T::ONE_PER_ROUTE,
@@ -130,9 +132,14 @@ impl Catalog {
         self
     }
 
-    /// Returns the name and the schema of each type, for the schema of a config.
+    /// Returns the name, example and schema of each type, for the schema of a config.
     pub fn schemas(&self) -> Vec<schema::PolicyType> {
-        self.iter().map(|one| schema::PolicyType { name: one.name, schema: one.schema }).collect()
+        let describe = |one: &Registration| schema::PolicyType {
+            name: one.name,
+            example: one.example,
+            schema: one.schema,
+        };
+        self.iter().map(describe).collect()
     }
 
     /// Collects the control plane parts of all types. `state` comes from the running data plane.

@@ -72,6 +72,7 @@ struct Member {
 
 impl PolicyType for AnyOf {
     const NAME: &'static str = "any-of";
+    const EXAMPLE: &'static str = "{policies: [keys, tokens]}";
     const STAGE: Stage = Stage::Authenticate;
     type Spec = Spec;
 

@@ -52,6 +52,7 @@ impl OwnFields for Spec {
 
 impl PolicyType for ApiKey {
     const NAME: &'static str = "api-key";
+    const EXAMPLE: &'static str = "{in: {header: x-api-key}}";
     const STAGE: Stage = Stage::Authenticate;
     type Spec = WithShared<Spec>;
 

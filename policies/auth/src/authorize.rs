@@ -89,6 +89,7 @@ struct Rule {
 
 impl PolicyType for Authorize {
     const NAME: &'static str = "authorize";
+    const EXAMPLE: &'static str = "{allow: [{methods: [GET, HEAD]}, {scopes: [orders.write]}]}";
     const STAGE: Stage = Stage::Authorize;
     type Spec = Spec;
 

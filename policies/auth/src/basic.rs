@@ -60,6 +60,7 @@ impl OwnFields for Spec {
 
 impl PolicyType for Basic {
     const NAME: &'static str = "basic";
+    const EXAMPLE: &'static str = "{hide: true}";
     const STAGE: Stage = Stage::Authenticate;
     type Spec = WithShared<Spec>;
 

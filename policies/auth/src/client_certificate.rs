@@ -74,6 +74,7 @@ pub(crate) struct ClientCertificatePolicy {
 
 impl PolicyType for ClientCertificatePolicy {
     const NAME: &'static str = "client-certificate";
+    const EXAMPLE: &'static str = r#"{allow: {names: ["dns:*.partner.example"]}}"#;
     const STAGE: Stage = Stage::Authenticate;
     const EXPLAIN: Explain = Explain::Unable("it needs the client's certificate");
     type Spec = Spec;

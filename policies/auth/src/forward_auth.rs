@@ -73,6 +73,7 @@ struct Approval {
 
 impl PolicyType for ForwardAuthPolicy {
     const NAME: &'static str = "forward-auth";
+    const EXAMPLE: &'static str = "{upstream: login, take: [x-auth-request-user]}";
     const STAGE: Stage = Stage::Authenticate;
     const EXPLAIN: Explain = Explain::Unable("it would call an upstream: see `gwctl route try`");
     type Spec = WithShared<Spec>;

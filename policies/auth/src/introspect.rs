@@ -65,6 +65,7 @@ pub(crate) struct IntrospectPolicy(Arc<Introspect>);
 
 impl PolicyType for IntrospectPolicy {
     const NAME: &'static str = "introspect";
+    const EXAMPLE: &'static str = r#"{issuer: "https://idp.example", client: {id: gateway, secret: idp}}"#;
     const STAGE: Stage = Stage::Authenticate;
     type Spec = WithShared<Spec>;
 

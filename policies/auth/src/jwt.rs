@@ -73,6 +73,7 @@ enum Keys {
 
 impl PolicyType for JwtPolicy {
     const NAME: &'static str = "jwt";
+    const EXAMPLE: &'static str = r#"{issuer: "https://idp.example", audience: [shop-api]}"#;
     const STAGE: Stage = Stage::Authenticate;
     const PATHS: &'static [&'static str] = &["/.well-known/oauth-"];
     type Spec = WithShared<Spec>;

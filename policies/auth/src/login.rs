@@ -121,6 +121,7 @@ struct OpenSession {
 
 impl PolicyType for LoginPolicy {
     const NAME: &'static str = "login";
+    const EXAMPLE: &'static str = r#"{issuer: "https://idp.example", client: {id: shop, secret: idp}}"#;
     const STAGE: Stage = Stage::Authenticate;
     const PATHS: &'static [&'static str] = &["/.auth/"];
     const PRIVATE_COOKIES: &'static [&'static str] = &[cookies::PREFIX, cookies::SCOPED_PREFIX];

@@ -53,6 +53,7 @@ pub(crate) struct BodyDigest {
 
 impl PolicyType for BodyDigest {
     const NAME: &'static str = "body-digest";
+    const EXAMPLE: &'static str = "{required: true}";
     const STAGE: Stage = Stage::Inspect;
     type Spec = Spec;
 

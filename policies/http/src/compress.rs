@@ -87,6 +87,7 @@ struct Settings {
 
 impl PolicyType for Compress {
     const NAME: &'static str = "compress";
+    const EXAMPLE: &'static str = "{encodings: [br, gzip], min_size: 1KiB}";
     const STAGE: Stage = Stage::Edge;
     type Spec = Spec;
 

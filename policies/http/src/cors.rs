@@ -135,6 +135,7 @@ enum Allowed {
 
 impl PolicyType for Cors {
     const NAME: &'static str = "cors";
+    const EXAMPLE: &'static str = r#"{origins: ["https://shop.example"], methods: [PUT, DELETE]}"#;
     const STAGE: Stage = Stage::Edge;
     const ONE_PER_ROUTE: Option<&'static str> = Some("of type cors");
     type Spec = Spec;

@@ -81,6 +81,7 @@ struct Pages {
 
 impl PolicyType for ErrorPages {
     const NAME: &'static str = "error-pages";
+    const EXAMPLE: &'static str = r#"{pages: {"404": {html: "<h1>Not found</h1>"}}}"#;
     const STAGE: Stage = Stage::Edge;
     type Spec = Spec;
 

@@ -148,6 +148,7 @@ enum Abort {
 
 impl PolicyType for FaultInjection {
     const NAME: &'static str = "fault";
+    const EXAMPLE: &'static str = "{delay: {percent: 5, duration: 2s}}";
     const STAGE: Stage = Stage::Forward;
     const OVERRIDABLE: &'static [&'static str] = &["delay", "abort"];
     type Spec = Spec;

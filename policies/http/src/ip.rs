@@ -32,6 +32,7 @@ pub(crate) struct Ip {
 
 impl PolicyType for Ip {
     const NAME: &'static str = "ip";
+    const EXAMPLE: &'static str = "{allow: [10.0.0.0/8], deny: [10.6.6.0/24]}";
     const STAGE: Stage = Stage::Filter;
     type Spec = Spec;
 

@@ -47,6 +47,7 @@ pub(crate) struct RequestId {
 
 impl PolicyType for RequestId {
     const NAME: &'static str = "request-id";
+    const EXAMPLE: &'static str = "{header: x-request-id}";
     const STAGE: Stage = Stage::Edge;
     type Spec = Spec;
 

@@ -29,6 +29,7 @@ pub(crate) struct BodyLimit {
 
 impl PolicyType for BodyLimit {
     const NAME: &'static str = "body-limit";
+    const EXAMPLE: &'static str = "{max: 1MiB}";
     const STAGE: Stage = Stage::Limit;
     const OVERRIDABLE: &'static [&'static str] = &["max"];
     type Spec = Spec;

@@ -105,6 +105,7 @@ enum Limit {
 
 impl PolicyType for Concurrency {
     const NAME: &'static str = "concurrency";
+    const EXAMPLE: &'static str = "{by: consumer, limit: 10}";
     const STAGE: Stage = Stage::Forward;
     const OVERRIDABLE: &'static [&'static str] = &["limit", "shadow", "refusal"];
     type Spec = Spec;

@@ -76,6 +76,17 @@ mod tests {
     }
 
     #[test]
+    fn the_example_of_each_type_has_valid_fields() {
+        let schema = model::schema::document(&standard().schemas());
+        let snippets = schema["$defs"]["Policy"]["defaultSnippets"].as_array().unwrap();
+        assert_eq!(snippets.len(), standard().iter().count());
+        for snippet in snippets {
+            let policy = serde_json::from_str(&snippet["body"].to_string()).unwrap();
+            assert!(standard().references(&policy).is_some(), "{snippet}");
+        }
+    }
+
+    #[test]
     #[should_panic(expected = "two policy types have the name added")]
     fn a_name_can_be_registered_only_once() {
         let _ = Catalog::default().with::<Added>().with::<Added>();

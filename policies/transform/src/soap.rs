@@ -68,6 +68,7 @@ pub(crate) struct Soap;
 
 impl PolicyType for Soap {
     const NAME: &'static str = "soap";
+    const EXAMPLE: &'static str = r#"{action: "urn:orders/GetOrder", request: {xml: {root: GetOrder}}}"#;
     const STAGE: Stage = Stage::Transform;
     const IS_FOR_STEPS: bool = true;
     const ONE_PER_ROUTE: Option<&'static str> = Some("that converts requests to another protocol");

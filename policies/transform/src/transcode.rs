@@ -118,6 +118,7 @@ pub(crate) struct Transcode {
 
 impl PolicyType for Transcode {
     const NAME: &'static str = "transcode";
+    const EXAMPLE: &'static str = "{schema: shop}";
     const STAGE: Stage = Stage::Transform;
     const IS_FOR_STEPS: bool = true;
     const OFFERS_OPERATIONS: bool = true;

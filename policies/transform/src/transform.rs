@@ -52,6 +52,7 @@ pub(crate) struct Transform {
 
 impl PolicyType for Transform {
     const NAME: &'static str = "transform";
+    const EXAMPLE: &'static str = "{response: {edit: {remove: [internal_id]}}}";
     const STAGE: Stage = Stage::Transform;
     const IS_FOR_STEPS: bool = true;
     type Spec = Spec;

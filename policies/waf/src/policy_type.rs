@@ -21,6 +21,7 @@ use crate::{
 
 impl PolicyType for Waf {
     const NAME: &'static str = "waf";
+    const EXAMPLE: &'static str = "{shadow: true}";
     const STAGE: Stage = Stage::Inspect;
     const OVERRIDABLE: &'static [&'static str] = &["shadow", "threshold"];
     const LOG_FIELDS: &'static [LogField] = &[RULE, SCORE];

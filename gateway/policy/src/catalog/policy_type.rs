@@ -27,6 +27,9 @@ pub type BuildResult = Result<Arc<dyn Policy>, Vec<Violation>>;
 pub trait PolicyType: 'static {
     /// The value of `type` in the config.
     const NAME: &'static str;
+    /// The fields of a typical policy as YAML, without `type`. The console and editors offer them
+    /// for a new policy.
+    const EXAMPLE: &'static str = "{}";
     /// When policies of this type run.
     const STAGE: Stage;
     /// The fields that groups may override.
