@@ -8,7 +8,7 @@ use model::Kind;
 use crate::{command::files, failure::Failure, global::Global, output};
 
 /// Generated from the config types by `cargo xtask generate`.
-const CONFIG: &str = include_str!("../../config.schema.json");
+pub(super) const CONFIG: &str = include_str!("../../config.schema.json");
 
 /// Commands for schemas.
 #[derive(Debug, Subcommand)]
