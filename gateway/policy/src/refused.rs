@@ -69,6 +69,16 @@ pub fn refuse(
     Err(refusal())
 }
 
+/// Counts a decision to pass or refuse a request, and returns it.
+pub fn count(stats: &PolicyStats, decision: Result<Verdict, Refusal>) -> Result<Verdict, Refusal> {
+    match &decision {
+        Ok(Verdict::Pass) => stats.admit(),
+        Ok(_) => {}
+        Err(_) => stats.refuse(),
+    }
+    decision
+}
+
 /// Like [`refuse`], for a request that exceeds a limit. Also refunds the charges of earlier limits.
 pub fn refuse_by_limit(
     exchange: &mut Exchange<'_>,

@@ -12,6 +12,8 @@ use policy::{
     credential_source::CredentialSource,
     csrf,
     exchange::{Exchange, Verdict},
+    refused,
+    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -68,6 +70,7 @@ const SOURCES: [CredentialSource; 1] = [CredentialSource::Certificate];
 #[derive(Debug)]
 pub(crate) struct ClientCertificatePolicy {
     name: Name,
+    stats: Arc<PolicyStats>,
     allow: Option<Allow>,
     consumer: Option<ConsumerBy>,
 }
@@ -79,7 +82,7 @@ impl PolicyType for ClientCertificatePolicy {
     const EXPLAIN: Explain = Explain::Unable("it needs the client's certificate");
     type Spec = Spec;
 
-    fn build(name: &Name, mut spec: Spec, _: BuildContext<'_>) -> BuildResult {
+    fn build(name: &Name, mut spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if let Some(allow) = &mut spec.allow {
             check(name, allow, &mut violations);
@@ -91,6 +94,7 @@ impl PolicyType for ClientCertificatePolicy {
         violations.into_result()?;
         Ok(Arc::new(ClientCertificatePolicy {
             name: name.clone(),
+            stats: context.stats(),
             allow: spec.allow,
             consumer: spec.consumer,
         }))
@@ -162,16 +166,8 @@ fn pattern_matches(pattern: &str, name: &str) -> bool {
     }
 }
 
-impl Policy for ClientCertificatePolicy {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn declare(&self) -> Declaration {
-        Declaration { credentials: SOURCES.to_vec(), requires_credential: true, ..Declaration::default() }
-    }
-
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+impl ClientCertificatePolicy {
+    fn decide(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let refuse = |reason| {
             let text = "The request needs a client certificate that is allowed for it.";
             Refusal::new(Code::Denied, reason, text)
@@ -200,6 +196,24 @@ impl Policy for ClientCertificatePolicy {
         caller.identify(name, consumer).map_err(refuse)?;
         exchange.set_caller(caller, self.name());
         Ok(Verdict::Pass)
+    }
+}
+
+impl Policy for ClientCertificatePolicy {
+    fn name(&self) -> &Name {
+        &self.name
+    }
+
+    fn declare(&self) -> Declaration {
+        Declaration { credentials: SOURCES.to_vec(), requires_credential: true, ..Declaration::default() }
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        refused::count(&self.stats, self.decide(exchange))
+    }
+
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

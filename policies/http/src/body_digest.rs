@@ -13,6 +13,8 @@ use policy::{
     Stage,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    refused,
+    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -46,6 +48,7 @@ fn max_default() -> u64 {
 #[derive(Debug)]
 pub(crate) struct BodyDigest {
     name: Name,
+    stats: Arc<PolicyStats>,
     required: bool,
     response: bool,
     bytes_max: usize,
@@ -57,22 +60,18 @@ impl PolicyType for BodyDigest {
     const STAGE: Stage = Stage::Inspect;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let Spec { required, response, max } = spec;
         let Some(bytes_max) = usize::try_from(max).ok().filter(|max| *max <= BYTES_MAX) else {
             let message = "may be at most 64MiB: the whole body is kept in memory".to_owned();
             return Err(vec![Violation { path: format!("policies.{name}.max"), message }]);
         };
-        Ok(Arc::new(BodyDigest { name: name.clone(), required, response, bytes_max }))
+        Ok(Arc::new(BodyDigest { name: name.clone(), stats: context.stats(), required, response, bytes_max }))
     }
 }
 
-impl Policy for BodyDigest {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+impl BodyDigest {
+    fn decide(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let wrong = |reason, text: &'static str| Err(Refusal::new(Code::Invalid, reason, text));
         if let Some(body) = &*exchange.body {
             body.limit(self.bytes_max as u64).map_err(Refusal::body_too_large)?;
@@ -103,6 +102,20 @@ impl Policy for BodyDigest {
             exchange.hooks.on_response(AddDigest { bytes_max: self.bytes_max });
         }
         Ok(Verdict::Pass)
+    }
+}
+
+impl Policy for BodyDigest {
+    fn name(&self) -> &Name {
+        &self.name
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        refused::count(&self.stats, self.decide(exchange))
+    }
+
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 
     fn declare(&self) -> Declaration {

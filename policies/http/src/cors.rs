@@ -21,6 +21,8 @@ use policy::{
     csrf::{self, OriginAccess},
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    refused,
+    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -108,6 +110,7 @@ enum Foreign {
 #[derive(Debug)]
 pub(crate) struct Cors {
     name: Name,
+    stats: Arc<PolicyStats>,
     foreign: Foreign,
     settings: Arc<CorsSettings>,
 }
@@ -140,7 +143,7 @@ impl PolicyType for Cors {
     const ONE_PER_ROUTE: Option<&'static str> = Some("of type cors");
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let path = format!("policies.{name}");
         let mut violations = Violations::default();
         let origins = Origins::compile(&spec.origins, &format!("{path}.origins"), &mut violations);
@@ -180,7 +183,12 @@ impl PolicyType for Cors {
             credentials: spec.credentials,
             max_age: HeaderValue::from(spec.max_age.as_secs()),
         };
-        Ok(Arc::new(Cors { name: name.clone(), foreign: spec.foreign, settings: Arc::new(settings) }))
+        Ok(Arc::new(Cors {
+            name: name.clone(),
+            stats: context.stats(),
+            foreign: spec.foreign,
+            settings: Arc::new(settings),
+        }))
     }
 }
 
@@ -194,16 +202,8 @@ impl Allowed {
     }
 }
 
-impl Policy for Cors {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn declare(&self) -> Declaration {
-        Declaration { response_headers: CORS_HEADERS.to_vec(), ..Declaration::default() }
-    }
-
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+impl Cors {
+    fn decide(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let origin = exchange.headers.get(header::ORIGIN);
         let allowed = origin.filter(|origin| self.settings.origins.contains(origin)).cloned();
         let is_unlisted = origin.is_some() && allowed.is_none();
@@ -234,6 +234,24 @@ impl Policy for Cors {
             return Ok(Verdict::respond(response));
         }
         Ok(Verdict::Pass)
+    }
+}
+
+impl Policy for Cors {
+    fn name(&self) -> &Name {
+        &self.name
+    }
+
+    fn declare(&self) -> Declaration {
+        Declaration { response_headers: CORS_HEADERS.to_vec(), ..Declaration::default() }
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        refused::count(&self.stats, self.decide(exchange))
+    }
+
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 }
 

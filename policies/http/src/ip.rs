@@ -7,6 +7,8 @@ use model::{Code, Name};
 use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
+    refused,
+    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -26,6 +28,7 @@ pub(crate) struct Spec {
 #[derive(Debug)]
 pub(crate) struct Ip {
     name: Name,
+    stats: Arc<PolicyStats>,
     allow: Box<[Cidr]>,
     deny: Box<[Cidr]>,
 }
@@ -36,7 +39,7 @@ impl PolicyType for Ip {
     const STAGE: Stage = Stage::Filter;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if spec.allow.is_empty() && spec.deny.is_empty() {
             violations.add(format!("policies.{name}"), "needs allow or deny, or both".to_owned());
@@ -44,16 +47,17 @@ impl PolicyType for Ip {
         let allow = violations.parse_each(&format!("policies.{name}.allow"), &spec.allow, str::parse::<Cidr>);
         let deny = violations.parse_each(&format!("policies.{name}.deny"), &spec.deny, str::parse::<Cidr>);
         violations.into_result()?;
-        Ok(Arc::new(Ip { name: name.clone(), allow: allow.into(), deny: deny.into() }))
+        Ok(Arc::new(Ip {
+            name: name.clone(),
+            stats: context.stats(),
+            allow: allow.into(),
+            deny: deny.into(),
+        }))
     }
 }
 
-impl Policy for Ip {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+impl Ip {
+    fn decide(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Some(client) = exchange.client.exact() else {
             let text = "Access denied: the client's address could not be determined.";
             return Err(Refusal::new(Code::Denied, Reason::AddressUnreadable, text));
@@ -64,6 +68,20 @@ impl Policy for Ip {
             return Err(Refusal::new(Code::Denied, Reason::AddressDenied, text));
         }
         Ok(Verdict::Pass)
+    }
+}
+
+impl Policy for Ip {
+    fn name(&self) -> &Name {
+        &self.name
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        refused::count(&self.stats, self.decide(exchange))
+    }
+
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
@@ -95,6 +113,7 @@ mod tests {
         assert_eq!(from("::ffff:127.0.0.1"), Ok(()));
         assert_eq!(from("127.0.0.2"), Err(Code::Denied));
         assert_eq!(from("10.0.0.1"), Err(Code::Denied));
+        assert_eq!(built.stats().unwrap().sums(), [2, 2, 0]);
     }
 
     #[test]

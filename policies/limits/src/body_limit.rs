@@ -8,6 +8,8 @@ use model::Name;
 use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Refusal, Stage,
     exchange::{Exchange, Verdict},
+    refused,
+    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -24,6 +26,7 @@ pub(crate) struct Spec {
 #[derive(Debug)]
 pub(crate) struct BodyLimit {
     name: Name,
+    stats: Arc<PolicyStats>,
     bytes_max: u64,
 }
 
@@ -34,17 +37,13 @@ impl PolicyType for BodyLimit {
     const OVERRIDABLE: &'static [&'static str] = &["max"];
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
-        Ok(Arc::new(BodyLimit { name: name.clone(), bytes_max: spec.max }))
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        Ok(Arc::new(BodyLimit { name: name.clone(), stats: context.stats(), bytes_max: spec.max }))
     }
 }
 
-impl Policy for BodyLimit {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+impl BodyLimit {
+    fn decide(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let length = exchange.headers.get(header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         if length.is_some_and(|length| length > self.bytes_max) {
@@ -55,6 +54,20 @@ impl Policy for BodyLimit {
             body.limit(self.bytes_max).map_err(Refusal::body_too_large)?;
         }
         Ok(Verdict::Pass)
+    }
+}
+
+impl Policy for BodyLimit {
+    fn name(&self) -> &Name {
+        &self.name
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        refused::count(&self.stats, self.decide(exchange))
+    }
+
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 }
 
@@ -79,6 +92,7 @@ mod tests {
         assert_eq!(refusal.form.unwrap().status, Some(StatusCode::PAYLOAD_TOO_LARGE));
         assert_eq!(refusal.detail, "The request body may have at most 1KiB.");
         assert!(of("18446744073709551615").is_err());
+        assert_eq!(limit.stats().unwrap().sums(), [1, 2, 0]);
     }
 
     #[test]
