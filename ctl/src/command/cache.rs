@@ -82,7 +82,7 @@ impl Command {
                 output::print(global.output, &found, |found| describe(found, &names))
             }
             Self::Stats => {
-                let report = client.call(&GetCacheReport {}).await?;
+                let report = client.call(&GetCacheReport { policy: None }).await?;
                 let names = client.node_names().await;
                 output::print(global.output, &report, |report| summary(report, &names))
             }

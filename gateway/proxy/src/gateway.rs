@@ -16,7 +16,7 @@ use gateway_core::{
 };
 use model::{
     Config, Name, Revision,
-    api::{ExplainRequest, Explanation, TargetHealthReport, TcpExplainRequest, TcpExplanation},
+    api::{ExplainRequest, Explanation, PolicyCounts, TargetHealthReport, TcpExplainRequest, TcpExplanation},
     cluster::Role,
     tcp_route::PROXY_TLS,
 };
@@ -192,6 +192,19 @@ impl Gateway {
     /// epoch. Keys that this process has never accepted are left out.
     pub fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, u64> {
         self.plan.load().key_uses(names)
+    }
+
+    /// Returns the decisions of one policy or of all policies, by name.
+    pub fn policy_counts(&self, only: Option<&Name>) -> BTreeMap<String, PolicyCounts> {
+        let plan = self.plan.load();
+        let mut all = BTreeMap::new();
+        for (name, stats) in plan.stats().filter(|(name, _)| only.is_none_or(|only| only == *name)) {
+            let [admitted, refused, would_refuse] = stats.sums();
+            let reasons =
+                stats.reasons().map(|(reason, count)| (reason.as_str().to_owned(), count)).collect();
+            all.insert(name.to_string(), PolicyCounts { admitted, refused, would_refuse, reasons });
+        }
+        all
     }
 
     /// When the gateway was started, in seconds since the Unix epoch.

@@ -9,7 +9,10 @@ use crate::{Name, NodeId};
 
 crate::operations! {
     /// Show how the nodes use their caches.
-    GetCacheReport: GET "/v1/cache", Viewer => 200 CacheReport;
+    GetCacheReport {
+        /// Count only the requests of this policy. All policies share the memory and the pages.
+        pub policy: Option<Name>,
+    }: GET "/v1/cache", Viewer => 200 CacheReport;
 
     /// Show the cached responses for a URL, or why nothing is cached.
     GetStoredPages {

@@ -1,4 +1,6 @@
-//! The JSON for the reports on quotas, limits and the health of targets.
+//! The JSON for the reports on policies, quotas, limits and the health of targets.
+
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -6,6 +8,12 @@ use serde::{Deserialize, Serialize};
 use crate::{Name, NodeId};
 
 crate::operations! {
+    /// Show how many requests each policy has admitted and refused since the nodes were started.
+    GetPolicyStats {
+        /// Only this policy.
+        pub policy: Option<Name>,
+    }: GET "/v1/policy-stats", Viewer => 200 PolicyStatsReport;
+
     /// Show the rate limits that are used most, by node.
     GetLimits {
         /// The maximum number of keys. The default is 20.
@@ -35,6 +43,29 @@ crate::operations! {
     /// Reset rate limits with windows of at least 10 seconds on all nodes.
     ResetLimits: POST "/v1/limits/reset", Operator, KeySelection => 200 ResetResult,
         common = &["timeout", "message"];
+}
+
+/// The decisions of policies on all nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PolicyStatsReport {
+    /// The policies, by name. Policies that never decide about requests are missing.
+    pub policies: BTreeMap<String, PolicyCounts>,
+    /// Nodes that did not answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent: Vec<NodeId>,
+}
+
+/// The decisions of a policy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PolicyCounts {
+    /// The number of admitted requests.
+    pub admitted: u64,
+    /// The number of refused requests.
+    pub refused: u64,
+    /// The number of requests that passed only because of `shadow`.
+    pub would_refuse: u64,
+    /// The refusals by reason, also those in shadow mode. Only policies that check callers have these.
+    pub reasons: BTreeMap<String, u64>,
 }
 
 /// Selects keys of quotas or rate limits. A key must match all fields. A reset needs `consumer`,

@@ -22,6 +22,7 @@ mod keys;
 mod limits;
 pub(super) mod metrics;
 mod objects;
+mod policy_stats;
 mod policy_types;
 mod problems;
 mod requests;
@@ -75,6 +76,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         limits::endpoints,
         metrics::endpoints,
         objects::endpoints,
+        policy_stats::endpoints,
         problems::endpoints,
         requests::endpoints,
         resets::endpoints,
@@ -180,7 +182,7 @@ mod tests {
         assert!(takes("/v1/traffic", "get", "since") && takes("/v1/traffic", "get", "by"));
         assert_eq!(
             document["paths"]["/v1/traffic"]["get"]["summary"],
-            "Show requests and errors by route, consumer or target"
+            "Show requests and errors by route, consumer, upstream, target, node or reason"
         );
         let created = &document["paths"]["/v1/tokens"]["post"]["responses"]["201"]["content"];
         assert_eq!(

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use gateway::{MatchedNames, RecentRequest, TapBatch, TapError};
 use model::{
     Name,
-    api::{FailedRequest, ListFailedRequests, RefusedAttempt, TapFilter, TargetHealthReport},
+    api::{FailedRequest, ListFailedRequests, PolicyCounts, RefusedAttempt, TapFilter, TargetHealthReport},
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,7 @@ use crate::cluster::{
 pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, super::dns::get_answers);
     responders.add(node, get_key_uses);
+    responders.add(node, get_policy_counts);
     responders.add(node, get_refusals);
     responders.add(node, get_recent_requests);
     responders.add(node, get_failures);
@@ -57,6 +58,24 @@ async fn get_key_uses(node: Arc<Node>, GetKeyUses { first, last }: GetKeyUses) -
         since_s: gateway.started_s(),
         last_used_s: gateway.key_uses(first..=last),
     })
+}
+
+/// Asks for the decisions of one policy or of all policies.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetPolicyCounts {
+    pub(crate) policy: Option<Name>,
+}
+
+impl Question for GetPolicyCounts {
+    const NAME: &'static str = "policy_counts";
+    type Answer = BTreeMap<String, PolicyCounts>;
+}
+
+async fn get_policy_counts(
+    node: Arc<Node>,
+    question: GetPolicyCounts,
+) -> Result<BTreeMap<String, PolicyCounts>, String> {
+    node.with_gateway(|gateway| gateway.policy_counts(question.policy.as_ref()))
 }
 
 /// Asks which requests to the admin API a node has refused.

@@ -7,7 +7,7 @@ mod reach;
 use std::sync::Arc;
 
 use model::{
-    Code, Purge,
+    Code, Name, Purge,
     api::{
         CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest, PurgeResult,
         StoredPage, StoredPages,
@@ -39,7 +39,9 @@ pub(crate) fn endpoints() -> Vec<Endpoint> {
 
 /// Asks how a node uses its cache.
 #[derive(Serialize, Deserialize)]
-struct GetCacheUsage;
+struct GetCacheUsage {
+    policy: Option<Name>,
+}
 
 impl Question for GetCacheUsage {
     const NAME: &'static str = "cache_usage";
@@ -62,7 +64,7 @@ pub(crate) fn add_responders(
     cache: &Arc<NodeCache>,
     cluster: &Arc<dyn Cluster>,
 ) {
-    responders.add(cache, |cache, GetCacheUsage| async move { Ok(cache.usage()) });
+    responders.add(cache, |cache, GetCacheUsage { policy }| async move { Ok(cache.usage(policy.as_ref())) });
     let shared = (cache.clone(), cluster.clone());
     responders.add(&shared, |(cache, cluster), GetCachedPages { url }| async move {
         let lookup = move || cache.explain_url(url, &cluster.config(), |request| cluster.explain(request));
@@ -110,7 +112,11 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
 }
 
 async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
-    let Answers { answers, silent } = call.cluster.ask_all(&GetCacheUsage).await;
+    let (policy, config) = (call.parameters.policy, call.cluster.config());
+    if let Some(name) = policy.as_ref().filter(|name| !config.policies.contains_key(*name)) {
+        return Err(Failure::new(Code::NotFound, format!("there is no policy {name}")));
+    }
+    let Answers { answers, silent } = call.cluster.ask_all(&GetCacheUsage { policy }).await;
     Ok(CacheReport { nodes: answers, silent })
 }
 

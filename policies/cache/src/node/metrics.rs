@@ -67,12 +67,12 @@ impl CacheCounts {
 }
 
 impl NodeCache {
-    /// Returns how this node uses its cache.
-    pub(crate) fn usage(&self) -> model::api::CacheUsage {
+    /// Returns how this node uses its cache. With `only`, counts only the requests of that policy.
+    pub(crate) fn usage(&self, only: Option<&model::Name>) -> model::api::CacheUsage {
         let mut requests = BTreeMap::<String, u64>::new();
-        for (outcome, count) in
-            self.policies.with::<CacheCounts>().iter().flat_map(|(_, counts)| counts.requests())
-        {
+        let mut policies = self.policies.with::<CacheCounts>();
+        policies.retain(|(name, _)| only.is_none_or(|only| only == name));
+        for (outcome, count) in policies.iter().flat_map(|(_, counts)| counts.requests()) {
             *requests.entry(outcome.to_owned()).or_default() += count;
         }
         let (bytes, pages, evictions) = (self.store.bytes(), self.store.len(), self.store.evictions());

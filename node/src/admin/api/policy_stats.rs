@@ -1,0 +1,35 @@
+//! Sums up the decisions of policies over all nodes.
+
+use std::sync::Arc;
+
+use model::api::{GetPolicyStats, PolicyStatsReport};
+
+use super::objects;
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::questions::Answers,
+    node::{Node, questions::GetPolicyCounts},
+};
+
+endpoints!(report);
+
+async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicyStatsReport> {
+    let Call { context: call, parameters: GetPolicyStats { policy }, .. } = call;
+    let config = objects::config(&node, &call).await?;
+    if let Some(name) = policy.as_ref().filter(|name| !config.policies.contains_key(*name)) {
+        return Err(Refusal::not_found(format!("there is no policy {name}")));
+    }
+    let member = &*node.member().await?;
+    let Answers { answers, silent } = member.ask(&GetPolicyCounts { policy }).await;
+    let mut report = PolicyStatsReport { silent, ..PolicyStatsReport::default() };
+    for (name, counts) in answers.into_values().flatten() {
+        let sum = report.policies.entry(name).or_default();
+        sum.admitted += counts.admitted;
+        sum.refused += counts.refused;
+        sum.would_refuse += counts.would_refuse;
+        for (reason, count) in counts.reasons {
+            *sum.reasons.entry(reason).or_default() += count;
+        }
+    }
+    reply::json(&report)
+}
