@@ -144,7 +144,8 @@ pub(crate) async fn delete(
     if_match: Option<u64>,
     wait: &Wait,
 ) -> Result<(), Failure> {
-    let call = Call::new(&DeleteObject { kind, name: parse_name(name)? }, &NoBody, &wait.parameters(global));
+    let delete = DeleteObject { kind, name: parse_name(name)?, with_keys: None, dry_run: None };
+    let call = Call::new(&delete, &NoBody, &wait.parameters(global));
     let applied = client.send(call.if_match(if_match)).await?;
     report(global, &applied)
 }

@@ -61,6 +61,10 @@ crate::operations! {
         pub kind: Kind,
         /// The name of the object.
         pub name: Name,
+        /// For a consumer: also revoke its keys, in the same change.
+        pub with_keys: Option<bool>,
+        /// Only check the deletion and return its changes, without applying them.
+        pub dry_run: Option<bool>,
     }: DELETE "/v1/{kind}/{name}", Operator => 200 WriteResult, common = CONFIG_WRITE, takes_if_match = true;
 
     /// Store a description of an API, or replace it.

@@ -212,6 +212,17 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     assert_eq!(ask(&data, Method::DELETE, &key, &[], Value::Null).await.unwrap().0, StatusCode::OK);
     assert_eq!(ask(&data, Method::DELETE, &key, &[], Value::Null).await.unwrap().0, StatusCode::NOT_FOUND);
 
+    // A dry run finds the key that prevents a deletion. With its keys, a consumer can be deleted.
+    for (query, status, key_status) in [
+        ("dry_run=true", StatusCode::UNPROCESSABLE_ENTITY, StatusCode::OK),
+        ("dry_run=true&with_keys=true", StatusCode::OK, StatusCode::OK),
+        ("with_keys=true", StatusCode::OK, StatusCode::NOT_FOUND),
+    ] {
+        let target = format!("/v1/consumers/alice?{query}");
+        assert_eq!(ask(&data, Method::DELETE, &target, &[], Value::Null).await.unwrap().0, status, "{query}");
+        assert_eq!(ask(&data, Method::GET, &first, &[], Value::Null).await.unwrap().0, key_status, "{query}");
+    }
+
     let explain = |document: &str| {
         let request = json!({"method": "GET", "url": "http://new.example/", "document": document});
         ask(&data, Method::POST, "/v1/explain", &[], request)

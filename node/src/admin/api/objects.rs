@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use model::{
-    Config, Kind, Name, Op, Revision,
+    Change, Config, Kind, Name, Op, Revision,
     api::{
         Apply, Consistency, DeleteObject, ExplainTcp, ExportConfig, ExportFormat, GetObject, ListObjects,
         Object, ObjectSpec, Objects, PutObject, TcpExplanation, TrafficPeriod, WriteResult,
@@ -192,7 +192,10 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
 }
 
 async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult> {
-    let Call { context: call, parameters: DeleteObject { kind, name }, .. } = call;
+    let Call { context: call, parameters: DeleteObject { kind, name, with_keys, dry_run }, .. } = call;
+    if with_keys.is_some() && kind != Kind::Consumer {
+        return Err(Refusal::invalid("only consumers have keys: leave out with_keys"));
+    }
     if kind == Kind::RotatingKey {
         return Err(Refusal::invalid(
             "the cluster deletes this key itself; to rotate it: gwctl issuer rotate",
@@ -210,10 +213,36 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     }
     let mut ops = vec![Op::Delete { kind, name: name.clone() }];
     let here = config(&node, &call).await?;
-    keys::delete_expired(&here, &mut ops);
+    if with_keys == Some(true) {
+        let own = here.keys.iter().filter(|key| key.consumer == name);
+        ops.extend(own.map(|key| Op::Delete { kind: Kind::Key, name: key.name() }));
+    } else {
+        keys::delete_expired(&here, &mut ops);
+    }
+    if dry_run == Some(true) {
+        return preview(&node, &call, &here, Change { base: here.revision, ops }).await;
+    }
     let mut applied = write::change(&node, &call, ops, expect, None).await?;
     steps::add_one(&mut applied, &call.caller, (kind, name), before.as_ref(), None);
     reply::tagged(&applied, applied.revision, applied.revision)
+}
+
+/// Checks a change and returns its effects, without making it.
+async fn preview(
+    node: &Arc<Node>,
+    call: &Context,
+    config: &Arc<Config>,
+    change: Change,
+) -> Answer<WriteResult> {
+    let violations = admission::violations(&node.catalog, config, &change);
+    if !violations.is_empty() {
+        return Err(Refusal::violations(violations));
+    }
+    let (counts, steps) = steps::describe(&call.caller, config, &change.ops);
+    let warnings = warnings::bypasses(node, config, warnings::routing_ops(&change.ops));
+    let reroutes = reroutes::find(node, config, change.ops).await;
+    let (revision, changed, lagging) = (config.revision, false, Vec::new());
+    reply::json(&WriteResult { revision, changed, counts, steps, lagging, warnings, reroutes })
 }
 
 async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
@@ -231,7 +260,6 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
         let mut change = document.change(&config, request.prune);
         keys::delete_expired(&config, &mut change.ops);
-        let (counts, steps) = steps::describe(&call.caller, &config, &change.ops);
         if request.dry_run {
             if let Some(base) = requested_base.filter(|base| *base != config.revision) {
                 let member = &*node.member().await?;
@@ -239,23 +267,9 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                 let detail = format!("the config is at revision {}{since}", config.revision);
                 return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));
             }
-            let violations = admission::violations(&node.catalog, &config, &change);
-            if !violations.is_empty() {
-                return Err(Refusal::violations(violations));
-            }
-            let warnings = warnings::bypasses(&node, &config, warnings::routing_ops(&change.ops));
-            let reroutes = reroutes::find(&node, &config, change.ops).await;
-            let (revision, changed, lagging) = (config.revision, false, Vec::new());
-            return reply::json(&WriteResult {
-                revision,
-                changed,
-                counts,
-                steps,
-                lagging,
-                warnings,
-                reroutes,
-            });
+            return preview(&node, &call, &config, change).await;
         }
+        let (counts, steps) = steps::describe(&call.caller, &config, &change.ops);
         // With prune, objects that were created in the meantime would stay. So the config must not
         // have changed since the plan.
         let base = requested_base.or_else(|| request.prune.then_some(config.revision));
