@@ -177,6 +177,8 @@ pub struct Candidate {
     pub index: usize,
     /// The conditions of the match, for example `api.example GET prefix /orders`.
     pub matcher: String,
+    /// True if the path matches, or at least its first segment.
+    pub is_close: bool,
     /// The first condition that the request does not meet, for example `header x-beta: want "1",
     /// have none`. Missing if the match takes the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -173,7 +173,13 @@ impl ExaminedMatch<'_> {
     fn into_candidate(self, role: Role) -> Candidate {
         let host = if self.host.is_empty() { "any host" } else { &self.host };
         let matcher = format!("{host} {}", self.route.matches[self.index].describe(role));
-        Candidate { route: self.route.name.clone(), index: self.index, matcher, failed: self.failed }
+        Candidate {
+            route: self.route.name.clone(),
+            index: self.index,
+            matcher,
+            is_close: self.distance < 2,
+            failed: self.failed,
+        }
     }
 }
 

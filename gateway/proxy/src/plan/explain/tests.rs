@@ -141,6 +141,7 @@ fn only_the_closest_candidates_are_returned() {
     let routes: Vec<(&str, &str)> = docs.iter().map(|(name, doc)| (&**name, &**doc)).collect();
     let explanation = explain_url(&plan(&routes), "http://h/p250/x");
     assert_eq!((explanation.candidates.len(), explanation.candidates_left_out), (100, 200));
+    assert_eq!(explanation.candidates.iter().filter(|candidate| candidate.is_close).count(), 1);
     assert!(
         explanation
             .candidates
