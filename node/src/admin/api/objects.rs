@@ -228,12 +228,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
 }
 
 /// Checks a change and returns its effects, without making it.
-async fn preview(
-    node: &Arc<Node>,
-    call: &Context,
-    config: &Arc<Config>,
-    change: Change,
-) -> Answer<WriteResult> {
+async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -> Answer<WriteResult> {
     let violations = admission::violations(&node.catalog, config, &change);
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));
