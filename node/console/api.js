@@ -191,9 +191,37 @@ export const undo = (how, revision, options) => write("POST", how, { revision, d
 /** @param {number} revision */
 export const confirm = (revision) => request("POST", "confirm", { body: { revision } });
 
-/** @param {string} kind @param {string} name @param {WriteOptions} options */
-export const remove = (kind, name, options) =>
-  write("DELETE", `${kind}/${segment(name)}`, undefined, options);
+/** A consumer loses its keys. Without options, nothing is changed. @param {string} kind @param {string} name @param {WriteOptions} [options] */
+export function remove(kind, name, options) {
+  const query = { ...options, with_keys: kind === "consumers", dry_run: !options };
+  return write("DELETE", `${kind}/${segment(name)}`, undefined, query);
+}
+
+/** The JSON schemas of the config, by name. @returns {Promise<Record<string, Api.JsonSchema>>} */
+export const schemas = async () => (await get("../openapi.json")).components.schemas;
+
+/** @param {string} [policy] @returns {Promise<Api.PolicyStatsReport>} */
+export const policyStats = (policy) => get("policy-stats", { policy });
+
+/** @param {string} policy @returns {Promise<Api.SuggestedExceptions>} */
+export const findings = (policy) => get("waf/exceptions", { policy });
+
+/** @param {string} policy @returns {Promise<Api.CacheReport>} */
+export const cache = (policy) => get("cache", { policy });
+
+/** @param {object} body @param {string} message @returns {Promise<Api.PurgeResult>} */
+export const purge = (body, message) =>
+  request("POST", "cache/purge", { body, query: { message, wait: "all" } });
+
+/** @param {string} name @returns {Promise<Api.RenewalStatus>} */
+export const renewal = (name) => get(`certificates/${segment(name)}/renewal`);
+
+/** @param {string} name @param {string} message */
+export const renew = (name, message) =>
+  request("POST", `certificates/${segment(name)}/renew`, { query: { message } });
+
+/** @param {"tokens" | "cluster/tokens"} path @returns {Promise<Api.TokenInfoList>} */
+export const tokens = (path) => get(path);
 
 /** @param {{consumer: string, label: string, ttl?: string}} key @param {WriteOptions} options */
 export const issueKey = (key, options) => write("POST", "keys", key, options);

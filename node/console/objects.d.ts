@@ -11,6 +11,29 @@ export type Items<Spec = object> = Omit<Api.Objects, "items"> & { items: Item<Sp
 /** A key as the admin API shows it. */
 export type ShownKey = Omit<Api.Key, "digest"> & { last_used_s?: number; unused_since_s?: number };
 
+/** A certificate as the admin API shows it. */
+export type ShownCertificate = {
+  hosts?: string[];
+  default?: boolean;
+  acme?: object;
+  leaf?: { subject: string; issuer: string; hosts: string[]; not_after_s: number };
+};
+
+/** A schema or a rule set as the admin API shows it: the size of each file in bytes. */
+export type ShownFiles = { files: Record<string, number> };
+
+/** The parts of a JSON schema that the console reads. */
+export type JsonSchema = {
+  $ref?: string;
+  const?: unknown;
+  default?: unknown;
+  description?: string;
+  required?: string[];
+  properties?: Record<string, JsonSchema>;
+  allOf?: { if: JsonSchema; then: JsonSchema }[];
+  defaultSnippets?: { label: string; description?: string; body: { type?: string } }[];
+};
+
 /** The fields of objects, by the plural of their kind. */
 export interface Specs {
   routes: Api.Route;
@@ -22,5 +45,9 @@ export interface Specs {
   tcp_routes: object;
   sinks: object;
   requirements: object;
-  certificates: object;
+  certificates: ShownCertificate;
+  secrets: object;
+  schemas: ShownFiles;
+  rule_sets: ShownFiles;
+  revocations: object;
 }

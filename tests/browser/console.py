@@ -26,6 +26,8 @@ PAGES = [
     ("?page=object&kind=policy&name=keys", "keys", "Used by orders"),
     ("?page=requests&status=503", "Requests", "No recent failed or refused request"),
     ("?page=config", "Policies", "rate-limit"),
+    ("?page=config&kind=certificate", "Certificates", "gwctl certificate add"),
+    ("?page=config&kind=rule_set", "Rule sets", "gwctl rule-set set"),
     ("?page=cluster", "Cluster", "Add a node"),
     ("?page=history", "History", MARKUP),
     ("?page=history&kind=audit", "History", "POST /v1/"),
@@ -218,6 +220,95 @@ def adds_a_route_a_consumer_and_a_key(ana):
     assert json.loads(shell("gwctl route get cart -o json"))["spec"] == made["spec"], f"{command} does something else"
 
 
+def adds_policies_from_examples(ana):
+    ana.open("?page=config", "Policies")
+    ana.press("Add a policy")
+    expect(ana.dialog.locator(".examples button")).not_to_have_count(0)
+    ana.check_barriers()
+    ana.press("waf")
+    expect(ana.dialog.get_by_role("textbox")).to_have_value(re.compile("type: waf"))
+    expect(ana.dialog.locator(".editor pre")).to_have_text("1 2 3 4 5")
+    ana.write("YAML", "{version: 1, policies: {shield: {type: waf, shadow: false}}}")
+    for _ in range(3):
+        ana.page.keyboard.press("Escape")
+    ana.sees("Discard your changes?")
+    ana.check_barriers()
+    ana.press("Keep editing")
+    ana.press("Review")
+    apply_reviewed(ana, "+ type: waf")
+    ana.close_dialog()
+    expect(ana.page).to_have_title("shield – Phalanx")
+    # An example is valid, or names an object that the user has to add first.
+    schemas = json.loads(shell("gwctl schema config"))["$defs"]
+    for kind, plural in ("Policy", "policies"), ("Upstream", "upstreams"):
+        for example in schemas[kind]["defaultSnippets"]:
+            document = json.dumps({"version": 1, plural: {"example": example["body"]}})
+            output = shell("gwctl apply -f - --dry-run 2>&1 || echo REFUSED", document)
+            assert "REFUSED" not in output or "there is no" in output, output
+
+
+def protects_a_route_and_tunes_its_policies(ana, key):
+    ana.open("?page=route&name=cart", "cart")
+    ana.begin("Edit")
+    ana.press("Require an API key", "checkbox")
+    ana.write("Limit to", "500", "spinbutton")
+    ana.press("shield waf", "checkbox")
+    ana.press("Review")
+    apply_reviewed(ana, "+ type: api-key", "+ by: consumer", "requests: 500")
+    ana.close_dialog()
+    attack = "/cart?q=1'+or+1=1--"
+    assert (status("/cart", ""), status("/cart", key), status(attack, key)) == (401, 200, 403)
+    ana.open("?page=object&kind=policy&name=cart-keys", "cart-keys")
+    ana.sees("Passed2Refused1")
+    ana.sees("key_malformed")
+
+    ana.open("?page=object&kind=policy&name=shield", "shield")
+    ana.sees("ARGS:q")
+    ana.check_barriers()
+    ana.begin("Add the exception")
+    apply_reviewed(ana, "ARGS:q")
+    ana.close_dialog()
+    ana.sees("excepted")
+    assert status(attack, key) == 200
+
+    shell("gwctl policy add pages --type cache --set ttl.200=1h --set override=true --set public=true")
+    shell("gwctl route set cart --add policies=pages --wait all")
+    assert [status("/cart", key) for _ in range(2)] == [200] * 2
+    ana.open("?page=object&kind=policy&name=pages", "pages")
+    ana.sees("Hits1Misses1")
+    ana.begin("Purge")
+    ana.reach("combobox", "Purge by")
+    ana.page.keyboard.press("End")
+    ana.write("Values", "cart", "combobox")
+    ana.press("Purge")
+    ana.sees("Purged on all nodes")
+    ana.close_dialog()
+    status("/cart", key)
+    ana.refresh()
+    ana.sees("Hits1Misses2")
+
+
+def deletes_a_consumer_with_its_keys(ana):
+    ana.open("?page=consumer&name=globex", "globex")
+    ana.begin("Issue a key")
+    ana.press("Review")
+    apply_reviewed(ana, "consumer: globex")
+    ana.sees("x-api-key: KEY")
+    key = ana.dialog.locator(".copyable code").inner_text()
+    ana.close_dialog()
+    ana.begin("Delete")
+    ana.sees("This also revokes 1 key")
+    apply_reviewed(ana, "- consumer: globex")
+    ana.close_dialog()
+    assert status("/cart", key) == 401
+    # An object that is in use is refused before Apply.
+    ana.open("?page=object&kind=policy&name=keys", "keys")
+    ana.press("Delete")
+    expect(ana.dialog).to_contain_text("is still used by routes.orders")
+    ana.close_dialog()
+    ana.check_log(422)
+
+
 def edits_yaml_safely(ana):
     ana.open("?page=route&name=orders", "orders")
     ana.begin("Edit YAML")
@@ -328,7 +419,8 @@ def survives_dead_nodes(viewer):
     viewer.sees("No quorum")
     sees_every_page(viewer, lambda: viewer.sees("No quorum"))
     viewer.check_barriers()
-    viewer.check_log()
+    # A request that is in flight when its node dies is not repeated.
+    viewer.check_log(502)
     os.kill(CLUSTER["pids"][2], signal.SIGKILL)
     viewer.refresh()
     expect(viewer.page.locator(".notice")).to_have_text([re.compile(r"^No node answers since [\d:]+\.$")])
@@ -349,7 +441,10 @@ def main():
         looks_at_any_time(ana)
         sees_long_names_and_what_concerns_a_route(ana)
         adds_a_route_a_consumer_and_a_key(ana)
+        adds_policies_from_examples(ana)
+        protects_a_route_and_tunes_its_policies(ana, key)
         ana.check_log()
+        deletes_a_consumer_with_its_keys(ana)
         edits_yaml_safely(ana)
         ana.check_types()
         viewer = Visitor(browser, CLUSTER["page_of_gwctl"])

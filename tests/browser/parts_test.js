@@ -9,6 +9,7 @@ import { upstreamOf } from "../../node/console/parts/forms.js";
 import { paths as matches } from "../../node/console/parts/objects.js";
 import { undoOf } from "../../node/console/parts/problems.js";
 import { wholeMinutes } from "../../node/console/parts/range.js";
+import { closest } from "../../node/console/pages/explain.js";
 import { arrange } from "../../node/console/parts/table.js";
 import { yaml } from "../../node/console/parts/yaml.js";
 
@@ -154,4 +155,18 @@ Deno.test("URLs become an upstream", () => {
   for (const urls of [["http://a/b"], ["a:80"], ["http://u:p@a"], ["http://a", "https://b"]]) {
     assert.throws(() => upstreamOf(urls));
   }
+});
+
+Deno.test("an explanation shows the winner first, and then only near misses", () => {
+  const candidate = (route, is_close = true, failed = "") => ({
+    route,
+    index: 0,
+    matcher: "",
+    is_close,
+    failed,
+  });
+  const far = candidate("far", false, "path");
+  const shown = closest([far, candidate("near", true, "method"), candidate("winner")]);
+  assert.deepEqual(shown.map((one) => one.route), ["winner", "near"]);
+  assert.deepEqual(closest([far]), [far]);
 });

@@ -26,7 +26,8 @@ TYPES = {
     r"history/\d+": "ChangeReport", "audit": "AuditReport", "audit/refused": "RefusalReport", "explain": "Explanation",
     "apply|revert|rollback": "WriteResult", "routes": "Items<Api.Route>", "routes/.*": "Item<Api.Route>",
     "consumers": "Items<Api.Consumer>", "consumers/.*": "Item<Api.Consumer>", "keys": "Items<Api.ShownKey>",
-    "policies": "Items<Api.Specs['policies']>",
+    "policies": "Items<Api.Specs['policies']>", "policy-stats": "PolicyStatsReport", "cache": "CacheReport",
+    "waf/exceptions": "SuggestedExceptions",
 }
 
 expect.set_options(timeout=PATIENCE_MS)
@@ -58,7 +59,7 @@ class Visitor:
     def keep_answer(self, response):
         path = urlsplit(response.url).path.partition("/v1/")[2]
         for pattern, name in TYPES.items():
-            if response.status == 200 and re.fullmatch(pattern, path):
+            if response.status == 200 and response.request.method != "DELETE" and re.fullmatch(pattern, path):
                 self.responses[name, response.url] = response
 
     def open(self, query, title):

@@ -1,11 +1,17 @@
-// The objects that have no page of their own kind. They are edited as YAML.
+// The objects that have no page of their own in the menu.
 
 import * as api from "../api.js";
 import { card, changeButton, heading, named, PLURALS, tabs } from "../parts/blocks.js";
 import { CHANGED } from "../parts/columns.js";
-import { gwctl } from "../parts/format.js";
+import { h } from "../parts/dom.js";
+import { count, gwctl, plural } from "../parts/format.js";
+import { loadCertificates, loadTokens } from "../parts/inventory.js";
+import { summary } from "../parts/objects.js";
 import { search, table } from "../parts/table.js";
 import { parameter } from "../state.js";
+
+/** @import * as Api from "../types.d.ts" */
+/** @import { Column } from "../parts/table.js" */
 
 /** @type {Record<string, string>} */
 const KINDS = {
@@ -14,54 +20,113 @@ const KINDS = {
   group: "Groups",
   tcp_route: "TCP routes",
   sink: "Sinks",
+  certificate: "Certificates",
+  secret: "Secrets",
+  schema: "Schemas",
+  rule_set: "Rule sets",
+  revocation: "Revocations",
+  token: "Tokens",
+};
+
+/** The commands that add the objects that documents can't contain. @type {Record<string, string | undefined>} */
+const ADDED_BY = {
+  certificate: "gwctl certificate add",
+  secret: "gwctl secret set",
+  schema: "gwctl schema set",
+  rule_set: "gwctl rule-set set",
+  revocation: "gwctl revocation add",
+  token: "gwctl token create",
 };
 
 const kind = () => Object.hasOwn(KINDS, parameter("kind")) ? parameter("kind") : "policy";
 
 export const title = () => KINDS[kind()];
 export const command = () =>
-  gwctl([kind().replace("_", "-"), "list"], { filter: search().q, sort: search().sort });
+  gwctl(
+    [kind().replace("_", "-"), kind() === "certificate" ? "expiry" : "list"],
+    PLURALS[kind()] ? { filter: search().q, sort: search().sort } : {},
+  );
 
-/** The beginning of the fields in one line. @param {object} spec */
-function summary(spec) {
-  const text = JSON.stringify({ ...spec, type: undefined }).slice(1, -1).replace(/"([:,])|(,)"/g, "$1$2 ")
-    .replaceAll('"', "");
-  return text.length > 90 ? `${text.slice(0, 90)}…` : text || undefined;
+/** @type {Column<Api.Item>} */
+const FIELDS = { name: "Fields", cell: ({ spec }) => summary(spec) && h("code", {}, summary(spec)) };
+
+/** @type {Column<Api.Item>} */
+const FILES = {
+  name: "Files",
+  cell: ({ spec }) => {
+    const files = Object.entries(/** @type {Api.ShownFiles} */ (spec).files);
+    const bytes = files.reduce((sum, [, size]) => sum + size, 0);
+    return `${files.length === 1 ? files[0][0] : plural(files.length, "file")}, ${
+      count(Math.ceil(bytes / 1024))
+    }\u00a0KiB`;
+  },
+};
+
+/** @type {Column<Api.Item>} */
+const DELETE = {
+  name: "Actions",
+  style: "number",
+  cell: (item) => changeButton("Delete", (forms) => forms.remove(item), "small"),
+};
+
+/** The columns after the name. @param {string} kind @returns {Promise<Column<Api.Item>[]>} */
+async function loadColumns(kind) {
+  if (kind === "secret") return [CHANGED, DELETE];
+  if (kind === "schema" || kind === "rule_set") return [FILES, CHANGED, DELETE];
+  if (kind !== "policy") return [FIELDS, CHANGED];
+  const counts = new Map(Object.entries((await api.policyStats()).policies));
+  /** @param {string} name @param {"admitted" | "refused"} outcome @returns {Column<Api.Item>} */
+  const decided = (name, outcome) => ({
+    name,
+    style: "number",
+    cell: (item) => {
+      const own = counts.get(item.name);
+      return own && own.admitted + own.refused > 0 ? count(own[outcome]) : undefined;
+    },
+  });
+  return [
+    { name: "Type", field: "type", style: "short", cell: ({ spec }) => "type" in spec && String(spec.type) },
+    FIELDS,
+    decided("Passed", "admitted"),
+    decided("Refused", "refused"),
+    CHANGED,
+  ];
+}
+
+/** @param {string} kind */
+async function loadObjects(kind) {
+  const path = PLURALS[kind] ?? /** @type {keyof Api.Specs} */ (`${kind}s`);
+  const [{ items, total }, columns] = await Promise.all([api.list(path, search()), loadColumns(kind)]);
+  return () =>
+    table({
+      label: KINDS[kind],
+      rows: /** @type {Api.Item[]} */ (items),
+      total,
+      key: (item) => item.name,
+      filter: kind === "policy" ? "keys or type:rate-limit" : "a part of the name",
+      empty: "There are none yet.",
+      columns: [{ name: "Name", field: "name", cell: (item) => named(item.kind, item.name) }, ...columns],
+    });
 }
 
 export async function load() {
-  const { items, total } = await api.list(PLURALS[kind()] ?? "policies", search());
+  const chosen = kind();
+  const list =
+    await (chosen === "certificate"
+      ? loadCertificates()
+      : chosen === "token"
+      ? loadTokens()
+      : loadObjects(chosen));
+  const label = chosen === "policy" ? "Add a policy" : "Apply a document";
   return () => [
     heading(
       "Config",
-      "Everything besides routes, consumers and upstreams.",
-      changeButton("Apply a document", (forms) => forms.editYaml(undefined, kind()), "primary"),
+      ADDED_BY[chosen]
+        ? ["To add one, use ", h("code", {}, ADDED_BY[chosen]), "."]
+        : "Everything besides routes, consumers and upstreams.",
+      PLURALS[chosen] && changeButton(label, (forms) => forms.editYaml(undefined, chosen), "primary"),
     ),
-    tabs("config", KINDS, kind()),
-    card(
-      "",
-      table({
-        label: title(),
-        rows: items,
-        total,
-        key: (item) => item.name,
-        filter: kind() === "policy" ? "keys or type:rate-limit" : "a part of the name",
-        empty: "There are none yet.",
-        columns: [
-          { name: "Name", field: "name", style: "short", cell: (item) => named(item.kind, item.name) },
-          {
-            name: "Type",
-            field: kind() === "policy" ? "type" : undefined,
-            cell: ({ spec }) => "type" in spec ? String(spec.type) : undefined,
-          },
-          {
-            name: "Fields",
-            style: "code",
-            cell: ({ spec }) => summary(spec),
-          },
-          CHANGED,
-        ],
-      }),
-    ),
+    tabs("config", KINDS, chosen),
+    card("", list()),
   ];
 }

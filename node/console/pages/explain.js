@@ -1,11 +1,11 @@
 // Which route takes a request, why the others do not, and what its policies decide.
 
 import * as api from "../api.js";
-import { badge, card, heading, named, notice } from "../parts/blocks.js";
+import { badge, card, heading, joined, named, notice, withCode } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { gwctl, plural, sentence } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { go, link, parameter } from "../state.js";
+import { adjust, go, link, parameter } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -46,7 +46,7 @@ function form() {
     const data = new FormData(/** @type {HTMLFormElement} */ (event.currentTarget));
     const text = (/** @type {string} */ name) => String(data.get(name)).trim();
     headers = text("headers").split("\n").filter((line) => line.trim());
-    go(link({ method: text("method").toUpperCase(), url: text("url") }));
+    go(link({ method: text("method").toUpperCase(), url: text("url"), all: undefined }));
   }
   const field = (/** @type {string} */ label, /** @type {HTMLElement} */ control) =>
     h("label", { class: "field" }, h("span", {}, label), control);
@@ -72,9 +72,30 @@ function form() {
   );
 }
 
+/** @param {Api.ExplainedPolicy} policy */
+function why({ caller, why }) {
+  if (!caller) return why && withCode(why);
+  const { consumer, subject, groups = [] } = caller;
+  return [
+    "the caller is ",
+    consumer ? named("consumer", consumer) : subject ? `the subject ${subject}` : "no consumer",
+    groups.length > 0 && [" in ", joined(groups.map((name) => named("group", name)))],
+    why && ["; ", withCode(why)],
+  ];
+}
+
+/** The route that takes the request, and then the near misses. Without either, all routes. @param {Api.Candidate[]} candidates */
+export function closest(candidates) {
+  const close = candidates.filter((one) => one.is_close);
+  return close.length
+    ? close.sort((one, other) => Number(!!one.failed) - Number(!!other.failed))
+    : candidates;
+}
+
 /** @param {Api.Explanation} explanation */
 function answer(explanation) {
   const { route, tcp_route, refused, action, policies = [], candidates, candidates_left_out } = explanation;
+  const rows = parameter("all") ? candidates : closest(candidates);
   const dropped = explanation.dropped_headers?.join(", ");
   const refusing = policies.find((policy) => policy.result === "refuses");
   const outcome = refusing
@@ -102,7 +123,6 @@ function answer(explanation) {
         columns: [
           {
             name: "Policy",
-            style: "short",
             cell: ({ name, required_by }) =>
               h(
                 "span",
@@ -113,25 +133,31 @@ function answer(explanation) {
           },
           { name: "Type", style: "short", value: (policy) => policy.type },
           { name: "Result", cell: ({ result }) => badge(TONES[result] ?? "plain", result.replace("_", " ")) },
-          { name: "Why", value: (policy) => policy.why },
+          { name: "Why", cell: why },
         ],
       }),
     ),
     card(
-      "Routes, in the order in which they are tried",
+      parameter("all") ? "Routes, in the order in which they are tried" : "The closest routes",
       table({
         label: "Routes",
-        rows: candidates,
+        rows,
         key: (row) => `${row.route} ${row.index}`,
         empty: "No route is for this host.",
         columns: [
-          { name: "Route", style: "short", cell: (row) => named("route", row.route) },
-          { name: "Conditions", style: "code", value: (row) => row.matcher },
-          { name: "Result", cell: (row) => row.failed ?? badge("good", "takes it") },
+          { name: "Route", cell: (row) => named("route", row.route) },
+          { name: "Conditions", cell: (row) => h("code", {}, row.matcher) },
+          { name: "Result", cell: (row) => row.failed ? withCode(row.failed) : badge("good", "takes it") },
         ],
       }),
-      candidates_left_out > 0 &&
-        h("p", { class: "empty" }, `${plural(candidates_left_out, "other route")} fit even less.`),
+      rows.length < candidates.length
+        ? h(
+          "p",
+          { class: "empty" },
+          h("button", { onclick: () => adjust({ all: 1 }, "draw") }, "Show the routes for other paths"),
+        )
+        : candidates_left_out > 0 &&
+          h("p", { class: "empty" }, `${plural(candidates_left_out, "other route")} fit even less.`),
     ),
   ];
 }

@@ -5,6 +5,7 @@ import { card, heading, joined, named, PLURALS } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, sentence } from "../parts/format.js";
 import { actions, configAndHistory } from "../parts/objects.js";
+import { loadActivity } from "../parts/policy.js";
 import { link, parameter } from "../state.js";
 import { loadTargets, targetTable } from "./upstreams.js";
 
@@ -24,6 +25,8 @@ export async function load() {
     page && api.list(page, { q, limit: 5 }),
     loadTargets(kind === "upstream" ? [name] : []),
   ]);
+  const activity = kind === "policy" &&
+    await loadActivity(/** @type {import("../parts/policy.js").Policy} */ (item));
   const more = users ? users.total - users.items.length : 0;
   return () => [
     heading(name, [
@@ -38,6 +41,7 @@ export async function load() {
       ],
     ], actions(item)),
     kind === "upstream" && card("Targets", targetTable(targets)),
+    activity && activity(),
     configAndHistory(item, history),
   ];
 }

@@ -2,7 +2,7 @@
 
 import * as api from "../api.js";
 import { go, reload } from "../state.js";
-import { badge, copyable, icon, notice } from "./blocks.js";
+import { badge, copyable, icon, notice, withCode } from "./blocks.js";
 import { diff } from "./diff.js";
 import { h, update } from "./dom.js";
 import { quote, sentence } from "./format.js";
@@ -21,8 +21,11 @@ import { quote, sentence } from "./format.js";
  *   command: string,
  *   canWait?: boolean,
  *   next?: string,
+ *   warning?: string,
+ *   advice?: Child,
  *   make: (options: api.WriteOptions) => Promise<Api.WriteResult>,
- * }} Plan `canWait` is true if the change can wait for a confirmation.
+ * }} Plan `canWait` is true if the change can wait for a confirmation. `warning` is shown before the change,
+ * and `advice` after it.
  */
 
 /** How often the nodes are asked whether they have the change, at first and at the end, in milliseconds. */
@@ -43,6 +46,17 @@ export function field(label, control, hint) {
 export const select = (name, options) =>
   h("select", { name }, options.map(([value, text]) => h("option", { value }, text)));
 
+/** @param {string} name @param {import("./dom.js").Attributes} attributes */
+export const input = (name, attributes) =>
+  h("input", { name, spellcheck: "false", autocapitalize: "off", ...attributes });
+
+/** @param {Child} label @param {import("./dom.js").Attributes} attributes */
+export const checkbox = (label, attributes) =>
+  h("label", { class: "choice" }, h("input", { type: "checkbox", ...attributes }), h("span", {}, label));
+
+/** The words of a field. @param {FormData} data @param {string} name */
+export const wordsOf = (data, name) => textOf(data, name).split(/[\s,]+/).filter((word) => word);
+
 /** The text of a field. @param {FormData} data @param {string} name */
 export const textOf = (data, name) => String(data.get(name) ?? "").trim();
 
@@ -55,19 +69,24 @@ function describe(error) {
     violations.length > 0 && h(
       "ul",
       {},
-      violations.map(({ path, message }) => h("li", {}, h("code", {}, path), path && ": ", message)),
+      violations.map(({ path, message }) =>
+        h("li", {}, h("code", {}, path), path && ": ", withCode(message))
+      ),
     ),
   );
 }
 
 /** A modal dialog whose content can be replaced. */
-class Dialog {
+export class Dialog {
+  /** True if closing the dialog would lose something that the user has entered. */
+  isEdited = false;
+
   /** @param {string} title */
   constructor(title) {
     this.body = h("div");
     const close = h(
       "button",
-      { class: "bare", "aria-label": "Close", onclick: () => this.element.close() },
+      { class: "bare", "aria-label": "Close", onclick: () => this.leave() },
       icon("close"),
     );
     /** @type {HTMLDialogElement} */
@@ -77,6 +96,11 @@ class Dialog {
         class: "change",
         "aria-labelledby": "change",
         onclose: () => this.element.remove(),
+        oninput: () => this.isEdited = true,
+        // Browsers don't let a page cancel a second Escape, unless it handles the key itself.
+        onkeydown: (/** @type {KeyboardEvent} */ event) =>
+          event.key === "Escape" && !event.isComposing ? this.leave(event) : undefined,
+        oncancel: (/** @type {Event} */ event) => this.leave(event),
       },
       h("div", { class: "title" }, h("h2", { id: "change" }, title), close),
       this.body,
@@ -85,15 +109,39 @@ class Dialog {
     this.element.showModal();
   }
 
+  /** Closes the dialog, but asks before it discards input. A second call withdraws the question. @param {Event} [event] */
+  leave(event) {
+    event?.preventDefault();
+    if (!this.isEdited) return this.element.close();
+    const open = this.body.querySelector(".discard button");
+    if (open instanceof HTMLElement) return open.click();
+    const focused = document.activeElement;
+    const keep = h("button", { class: "primary" }, "Keep editing");
+    const question = h(
+      "div",
+      { class: "buttons discard", role: "group", "aria-labelledby": "discard" },
+      h("span", { id: "discard" }, "Discard your changes?"),
+      keep,
+      h("button", { onclick: () => this.element.close() }, "Discard"),
+    );
+    keep.onclick = () => {
+      question.remove();
+      if (focused instanceof HTMLElement) focused.focus();
+    };
+    this.body.append(question);
+    keep.focus();
+  }
+
   /** @param {HTMLElement} content */
   show(content) {
     this.body.replaceChildren(content);
     /** @type {HTMLElement | null} */ (content.querySelector("input:not([readonly]), textarea, select") ??
-      content.querySelector(".primary, .buttons button"))?.focus();
+      content.querySelector(".primary, .examples button, .buttons button"))?.focus();
   }
 
   /** @param {Child} content */
   showMessage(content) {
+    this.isEdited = false;
     const close = h("button", { class: "primary", onclick: () => this.element.close() }, "Close");
     this.show(h("div", {}, h("div", { class: "stack" }, content), h("div", { class: "buttons" }, close)));
   }
@@ -154,6 +202,30 @@ export async function propose(title, fields, plan) {
   }
 }
 
+/**
+ * Leads through an action that does not change the config, and so has no diff.
+ * @param {string} title
+ * @param {Child} fields
+ * @param {string} label of the button
+ * @param {(data: FormData, message: string) => Promise<Child>} act returns what to show afterwards
+ */
+export function perform(title, fields, label, act) {
+  const dialog = new Dialog(title);
+  const buttons = [
+    h("button", { type: "button", onclick: () => dialog.element.close() }, "Cancel"),
+    h("button", { class: "primary" }, label),
+  ];
+  const message = h("input", {
+    name: "message",
+    maxlength: 250,
+    placeholder: "Why? The audit log shows this.",
+  });
+  dialog.show(form([fields, field("Message", message)], buttons, async (data) => {
+    dialog.showMessage(await act(data, textOf(data, "message")));
+    reload();
+  }));
+}
+
 /** @param {Dialog} dialog @param {Plan} plan @param {HTMLElement} back */
 function review(dialog, plan, back) {
   if (plan.steps.length === 0) {
@@ -176,6 +248,7 @@ function review(dialog, plan, back) {
     "After 15 minutes",
   ]];
   const content = [
+    plan.warning && notice("warn", plan.warning),
     diff(plan.steps, plan.counts),
     plan.reroutes?.map(({ from, to, examples }) =>
       notice(
@@ -204,7 +277,7 @@ function review(dialog, plan, back) {
     });
     if (plan.next) go(plan.next);
     else reload();
-    follow(dialog, written);
+    follow(dialog, written, plan.advice);
   });
   element.oninput = () => {
     const { message, confirm_within } = options(new FormData(element));
@@ -221,14 +294,16 @@ function review(dialog, plan, back) {
  * Shows the result, and which nodes use the change.
  * @param {Dialog} dialog
  * @param {Pick<Api.WriteResult, "revision" | "warnings"> & {key?: string}} written
+ * @param {Child} advice
  */
-async function follow(dialog, { revision, warnings = [], key }) {
+async function follow(dialog, { revision, warnings = [], key }, advice) {
   const list = h("ul", { class: "nodes", "aria-live": "polite" });
   // A new key is shown only once, even if the user has closed the dialog in the meantime.
   if (!dialog.element.open) dialog = new Dialog("The change was made");
   dialog.showMessage([
     notice("good", `This is revision ${revision}.`),
     key && [h("p", {}, h("strong", {}, "Copy the key now."), " It is never shown again."), copyable(key)],
+    advice,
     warnings.map((warning) => notice("warn", sentence(warning))),
     list,
   ]);

@@ -70,13 +70,14 @@ export function shorten(lines) {
 
 /** @param {Api.ObjectChange} step */
 function showStep({ verb, kind, name, before, after }) {
-  const lines = shorten(compare(before ? yaml(before) : [], after ? yaml(after) : []));
+  const linesOf = (/** @type {unknown} */ spec) => Object.keys(spec ?? {}).length ? yaml(spec) : [];
+  const lines = shorten(compare(linesOf(before), linesOf(after)));
   const tone = verb === "create" ? "good" : verb === "delete" ? "bad" : "warn";
   return h(
     "div",
     { class: "diff" },
     h("p", {}, badge(tone, verb), ` ${kind.replace("_", " ")} `, h("strong", {}, name)),
-    h(
+    lines.length > 0 && h(
       "pre",
       {},
       lines.map(({ sign, text }) =>

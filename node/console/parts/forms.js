@@ -2,16 +2,18 @@
 
 import * as api from "../api.js";
 import { link } from "../state.js";
-import { address, PLURALS } from "./blocks.js";
-import { field, propose, select, textOf } from "./change.js";
+import { address, PLURALS, withCode } from "./blocks.js";
+import { checkbox, field, input, propose, select, textOf, wordsOf } from "./change.js";
 import { h } from "./dom.js";
-import { gwctl } from "./format.js";
-import { yaml } from "./yaml.js";
+import { gwctl, plural } from "./format.js";
+import { summary } from "./objects.js";
+import { checkIsNew, planDocument } from "./plans.js";
 
 export { showFailure } from "./change.js";
+export { editYaml } from "./editor.js";
+export { addException, purge, renew } from "./operations.js";
 
 /** @import * as Api from "../types.d.ts" */
-/** @import { Plan } from "./change.js" */
 
 /** The most names that a form offers. */
 const CHOICES_MAX = 100;
@@ -19,15 +21,8 @@ const CHOICES_MAX = 100;
 /** The kind as gwctl writes it. @param {string} kind */
 const noun = (kind) => kind.replace("_", "-");
 
-/** The words of a field. @param {FormData} data @param {string} name */
-const wordsOf = (data, name) => textOf(data, name).split(/[\s,]+/).filter((word) => word);
-
 /** The list, unless it is empty. @param {string[]} list */
 const orNothing = (list) => list.length ? list : undefined;
-
-/** @param {string} name @param {import("./dom.js").Attributes} attributes */
-const input = (name, attributes) =>
-  h("input", { name, spellcheck: "false", autocapitalize: "off", ...attributes });
 
 /** @param {string | undefined} name @param {string} placeholder */
 function nameField(name, placeholder) {
@@ -39,61 +34,96 @@ function nameField(name, placeholder) {
     );
 }
 
-/** The first names of a kind. Without them, a form is still useful. @param {keyof Api.Specs} kind */
-function namesOf(kind) {
-  return api.list(kind, { limit: CHOICES_MAX }).then((list) => list.items.map((item) => item.name), () => []);
-}
+/**
+ * The first objects of a kind. Without them, a form is still useful.
+ * @template {keyof Api.Specs} Kind
+ * @param {Kind} kind
+ */
+const itemsOf = (kind, q = "") =>
+  api.list(kind, { q, limit: CHOICES_MAX }).then((list) => list.items, () => []);
 
-/** @param {string} legend @param {string} name @param {string[]} offered @param {string[]} chosen */
-function choices(legend, name, offered, chosen = []) {
-  const box = (/** @type {string} */ value) =>
-    h(
-      "label",
-      { class: "choice" },
-      h("input", { type: "checkbox", name, value, checked: chosen.includes(value) }),
-      value,
-    );
-  const all = [...new Set([...chosen, ...offered])];
-  return all.length > 0 && h("fieldset", {}, h("legend", {}, legend), all.map(box));
-}
+/** @param {keyof Api.Specs} kind */
+const namesOf = async (kind) => (await itemsOf(kind)).map((item) => item.name);
 
 /**
- * Asks the node what a document would change.
- * @param {string} document
- * @param {string} command
- * @param {Api.Item} [item] the object with which the form was filled
- * @returns {Promise<Plan>}
+ * @param {string} legend
+ * @param {string} name
+ * @param {string[]} offered
+ * @param {string[]} chosen
+ * @param {(value: string) => string | undefined} [describe]
  */
-async function planDocument(document, command, item) {
-  const { revision, steps = [], counts, reroutes } = await api.apply(document);
-  // After the plan, so that no change slips through: `base` guards against later ones.
-  if (item) await checkIsUnchanged(item);
-  return {
-    steps,
-    counts,
-    reroutes,
-    base: revision,
-    command,
-    canWait: true,
-    make: (options) => api.apply(document, options),
+function choices(legend, name, offered, chosen = [], describe) {
+  const box = (/** @type {string} */ value) =>
+    checkbox([value, " ", h("small", { class: "quiet" }, describe?.(value))], {
+      name,
+      value,
+      checked: chosen.includes(value),
+    });
+  const all = [...new Set([...chosen, ...offered])];
+  return all.length > 0 &&
+    h("fieldset", { class: describe && "long" }, h("legend", {}, legend), all.map(box));
+}
+
+/** The fields that give a route a new policy for API keys, and a new rate limit. @param {boolean} hasKeys */
+function shortcuts(hasKeys) {
+  const by = select("by", [["address", "client address"], ["consumer", "consumer"], ["route", "route"]]);
+  const follow = (/** @type {boolean} */ needsKey) => by.value = needsKey ? "consumer" : "address";
+  follow(hasKeys);
+  const oninput = (/** @type {Event} */ event) =>
+    follow(/** @type {HTMLInputElement} */ (event.target).checked);
+  return [
+    !hasKeys && checkbox("Require an API key", { name: "key", oninput }),
+    h(
+      "div",
+      { class: "row" },
+      field("Limit to", input("requests", { type: "number", min: 1, placeholder: "no new limit" })),
+      field(
+        "requests per",
+        select("per", [["1s", "second"], ["1m", "minute"], ["1h", "hour"], ["1d", "day"]]),
+      ),
+      field("for each", by),
+    ),
+  ];
+}
+
+/** The policies that `shortcuts` add to a route, with their commands. @param {string} route @param {FormData} data @param {boolean} hasKeys */
+function newPolicies(route, data, hasKeys) {
+  const [requests, per, by] = [Number(textOf(data, "requests")), textOf(data, "per"), textOf(data, "by")];
+  const keys = { name: `${route}-keys`, spec: { type: "api-key" }, set: [] };
+  const limit = {
+    name: `${route}-limit`,
+    spec: { type: "rate-limit", by, limit: { requests, per } },
+    set: [`by=${by}`, `limit.requests=${requests}`, `limit.per=${per}`],
   };
+  return [...(data.has("key") && !hasKeys ? [keys] : []), ...(requests ? [limit] : [])].map((
+    { name, spec, set },
+  ) => ({
+    name,
+    spec,
+    command: gwctl(["policy", "add", name], { type: spec.type, set }),
+  }));
 }
 
-/** Fails if a form would undo what somebody else has changed since it was opened. @param {Api.Item} item */
-async function checkIsUnchanged({ kind, name, changed }) {
-  const now = await api.object(/** @type {keyof Api.Specs} */ (PLURALS[kind]), name);
-  if (now.changed > changed) {
-    throw new Error(
-      `Revision ${now.changed} has changed ${name} in the meantime, and this form would undo that. ` +
-        "Close the form, and open it again.",
-    );
-  }
-}
-
-/** Fails if a form for a new object would replace an old one. @param {keyof Api.Specs} kind @param {string} name @param {string} advice */
-async function checkIsNew(kind, name, advice = "Choose another name.") {
-  const { items: [found] } = await api.list(kind, { q: `name=${name}`, limit: 1 });
-  if (found) throw new Error(`The ${found.kind} ${name} exists already. ${advice}`);
+/** Says where clients send an API key. */
+async function keyAdvice() {
+  const policies = await itemsOf("policies", "type=api-key");
+  const byPlace = Map.groupBy(policies, ({ spec }) => {
+    if (spec.in === "bearer") return "the header `Authorization: Bearer KEY`";
+    const [[kind, name]] = Object.entries(spec.in ?? { header: "x-api-key" });
+    if (kind === "subprotocol") return "the header `Sec-WebSocket-Protocol`";
+    return kind === "header" ? `the header \`${name}: KEY\`` : `the ${kind} \`${name}=KEY\``;
+  });
+  return [...byPlace].map(([place, [first, ...others]]) =>
+    h(
+      "p",
+      {},
+      `For the policy ${first.name}`,
+      others.length > 0 && ` and ${plural(others.length, "other")}`,
+      ", clients send ",
+      withCode(place),
+      ".",
+    )
+  );
 }
 
 /** Turns URLs into an upstream, as `gwctl route add --to` does. @param {string[]} texts */
@@ -113,8 +143,19 @@ export function upstreamOf(texts) {
 
 /** Adds a route, or changes the most common fields of one. Other fields stay. @param {Api.Item<Api.Route>} [item] */
 export async function editRoute(item) {
-  const [policies, upstreams] = await Promise.all([namesOf("policies"), namesOf("upstreams")]);
   const old = item?.spec ?? {};
+  const [first, own, upstreams] = await Promise.all([
+    itemsOf("policies"),
+    old.policies ? itemsOf("policies", `name=${old.policies}`) : [],
+    namesOf("upstreams"),
+  ]);
+  const policies = new Map([...own, ...first].map(({ name, spec }) => [name, spec]));
+  const hasKeys = (/** @type {string[]} */ names) =>
+    names.some((name) => policies.get(name)?.type === "api-key");
+  const describe = (/** @type {string} */ name) => {
+    const spec = policies.get(name);
+    return spec && [spec.type, summary(spec, 50)].filter((part) => part).join(" · ");
+  };
   const [match = {}, ...otherMatches] = old.match ?? [];
   const hasPrefix = otherMatches.length === 0 && (!match.path || "prefix" in match.path);
   const fields = [
@@ -146,7 +187,8 @@ export async function editRoute(item) {
       "The URLs of servers, or the name of an upstream",
     ),
     h("datalist", { id: "upstreams" }, upstreams.map((value) => h("option", { value }))),
-    choices("Policies", "policy", policies, old.policies),
+    shortcuts(hasKeys(old.policies ?? [])),
+    choices("Existing policies", "policy", [...policies.keys()], old.policies, describe),
   ];
   propose(item ? `Edit route ${item.name}` : "Add a route", fields, async (data) => {
     const [name, hosts, path, to] = [
@@ -160,6 +202,11 @@ export async function editRoute(item) {
     if (hasUrls) {
       await checkIsNew("upstreams", name, "Forward to it by its name, or edit it on the page Upstreams.");
     }
+    const added = newPolicies(name, data, hasKeys(policy));
+    for (const { name } of added) {
+      await checkIsNew("policies", name, "Choose it in the list, or edit it on the page Config.");
+      policy.push(name);
+    }
     const prefix = path || (match.path && "/");
     const route = {
       ...old,
@@ -171,6 +218,7 @@ export async function editRoute(item) {
     const document = {
       version: 1,
       routes: { [name]: route },
+      policies: Object.fromEntries(added.map(({ name, spec }) => [name, spec])),
       upstreams: hasUrls ? { [name]: upstreamOf(to) } : {},
     };
     const remove = [
@@ -186,7 +234,9 @@ export async function editRoute(item) {
     };
     const plan = await planDocument(
       JSON.stringify(document),
-      gwctl(["route", item ? "set" : "add", name], options),
+      [...added.map((one) => one.command), gwctl(["route", item ? "set" : "add", name], options)].join(
+        " && ",
+      ),
       item,
     );
     return { ...plan, next: item ? undefined : address("route", name) };
@@ -199,13 +249,7 @@ export async function editConsumer(item) {
   const fields = [
     nameField(item?.name, "acme"),
     choices("Groups", "group", await namesOf("groups"), old.groups),
-    item &&
-    h(
-      "label",
-      { class: "choice" },
-      h("input", { type: "checkbox", name: "disabled", checked: old.disabled }),
-      "Refuse all requests of this consumer",
-    ),
+    item && checkbox("Refuse all requests of this consumer", { name: "disabled", checked: old.disabled }),
   ];
   propose(item ? `Edit consumer ${item.name}` : "Add a consumer", fields, async (data) => {
     const [name, group, disabled] = [
@@ -237,7 +281,7 @@ export function issueKey(consumer) {
     field("Label", input("label", { placeholder: "production", maxlength: 64 }), "Helps to tell keys apart"),
     field("Valid for", select("ttl", times)),
   );
-  propose(`Issue a key for ${consumer}`, fields, (data) => {
+  propose(`Issue a key for ${consumer}`, fields, async (data) => {
     const key = { consumer, label: textOf(data, "label"), ttl: textOf(data, "ttl") || undefined };
     /** @type {Api.ObjectChange[]} */
     const steps = [{
@@ -246,7 +290,12 @@ export function issueKey(consumer) {
       name: "",
       after: { ...key, label: key.label || undefined },
     }];
-    return { steps, command: gwctl(["key", "create"], key), make: (options) => api.issueKey(key, options) };
+    return {
+      steps,
+      advice: await keyAdvice(),
+      command: gwctl(["key", "create"], key),
+      make: (options) => api.issueKey(key, options),
+    };
   });
 }
 
@@ -256,7 +305,7 @@ export function rotateKey({ name, spec: { consumer, label } }) {
   propose(
     `Rotate key ${name}`,
     field("The old key stays valid for at most", select("overlap", times)),
-    (data) => {
+    async (data) => {
       const overlap = textOf(data, "overlap");
       /** @type {Api.ObjectChange[]} */
       const steps = [
@@ -271,6 +320,7 @@ export function rotateKey({ name, spec: { consumer, label } }) {
       ];
       return {
         steps,
+        advice: await keyAdvice(),
         command: gwctl(["key", "rotate", name], { overlap }),
         make: (options) => api.rotateKey(name, overlap, options),
       };
@@ -278,41 +328,28 @@ export function rotateKey({ name, spec: { consumer, label } }) {
   );
 }
 
-/** Deletes an object, or revokes a key. @param {Api.Item} item */
-export function remove({ kind, name, spec, changed }) {
-  const [plural, isKey] = [PLURALS[kind] ?? "keys", kind === "key"];
+/** Deletes an object, or revokes a key. A consumer loses its keys in the same change. @param {Api.Item} item */
+export function remove({ kind, name, changed }) {
+  const [path, isKey] = [PLURALS[kind] ?? `${kind}s`, kind === "key"];
   const hasPage = ["route", "consumer", "upstream"].includes(kind);
-  propose(`${isKey ? "Revoke" : "Delete"} ${noun(kind)} ${name}`, undefined, () => ({
-    steps: [{ verb: "delete", kind, name, before: spec }],
-    base: changed,
-    command: gwctl([noun(kind), "delete", name]),
-    next: isKey ? undefined : link(hasPage ? { page: plural } : { page: "config", kind }),
-    make: (options) => api.remove(plural, name, options),
-  }));
-}
-
-/**
- * Edits an object as YAML. Without one, the user writes a document.
- * @param {Api.Item} [item]
- * @param {string} kind of the objects with which an empty document begins
- */
-export function editYaml(item, kind = "") {
-  const plural = PLURALS[item?.kind ?? kind] ?? "";
-  const lines = item ? yaml({ [plural]: { [item.name]: item.spec } }) : [`${plural}:`, "  "];
-  const text = ["version: 1", ...lines].join("\n");
-  const editor = h("textarea", {
-    name: "document",
-    rows: Math.min(22, Math.max(12, lines.length + 3)),
-    spellcheck: "false",
-    autocapitalize: "off",
-    wrap: "off",
-  }, text);
-  const hint = "Each object in this document is created or replaced. All others stay.";
-  propose(
-    item ? `Edit ${noun(item.kind)} ${item.name}` : "Apply a document",
-    field("YAML", editor, hint),
-    () => planDocument(editor.value, "gwctl apply -f document.yaml", item),
-  );
+  propose(`${isKey ? "Revoke" : "Delete"} ${noun(kind)} ${name}`, undefined, async () => {
+    const { steps = [], counts, reroutes } = await api.remove(path, name);
+    const keys = steps.filter((step) => step.kind !== kind);
+    return {
+      steps,
+      counts,
+      reroutes,
+      warning: keys.length
+        ? `This also revokes ${plural(keys.length, "key")} of ${name}, for good.`
+        : undefined,
+      base: changed,
+      command: [...keys, { kind, name }].map((one) => gwctl([noun(one.kind), "delete", one.name])).join(
+        " && ",
+      ),
+      next: isKey ? undefined : link(hasPage ? { page: path } : { page: "config", kind }),
+      make: (options) => api.remove(path, name, options),
+    };
+  });
 }
 
 /** @param {"revert" | "rollback"} how @param {number} revision */

@@ -56,6 +56,13 @@ export function destination(route) {
   return h("span", { class: "quiet" }, text);
 }
 
+/** The beginning of the fields in one line, without `type`. @param {object} spec */
+export function summary(spec, length = 90) {
+  const text = JSON.stringify({ ...spec, type: undefined }).slice(1, -1).replace(/"([:,])|(,)"/g, "$1$2 ")
+    .replaceAll('"', "");
+  return text.length > length ? `${text.slice(0, length)}…` : text || undefined;
+}
+
 /** The buttons that every object has. @param {Api.Item} item */
 export function actions(item) {
   return [

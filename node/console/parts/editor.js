@@ -1,0 +1,146 @@
+// The YAML editor. Its examples and its list of fields come from the node's schema of the config.
+
+import * as api from "../api.js";
+import { address, PLURALS, withCode } from "./blocks.js";
+import { Dialog, field, propose } from "./change.js";
+import { h } from "./dom.js";
+import { planDocument } from "./plans.js";
+import { yaml } from "./yaml.js";
+
+/** @import * as Api from "../types.d.ts" */
+
+/** @type {Record<string, Api.JsonSchema> | undefined} */
+let schemas;
+
+/** The schema of a kind, or of a type within it. Without it, the editor is still useful. @param {string} kind @param {unknown} [type] */
+async function schemaOf(kind, type) {
+  schemas ??= await api.schemas().catch(() => undefined);
+  const schema = schemas?.[kind.replace(/(?:^|_)(.)/g, (_, letter) => letter.toUpperCase())];
+  const ofType = schema?.allOf?.find((one) => type && one.if?.properties?.type?.const === type)?.then.$ref;
+  return ofType ? schemas?.[ofType.replace(/.*\//, "")] : schema;
+}
+
+/** Lists the fields of an object. @param {string} name @param {Api.JsonSchema} schema */
+function reference(name, { properties = {}, required = [] }) {
+  const fields = Object.entries(properties).filter(([, field]) => field.const === undefined);
+  return fields.length > 0 && h(
+    "details",
+    { class: "reference" },
+    h("summary", {}, `Fields of ${name}`),
+    h(
+      "dl",
+      {},
+      fields.map(([name, field]) => [
+        h(
+          "dt",
+          {},
+          h("code", {}, name),
+          h(
+            "small",
+            { class: "quiet" },
+            required.includes(name)
+              ? " required"
+              : field.default !== undefined && ` default: ${yaml(field.default).join(" ")}`,
+          ),
+        ),
+        h("dd", {}, withCode(field.description ?? "")),
+      ]),
+    ),
+  );
+}
+
+/** A text area with line numbers. @param {string[]} lines */
+function numbered(lines) {
+  const area = h("textarea", {
+    name: "document",
+    rows: Math.min(22, Math.max(12, lines.length + 2)),
+    spellcheck: "false",
+    autocapitalize: "off",
+    wrap: "off",
+  }, lines.join("\n"));
+  const numbers = h("pre", { "aria-hidden": "true" });
+  area.oninput = () => numbers.textContent = area.value.split("\n").map((_, at) => at + 1).join("\n");
+  area.onscroll = () => numbers.scrollTop = area.scrollTop;
+  area.dispatchEvent(new Event("input"));
+  return h("div", { class: "editor" }, numbers, area);
+}
+
+/**
+ * @param {string} title
+ * @param {{kind: string, name?: string, spec?: object}} start the content of the editor
+ * @param {string} hint
+ * @param {(document: string) => ReturnType<typeof planDocument>} plan
+ */
+async function edit(title, { kind, name, spec = {} }, hint, plan) {
+  const type = "type" in spec ? spec.type : undefined;
+  const plural = PLURALS[kind] ?? "";
+  const lines = name ? yaml({ [plural]: { [name]: type ? { type, ...spec } : spec } }) : [`${plural}:`, "  "];
+  const schema = await schemaOf(kind, type);
+  const fields = [
+    field("YAML", numbered(["version: 1", ...lines]), hint),
+    schema && reference(kind === "policy" ? `${type ?? plural}` : plural.replace("tcp_", "TCP "), schema),
+  ];
+  propose(title, fields, (data) => plan(String(data.get("document"))));
+}
+
+const COMMAND = "gwctl apply -f document.yaml";
+
+/** Adds an object that begins as an example. @param {string} title @param {string} kind @param {{type?: string}} spec */
+function addExample(title, kind, spec) {
+  const name = `my-${spec.type ?? kind}`;
+  const hint = `Replace the name ${name} and the values of the example with your own.`;
+  edit(title, { kind, name, spec }, hint, async (document) => {
+    const plan = await planDocument(document, COMMAND);
+    const own = plan.steps.filter((step) => step.kind === kind);
+    const old = own.find((step) => step.verb === "update");
+    if (old) throw new Error(`The ${kind} ${old.name} exists already. Choose another name.`);
+    return { ...plan, next: own[0] && address(kind, own[0].name) };
+  });
+}
+
+/**
+ * Edits an object as YAML. Without one, the user chooses an example, if the schema has any for this kind.
+ * @param {Api.Item} [item]
+ * @param {string} kind of the new object
+ */
+export async function editYaml(item, kind = "") {
+  const examples = item ? undefined : (await schemaOf(kind))?.defaultSnippets;
+  if (!examples) return editDocument(item ?? { kind }, item);
+  const title = `Add ${/^[aeiou]/.test(kind) ? "an" : "a"} ${kind}`;
+  const dialog = new Dialog(title);
+  const choose = (/** @type {() => void} */ next) => () => {
+    dialog.element.close();
+    next();
+  };
+  const buttons = examples.toSorted((one, other) =>
+    (one.body.type ?? "").localeCompare(other.body.type ?? "")
+  )
+    .map(({ label, description = "", body }) =>
+      h(
+        "button",
+        { onclick: choose(() => addExample(`${title}: ${label}`, kind, body)) },
+        h("strong", {}, label),
+        " ",
+        h("small", { class: "quiet" }, withCode(description)),
+      )
+    );
+  const empty = h("button", { onclick: choose(() => editDocument({ kind })) }, "Apply a document instead");
+  dialog.show(
+    h(
+      "div",
+      {},
+      h("div", { class: "stack" }, h("div", { class: "examples" }, buttons)),
+      h("div", { class: "buttons" }, empty),
+    ),
+  );
+}
+
+/** @param {{kind: string}} start @param {Api.Item} [item] */
+function editDocument(start, item) {
+  return edit(
+    item ? `Edit ${item.kind.replace("_", "-")} ${item.name}` : "Apply a document",
+    start,
+    "Each object in this document is created or replaced. All others stay.",
+    (document) => planDocument(document, COMMAND, item),
+  );
+}
