@@ -10,6 +10,7 @@ pub(crate) mod health_gossip;
 pub(crate) mod join;
 pub(crate) mod member;
 pub(crate) mod peer_service;
+pub(crate) mod reachability;
 pub(crate) mod targets;
 
 pub(crate) use policy::cluster::questions;

@@ -227,6 +227,12 @@ impl Member {
         }
     }
 
+    /// Returns the name of a member for messages, or its id if it is not a member any more.
+    pub(crate) fn name_of(&self, id: NodeId) -> String {
+        let cluster = self.consensus.cluster().borrow().clone();
+        cluster.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.name.clone())
+    }
+
     /// Returns the members that nobody should miss: they have shut down gracefully, have no vote,
     /// and the cluster has `cluster_size` members without them. The leader removes them soon.
     pub(crate) fn scaled_in(&self, cluster_size: Option<usize>) -> Vec<NodeId> {

@@ -53,9 +53,10 @@ fn find_faults(member: &Member) -> Vec<FoundProblem> {
     let cluster = member.consensus.cluster().borrow().clone();
     let found = cluster.nodes.iter().filter_map(|(id, node)| {
         let fault = member.consensus.fault(*id)?;
+        let name = &node.name;
         let next = match fault {
             Fault::Stalled(_) | Fault::Failed(_) => {
-                format!("repair the disk of the node, or replace the node: gwctl cluster remove {id}")
+                format!("repair the disk of the node, or replace the node: gwctl cluster remove {name}")
             }
             Fault::RolledBack => {
                 "wait until the node has caught up, and stop no other node before".to_owned()
@@ -63,10 +64,10 @@ fn find_faults(member: &Member) -> Vec<FoundProblem> {
             // The member reports this itself, as `ConfigStuck`.
             Fault::Behind => return None,
         };
-        let what = format!("node {id} ({}) can't store changes, because {fault}", node.name);
+        let what = format!("node {name} can't store changes, because {fault}");
         let clients =
             "not affected if the load balancer checks /readyz, which fails once the node lacks a change";
-        Some(FoundProblem::new(ProblemKind::DiskFault, id, what, clients, next))
+        Some(FoundProblem::new(ProblemKind::DiskFault, id, what, clients, next).critical())
     });
     found.collect()
 }

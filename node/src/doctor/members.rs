@@ -7,83 +7,117 @@ use model::{
     api::{FoundProblem, ProblemKind},
     cluster,
 };
+use raft::Status;
 
 use super::CheckContext;
+use crate::cluster::reachability::{Quorum, Reachability, SILENCE_MAX};
 
-/// A member that was silent for longer has a problem. Tests shorten the time in debug builds.
-static SILENCE_MAX: LazyLock<Duration> = LazyLock::new(|| {
+/// A member that was silent for longer is down. A restart or a busy machine takes less time.
+const DOWN_AFTER: Duration = Duration::from_secs(10);
+/// A loss of the quorum is reported once it has lasted this long.
+const NO_QUORUM_AFTER: Duration = Duration::from_secs(5);
+/// Datagrams are blocked if none has arrived for longer. Tests shorten the time in debug builds.
+static BLOCKED_AFTER: LazyLock<Duration> = LazyLock::new(|| {
     let shortened = std::env::var("PHALANX_TEST_SILENCE_S").ok().filter(|_| cfg!(debug_assertions));
     Duration::from_secs(shortened.and_then(|seconds| seconds.parse().ok()).unwrap_or(60))
 });
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let member = visit.member;
-    let status = member.consensus.status();
-    // An election takes a few seconds.
-    let without_quorum = status.quorum_contact.unwrap_or_else(|| member.since.elapsed());
-    let mut found = Vec::new();
-    // A node with a fault may not notice the leader of the others.
-    let has_fault = member.consensus.fault(member.identity.node_id).is_some();
-    if member.consensus.is_blocked_by_faults(visit.followers.as_ref()) {
-        found.push(FoundProblem::new(
-            ProblemKind::NoQuorum,
-            "",
-            "no majority of the nodes can store changes, so the config can't be changed",
-            "not affected; each node serves its last config",
-            "gwctl cluster status shows which disks are faulty",
-        ));
-    } else if !status.quorum && !has_fault && without_quorum > Duration::from_secs(15) {
-        found.push(FoundProblem::new(
-            ProblemKind::NoQuorum,
-            "",
-            "no majority of the voters answers, so the config can't be changed",
-            "not affected; each node serves its last config",
-            "gwctl cluster status shows which nodes are missing",
-        ));
+    let (member, followers) = (visit.member, visit.followers.as_ref());
+    let me = member.identity.node_id;
+    if member.consensus.was_removed_itself() {
+        let what = format!("node {} was removed from the cluster, and gets no changes", member.name_of(me));
+        let next = "take the node out of the load balancer, and stop it";
+        let clients = "get the answers of the old config from this node";
+        return vec![FoundProblem::new(ProblemKind::NoQuorum, "", what, clients, next).critical()];
     }
-    let (me, cluster) = (member.identity.node_id, member.consensus.cluster().borrow().clone());
+    let (status, cluster) = (member.consensus.status(), member.consensus.cluster().borrow().clone());
     let peers = member.gossip.peers();
+    // If a member was never heard from, count from the start of this process.
+    let silence = |id: NodeId| {
+        let heard = peers.iter().find(|peer| peer.node_id == id).and_then(|peer| peer.last_contact);
+        if id == me {
+            Duration::ZERO
+        } else {
+            heard.map_or_else(|| member.since.elapsed(), |at| at.elapsed())
+        }
+    };
+    let reach =
+        |id: NodeId, limit: Duration| Reachability::new(id, Some(silence(id)), &status, followers, limit);
+    let is_reached = |id: NodeId| member.consensus.fault(id).is_none() && reach(id, SILENCE_MAX).is_reached();
+    let mut found = Vec::new();
+    if Quorum::judge(member, &status, followers, is_reached) == Quorum::Lost {
+        let missing = status.voters.iter().filter(|id| !is_reached(**id));
+        let missing: Vec<String> = missing.map(|id| member.name_of(*id)).collect();
+        found.extend(describe_lost_quorum(visit, &status, &missing));
+    }
     let scaled_in = member.scaled_in(visit.node.settings.cluster_size);
     for (id, node) in cluster.nodes.iter().filter(|(id, _)| **id != me && !scaled_in.contains(*id)) {
-        let heard = peers.iter().find(|peer| peer.node_id == *id).and_then(|peer| peer.last_contact);
-        // If the member was never heard from, count from the start of this process.
-        let gossip = heard.map_or_else(|| member.since.elapsed(), |at| at.elapsed());
-        let answers = visit.followers.as_ref().map(|followers| match followers.get(id) {
-            Some(silence) => silence.is_some_and(|silence| silence <= *SILENCE_MAX),
-            // The leader is not among its own followers.
-            None => status.leader == Some(*id),
-        });
-        found.extend(diagnose(*id, node, gossip, answers));
+        found.extend(diagnose(*id, node, reach(*id, DOWN_AFTER), silence(*id)));
     }
     found
 }
 
-/// `gossip` is the time since the last datagram of the member arrived. `answers` says whether the
-/// leader reaches it.
+/// Returns `None` if the loss may be a matter of a moment, or of this node alone. `missing` are the
+/// names of the voters that are silent or faulty.
+fn describe_lost_quorum(
+    visit: &CheckContext<'_>,
+    status: &Status,
+    missing: &[String],
+) -> Option<FoundProblem> {
+    let (member, followers) = (visit.member, visit.followers.as_ref());
+    let has_fault = |id: &NodeId| member.consensus.fault(*id).is_some();
+    let lacks_majority = member.consensus.lacks_majority(followers);
+    // A new leader has not heard its followers yet.
+    let has_silent_follower =
+        followers.is_some_and(|all| all.values().flatten().any(|silence| *silence >= NO_QUORUM_AFTER));
+    let without_contact = status.quorum_contact.unwrap_or_else(|| member.since.elapsed());
+    // A node with a fault may not notice the leader of the others.
+    let is_cut_off = without_contact >= NO_QUORUM_AFTER && !has_fault(&member.identity.node_id);
+    let (what, action) = if lacks_majority && status.voters.iter().any(has_fault) {
+        ("no majority of the nodes can store changes, so the config can't be changed", "repair or start")
+    } else if is_cut_off || (lacks_majority && has_silent_follower) {
+        ("no majority of the voters answers, so the config can't be changed", "start or reconnect")
+    } else {
+        return None;
+    };
+    let next = match missing {
+        [] => "check that the voters reach each other on the peer port, by TCP".to_owned(),
+        _ => format!("{action} {}. gwctl cluster status has the details", missing.join(", ")),
+    };
+    let clients = "not affected; each node serves its last config";
+    Some(FoundProblem::new(ProblemKind::NoQuorum, "cluster", what, clients, next).critical())
+}
+
+/// `silence` is the time since the last datagram of the member arrived.
 fn diagnose(
     id: NodeId,
     node: &cluster::Node,
-    gossip: Duration,
-    answers: Option<bool>,
+    reach: Reachability,
+    silence: Duration,
 ) -> Option<FoundProblem> {
     let cluster::Node { name, address, .. } = node;
-    match (gossip > *SILENCE_MAX, answers) {
-        (false, _) => None,
-        (true, Some(true)) => Some(FoundProblem::new(
-            ProblemKind::LimitsCutOff,
-            id,
-            format!("no datagrams arrive from node {id} ({name}), mostly because UDP is blocked"),
-            "rate limits may let more requests pass than they should",
-            format!("allow UDP from {address} to the peer port of this node"),
-        )),
-        (true, _) => Some(FoundProblem::new(
+    if reach.replicates == Some(true) {
+        return (silence > *BLOCKED_AFTER).then(|| {
+            FoundProblem::new(
+                ProblemKind::LimitsCutOff,
+                id,
+                format!("no datagrams arrive from node {name}, mostly because UDP is blocked"),
+                "rate limits may let more requests pass than they should",
+                format!("allow UDP from {address} to the peer port of this node"),
+            )
+        });
+    }
+    (!reach.gossips).then(|| {
+        FoundProblem::new(
             ProblemKind::NodeDown,
             id,
-            format!("node {id} ({name}) has not been heard for a minute"),
+            format!("node {name} does not answer"),
             "not affected if the load balancer leaves the node out",
-            format!("start the node at {address}, or remove it: gwctl cluster remove {id}"),
-        )),
-    }
+            format!("start the node at {address}, or remove it: gwctl cluster remove {name}"),
+        )
+        .critical()
+    })
 }
 
 #[cfg(test)]
@@ -100,12 +134,15 @@ mod tests {
             version: String::new(),
             ..Default::default()
         };
-        let problem = |silence_s, answers| {
-            diagnose(NodeId(2), &node, Duration::from_secs(silence_s), answers).map(|found| found.problem)
+        let problem = |silence_s, replicates| {
+            let silence = Duration::from_secs(silence_s);
+            let reach = Reachability { replicates, gossips: silence <= DOWN_AFTER };
+            diagnose(NodeId(2), &node, reach, silence).map(|found| found.problem)
         };
-        assert_eq!(problem(59, Some(false)), None);
+        assert_eq!(problem(9, Some(false)), None);
+        assert_eq!(problem(11, Some(true)), None);
         assert_eq!(problem(61, Some(true)), Some(ProblemKind::LimitsCutOff));
-        assert_eq!(problem(61, Some(false)), Some(ProblemKind::NodeDown));
-        assert_eq!(problem(61, None), Some(ProblemKind::NodeDown));
+        assert_eq!(problem(11, Some(false)), Some(ProblemKind::NodeDown));
+        assert_eq!(problem(11, None), Some(ProblemKind::NodeDown));
     }
 }

@@ -31,7 +31,11 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
 }
 
 /// Compares the settings of all nodes. Returns a problem for each setting that differs.
-pub(crate) fn compare(examined: &BTreeMap<NodeId, CheckReport>, now_ms: u64) -> Vec<FoundProblem> {
+pub(crate) fn compare(
+    examined: &BTreeMap<NodeId, CheckReport>,
+    now_ms: u64,
+    name_of: impl Fn(NodeId) -> String,
+) -> Vec<FoundProblem> {
     let Some(first) = examined.values().next() else { return Vec::new() };
     let found = first.settings.keys().filter_map(|name| {
         let mut by_value: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
@@ -45,8 +49,8 @@ pub(crate) fn compare(examined: &BTreeMap<NodeId, CheckReport>, now_ms: u64) -> 
             return None;
         }
         let groups = by_value.values().map(|ids| {
-            let ids: Vec<String> = ids.iter().map(NodeId::to_string).collect();
-            format!("node {}", ids.join(", "))
+            let names: Vec<String> = ids.iter().copied().map(&name_of).collect();
+            format!("node {}", names.join(", "))
         });
         let groups = groups.collect::<Vec<_>>().join(" and ");
         let problem = FoundProblem::new(
@@ -73,10 +77,11 @@ mod tests {
                 .into(),
         };
         let mut examined = BTreeMap::from([(NodeId(1), with("100")), (NodeId(2), with("100"))]);
-        assert_eq!(compare(&examined, 0), []);
+        let name_of = |id: NodeId| format!("n{id}");
+        assert_eq!(compare(&examined, 0, name_of), []);
         examined.insert(NodeId(3), with("50"));
-        let found = compare(&examined, 0);
+        let found = compare(&examined, 0, name_of);
         assert_eq!(found.len(), 1);
-        assert_eq!(found[0].what, "the setting headers_max differs between node 1, 2 and node 3");
+        assert_eq!(found[0].what, "the setting headers_max differs between node n1, n2 and node n3");
     }
 }

@@ -144,11 +144,6 @@ impl Consensus {
         self.assess().outdated
     }
 
-    /// True if changes are impossible because voters have faults, although a majority may answer.
-    pub fn is_blocked_by_faults(&self, followers: Option<&Followers>) -> bool {
-        self.status().voters.iter().any(|voter| self.is_faulty(*voter)) && self.lacks_majority(followers)
-    }
-
     /// True if too many voters have faults, or are silent according to `followers`. A follower
     /// can't tell this from heartbeats, because a leader sends them also without a majority.
     pub fn lacks_majority(&self, followers: Option<&Followers>) -> bool {

@@ -28,7 +28,7 @@ async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
     let scaled_in = member.scaled_in(node.settings.cluster_size);
     silent.retain(|id| !scaled_in.contains(id));
     let mut problems = merge(&answers);
-    problems.extend(doctor::compare(&answers, clock::unix_ms()));
+    problems.extend(doctor::compare(&answers, clock::unix_ms(), |id| member.name_of(id)));
     problems.sort_by(|a, b| (a.problem, &a.subject).cmp(&(b.problem, &b.subject)));
     let (checks, nodes) = (ProblemKind::ALL.len(), answers.into_keys().collect());
     reply::json(&ProblemReport { problems, checks, nodes, silent })

@@ -1,7 +1,4 @@
 //! The data for `gwctl cluster status`: whether writes work, and which members take part.
-//!
-//! Members reach each other in two ways: over TCP for the Raft group, and over UDP for gossip. Only
-//! the leader knows which members it can replicate to, so this node asks the leader.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,7 +13,10 @@ use raft::{Fault, Followers, Status};
 
 use crate::{
     admin::server::{Answer, Call, reply},
-    cluster::member::Member,
+    cluster::{
+        member::Member,
+        reachability::{Quorum, Reachability, SILENCE_MAX},
+    },
     node::Node,
 };
 
@@ -24,11 +24,6 @@ endpoints!(status);
 
 /// Time limit for fetching the follower status from the leader.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// A member that is silent for longer counts as unreachable. Heartbeats and gossip arrive several
-/// times a second.
-const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// Upper bound for an election. If there is no leader for longer, the quorum is lost.
-const ELECTION_MAX: Duration = Duration::from_secs(15);
 
 async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
     let member = &*node.member().await?;
@@ -70,17 +65,16 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             Some(_) => Some(Duration::ZERO),
             None => peer.and_then(|peer| peer.last_contact).map(|at| at.elapsed()),
         };
-        let reach = Reachability::new(*id, silence, &status, followers);
+        let reach = Reachability::new(*id, silence, &status, followers, SILENCE_MAX);
         // The last report of a member outlives its process by some seconds.
         let fault = member.consensus.fault(*id).filter(|_| reach.gossips || reach.replicates == Some(true));
-        // If the leader did not answer, fall back to gossip for reachability.
-        if fault.is_none() && reach.replicates.unwrap_or(reach.gossips) {
+        if fault.is_none() && reach.is_reached() {
             reached.insert(*id);
         }
         let (health, problem) = match fault {
             Some(fault @ Fault::Behind) => ("behind", fault.to_string()),
             Some(fault) => ("faulty", fault.to_string()),
-            None => reach.verdict(&listed.address),
+            None => verdict(reach, &listed.address),
         };
         MemberStatus {
             id: *id,
@@ -120,19 +114,15 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
     let uses_all = cluster.feature_level.level >= supported_level();
     let holds_back = |member: &&MemberStatus| !uses_all && member.feature_level < Some(supported_level());
     let held_back_by = members.iter().filter(holds_back).map(|member| member.id).collect();
-    let since_leader = status.leader_contact.unwrap_or_else(|| member.since.elapsed());
+    let quorum = Quorum::judge(member, &status, followers, |id| reached.contains(&id));
     ClusterStatus {
         cluster_id: Some(member.identity.cluster_id.clone()),
         epoch: member.identity.epoch,
         node_id: Some(me),
         leader: status.leader,
         term: status.term,
-        quorum: status.quorum && !member.consensus.lacks_majority(followers),
-        is_electing: !status.quorum
-            && status.leader != Some(me)
-            && since_leader < ELECTION_MAX
-            && status.has_majority(|id| reached.contains(&id))
-            && member.consensus.fault(me).is_none(),
+        quorum: quorum == Quorum::Held,
+        is_electing: quorum == Quorum::Electing,
         removed: member.consensus.was_removed_itself(),
         tolerates: if status.quorum { status.tolerates(|id| reached.contains(&id)) } else { 0 },
         revision,
@@ -147,36 +137,17 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
     }
 }
 
-/// The ways in which a member can be reached.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Reachability {
-    /// True if the leader replicates to the member. `None` if unknown.
-    replicates: Option<bool>,
-    /// True if its gossip arrives at this node.
-    gossips: bool,
-}
-
-impl Reachability {
-    fn new(id: NodeId, silence: Option<Duration>, status: &Status, followers: Option<&Followers>) -> Self {
-        let is_recent = |silence: Duration| silence <= SILENCE_MAX;
-        let answers = |followers: &Followers| followers.get(&id).copied().flatten().is_some_and(is_recent);
-        let replicates =
-            if status.leader == Some(id) { followers.map(|_| true) } else { followers.map(answers) };
-        Self { replicates, gossips: silence.is_some_and(is_recent) }
-    }
-
-    /// Returns the member's health, and a description of its problem.
-    fn verdict(self, address: &str) -> (&'static str, String) {
-        match (self.replicates, self.gossips) {
-            (Some(true) | None, true) => ("healthy", String::new()),
-            (Some(false), true) => {
-                ("unreachable", format!("the leader gets no answer from it at {address} over TCP"))
-            }
-            (Some(true), false) => {
-                ("unreachable", format!("this node hears no gossip from it; is UDP to {address} blocked?"))
-            }
-            (Some(false) | None, false) => ("down", format!("it does not answer at {address}")),
+/// Returns the member's health, and a description of its problem.
+fn verdict(reach: Reachability, address: &str) -> (&'static str, String) {
+    match (reach.replicates, reach.gossips) {
+        (Some(true) | None, true) => ("healthy", String::new()),
+        (Some(false), true) => {
+            ("unreachable", format!("the leader gets no answer from it at {address} over TCP"))
         }
+        (Some(true), false) => {
+            ("unreachable", format!("this node hears no gossip from it; is UDP to {address} blocked?"))
+        }
+        (Some(false) | None, false) => ("down", format!("it does not answer at {address}")),
     }
 }
 
@@ -206,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_member_is_healthy_only_if_both_ways_work() {
-        let health = |replicates, gossips| Reachability { replicates, gossips }.verdict("a:1").0;
+        let health = |replicates, gossips| verdict(Reachability { replicates, gossips }, "a:1").0;
         assert_eq!(health(Some(true), true), "healthy");
         assert_eq!(health(Some(false), true), "unreachable");
         assert_eq!(health(Some(true), false), "unreachable");

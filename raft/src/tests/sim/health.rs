@@ -90,7 +90,7 @@ fn an_idle_disk_that_hangs_is_found_and_its_node_is_not_outdated_before_a_change
         within(18, "all know of the disk", || is_stalled(group, followers[0])).await;
         assert_eq!(node(group, followers[0]).outdated(), None);
         let (consensus, timeout) = (node(group, leader), Duration::from_secs(10));
-        assert!(!consensus.is_blocked_by_faults(None));
+        assert!(!consensus.lacks_majority(None));
         // The node answers heartbeats, but the cluster must not come to depend on it.
         let removed = consensus.remove(followers[1], "sim", None, None, timeout).await.map(drop);
         let transferred = consensus.transfer(Some(followers[0]), timeout).await.map(drop);
@@ -136,7 +136,7 @@ fn disks_that_are_all_slow_or_all_hang_cause_no_election_and_no_outdated_node() 
             () = within(600, "", any_outdated) => panic!("a node is outdated"),
         }
         assert_eq!(term(group), before);
-        assert!(node(group, leader).is_blocked_by_faults(None));
+        assert!(node(group, leader).lacks_majority(None));
     });
 }
 

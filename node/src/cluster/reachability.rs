@@ -1,0 +1,83 @@
+//! Judges which members can be reached, and whether the cluster has a quorum. `gwctl cluster status`
+//! and `gwctl doctor` both show this judgement.
+//!
+//! Members reach each other in two ways: over TCP for the Raft group, and over UDP for gossip. Only
+//! the leader knows which members it can replicate to.
+
+use std::time::Duration;
+
+use model::NodeId;
+use raft::{Followers, Status};
+
+use super::member::Member;
+
+/// A member that is silent for longer counts as unreachable. Heartbeats and gossip arrive several
+/// times a second.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// Upper bound for an election. If there is no leader for longer, the quorum is lost.
+const ELECTION_MAX: Duration = Duration::from_secs(15);
+
+/// The ways in which a member can be reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Reachability {
+    /// True if the leader replicates to the member. `None` if unknown.
+    pub(crate) replicates: Option<bool>,
+    /// True if its gossip arrives at this node.
+    pub(crate) gossips: bool,
+}
+
+impl Reachability {
+    /// `silence` is the time since the member's last gossip. Contacts older than `limit` don't count.
+    pub(crate) fn new(
+        id: NodeId,
+        silence: Option<Duration>,
+        status: &Status,
+        followers: Option<&Followers>,
+        limit: Duration,
+    ) -> Self {
+        let is_recent = |silence: Duration| silence <= limit;
+        let answers = |followers: &Followers| followers.get(&id).copied().flatten().is_some_and(is_recent);
+        let replicates =
+            if status.leader == Some(id) { followers.map(|_| true) } else { followers.map(answers) };
+        Self { replicates, gossips: silence.is_some_and(is_recent) }
+    }
+
+    /// True if the leader reaches the member. If the leader did not answer, gossip decides.
+    pub(crate) fn is_reached(self) -> bool {
+        self.replicates.unwrap_or(self.gossips)
+    }
+}
+
+/// Whether the cluster accepts changes, as this node sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Quorum {
+    Held,
+    /// A majority runs, and will soon have a leader.
+    Electing,
+    Lost,
+}
+
+impl Quorum {
+    /// `is_reached` says which members answer and have no fault.
+    pub(crate) fn judge(
+        member: &Member,
+        status: &Status,
+        followers: Option<&Followers>,
+        is_reached: impl Fn(NodeId) -> bool,
+    ) -> Self {
+        let me = member.identity.node_id;
+        let since_leader = status.leader_contact.unwrap_or_else(|| member.since.elapsed());
+        if status.quorum && !member.consensus.lacks_majority(followers) {
+            Self::Held
+        } else if !status.quorum
+            && status.leader != Some(me)
+            && since_leader < ELECTION_MAX
+            && status.has_majority(is_reached)
+            && member.consensus.fault(me).is_none()
+        {
+            Self::Electing
+        } else {
+            Self::Lost
+        }
+    }
+}
