@@ -10,6 +10,7 @@ mod start;
 
 use std::{
     ops::ControlFlow,
+    pin::pin,
     sync::{Arc, Mutex, PoisonError},
     thread::JoinHandle,
     time::Duration,
@@ -98,15 +99,21 @@ impl Runner {
             () = shutdown_signal() => return Ok(()),
             why = first_reason(&mut failed) => why,
         };
+        tracing::error!(why, "this node takes no part in the cluster any more");
         // A restart would not fix a full or broken disk, so keep serving the current config.
-        tracing::error!(
-            why,
-            "this node takes no part in the cluster any more. It still serves clients, and stops once the disk \
-             accepts writes, so that it can be restarted"
-        );
+        let writable = async {
+            let mut writable = pin!(disk::until_writable(self.node.settings.data.clone()));
+            if tokio::time::timeout(WRITE_TIMEOUT, &mut writable).await.is_err() {
+                tracing::error!(
+                    "the disk accepts no writes. The node still serves clients, and stops once the disk \
+                     accepts writes, so that it can be restarted"
+                );
+                writable.await;
+            }
+        };
         tokio::select! {
             () = shutdown_signal() => {}
-            () = disk::until_writable(self.node.settings.data.clone()) => {}
+            () = writable => {}
         }
         Err(anyhow::anyhow!("{why}"))
     }
