@@ -143,6 +143,7 @@ impl Join {
                 "this continues in the background: `gwctl cluster status` shows the node as a learner until then",
             )
         })?;
+        let status = status::settle(&client, status).await;
         members::update_contexts(&client, &status).await;
         output::print(global.output, &status, |status| {
             let result = match joined.was_member {

@@ -24,6 +24,18 @@ use crate::{
 const STABLE_FOR: Duration = Duration::from_secs(5);
 /// The polling interval of `wait`.
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a new member may need to hear the gossip of all others.
+const FIRST_GOSSIP_MAX: Duration = Duration::from_secs(4);
+
+/// Returns the status of a node that has just joined, once the node has heard all running members.
+pub(super) async fn settle(client: &Client, mut status: ClusterStatus) -> ClusterStatus {
+    let until = Instant::now() + FIRST_GOSSIP_MAX;
+    while Instant::now() < until && status.expected_members().any(|member| member.health != "healthy") {
+        tokio::time::sleep(WAIT_INTERVAL).await;
+        status = client.call(&GetCluster {}).await.unwrap_or(status);
+    }
+    status
+}
 
 /// Fetches the status, and updates the addresses in this user's contexts.
 pub(super) async fn fetch_and_update_contexts(global: &Global) -> Result<ClusterStatus, Failure> {
