@@ -97,6 +97,7 @@ pub use gateway_core::{
         buffered::Missing,
         changes::Dependence,
         error::{Error, ErrorResponse},
+        oauth::ProviderOutage,
         reason::{AddedReason, Reason},
         refusal::{Form, Refusal},
     },

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway_core::message::{pattern::Address, reason::Reason, refusal::Refusal};
+use gateway_core::message::{oauth::ProviderOutage, pattern::Address, reason::Reason, refusal::Refusal};
 use model::Name;
 use serde_json::{Map, Value};
 
@@ -51,6 +51,12 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     /// Describes how clients can use this policy to bypass the policy `name` on the same route, if
     /// they can.
     fn bypasses(&self, _name: &Name, _other: RequestUse) -> Option<String> {
+        None
+    }
+
+    /// Returns the outage of the identity provider that the policy needs, for `gwctl doctor`. It is
+    /// called every few seconds, and must not block.
+    fn provider_outage(&self) -> Option<ProviderOutage> {
         None
     }
 

@@ -42,8 +42,11 @@ pub use gateway_core::{
 };
 pub use policy::Catalog;
 pub use upstream::{
-    health::checks::{CheckResult, Checks},
-    names::{DnsAnswers, DnsQuery, Names, Resolution},
+    health::{
+        checks::{CheckResult, Checks},
+        diagnosis::{FailingName, FailingTarget, TargetFault},
+    },
+    names::{DnsAnswers, DnsQuery, LookupFailure, Names, Resolution},
     retry::retry_after,
 };
 

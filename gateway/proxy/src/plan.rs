@@ -211,6 +211,11 @@ impl Plan {
         self.upstreams.get(name)
     }
 
+    /// Returns the name of the certificate that most clients get for this host.
+    pub fn certificate_for(&self, host: &str) -> Option<&Name> {
+        self.certificates.name_for(host)
+    }
+
     /// Returns the upstreams with active health checks.
     pub(crate) fn checked(&self) -> impl Iterator<Item = &Arc<CompiledUpstream>> {
         self.checked.iter().filter_map(|name| self.upstreams.get(name))

@@ -61,7 +61,7 @@ pub struct CompiledUpstream {
     /// The access token for requests to the targets.
     pub token: Option<Arc<Token>>,
     /// The DNS names of the targets, each with the version of the result that was used.
-    names: Box<[(Arc<WatchedName>, u64)]>,
+    pub(crate) names: Box<[(Arc<WatchedName>, u64)]>,
     /// Applies `dns_refresh` to these names.
     _interval_limits: Box<[IntervalLimit]>,
 }

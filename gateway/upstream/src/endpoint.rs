@@ -6,6 +6,7 @@ pub mod health;
 pub(crate) mod latency;
 pub(crate) mod levels;
 pub(crate) mod maglev;
+pub(crate) mod outcomes;
 pub(crate) mod state;
 
 use std::{net::SocketAddr, sync::Arc};

@@ -4,5 +4,6 @@ pub mod active;
 mod check_history;
 mod checked_target;
 pub mod checks;
+pub mod diagnosis;
 mod probe;
 pub mod view;

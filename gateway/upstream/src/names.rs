@@ -5,6 +5,7 @@
 //! other addresses.
 
 mod answers;
+mod failure;
 mod lookup;
 pub mod resolver;
 pub(crate) mod schedule;
@@ -24,9 +25,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
-use self::schedule::Schedule;
+use self::{failure::LookupStatus, schedule::Schedule};
 
 pub use answers::DnsAnswers;
+pub use failure::LookupFailure;
 pub use lookup::{DnsMetrics, start};
 
 /// A DNS query.
@@ -90,6 +92,7 @@ pub struct WatchedName {
     version: AtomicU64,
     /// When the name is resolved again.
     pub(crate) schedule: Arc<Schedule>,
+    status: Mutex<LookupStatus>,
 }
 
 impl WatchedName {
@@ -150,6 +153,7 @@ impl Names {
             resolution: Mutex::default(),
             version: AtomicU64::new(0),
             schedule: Arc::default(),
+            status: Mutex::default(),
         });
         known.insert(query, Arc::downgrade(&watched));
         // Fails only if the lookup thread has ended. The name then stays unresolved.

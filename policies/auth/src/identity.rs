@@ -18,7 +18,7 @@ use expression::{Program, Template};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
 use policy::{
-    Declaration, Reason, Refusal,
+    Declaration, ProviderOutage, Reason, Refusal,
     caller::Caller,
     credential_source::{self, CredentialSource},
     csrf,
@@ -78,6 +78,11 @@ impl Identity {
     /// True in shadow mode, where refusals are only counted.
     pub(super) fn is_shadow(&self) -> bool {
         self.is_shadow
+    }
+
+    /// Adapts an outage to this policy. In shadow mode, no request fails.
+    pub(super) fn weigh(&self, outage: ProviderOutage) -> ProviderOutage {
+        ProviderOutage { fails_requests: outage.fails_requests && !self.is_shadow(), ..outage }
     }
 
     /// Checks that a credential may be used for this request, before the credential is verified.

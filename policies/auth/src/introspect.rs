@@ -17,8 +17,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, Reason, Refusal, Stage, StartContext,
-    Violations,
+    BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, ProviderOutage, Reason, Refusal,
+    Stage, StartContext, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
@@ -118,6 +118,14 @@ impl Policy for IntrospectPolicy {
         Some(self.0.identity.stats())
     }
 
+    fn provider_outage(&self) -> Option<ProviderOutage> {
+        let outage = match self.0.endpoint() {
+            Some(url) => self.0.provider.endpoint_outage(&url),
+            None => self.0.provider.fetch_outage(),
+        };
+        outage.map(|outage| self.0.identity.weigh(outage))
+    }
+
     fn authenticator(&self) -> Option<&dyn Authenticator> {
         Some(&*self.0)
     }
@@ -195,12 +203,14 @@ impl Introspect {
         }))
     }
 
+    /// Returns the URL of the introspection endpoint, or `None` if it is not known yet.
+    fn endpoint(&self) -> Option<Box<str>> {
+        self.url.clone().or_else(|| self.provider.endpoints()?.introspection.clone())
+    }
+
     /// Returns the introspection request for a token, or `None` if the endpoint is not known yet.
     fn introspection_request(&self, token: &str) -> Option<ProviderRequest> {
-        let url = match &self.url {
-            Some(url) => url.clone(),
-            None => self.provider.endpoints()?.introspection.clone()?,
-        };
+        let url = self.endpoint()?;
         let form = format!("token={}&token_type_hint=access_token", percent::encode_component(token));
         Some(self.provider.request(url, &self.credentials, form))
     }
@@ -214,7 +224,7 @@ impl Introspect {
                 tracing::warn!(%policy, "too many requests wait for identity providers")
             }
             Some(ProviderFailure::Unreachable) => {
-                tracing::warn!(%policy, "the identity provider can't be reached; the level debug has the cause");
+                tracing::warn!(%policy, "the identity provider can't be reached; gwctl doctor shows the cause");
             }
             Some(ProviderFailure::Refused(status)) => {
                 tracing::warn!(%policy, status, "the identity provider rejects introspection requests; check the client and its secret");
@@ -313,8 +323,15 @@ impl Introspect {
                 format!("the token is valid, but its audience is not {accepted}")
             }
             Reason::KeysUnavailable => {
-                "the identity provider does not say whether the token is active; the log of the node has the cause"
-                    .to_owned()
+                let error = match self.endpoint() {
+                    Some(url) => self.provider.failures.request_error(&url),
+                    None if self.provider.endpoints().is_some() => {
+                        Some("its discovery document has no introspection endpoint".to_owned())
+                    }
+                    None => self.provider.failures.fetch_error(),
+                };
+                let error = error.as_deref().unwrap_or("it has sent no valid answer in time");
+                format!("the identity provider does not say whether the token is active: {error}")
             }
             _ => {
                 let known = self.answers.get(&token::digest(&token));

@@ -19,8 +19,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Policy, PolicyRoute, PolicyType, Reason, Refusal, Stage,
-    StartContext, Violations,
+    BuildContext, BuildResult, Declaration, Error, Policy, PolicyRoute, PolicyType, ProviderOutage, Reason,
+    Refusal, Stage, StartContext, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
@@ -126,6 +126,11 @@ impl Policy for JwtPolicy {
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
         Some(self.0.identity.stats())
+    }
+
+    fn provider_outage(&self) -> Option<ProviderOutage> {
+        let Keys::Provider(provider) = &self.0.rules.keys else { return None };
+        provider.fetch_outage().map(|outage| self.0.identity.weigh(outage))
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

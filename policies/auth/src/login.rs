@@ -38,8 +38,8 @@ use model::{
     rotating_key::KeyAlgorithm,
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Policy, PolicyRoute, PolicyType, Reason, Refusal,
-    ResponseBody, Stage, StartContext, StateMap, Violations,
+    BuildContext, BuildResult, Declaration, Error, Policy, PolicyRoute, PolicyType, ProviderOutage, Reason,
+    Refusal, ResponseBody, Stage, StartContext, StateMap, Violations,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     cluster::{Cluster, ControlPlane},
@@ -172,6 +172,12 @@ impl PolicyType for LoginPolicy {
 impl Policy for LoginPolicy {
     fn name(&self) -> &Name {
         self.0.identity.name()
+    }
+
+    fn provider_outage(&self) -> Option<ProviderOutage> {
+        let provider = &self.0.provider;
+        let of_tokens = provider.endpoints().and_then(|all| provider.endpoint_outage(all.token.as_deref()?));
+        of_tokens.or_else(|| provider.fetch_outage()).map(|outage| self.0.identity.weigh(outage))
     }
 
     fn declare(&self) -> Declaration {

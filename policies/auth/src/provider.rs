@@ -5,6 +5,7 @@
 //! fetch, and waits for it.
 
 pub(crate) mod client;
+mod failures;
 mod fetcher;
 pub(crate) mod logouts;
 mod own_token;
@@ -37,6 +38,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 pub(super) use self::tls::TlsSpec;
 use self::{
     client::Credentials,
+    failures::Failures,
     logouts::Logout,
     own_token::OwnToken,
     refresh::{Answers, RefreshJob},
@@ -114,6 +116,8 @@ pub(crate) struct ProviderRequest {
     /// True if the request is safe to retry. Only such requests use pooled connections.
     pub(crate) is_repeatable: bool,
     pub(crate) timeout: Duration,
+    /// Where the outcome is recorded.
+    pub(crate) failures: Arc<Failures>,
 }
 
 /// Why a request to a provider failed.
@@ -148,6 +152,8 @@ pub(crate) struct Provider {
     /// When the documents were last fetched, in seconds since the Unix epoch.
     fetched_s: AtomicU64,
     fetches: watch::Sender<Fetches>,
+    pub(crate) failures: Arc<Failures>,
+    created: Instant,
     /// Notified when keys are needed soon, and when no policy uses the provider any more.
     pub(crate) wake: Arc<Notify>,
 }
@@ -184,6 +190,8 @@ impl Provider {
             endpoints: ArcSwapOption::empty(),
             fetched_s: AtomicU64::new(0),
             fetches: watch::Sender::new(fetches),
+            failures: Arc::default(),
+            created: Instant::now(),
             wake: Arc::default(),
         }
     }
@@ -211,8 +219,8 @@ impl Provider {
         authorization: Option<HeaderValue>,
         form: String,
     ) -> ProviderRequest {
-        let source = self.source.clone();
-        ProviderRequest { source, url, authorization, form, is_repeatable: true, timeout: WAIT_MAX }
+        let (source, failures) = (self.source.clone(), self.failures.clone());
+        ProviderRequest { source, url, authorization, form, is_repeatable: true, timeout: WAIT_MAX, failures }
     }
 
     /// Asks for a new key set. `seen` is the version of the keys with which the token was checked.

@@ -1,7 +1,7 @@
 //! Requests to OAuth 2.0 providers: their URLs and forms, and the interface through which upstreams
 //! get access tokens from a policy type.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use base::percent;
 use http::{HeaderValue, Uri};
@@ -16,8 +16,26 @@ const PARAMETERS_BYTES_MAX: usize = 2 * 1024;
 /// Gets access tokens from identity providers (RFC 6749, section 4.4).
 pub trait TokenSource: Send + Sync {
     /// Sends an `Authorization` header with a valid token to `header`, or `None` while there is no
-    /// token. Renews the token until all receivers are dropped.
-    fn supply(&self, request: &TokenRequest, header: watch::Sender<Option<HeaderValue>>);
+    /// token. Renews the token until all receivers are dropped. The result has the error while
+    /// renewals fail.
+    fn supply(
+        &self,
+        request: &TokenRequest,
+        header: watch::Sender<Option<HeaderValue>>,
+    ) -> watch::Receiver<Option<String>>;
+}
+
+/// An identity provider that can't be reached, or that refuses the gateway.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProviderOutage {
+    /// The URL of the provider. Outages with the same issuer are one problem.
+    pub issuer: String,
+    /// The error, for operators.
+    pub error: String,
+    /// False while known keys or tokens serve all requests.
+    pub fails_requests: bool,
+    /// If the provider has never answered with the present settings: the age of these settings.
+    pub never_answered_for: Option<Duration>,
 }
 
 /// Which token an upstream needs.

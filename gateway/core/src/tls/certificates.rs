@@ -124,6 +124,11 @@ impl Certificates {
         self.default.is_some() || host.is_some_and(|host| self.for_host(host).is_some())
     }
 
+    /// Returns the name of the certificate that most clients get for this host.
+    pub fn name_for(&self, host: &str) -> Option<&Name> {
+        Some(&self.for_host(host).or(self.default.as_ref())?.first()?.name)
+    }
+
     fn for_host(&self, host: &str) -> Option<&Candidates> {
         let suffix = || host.split_once('.').and_then(|(_, suffix)| self.wildcard.get(suffix));
         self.exact.get(host).or_else(suffix)

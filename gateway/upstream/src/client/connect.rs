@@ -21,15 +21,18 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::{Client, Destination};
-use crate::connection::{
-    breaker::ConnectionPermit,
-    http1::Http1Connection,
-    http2,
-    http2_pool::Http2Connection,
-    peer_settings::{PeerSettings, SettingsListener},
-    pool::{Pool, Reservation, TargetConnection},
-    proxy_header,
-    transport::{self, Protocols, Sni},
+use crate::{
+    connection::{
+        breaker::ConnectionPermit,
+        http1::Http1Connection,
+        http2,
+        http2_pool::Http2Connection,
+        peer_settings::{PeerSettings, SettingsListener},
+        pool::{Pool, Reservation, TargetConnection},
+        proxy_header,
+        transport::{self, Protocols, Sni},
+    },
+    endpoint::outcomes::ConnectFailure,
 };
 
 /// Why a connection to a target could not be opened or used.
@@ -127,6 +130,19 @@ impl ConnectError {
         }
     }
 
+    fn to_failure(&self) -> ConnectFailure {
+        let is_expired = matches!(
+            self,
+            Self::Untrusted(CertificateError::Expired | CertificateError::ExpiredContext { .. })
+        );
+        let text = match self {
+            _ if is_expired => "the target's certificate has expired".to_owned(),
+            Self::Refused(error) => error.kind().to_string(),
+            _ => self.to_string(),
+        };
+        ConnectFailure { reason: self.reason(), is_expired, text }
+    }
+
     fn from_handshake(error: io::Error) -> Self {
         let tls_error = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
         match tls_error {
@@ -216,6 +232,7 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
     client.counts.connect_failed(error);
     if !matches!(error, ConnectError::Exhausted(_)) {
         upstream.suspect_address(target);
+        target.state.outcomes.connect_failure.store(Some(Arc::new(error.to_failure())));
     }
     let (upstream, target) = (&upstream.name, &target.label);
     let needs_operator = !matches!(error, ConnectError::Refused(_) | ConnectError::Timeout);

@@ -6,7 +6,7 @@ use base::percent;
 use gateway_core::{
     message::{
         error::ErrorResponse,
-        oauth::{TokenRequest, check_internal_url, encode_parameters, resolve_url},
+        oauth::{ProviderOutage, TokenRequest, check_internal_url, encode_parameters, resolve_url},
         reason::Reason,
         secrets::{self, Secrets},
     },
@@ -27,6 +27,22 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 pub struct Token {
     request: TokenRequest,
     header: watch::Receiver<Option<HeaderValue>>,
+    /// Why renewals fail. `None` if the data plane has no source of tokens.
+    error: Option<watch::Receiver<Option<String>>>,
+}
+
+impl Token {
+    /// Returns the outage of the provider, if it does not issue tokens.
+    pub fn provider_outage(&self) -> Option<ProviderOutage> {
+        let error = self.error.as_ref()?.borrow().clone()?;
+        let fails_requests = self.header.borrow().is_none();
+        Some(ProviderOutage {
+            issuer: self.request.issuer.clone(),
+            error,
+            fails_requests,
+            never_answered_for: None,
+        })
+    }
 }
 
 /// Compiles the token of an upstream. It is kept as long as its config and its secret stay the same.
@@ -57,10 +73,8 @@ pub(crate) fn compile(
         return Ok(Some(known.clone()));
     }
     let (sender, header) = watch::channel(None);
-    if let Some(source) = &context.tokens {
-        source.supply(&request, sender);
-    }
-    Ok(Some(Arc::new(Token { request, header })))
+    let error = context.tokens.as_ref().map(|source| source.supply(&request, sender));
+    Ok(Some(Arc::new(Token { request, header, error })))
 }
 
 /// Validates an upstream's token config. Returns the encoded form of the token request.

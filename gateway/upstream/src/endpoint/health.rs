@@ -38,6 +38,7 @@ pub(crate) fn may_eject(all: &[Endpoint], rule: &Passive) -> bool {
 
 /// Records a successful request.
 pub(crate) fn record_success(target: &TargetState, rule: &Passive) {
+    target.outcomes.record_success();
     // Read before writing, to avoid invalidating the cache line on other cores.
     if target.failures.load(Relaxed) != 0 {
         target.failures.store(0, Relaxed);
@@ -59,6 +60,10 @@ pub(crate) fn record_failure(
     reason: &str,
     is_allowed: impl FnOnce() -> bool,
 ) -> bool {
+    target.outcomes.record_failure();
+    if !is_unavailable(target) && target.problem.load().as_deref().is_none_or(|known| known != reason) {
+        target.problem.store(Some(Arc::new(reason.to_owned())));
+    }
     let failures = target.failures.fetch_add(1, Relaxed).saturating_add(1);
     let is_rate_exceeded = rule.rate.percent > 0 && count_in_window(target, &rule.rate, true);
     let has_too_many_in_a_row = rule.failures > 0 && failures >= rule.failures;

@@ -11,7 +11,7 @@ use gateway_core::support::{
     timer,
 };
 
-use super::latency::Latency;
+use super::{latency::Latency, outcomes::Outcomes};
 
 /// The state of one target. It lives as long as the address stays in the upstream.
 #[derive(Debug)]
@@ -36,13 +36,15 @@ pub struct TargetState {
     pub is_checked_by_others: AtomicBool,
     /// Failures and requests of the current window, packed, if the upstream ejects by failure rate.
     pub failure_window: AtomicU64,
-    /// Why it was last ejected or found unhealthy.
+    /// Why it was ejected or found unhealthy, or else why its last request failed.
     pub problem: ArcSwapOption<String>,
     /// True while the target is drained. The current Plan leaves such a target out, but a request
     /// may still use an older Plan.
     pub(crate) is_drained: AtomicBool,
     /// Its requests in flight.
     pub(crate) open_requests: OpenRequests,
+    /// When it last worked and failed.
+    pub(crate) outcomes: Outcomes,
     /// Its load.
     pub load: TargetLoad,
 }
@@ -98,6 +100,7 @@ impl TargetState {
             problem: ArcSwapOption::const_empty(),
             is_drained: AtomicBool::new(false),
             open_requests: OpenRequests::default(),
+            outcomes: Outcomes::default(),
             load: TargetLoad::default(),
         }
     }

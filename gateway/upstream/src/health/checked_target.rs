@@ -182,6 +182,7 @@ impl CheckedTarget {
             let state = &target.state;
             let before = state.unhealthy.load(Relaxed);
             let after = self.history.borrow_mut().record_own(active, before, found.is_ok());
+            state.outcomes.record_check(found.is_ok());
             let target = &target.label;
             if let Err(failure) = found {
                 if !before && after {

@@ -140,7 +140,7 @@ async fn resolve(resolving: &LookupContext, watched: &WatchedName, failures: &mu
     let (before, _) = watched.resolution();
     let name = watched.query.name();
     resolving.metrics.lookups.inc();
-    match handle.resolve(&watched.query, &before).await {
+    match watched.observe(Box::pin(handle.resolve(&watched.query, &before))).await {
         Ok(found) => {
             if *failures > 0 {
                 resolving.metrics.failing.dec();

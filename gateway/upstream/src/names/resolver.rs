@@ -23,6 +23,8 @@ const SYSTEM_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 pub(super) const ADDRESSES_MAX: usize = 1_000;
 /// The maximum number of SRV records of a service whose hosts are resolved.
 const HOSTS_MAX: usize = 256;
+/// The error for an answer without a usable address.
+pub(super) const NO_ADDRESSES: &str = "the name has no addresses";
 
 /// A DNS client that follows changes of the system's configuration.
 pub struct Resolver {
@@ -86,7 +88,7 @@ impl Handle {
             DnsQuery::Service(name) => self.service(name, before).await?,
         };
         if addresses.is_empty() {
-            return Err(NetError::Message("the name has no addresses"));
+            return Err(NetError::Message(NO_ADDRESSES));
         }
         let ttl = until.saturating_duration_since(Instant::now());
         Ok(Answer { addresses: addresses.into_iter().take(ADDRESSES_MAX).collect(), ttl })

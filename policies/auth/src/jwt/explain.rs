@@ -62,7 +62,12 @@ impl Jwt {
             }
             Reason::KeysUnavailable => {
                 let issuer = quoted(&expected.issuer);
-                format!("the keys of {issuer} can't be fetched; the log of the node has the cause")
+                let error = match &self.rules.keys {
+                    Keys::Provider(provider) => provider.failures.fetch_error(),
+                    Keys::Config(_) => None,
+                };
+                let error = error.as_deref().unwrap_or("the provider has not answered yet");
+                format!("the keys of {issuer} can't be fetched: {error}")
             }
             Reason::TokenBinding => match Binding::from_claims(&claims.0) {
                 Binding::Certificate(_) => {

@@ -220,10 +220,17 @@ impl Fetcher {
     /// Sends a form to a provider, and counts the request.
     async fn post(&self, request: ProviderRequest) -> Result<Response<Bytes>, FetchError> {
         let issuer = request.source.issuer.clone();
+        let (url, failures) = (request.url.clone(), request.failures.clone());
         let response = self.client.post(request).await;
         // A 400 is not a provider failure: any client can cause it with an invalid code or token.
         let is_answer = |status: StatusCode| status.is_success() || status == StatusCode::BAD_REQUEST;
-        self.metrics.count(&issuer, response.as_ref().is_ok_and(|response| is_answer(response.status())));
+        let error = match &response {
+            Ok(response) if is_answer(response.status()) => None,
+            Ok(response) => Some(FetchError::Status(url.to_string(), response.status()).to_string()),
+            Err(error) => Some(error.to_string()),
+        };
+        self.metrics.count(&issuer, error.is_none());
+        failures.record_request(url, error);
         response
     }
 
@@ -253,6 +260,7 @@ impl Fetcher {
             self.save(provider, known).await;
         }
         self.metrics.count(issuer, read.is_ok());
+        provider.failures.record_fetch(read.as_ref().err().map(ToString::to_string));
         provider.end_fetch(read.is_ok().then(clock::unix_s));
         match read {
             Ok(()) => {

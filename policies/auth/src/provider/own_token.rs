@@ -16,6 +16,8 @@ pub(super) struct OwnToken {
     form: String,
     /// The `Authorization` header for targets. `None` while there is no valid token.
     pub(super) header: watch::Sender<Option<HeaderValue>>,
+    /// Why renewals fail.
+    pub(super) error: watch::Sender<Option<String>>,
 }
 
 impl OwnToken {
@@ -27,7 +29,11 @@ impl OwnToken {
 }
 
 impl TokenSource for Providers {
-    fn supply(&self, request: &TokenRequest, header: watch::Sender<Option<HeaderValue>>) {
+    fn supply(
+        &self,
+        request: &TokenRequest,
+        header: watch::Sender<Option<HeaderValue>>,
+    ) -> watch::Receiver<Option<String>> {
         let TokenRequest { issuer, internal_url, ca, client_id, client_secret, method, form } = request;
         let source = KeySource {
             ca: ca.as_deref().map(Box::from),
@@ -35,8 +41,10 @@ impl TokenSource for Providers {
             ..KeySource::new(issuer)
         };
         let client = Credentials::new(client_id, &client_secret.0, *method);
-        let token = OwnToken { provider: self.watch(source), client, form: form.clone(), header };
+        let (error, errors) = watch::channel(None);
+        let token = OwnToken { provider: self.watch(source), client, form: form.clone(), header, error };
         // Fails only if the thread has ended. There are no tokens then.
         let _ = self.own_tokens.send(Arc::new(token));
+        errors
     }
 }

@@ -125,7 +125,7 @@ impl Client {
 
     /// Sends a form, and returns the response whatever its status is.
     pub(super) async fn post(&self, request: ProviderRequest) -> Result<Response<Bytes>, FetchError> {
-        let ProviderRequest { source, url, authorization, form, is_repeatable, timeout } = request;
+        let ProviderRequest { source, url, authorization, form, is_repeatable, timeout, .. } = request;
         let mut post = Request::new(Full::from(form));
         *post.method_mut() = Method::POST;
         let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");

@@ -39,12 +39,17 @@ pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken
         let wait = match fetch(&fetcher, &token, &mut not_before).await {
             Ok((value, lifetime)) => {
                 token.header.send_replace(Some(value));
+                token.error.send_replace(None);
                 expires = Instant::now() + lifetime;
                 failures = 0;
                 last_error.clear();
                 jitter(lifetime * 4 / 5)
             }
             Err(error) => {
+                token.error.send_replace(match token.provider.endpoints() {
+                    Some(_) => (failures > 0).then(|| error.clone()),
+                    None => token.provider.failures.fetch_error(),
+                });
                 // Don't log the first failure: the discovery document may not be fetched yet.
                 if failures > 0 && error != last_error {
                     let issuer = &*token.provider.source.issuer;

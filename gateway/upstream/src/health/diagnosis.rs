@@ -1,0 +1,169 @@
+//! Which targets of an upstream fail, why, and since when.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+use gateway_core::{message::reason::Reason, support::timer};
+
+use crate::{
+    compiled::CompiledUpstream,
+    endpoint::{
+        health::{is_ejected, is_unavailable},
+        state::TargetState,
+    },
+    names::LookupFailure,
+    retry::FailureKind,
+};
+
+/// A target with this many failures in a row fails, even if it is not ejected.
+const FAILURES_MIN: u32 = 3;
+/// How long failures count if no further request arrives.
+const FAILING_FOR: Duration = Duration::from_secs(30);
+/// An ejected target that still gets requests has recovered if none has failed for this long.
+const RECOVERED_AFTER: Duration = Duration::from_secs(5);
+
+/// How a target fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TargetFault {
+    /// The target accepts no TCP connections.
+    Unreachable,
+    /// The target's certificate has expired.
+    ExpiredCertificate,
+    /// The TLS or HTTP handshake fails for another reason.
+    Handshake,
+    /// Responses are late, broken or errors.
+    Response,
+}
+
+/// An address of a target that is ejected or unhealthy, or whose requests fail.
+#[derive(Debug, Clone)]
+pub struct FailingTarget {
+    /// The target as in the config. For a DNS name, `/` and the address follow.
+    pub label: String,
+    /// How the target fails.
+    pub fault: TargetFault,
+    /// The error, for operators.
+    pub error: String,
+    /// True if its health checks fail.
+    pub is_unhealthy: bool,
+    /// True if its last request has failed, and was recent.
+    pub fails_requests: bool,
+    /// The time since the first failure in a row.
+    pub failing_for: Duration,
+    /// The time since the failing part last worked: connections, health checks or requests. `None`
+    /// if it has never worked in this process.
+    pub worked_ago: Option<Duration>,
+}
+
+impl FailingTarget {
+    /// Returns the target as in the config.
+    pub fn address(&self) -> &str {
+        self.label.split_once('/').map_or(self.label.as_str(), |(address, _)| address)
+    }
+}
+
+/// A DNS name of a target whose last lookup has failed.
+#[derive(Debug, Clone)]
+pub struct FailingName {
+    /// The name, in lower case.
+    pub name: String,
+    /// Why the lookup has failed.
+    pub failure: LookupFailure,
+    /// True if addresses of an earlier lookup are still in use.
+    pub has_addresses: bool,
+}
+
+impl CompiledUpstream {
+    /// Returns the failing targets, except those with weight 0.
+    pub fn failing_targets(&self) -> Vec<FailingTarget> {
+        timer::refresh();
+        let weighted = || self.endpoints.all().iter().filter(|endpoint| endpoint.weight > 0);
+        // Without an available target, ejected ones get the requests.
+        let is_last_resort = weighted().all(|endpoint| is_unavailable(&endpoint.state));
+        weighted().filter_map(|endpoint| diagnose(&endpoint.label, &endpoint.state, is_last_resort)).collect()
+    }
+
+    /// Returns the DNS names of targets that can't be resolved.
+    pub fn failing_names(&self) -> Vec<FailingName> {
+        let failing = self.names.iter().filter_map(|(watched, _)| {
+            let (failure, has_addresses) = watched.failure()?;
+            Some(FailingName { name: watched.name().to_owned(), failure, has_addresses })
+        });
+        failing.collect()
+    }
+}
+
+/// Returns the time since `at_ms`, or `None` if it is 0.
+fn elapsed(at_ms: &AtomicU64) -> Option<Duration> {
+    let at_ms = at_ms.load(Relaxed);
+    (at_ms != 0).then(|| Duration::from_millis(timer::now_ms().saturating_sub(at_ms)))
+}
+
+fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<FailingTarget> {
+    let (outcomes, failures) = (&state.outcomes, state.failures.load(Relaxed));
+    let has_failed_within = |limit| elapsed(&outcomes.request_failed_ms).is_some_and(|ago| ago <= limit);
+    let is_unhealthy = state.unhealthy.load(Relaxed);
+    let is_failing = match is_ejected(state) {
+        true => !is_last_resort || failures > 0 || has_failed_within(RECOVERED_AFTER),
+        false => failures >= FAILURES_MIN && has_failed_within(FAILING_FOR),
+    };
+    if !is_unhealthy && !is_failing {
+        return None;
+    }
+    let (fault, error) = find_fault(state);
+    let (served, passed) = (elapsed(&outcomes.request_succeeded_ms), elapsed(&outcomes.check_passed_ms));
+    let worked_ago = match (fault, is_unhealthy) {
+        (TargetFault::Response, true) => passed,
+        (TargetFault::Response, false) => served,
+        _ => served.into_iter().chain(passed).min(),
+    };
+    Some(FailingTarget {
+        label: label.to_owned(),
+        fault,
+        error,
+        is_unhealthy,
+        fails_requests: failures > 0 && has_failed_within(FAILING_FOR),
+        failing_for: elapsed(&outcomes.failing_since_ms).unwrap_or_default(),
+        worked_ago,
+    })
+}
+
+/// Returns how the target fails, with the error of its connections if these are the cause.
+fn find_fault(state: &TargetState) -> (TargetFault, String) {
+    let problem = state.problem.load_full().map(|problem| problem.to_string()).unwrap_or_default();
+    let connect_failure = state.outcomes.connect_failure.load_full().filter(|failure| {
+        problem == FailureKind::Connect.description()
+            || (problem == FailureKind::InvalidResponse.description()
+                && failure.reason == Reason::WrongProtocol)
+    });
+    let Some(failure) = connect_failure else { return (TargetFault::Response, problem) };
+    let fault = match failure.reason {
+        _ if failure.is_expired => TargetFault::ExpiredCertificate,
+        Reason::ConnectRefused | Reason::ConnectTimeout => TargetFault::Unreachable,
+        _ => TargetFault::Handshake,
+    };
+    (fault, failure.text.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use model::upstream::Passive;
+
+    use super::*;
+    use crate::endpoint::health::{record_failure, record_success};
+
+    #[test]
+    fn a_target_that_may_not_be_ejected_fails_until_a_request_succeeds() {
+        let (state, rule) = (TargetState::new(), Passive::default());
+        for _ in 0..FAILURES_MIN {
+            assert!(diagnose("a:1", &state, false).is_none());
+            record_failure(&state, &rule, "status 503", || false);
+        }
+        let found = diagnose("a:1/10.0.0.1:1", &state, false).unwrap();
+        assert_eq!((found.address(), found.error.as_str(), found.worked_ago), ("a:1", "status 503", None));
+        record_success(&state, &rule);
+        assert!(diagnose("a:1", &state, false).is_none());
+    }
+}

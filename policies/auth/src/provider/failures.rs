@@ -1,0 +1,110 @@
+//! The recent failures of an identity provider, for `gwctl doctor` and `gwctl route explain`.
+
+use std::{
+    collections::HashMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use model::credential::hide_in_urls;
+use policy::ProviderOutage;
+
+use super::Provider;
+
+/// An endpoint is down after this many failed requests in a row.
+const FAILURES_MIN: u32 = 2;
+/// How long a failed request counts if no further request follows.
+const FAILING_FOR: Duration = Duration::from_secs(60);
+
+/// The failures of one provider. The thread that talks to providers records them.
+#[derive(Debug, Default)]
+pub(crate) struct Failures(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// Why the last fetch of the keys and the discovery document has failed.
+    fetch: Option<String>,
+    /// The endpoints whose last request has failed, by URL.
+    endpoints: HashMap<Box<str>, Streak>,
+}
+
+/// Failed requests in a row.
+#[derive(Debug)]
+struct Streak {
+    count: u32,
+    last_error: String,
+    last_at: Instant,
+}
+
+impl Failures {
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.endpoints.retain(|_, streak| streak.last_at.elapsed() < FAILING_FOR);
+        known
+    }
+
+    /// Records the error of a fetch, or its success.
+    pub(super) fn record_fetch(&self, error: Option<String>) {
+        self.lock().fetch = error.map(|error| hide_in_urls(&error));
+    }
+
+    /// Records the error of a request to an endpoint, or its success.
+    pub(super) fn record_request(&self, url: Box<str>, error: Option<String>) {
+        let mut known = self.lock();
+        let before = known.endpoints.remove(&url).map_or(0, |streak| streak.count);
+        if let Some(error) = error {
+            let (count, last_error) = (before.saturating_add(1), hide_in_urls(&error));
+            known.endpoints.insert(url, Streak { count, last_error, last_at: Instant::now() });
+        }
+    }
+
+    /// Returns why the last fetch of the keys and the discovery document has failed.
+    pub(crate) fn fetch_error(&self) -> Option<String> {
+        self.lock().fetch.clone()
+    }
+
+    /// Returns why the last request to this endpoint has failed.
+    pub(crate) fn request_error(&self, url: &str) -> Option<String> {
+        self.lock().endpoints.get(url).map(|streak| streak.last_error.clone())
+    }
+}
+
+impl Provider {
+    /// Returns the outage if the keys or the discovery document can't be fetched.
+    pub(crate) fn fetch_outage(&self) -> Option<ProviderOutage> {
+        let error = self.failures.fetch_error()?;
+        let is_awaited = self.fetches.borrow().requested.is_some_and(|at| at.elapsed() < FAILING_FOR);
+        Some(self.outage(error, is_awaited || self.keys().is_none()))
+    }
+
+    /// Returns the outage if the requests to this endpoint fail.
+    pub(crate) fn endpoint_outage(&self, url: &str) -> Option<ProviderOutage> {
+        let known = self.failures.lock();
+        let streak = known.endpoints.get(url).filter(|streak| streak.count >= FAILURES_MIN)?;
+        Some(self.outage(streak.last_error.clone(), true))
+    }
+
+    fn outage(&self, error: String, fails_requests: bool) -> ProviderOutage {
+        let never_answered_for = (self.fetched_s() == 0).then(|| self.created.elapsed());
+        ProviderOutage { issuer: self.source.issuer.to_string(), error, fails_requests, never_answered_for }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::provider::KeySource;
+
+    #[test]
+    fn an_endpoint_is_down_from_its_second_failure_until_a_success() {
+        let provider = Provider::new(KeySource::new("https://idp"));
+        let record = |error: Option<&str>| {
+            provider.failures.record_request("https://idp/token".into(), error.map(str::to_owned));
+            provider.endpoint_outage("https://idp/token").map(|outage| outage.error)
+        };
+        assert_eq!(record(Some("refused")), None);
+        assert_eq!(record(Some("timeout")).as_deref(), Some("timeout"));
+        assert_eq!(provider.endpoint_outage("https://idp/introspect"), None);
+        assert_eq!(record(None), None);
+    }
+}
