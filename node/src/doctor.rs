@@ -6,9 +6,13 @@
 mod certificates;
 mod clocks;
 mod config;
+mod dependents;
 mod disk;
 mod files;
 mod members;
+mod names;
+mod providers;
+mod revisions;
 mod routes;
 mod settings;
 mod sinks;
@@ -65,10 +69,12 @@ struct CheckContext<'a> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 9] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 11] = [
     members::check,
     config::check,
+    names::check,
     targets::check,
+    providers::check,
     routes::check,
     sinks::check,
     certificates::check,

@@ -32,14 +32,16 @@ macro_rules! problems {
 
 problems! {
     NoQuorum "No majority of the nodes answers and can store changes.";
-    NodeDown "A member has not been heard for a minute.";
+    NodeDown "A member has not been heard for 10 seconds.";
     DiskFault "The disk of a member hangs, fails, or was rolled back.";
     ConfigStuck "A node does not use the newest config.";
-    TargetsOut "Targets of an upstream are ejected or unhealthy.";
+    NameUnresolved "The DNS name of a target has no address, or the name server fails.";
+    TargetsOut "Targets of an upstream are ejected or unhealthy, or their requests fail.";
+    ProviderDown "An identity provider can't be reached, or refuses the gateway.";
     ErrorsUp "The errors or times of a route have risen.";
     LimitsCutOff "The rate limits of another node do not arrive.";
     SinkBehind "A sink does not take its data, or not fast enough.";
-    CertificateEnds "A certificate expires soon.";
+    CertificateEnds "A certificate expires soon, or has expired.";
     DiskFull "Little space is left on a disk.";
     DiskSlow "Writes to a disk take long.";
     FewFiles "The system allows fewer open files than the connections need.";

@@ -1,14 +1,14 @@
-//! Checks for certificates that expire soon, and for failed ACME orders.
+//! Checks for certificates that expire soon or have expired, and for failed ACME orders.
 
 use std::collections::BTreeMap;
 
-use gateway::CertificateInfo;
+use gateway::{CertificateInfo, Gateway, Plan};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},
 };
 
-use super::CheckContext;
+use super::{CheckContext, dependents::Dependents};
 use crate::tasks::{acme, certificates};
 
 /// Warn if the node certificate expires within this many milliseconds. Renewal is due much earlier.
@@ -18,18 +18,23 @@ const REPORTED_MAX: usize = 20;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let config = visit.member.consensus.config().borrow().clone();
-    let expiring = certificates::expiring(&config, visit.now_ms / 1_000);
+    let mut expiring = certificates::expiring(&config, visit.now_ms / 1_000);
+    expiring.sort_by_key(|(_, days_left)| *days_left);
     let (cluster, now_s) = (visit.member.consensus.cluster().borrow().clone(), visit.now_ms / 1_000);
     let failed = cluster.orders.pending.keys().filter_map(|name| {
         let target = acme::Target::find(&config, name)?;
         let (error, wait_s) = (target.order(&cluster.orders)?.error?, target.wait_s(&cluster.orders, now_s));
         let leaf = CertificateInfo::from_chain(&config.certificates.get(name)?.spec.chain).ok()?;
         let is_valid = !acme::is_provisional(&leaf) && leaf.not_after_s > now_s;
-        Some((name, describe_order(name, &error, is_valid, wait_s)))
+        let problem = describe_order(name, &error, is_valid, wait_s);
+        Some((name, if is_valid { problem } else { add_harm(visit, name, problem) }))
     });
     let failed: BTreeMap<&Name, FoundProblem> = failed.take(REPORTED_MAX).collect();
     let expiring = expiring.into_iter().filter(|(name, _)| !failed.contains_key(name));
-    let expiring = expiring.map(|(name, days_left)| describe(name.as_str(), days_left));
+    let expiring = expiring.map(|(name, days_left)| {
+        let problem = describe(name.as_str(), days_left);
+        if days_left < 0 { add_harm(visit, &name, problem) } else { problem }
+    });
     let mut found: Vec<FoundProblem> = failed.values().cloned().chain(expiring).take(REPORTED_MAX).collect();
     let expires_ms = visit.member.identity.certificate_expires_at_ms();
     if expires_ms < visit.now_ms + NODE_EXPIRY_WARNING_MS {
@@ -42,6 +47,51 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         ));
     }
     found
+}
+
+/// Adds the routes to the problem of an invalid certificate, and makes it critical if it is in use.
+fn add_harm(visit: &CheckContext<'_>, name: &Name, problem: FoundProblem) -> FoundProblem {
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return problem };
+    let config = plan.config();
+    let (hosts, is_default) = (served_hosts(&plan, name), plan.certificate_for("") == Some(name));
+    let is_served = is_default || !hosts.is_empty();
+    let has_certificate = |host: &String| {
+        let is_below = |suffix: &str| hosts.iter().any(|served| served.ends_with(suffix));
+        plan.certificate_for(host) == Some(name) || host.strip_prefix('*').is_some_and(is_below)
+    };
+    let routes = config.routes.iter().filter(|(_, route)| {
+        is_served && (route.spec.hosts.is_empty() || route.spec.hosts.iter().any(has_certificate))
+    });
+    let mut routes: Vec<Name> = routes.map(|(route, _)| route.clone()).collect();
+    // Upstreams present certificates to their targets.
+    let upstreams = config.upstreams.iter().filter(|(_, upstream)| {
+        upstream.spec.tls.as_ref().is_some_and(|tls| tls.certificate.as_ref() == Some(name))
+    });
+    let upstreams: Vec<&Name> = upstreams.map(|(upstream, _)| upstream).collect();
+    if !upstreams.is_empty() {
+        routes.extend(Dependents::new(&visit.node.catalog, config).routes(&upstreams, &[]));
+        routes.sort();
+        routes.dedup();
+    }
+    match (is_served, routes.is_empty()) {
+        (true, _) => FoundProblem { routes, ..problem.critical() },
+        (false, false) => {
+            let clients = "requests fail if the targets check the certificate".to_owned();
+            FoundProblem { routes, clients, ..problem.critical() }
+        }
+        (false, true) => FoundProblem { clients: "not affected; no host uses it".to_owned(), ..problem },
+    }
+}
+
+/// Returns the hosts of a certificate that no newer certificate has taken over.
+fn served_hosts(plan: &Plan, name: &Name) -> Vec<String> {
+    let Some(entry) = plan.config().certificates.get(name) else { return Vec::new() };
+    let mut hosts = match entry.spec.hosts.is_empty() {
+        true => CertificateInfo::from_chain(&entry.spec.chain).map(|leaf| leaf.hosts).unwrap_or_default(),
+        false => entry.spec.hosts.clone(),
+    };
+    hosts.retain(|host| plan.certificate_for(&host.to_ascii_lowercase()) == Some(name));
+    hosts
 }
 
 fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> FoundProblem {

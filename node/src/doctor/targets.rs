@@ -1,140 +1,139 @@
-//! Checks whether all targets are healthy.
+//! Checks whether the targets of all upstreams work.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::PoisonError,
-};
+use std::collections::BTreeSet;
 
-use base::clock;
-use gateway::Catalog;
+use gateway::{FailingName, FailingTarget, Gateway, TargetFault};
 use model::{
-    Config, Kind, Name, PolicyCatalog, Revision, Route, Upstream,
-    api::{FoundProblem, ProblemKind, TargetHealth},
+    Name,
+    api::{FoundProblem, ProblemKind},
 };
-use raft::Past;
 
-use super::CheckContext;
+use super::{
+    CheckContext,
+    dependents::Dependents,
+    revisions::{Revisions, blame, has_name},
+};
 
 /// The maximum number of upstreams that are reported.
-const UPSTREAMS_MAX: usize = 20;
-/// An older change is unlikely to be the reason why a target fails now, so the doctor does not
-/// suggest a revert.
-const RECENT_MS: u64 = 24 * 3_600_000;
+const UPSTREAMS_MAX: usize = 50;
+
+/// The failing targets of an upstream.
+struct Outage<'p> {
+    upstream: &'p Name,
+    failing: Vec<FailingTarget>,
+    /// The number of addresses that should take requests, including the failing ones.
+    total: usize,
+}
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let gateway = visit.node.gateway.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(gateway) = gateway.as_ref() else { return Vec::new() };
-    let mut out: BTreeMap<Name, Vec<TargetHealth>> = BTreeMap::new();
-    let is_failing = |target: &TargetHealth| !matches!(target.state.as_str(), "in_use" | "drained");
-    for target in gateway.targets(None).items.into_iter().filter(is_failing) {
-        out.entry(target.upstream.clone()).or_default().push(target);
-    }
-    if out.is_empty() {
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let outages = plan.config().upstreams.keys().filter_map(|name| {
+        let upstream = plan.upstream(name)?;
+        let failing = upstream.failing_targets();
+        if failing.is_empty() {
+            return None;
+        }
+        let total = upstream.endpoints.all().iter().filter(|endpoint| endpoint.weight > 0).count();
+        let names = upstream.failing_names();
+        let is_explained = failing.iter().all(|target| names.iter().any(|name| is_stale(target, name)));
+        (!is_explained).then_some(Outage { upstream: name, failing, total })
+    });
+    let outages: Vec<Outage<'_>> = outages.take(UPSTREAMS_MAX).collect();
+    if outages.is_empty() {
         return Vec::new();
     }
-    let past = visit.member.consensus.past();
-    let found = out.into_iter().take(UPSTREAMS_MAX).map(|(upstream, out)| {
-        let total = gateway.targets(Some(&upstream)).targets;
-        describe(&visit.node.catalog, &past, &upstream, &out, total)
+    let (dependents, revisions) =
+        (Dependents::new(&visit.node.catalog, plan.config()), Revisions::new(visit));
+    let found = outages.iter().map(|outage| {
+        let routes = dependents.routes(&[outage.upstream], &[]);
+        let problem = outage.describe(!routes.is_empty() || dependents.has_tcp_route(outage.upstream));
+        let culprit = revisions.of_targets(outage.upstream, &outage.failing, outage.is_total(), &routes);
+        blame(FoundProblem { routes, ..problem }, culprit)
     });
     found.collect()
 }
 
-fn describe(
-    catalog: &Catalog,
-    past: &Past,
-    upstream: &Name,
-    out: &[TargetHealth],
-    total: usize,
-) -> FoundProblem {
-    let is_one = out.len() == 1;
-    let reasons: BTreeSet<&str> = out.iter().filter_map(|target| target.why.as_deref()).collect();
-    let reasons = reasons.into_iter().collect::<Vec<_>>().join(", ");
-    let reasons = if reasons.is_empty() { String::new() } else { format!(" ({reasons})") };
-    let clients = match (is_needed_by_clients(catalog, &past.config, upstream), out.len() < total) {
-        (false, _) => "not affected; no route uses this upstream",
-        (true, true) => "not affected; the other targets take the requests",
-        (true, false) => "requests may fail, because no target is left",
-    };
-    let mut next = format!("gwctl targets --upstream {upstream}");
-    let addresses: Vec<&str> = out.iter().map(|target| target.target.as_str()).collect();
-    let is_recent = |revision: &Revision| {
-        let event = past.history.event_of(*revision);
-        event.is_some_and(|event| clock::unix_ms().saturating_sub(event.at_ms) < RECENT_MS)
-    };
-    if let Some(revision) = added_by(past, upstream, &addresses).filter(is_recent) {
-        let targets = if is_one { "this target" } else { "these targets" };
-        next.push_str(&format!(". Revision {revision} added {targets}: gwctl revert {revision}"));
-    } else if out.len() >= total
-        && let Some((revision, route)) =
-            find_route_move(past, upstream).filter(|(revision, _)| is_recent(revision))
-    {
-        next.push_str(&format!(". Revision {revision} moved route {route} there: gwctl revert {revision}"));
+/// True if the target is an old, dead address of a name that can't be resolved. The name is the
+/// problem then.
+pub(super) fn is_stale(target: &FailingTarget, name: &FailingName) -> bool {
+    target.fault == TargetFault::Unreachable && has_name(target.address(), &name.name)
+}
+
+impl Outage<'_> {
+    fn is_total(&self) -> bool {
+        self.failing.len() >= self.total
     }
-    let which = match total {
-        1 => "the only target".to_owned(),
-        _ => format!("{} of {total} targets", out.len()),
-    };
-    let verb = if is_one { "is" } else { "are" };
-    let what = format!("{which} of upstream {upstream} {verb} unavailable{reasons}");
-    FoundProblem::new(ProblemKind::TargetsOut, upstream, what, clients, next)
-}
 
-fn calls(route: &Route, upstream: &Name) -> bool {
-    route.calls().any(|(_, called)| called == upstream)
-}
+    fn describe(&self, is_used: bool) -> FoundProblem {
+        let Self { upstream, failing, total } = self;
+        let errors: BTreeSet<&str> = failing.iter().map(|target| target.error.as_str()).collect();
+        let errors = errors.into_iter().collect::<Vec<_>>().join("; ");
+        let which = match total {
+            1 => "the only target".to_owned(),
+            _ => format!("{} of {total} targets", failing.len()),
+        };
+        let verb = if failing.len() == 1 { "is" } else { "are" };
+        let what = format!("{which} of upstream {upstream} {verb} unavailable ({errors})");
+        let (clients, is_harmful) = self.describe_effect(is_used);
+        let has_expired = failing.iter().any(|target| target.fault == TargetFault::ExpiredCertificate);
+        let advice = if has_expired { "renew the certificate on the target. " } else { "" };
+        let next = format!("{advice}gwctl targets --upstream {upstream}");
+        let problem = FoundProblem::new(ProblemKind::TargetsOut, upstream, what, clients, next);
+        if is_harmful || (has_expired && is_used) { problem.critical() } else { problem }
+    }
 
-/// False if only sinks use the upstream, or nothing does.
-fn is_needed_by_clients(catalog: &Catalog, config: &Config, upstream: &Name) -> bool {
-    let mut named = config.policies.values().filter_map(|policy| catalog.references(&policy.spec)).flatten();
-    let mut of_tcp_routes = config.tcp_routes.values().flat_map(|route| route.spec.weighted_upstreams());
-    config.routes.values().any(|route| calls(&route.spec, upstream))
-        || of_tcp_routes.any(|(name, _)| name == upstream)
-        || named.any(|named| named.kind == Kind::Upstream && named.name == *upstream)
-}
-
-/// Returns the newest change of a route of the upstream, if the route had another destination
-/// before.
-fn find_route_move<'a>(past: &'a Past, upstream: &Name) -> Option<(Revision, &'a Name)> {
-    let routes = past.config.routes.iter().filter(|(_, route)| calls(&route.spec, upstream));
-    let (revision, name) = routes.map(|(name, route)| (route.changed, name)).max()?;
-    let changes = past.changes_of(revision).ok()?;
-    let change = changes.iter().find(|change| change.kind == Kind::Route && change.name == *name)?;
-    let before: Route = serde_json::from_slice(&change.before.as_ref()?.doc).ok()?;
-    (!calls(&before, upstream)).then_some((revision, name))
-}
-
-/// Returns the last revision that changed the upstream, if that revision added all these targets.
-fn added_by(past: &Past, upstream: &Name, addresses: &[&str]) -> Option<Revision> {
-    let revision = past.config.upstreams.get(upstream)?.changed;
-    let changes = past.changes_of(revision).ok()?;
-    let change = changes.iter().find(|change| change.kind == Kind::Upstream && change.name == *upstream)?;
-    let before: Option<Upstream> =
-        change.before.as_ref().and_then(|before| serde_json::from_slice(&before.doc).ok());
-    let had = |address: &str| {
-        before.iter().flat_map(|before| &before.targets).any(|target| target.address == address)
-    };
-    // A new upstream has no previous version to revert to.
-    (before.is_some() && !addresses.iter().any(|address| had(address))).then_some(revision)
+    /// Returns the effect on clients, and whether they are certainly harmed.
+    fn describe_effect(&self, is_used: bool) -> (&'static str, bool) {
+        let targets = || self.failing.iter();
+        if !is_used {
+            ("not affected; no route uses this upstream", false)
+        } else if !self.is_total() {
+            match targets().any(|target| target.fails_requests && !target.is_unhealthy) {
+                true => ("the other targets take the requests; some fail before a target is ejected", false),
+                false => ("not affected; the other targets take the requests", false),
+            }
+        } else if targets().all(|target| target.fault != TargetFault::Response) {
+            ("requests fail, because no target accepts connections", true)
+        } else if targets().all(|target| target.fails_requests) {
+            ("requests fail at every target", true)
+        } else {
+            ("no target is healthy, so the requests go to the unhealthy ones", false)
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use model::api::Severity;
+
     use super::*;
 
     #[test]
-    fn an_upstream_without_a_history_has_no_suggestion_to_revert() {
-        let name = Name::new("orders").unwrap();
-        let target = serde_json::json!({
-            "upstream": "orders", "target": "10.0.1.13:8080", "state": "ejected", "why": "connection refused",
-            "failures": 5, "checked": false,
-        });
-        let out: [TargetHealth; 1] = [serde_json::from_value(target).unwrap()];
-        let past = Past { config: Config::default(), history: raft::History::default() };
-        let found = describe(&policies::standard(), &past, &name, &out, 3);
-        assert_eq!(found.what, "1 of 3 targets of upstream orders is unavailable (connection refused)");
-        assert_eq!(found.next, "gwctl targets --upstream orders");
-        let alone = describe(&policies::standard(), &past, &name, &out, 1);
-        assert!(alone.what.starts_with("the only target") && alone.clients.contains("no route uses"));
+    fn an_outage_is_critical_if_clients_are_certainly_harmed() {
+        let upstream = Name::new("orders").unwrap();
+        let describe = |fault, total, is_used| {
+            let target = FailingTarget {
+                label: "10.0.1.13:8080".into(),
+                fault,
+                error: "connection refused".into(),
+                is_unhealthy: true,
+                fails_requests: false,
+                failing_for: Duration::ZERO,
+                worked_ago: None,
+            };
+            Outage { upstream: &upstream, failing: vec![target], total }.describe(is_used)
+        };
+        let one = describe(TargetFault::Unreachable, 3, true);
+        assert_eq!(one.what, "1 of 3 targets of upstream orders is unavailable (connection refused)");
+        assert_eq!(one.severity, Severity::Warning);
+        let only = describe(TargetFault::Unreachable, 1, true);
+        assert!(
+            only.severity == Severity::Critical && only.clients.ends_with("no target accepts connections")
+        );
+        assert_eq!(describe(TargetFault::Unreachable, 1, false).severity, Severity::Warning);
+        assert_eq!(describe(TargetFault::Response, 1, true).severity, Severity::Warning);
+        assert_eq!(describe(TargetFault::ExpiredCertificate, 3, true).severity, Severity::Critical);
     }
 }

@@ -70,6 +70,36 @@ fn problems_are_found_and_gone_after_the_cure() {
 }
 
 #[test]
+fn a_provider_and_a_name_server_that_fail_are_found_with_their_routes() {
+    let dead = phalanx_tests::node::free_port().to_string();
+    let settings = [("PHALANX_CONNECTIONS_MAX", "100"), ("PHALANX_DNS_SERVERS", dead.as_str())];
+    let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let cluster = Cluster::form_of(gwnode(), settings.into(), 1);
+    let put = |path: &str, spec: Value| drop(cluster.admin(0).must("PUT", path, &spec));
+    put("/v1/upstreams/web", json!({"targets": [{"address": "web.example:80"}]}));
+    put(
+        "/v1/policies/tokens",
+        json!({"type": "jwt", "issuer": format!("http://{dead}"), "audience": ["api"]}),
+    );
+    put("/v1/routes/web", json!({"hosts": ["a.example"], "upstream": "web"}));
+    put(
+        "/v1/routes/api",
+        json!({"hosts": ["b.example"], "policies": ["tokens"], "respond": {"status": 200}}),
+    );
+    for (kind, route, cause) in
+        [("NameUnresolved", "web", "the name server fails"), ("ProviderDown", "api", "can't connect to")]
+    {
+        let found = until(&format!("the doctor finds {kind} for {route}"), || {
+            let report = problems(&cluster).1;
+            let mut all = report["problems"].as_array()?.iter();
+            all.find(|found| found["problem"] == kind && found["routes"] == json!([route])).cloned()
+        });
+        assert!(found["what"].as_str().unwrap().contains(cause), "{found}");
+        assert!(found["severity"] == "critical" && found["revision"].is_null(), "{found}");
+    }
+}
+
+#[test]
 fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
     let usual = [("PHALANX_CONNECTIONS_MAX".to_owned(), "100".to_owned())];
     let (mut cluster, dir) =

@@ -1,0 +1,108 @@
+//! Finds the routes that depend on upstreams and policies.
+
+use std::collections::BTreeSet;
+
+use gateway::Catalog;
+use model::{Config, Kind, Name, PolicyCatalog, Route, policy::Reference};
+
+/// The references of all policies of a config.
+pub(super) struct Dependents<'c> {
+    config: &'c Config,
+    references: Vec<(&'c Name, Reference)>,
+}
+
+impl<'c> Dependents<'c> {
+    /// Parses all policies, so call this only if something is broken.
+    pub(super) fn new(catalog: &Catalog, config: &'c Config) -> Self {
+        let mut references = Vec::new();
+        for (name, policy) in &config.policies {
+            let own = catalog.references(&policy.spec).unwrap_or_default();
+            references.extend(own.into_iter().map(|reference| (name, reference)));
+        }
+        Self { config, references }
+    }
+
+    /// Returns the HTTP routes that need any of these upstreams or policies. Mirrors don't count.
+    pub(super) fn routes(&self, upstreams: &[&Name], policies: &[&Name]) -> Vec<Name> {
+        let policies = self.with_referrers(upstreams, policies);
+        let has_any = |names: &[Name]| names.iter().any(|name| policies.contains(name));
+        let requirements: Vec<_> =
+            self.config.requirements.values().filter(|entry| has_any(&entry.spec.policies)).collect();
+        let depends = |route: &Route| {
+            let mut steps = route.compose.iter().flat_map(|compose| compose.steps.values());
+            upstreams.iter().any(|upstream| calls(route, upstream))
+                || has_any(&route.policies)
+                || steps.any(|step| has_any(&step.policies))
+                || requirements.iter().any(|entry| entry.spec.concerns(route))
+        };
+        let routes = self.config.routes.iter().filter(|(_, route)| depends(&route.spec));
+        routes.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// True if a TCP route uses the upstream.
+    pub(super) fn has_tcp_route(&self, upstream: &Name) -> bool {
+        let mut used = self.config.tcp_routes.values().flat_map(|route| route.spec.weighted_upstreams());
+        used.any(|(name, weight)| name == upstream && weight > 0)
+    }
+
+    /// Returns `policies`, and all policies that reference them or `upstreams`, also indirectly.
+    fn with_referrers(&self, upstreams: &[&Name], policies: &[&Name]) -> BTreeSet<Name> {
+        let mut found: BTreeSet<Name> = policies.iter().copied().cloned().collect();
+        loop {
+            let before = found.len();
+            for (policy, reference) in &self.references {
+                let is_needed = match reference.kind {
+                    Kind::Upstream => upstreams.contains(&&reference.name),
+                    Kind::Policy => found.contains(&reference.name),
+                    _ => false,
+                };
+                if is_needed {
+                    found.insert(Name::clone(policy));
+                }
+            }
+            if found.len() == before {
+                return found;
+            }
+        }
+    }
+}
+
+/// True if the route or one of its steps sends requests to the upstream.
+pub(super) fn calls(route: &Route, upstream: &Name) -> bool {
+    let is_idle = route.upstreams.iter().any(|split| split.upstream == *upstream && split.weight == 0);
+    !is_idle && route.calls().any(|(_, called)| called == upstream)
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Change, Op, document};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_route_depends_on_the_upstreams_of_its_policies_but_not_on_mirrors() {
+        let objects = [
+            (Kind::Policy, "ask", json!({"type": "forward-auth", "upstream": "auth"})),
+            (Kind::Requirement, "all", json!({"policies": ["ask"], "for": ["a.example"]})),
+            (Kind::Route, "direct", json!({"hosts": ["b.example"], "upstream": "auth"})),
+            (Kind::Route, "guarded", json!({"hosts": ["c.example"], "upstream": "app", "policies": ["ask"]})),
+            (
+                Kind::Route,
+                "mirrored",
+                json!({"hosts": ["d.example"], "upstream": "app", "mirror": [{"upstream": "auth"}]}),
+            ),
+            (Kind::Route, "required", json!({"hosts": ["a.example"], "upstream": "app"})),
+        ];
+        let ops = objects.map(|(kind, name, spec)| Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(&spec),
+        });
+        let mut config = Config::default();
+        config.apply(&Change { base: config.revision, ops: ops.into() });
+        let routes =
+            Dependents::new(&policies::standard(), &config).routes(&[&Name::new("auth").unwrap()], &[]);
+        assert_eq!(routes.iter().map(Name::as_str).collect::<Vec<_>>(), ["direct", "guarded", "required"]);
+    }
+}

@@ -1,0 +1,107 @@
+//! Checks whether the DNS names of targets can be resolved.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gateway::{FailingName, Gateway, LookupFailure};
+use model::{
+    Name,
+    api::{FoundProblem, ProblemKind},
+};
+
+use super::{
+    CheckContext,
+    dependents::Dependents,
+    revisions::{Revisions, blame},
+    targets::is_stale,
+};
+
+/// The subject of the problem for all names that fail because of the name server. No DNS name has
+/// a space.
+const NAME_SERVER: &str = "name server";
+/// The maximum number of problems that are reported.
+const REPORTED_MAX: usize = 50;
+
+/// A failing name in one upstream.
+struct Use<'p> {
+    upstream: &'p Name,
+    name: FailingName,
+    /// True if the name has no address, or only dead ones.
+    is_lost: bool,
+    /// True if the upstream has no working target.
+    is_total: bool,
+}
+
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let mut by_subject: BTreeMap<String, Vec<Use<'_>>> = BTreeMap::new();
+    for upstream in plan.config().upstreams.keys().filter_map(|name| plan.upstream(name)) {
+        for name in upstream.failing_names() {
+            let failing = upstream.failing_targets();
+            let is_lost = !name.has_addresses || failing.iter().any(|target| is_stale(target, &name));
+            let total = upstream.endpoints.all().iter().filter(|endpoint| endpoint.weight > 0).count();
+            let subject = match name.failure {
+                LookupFailure::NoAddress => name.name.clone(),
+                LookupFailure::Server(_) => NAME_SERVER.to_owned(),
+            };
+            let is_total = is_lost && failing.len() >= total;
+            by_subject.entry(subject).or_default().push(Use {
+                upstream: &upstream.name,
+                name,
+                is_lost,
+                is_total,
+            });
+        }
+    }
+    if by_subject.is_empty() {
+        return Vec::new();
+    }
+    let (dependents, revisions) =
+        (Dependents::new(&visit.node.catalog, plan.config()), Revisions::new(visit));
+    let found = by_subject.iter().take(REPORTED_MAX).filter_map(|(subject, uses)| {
+        // While the known addresses work, the name can't be the cause of a route's errors.
+        let lost: Vec<&Name> = uses.iter().filter(|one| one.is_lost).map(|one| one.upstream).collect();
+        let empty: Vec<&Name> = uses.iter().filter(|one| one.is_total).map(|one| one.upstream).collect();
+        let is_harmful = !dependents.routes(&empty, &[]).is_empty()
+            || empty.iter().any(|upstream| dependents.has_tcp_route(upstream));
+        let routes = dependents.routes(&lost, &[]);
+        let culprit = match &uses[..] {
+            [Use { upstream, name, .. }] if !name.has_addresses && subject != NAME_SERVER => {
+                revisions.of_name(upstream, &name.name, &routes)
+            }
+            _ => None,
+        };
+        Some(blame(FoundProblem { routes, ..describe(subject, uses, is_harmful)? }, culprit))
+    });
+    found.collect()
+}
+
+fn describe(subject: &str, uses: &[Use<'_>], is_harmful: bool) -> Option<FoundProblem> {
+    let Use { upstream, name: FailingName { name, failure, .. }, .. } = uses.first()?;
+    let (what, next) = match failure {
+        LookupFailure::NoAddress => (
+            format!("the DNS name {name} of upstream {upstream} has no address"),
+            format!("add the DNS record, or correct the target: gwctl upstream get {upstream}"),
+        ),
+        LookupFailure::Server(error) => {
+            let names: BTreeSet<&str> = uses.iter().map(|one| one.name.name.as_str()).collect();
+            let more = if names.len() > 1 { format!(" and {} more", names.len() - 1) } else { String::new() };
+            (
+                format!(
+                    "the name server fails ({error}) for the DNS name {name} of upstream {upstream}{more}"
+                ),
+                "check the name servers in the setting dns_servers, or else in /etc/resolv.conf".to_owned(),
+            )
+        }
+    };
+    let clients = if is_harmful {
+        "requests fail, because no target has a working address"
+    } else if uses.iter().any(|one| one.is_total) {
+        "not affected; no route uses the upstream"
+    } else if uses.iter().any(|one| one.is_lost) {
+        "not affected; the other targets take the requests"
+    } else {
+        "not affected while the known addresses work"
+    };
+    let problem = FoundProblem::new(ProblemKind::NameUnresolved, subject, what, clients, next);
+    Some(if is_harmful { problem.critical() } else { problem })
+}

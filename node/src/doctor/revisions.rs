@@ -1,0 +1,210 @@
+//! Finds the revision that has introduced a failure.
+//!
+//! Closeness in time is not enough. The revision must have changed the failing part, and that part
+//! must not have worked since.
+
+use std::time::Duration;
+
+use gateway::{FailingTarget, Gateway, TargetFault};
+use model::{Kind, Name, Revision, Route, Upstream, api::FoundProblem};
+use raft::Past;
+use serde::de::DeserializeOwned;
+
+use super::{CheckContext, dependents::calls};
+
+/// A failure that begins later than this after a revision has another cause.
+const ONSET_MAX: Duration = Duration::from_secs(600);
+/// The time that a node may need to install a revision.
+const INSTALLATION: Duration = Duration::from_secs(1);
+/// The maximum distance between a revision and the first use of the settings that it has changed.
+const FIRST_USE_MAX: Duration = Duration::from_secs(5);
+
+/// A revision that has introduced a failure.
+pub(super) struct Culprit {
+    revision: Revision,
+    /// What the revision did, such as "added this target".
+    action: String,
+}
+
+/// Adds the revision, if there is one, and the advice to revert it.
+pub(super) fn blame(problem: FoundProblem, culprit: Option<Culprit>) -> FoundProblem {
+    let Some(Culprit { revision, action }) = culprit else { return problem };
+    let next = format!("{}. Revision {revision} {action}: gwctl revert {revision}", problem.next);
+    FoundProblem { next, revision: Some(revision), ..problem }
+}
+
+/// The revisions that this process has seen arrive. It doesn't know what worked after older ones.
+pub(super) struct Revisions {
+    past: Past,
+    started_ms: u64,
+    now_ms: u64,
+}
+
+impl Revisions {
+    pub(super) fn new(visit: &CheckContext<'_>) -> Self {
+        let started_s = visit.node.with_gateway(Gateway::started_s).unwrap_or(u64::MAX);
+        let (past, now_ms) = (visit.member.consensus.past(), visit.now_ms);
+        Self { past, started_ms: started_s.saturating_mul(1_000), now_ms }
+    }
+
+    /// Returns the revision after which all these targets fail. `is_total` says that the upstream
+    /// has no other target. `routes` are the routes that depend on the upstream.
+    pub(super) fn of_targets(
+        &self,
+        upstream: &Name,
+        failing: &[FailingTarget],
+        is_total: bool,
+        routes: &[Name],
+    ) -> Option<Culprit> {
+        self.of_upstream_change(upstream, failing).or_else(|| {
+            let culprit = self.of_route_move(upstream, routes).filter(|_| is_total)?;
+            let age = self.age(culprit.revision)?;
+            let has_failed_since = |target: &FailingTarget| {
+                target.worked_ago.is_none_or(|ago| ago > age) && target.failing_for + ONSET_MAX >= age
+            };
+            failing.iter().all(has_failed_since).then_some(culprit)
+        })
+    }
+
+    /// Returns the revision that has led `routes` to a DNS name that has never had an address.
+    pub(super) fn of_name(&self, upstream: &Name, name: &str, routes: &[Name]) -> Option<Culprit> {
+        let revision = self.past.config.upstreams.get(upstream)?.changed;
+        let before: Option<Upstream> = self.before(revision, Kind::Upstream, upstream);
+        if before.is_some_and(|before| !before.targets.iter().any(|target| has_name(&target.address, name))) {
+            return Some(Culprit { revision, action: "added this name".to_owned() });
+        }
+        self.of_route_move(upstream, routes)
+    }
+
+    /// Returns the revision that gave a policy the settings with which its provider has never answered.
+    pub(super) fn of_provider(&self, policy: &Name, never_answered_for: Duration) -> Option<Culprit> {
+        let revision = self.past.config.policies.get(policy)?.changed;
+        let is_first_use = self.age(revision)?.abs_diff(never_answered_for) <= FIRST_USE_MAX;
+        let before: Option<model::Policy> = self.before(revision, Kind::Policy, policy);
+        let action = format!("changed the provider of policy {policy}");
+        (is_first_use && before.is_some()).then_some(Culprit { revision, action })
+    }
+
+    fn of_upstream_change(&self, upstream: &Name, failing: &[FailingTarget]) -> Option<Culprit> {
+        let entry = self.past.config.upstreams.get(upstream)?;
+        let (revision, age) = (entry.changed, self.age(entry.changed)?);
+        let before: Upstream = self.before(revision, Kind::Upstream, upstream)?;
+        let actions: Option<Vec<&str>> =
+            failing.iter().map(|target| find_harm(&before, &entry.spec, target, age)).collect();
+        let action = match *actions?.first()? {
+            ADDED if failing.len() > 1 => "added these targets",
+            action => action,
+        };
+        Some(Culprit { revision, action: action.to_owned() })
+    }
+
+    /// Returns the revision before which none of `routes` used the upstream.
+    fn of_route_move(&self, upstream: &Name, routes: &[Name]) -> Option<Culprit> {
+        let first = routes.first()?;
+        let revision = self.past.config.routes.get(first)?.changed;
+        self.age(revision)?;
+        let changes = self.past.changes_of(revision).ok()?;
+        let moved = changes.iter().filter(|change| {
+            let old = change.before.as_ref().filter(|_| change.kind == Kind::Route);
+            let old: Option<Route> = old.and_then(|old| serde_json::from_slice(&old.doc).ok());
+            let new = self.past.config.routes.get(&change.name);
+            old.is_some_and(|old| !calls(&old, upstream)) && new.is_some_and(|new| calls(&new.spec, upstream))
+        });
+        let action = match routes.len() {
+            1 => format!("moved route {first} there"),
+            count => format!("moved {count} routes there"),
+        };
+        (moved.count() == routes.len()).then_some(Culprit { revision, action })
+    }
+
+    fn age(&self, revision: Revision) -> Option<Duration> {
+        let at_ms = self.past.history.event_of(revision)?.at_ms;
+        (at_ms >= self.started_ms).then(|| Duration::from_millis(self.now_ms.saturating_sub(at_ms)))
+    }
+
+    /// Returns an object as it was before the revision. A new object has no version to revert to.
+    fn before<T: DeserializeOwned>(&self, revision: Revision, kind: Kind, name: &Name) -> Option<T> {
+        self.age(revision)?;
+        let changes = self.past.changes_of(revision).ok()?;
+        let change = changes.iter().find(|change| change.kind == kind && change.name == *name)?;
+        serde_json::from_slice(&change.before.as_ref()?.doc).ok()
+    }
+}
+
+/// True if the address of a target has this DNS name.
+pub(super) fn has_name(address: &str, name: &str) -> bool {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).eq_ignore_ascii_case(name)
+}
+
+const ADDED: &str = "added this target";
+
+/// Returns how a change of an upstream, `age` ago, has made the target fail.
+fn find_harm(
+    before: &Upstream,
+    after: &Upstream,
+    target: &FailingTarget,
+    age: Duration,
+) -> Option<&'static str> {
+    let has_worked_since = target.worked_ago.is_some_and(|ago| ago + INSTALLATION < age);
+    let has_failed_before = target.failing_for > age + INSTALLATION;
+    if has_worked_since || has_failed_before || target.failing_for + ONSET_MAX < age {
+        return None;
+    }
+    if !before.targets.iter().any(|known| known.address == target.address() && known.weight > 0) {
+        return target.worked_ago.is_none().then_some(ADDED);
+    }
+    let has_new_protocol = before.tls != after.tls
+        || before.protocol != after.protocol
+        || before.proxy_protocol != after.proxy_protocol;
+    match target.fault {
+        TargetFault::Unreachable | TargetFault::ExpiredCertificate => None,
+        _ if has_new_protocol => Some("changed TLS or the protocol"),
+        TargetFault::Handshake => None,
+        _ if target.is_unhealthy && !target.fails_requests && before.health.active != after.health.active => {
+            Some("changed the health check")
+        }
+        // Only a target that has worked shows that the old values were better.
+        _ if target.worked_ago.is_none() => None,
+        _ if before.timeout != after.timeout => Some("changed the timeouts"),
+        _ if before.headers != after.headers => Some("changed the headers"),
+        _ if before.health.passive != after.health.passive => Some("changed what counts as a failure"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_change_is_blamed_only_for_a_failure_that_it_can_cause() {
+        let upstream = |address: &str, more: Value| -> Upstream {
+            let mut spec = more;
+            spec["targets"] = json!([{"address": address}]);
+            serde_json::from_value(spec).unwrap()
+        };
+        let harm = |before: &Upstream, after: &Upstream, fault, failing_s, worked_s: Option<u64>| {
+            let target = FailingTarget {
+                label: "web:80/10.0.0.1:80".into(),
+                fault,
+                error: String::new(),
+                is_unhealthy: true,
+                fails_requests: false,
+                failing_for: Duration::from_secs(failing_s),
+                worked_ago: worked_s.map(Duration::from_secs),
+            };
+            find_harm(before, after, &target, Duration::from_secs(60))
+        };
+        let (plain, other) = (upstream("web:80", json!({})), upstream("web:81", json!({})));
+        let checked = upstream("web:80", json!({"health": {"active": {"http": {"path": "/"}}}}));
+        let tls = upstream("web:80", json!({"tls": {}}));
+        assert_eq!(harm(&other, &plain, TargetFault::Unreachable, 59, None), Some(ADDED));
+        assert_eq!(harm(&other, &plain, TargetFault::Unreachable, 20, Some(21)), None, "it worked at first");
+        assert_eq!(harm(&plain, &checked, TargetFault::Unreachable, 59, None), None);
+        assert_eq!(harm(&plain, &checked, TargetFault::Response, 59, None), Some("changed the health check"));
+        assert_eq!(harm(&plain, &checked, TargetFault::Response, 90, None), None, "it failed before");
+        assert!(harm(&plain, &tls, TargetFault::Handshake, 59, Some(61)).is_some());
+    }
+}
