@@ -67,7 +67,7 @@ impl<'c> Dependents<'c> {
     }
 }
 
-/// True if the route or one of its steps sends requests to the upstream.
+/// True if the route sends requests to the upstream, directly or in a step.
 pub(super) fn calls(route: &Route, upstream: &Name) -> bool {
     let is_idle = route.upstreams.iter().any(|split| split.upstream == *upstream && split.weight == 0);
     !is_idle && route.calls().any(|(_, called)| called == upstream)

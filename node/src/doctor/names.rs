@@ -11,7 +11,7 @@ use model::{
 use super::{
     CheckContext,
     dependents::Dependents,
-    revisions::{Revisions, blame},
+    revisions::{Revisions, blame, has_name},
     targets::is_stale,
 };
 
@@ -36,6 +36,9 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let mut by_subject: BTreeMap<String, Vec<Use<'_>>> = BTreeMap::new();
     for upstream in plan.config().upstreams.keys().filter_map(|name| plan.upstream(name)) {
         for name in upstream.failing_names() {
+            if !upstream.spec.targets.iter().any(|one| one.weight > 0 && has_name(&one.address, &name.name)) {
+                continue;
+            }
             let failing = upstream.failing_targets();
             let is_lost = !name.has_addresses || failing.iter().any(|target| is_stale(target, &name));
             let total = upstream.endpoints.all().iter().filter(|endpoint| endpoint.weight > 0).count();

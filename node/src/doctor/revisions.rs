@@ -122,7 +122,7 @@ impl Revisions {
         (at_ms >= self.started_ms).then(|| Duration::from_millis(self.now_ms.saturating_sub(at_ms)))
     }
 
-    /// Returns an object as it was before the revision. A new object has no version to revert to.
+    /// Returns the version of an object before the revision. A new object has no version to revert to.
     fn before<T: DeserializeOwned>(&self, revision: Revision, kind: Kind, name: &Name) -> Option<T> {
         self.age(revision)?;
         let changes = self.past.changes_of(revision).ok()?;
