@@ -25,12 +25,12 @@
 //! Sums are exact, in whichever order they were added up. Quantiles of durations are at most 4.4 %
 //! off. This crate has no clock and does no IO.
 
-mod change;
 mod counts;
 mod epoch;
 mod frequent;
 mod grid;
 mod histogram;
+mod judge;
 mod names;
 pub mod otlp;
 mod query;
@@ -39,11 +39,11 @@ mod recorder;
 mod stats;
 mod summary;
 
-pub use change::{Cause, Comparison, Side, Start, Trace, Worse, compare, find_changes, find_suspects};
 pub use counts::Counts;
 pub use epoch::Epoch;
 pub use frequent::{Frequent, Sampled, path_shape};
 pub use histogram::Histogram;
+pub use judge::{Cause, Comparison, Side, Start, Trace, Worse, compare, find_changes, find_suspects};
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Row, Sum};
 pub use record::{Record, Verdict};

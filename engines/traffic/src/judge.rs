@@ -3,13 +3,13 @@
 //! Error counts fluctuate, especially on routes with little traffic. So a difference counts only if
 //! it is statistically significant: see [`Proportion::z_score_above`].
 
-mod part;
+mod proportion;
 #[cfg(test)]
 mod tests;
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use self::part::Proportion;
+use self::proportion::Proportion;
 use crate::{Counts, RequestStats, Summary, histogram::BUCKETS_PER_DOUBLING};
 
 /// The minimum increase in the error rate that is reported: one percentage point.
