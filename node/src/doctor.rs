@@ -1,4 +1,5 @@
-//! Runs diagnostic checks on this node once a minute and on demand. Each check has its own file.
+//! Runs diagnostic checks on this node once a minute, on demand, and every 3 s while traffic is worse.
+//! Each check has its own file.
 //!
 //! A new check needs a row in `ProblemKind` and in [`CHECKS`]. Only `settings` compares the answers
 //! of several nodes.
@@ -20,7 +21,7 @@ mod targets;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -28,15 +29,15 @@ use base::clock;
 use gateway::Registry;
 use model::{
     NodeId,
-    api::{FoundProblem, ProblemKind},
+    api::{FoundProblem, ProblemKind, Severity},
 };
 use prometheus::{IntGaugeVec, Opts};
 use raft::{Fault, Followers};
 use serde::{Deserialize, Serialize};
-use traffic::Trace;
+use traffic::SLICE_S;
 
 pub(crate) use self::settings::compare;
-use self::{config::Lag, disk::SyncWindow};
+use self::{config::Lag, disk::SyncWindow, routes::Incidents};
 use crate::{
     cluster::{
         member::Member,
@@ -45,10 +46,10 @@ use crate::{
     node::Node,
 };
 
-/// How often the node checks whether it uses the newest config.
-const TICK: Duration = Duration::from_secs(5);
-/// The number of ticks between two complete checks.
-const TICKS: u32 = 12;
+/// How long after the end of a slice the node judges it. All nodes must have counted it by then.
+const JUDGE_DELAY_MS: u64 = 400;
+/// The number of slices between two complete checks.
+const TICKS: u32 = 20;
 /// Time limit for fetching the follower status from the leader.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time limit for reading from the disk.
@@ -61,21 +62,18 @@ struct CheckContext<'a> {
     member: &'a Member,
     /// How long ago the members answered the leader. `None` if that is not known.
     followers: Option<Followers>,
-    /// The routes whose error rate or latency has risen on this node.
-    worse: Vec<Trace>,
     /// The free and the total bytes of the disk. `None` if they are not known.
     space: Option<(u64, u64)>,
     now_ms: u64,
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 11] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 10] = [
     members::check,
     config::check,
     names::check,
     targets::check,
     providers::check,
-    routes::check,
     sinks::check,
     certificates::check,
     disk::check,
@@ -103,6 +101,7 @@ impl Question for Examine {
 /// Adds the responder for [`Examine`].
 pub(crate) fn add_responders(responders: &mut Responders, doctor: &Arc<Doctor>, node: &Arc<Node>) {
     responders.add(&(doctor.clone(), node.clone()), respond);
+    responders.add(&node.traffic, routes::respond);
 }
 
 async fn respond((doctor, node): (Arc<Doctor>, Arc<Node>), _: Examine) -> Result<CheckReport, String> {
@@ -113,6 +112,8 @@ async fn respond((doctor, node): (Arc<Doctor>, Arc<Node>), _: Examine) -> Result
 /// Tracks the current problems of the node.
 pub(crate) struct Doctor {
     gauge: IntGaugeVec,
+    critical_gauge: IntGaugeVec,
+    incidents: Mutex<Incidents>,
     /// When each current problem was first seen, in milliseconds since the Unix epoch.
     since_ms: Mutex<BTreeMap<(ProblemKind, String), u64>>,
     lag: Mutex<Lag>,
@@ -120,50 +121,82 @@ pub(crate) struct Doctor {
 }
 
 impl Doctor {
-    /// Registers the metric.
+    /// Registers the metrics.
     ///
     /// # Errors
     /// Fails if the registry already has a metric with this name.
     pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let help = "1 while the node finds a problem of this kind: see `gwctl doctor`.";
-        let gauge = IntGaugeVec::new(Opts::new("phalanx_problem", help), &["problem"])?;
-        registry.register(Box::new(gauge.clone()))?;
-        for problem in ProblemKind::ALL {
-            gauge.with_label_values(&[problem.as_str()]).set(0);
+        let register = |name: &str, help: &str| {
+            let gauge = IntGaugeVec::new(Opts::new(name, help), &["problem"])?;
+            for problem in ProblemKind::ALL {
+                gauge.with_label_values(&[problem.as_str()]).set(0);
+            }
+            registry.register(Box::new(gauge.clone())).map(|()| gauge)
+        };
+        Ok(Self {
+            gauge: register(
+                "phalanx_problem",
+                "1 while the node finds a problem of this kind: see `gwctl doctor`.",
+            )?,
+            critical_gauge: register(
+                "phalanx_problem_critical",
+                "1 while a problem of this kind is critical.",
+            )?,
+            incidents: Mutex::default(),
+            since_ms: Mutex::default(),
+            lag: Mutex::default(),
+            syncs: Mutex::default(),
+        })
+    }
+
+    fn incidents(&self) -> MutexGuard<'_, Incidents> {
+        self.incidents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Judges the traffic of the routes. Returns `true` if an incident is open, or has just ended.
+    async fn judge(&self, node: &Node, member: &Member) -> bool {
+        let (now_s, watched) = (clock::unix_s(), self.incidents().watched());
+        let was_open = !watched.is_empty();
+        let evidence = routes::collect(node, member, watched, now_s).await;
+        let mut incidents = self.incidents();
+        if let Some(evidence) = evidence {
+            incidents.judge(&evidence, &node.traffic.history(), member, now_s);
         }
-        Ok(Self { gauge, since_ms: Mutex::default(), lag: Mutex::default(), syncs: Mutex::default() })
+        incidents.expire(now_s);
+        was_open || !incidents.watched().is_empty()
     }
 
     /// Runs all checks.
     async fn examine(&self, node: &Node, member: &Member) -> CheckReport {
-        let looking = read_disk(member, node.traffic.run_blocking(|traffic| traffic.worse_routes()));
         let measuring = read_disk(member, disk::measure_space(node.settings.data.clone()));
-        let (followers, worse, space) =
-            tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), looking, measuring);
-        let worse = worse.and_then(Result::ok).unwrap_or_default();
+        let (followers, space) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), measuring);
         let (space, now_ms) = (space.flatten(), clock::unix_ms());
-        let visit = CheckContext { doctor: self, node, member, followers, worse, space, now_ms };
+        let visit = CheckContext { doctor: self, node, member, followers, space, now_ms };
         let found = CHECKS.iter().flat_map(|check| check(&visit)).collect();
         let problems = self.remember(found, member.identity.node_id, visit.now_ms);
         CheckReport { problems, settings: settings::shared(&node.settings) }
     }
 
-    /// Updates the metric, and adds the first-seen time to each problem.
-    fn remember(&self, found: Vec<FoundProblem>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
+    /// Adds the first-seen time to each problem, adds the incidents, and updates the metrics.
+    fn remember(&self, mut found: Vec<FoundProblem>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
         let mut since = self.since_ms.lock().unwrap_or_else(PoisonError::into_inner);
         let is_found = |(problem, subject): &(ProblemKind, String)| {
             found.iter().any(|one| one.problem == *problem && one.subject == *subject)
         };
         since.retain(|key, _| is_found(key));
-        for problem in ProblemKind::ALL {
-            let is_present = found.iter().any(|one| one.problem == *problem);
-            self.gauge.with_label_values(&[problem.as_str()]).set(i64::from(is_present));
+        for one in &mut found {
+            one.since_ms = *since.entry((one.problem, one.subject.clone())).or_insert(now_ms);
         }
-        let problems = found.into_iter().map(|one| {
-            let since_ms = *since.entry((one.problem, one.subject.clone())).or_insert(now_ms);
-            FoundProblem { since_ms, nodes: vec![me], ..one }
-        });
-        problems.collect()
+        self.incidents().add_to(&mut found);
+        for kind in ProblemKind::ALL {
+            let open = found.iter().filter(|one| one.problem == *kind && one.ended_ms.is_none());
+            let severity = open.map(|one| one.severity).min();
+            self.gauge.with_label_values(&[kind.as_str()]).set(severity.is_some().into());
+            self.critical_gauge
+                .with_label_values(&[kind.as_str()])
+                .set((severity == Some(Severity::Critical)).into());
+        }
+        found.into_iter().map(|one| FoundProblem { nodes: vec![me], ..one }).collect()
     }
 }
 
@@ -180,13 +213,18 @@ async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Opti
 pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>) {
     let mut ticks = 0;
     loop {
-        tokio::time::sleep(TICK).await;
+        const SLICE_MS: u64 = SLICE_S * 1_000;
+        let wait_ms = SLICE_MS - (clock::unix_ms() + SLICE_MS - JUDGE_DELAY_MS) % SLICE_MS;
+        // A timer can fire just before that time.
+        tokio::time::sleep(Duration::from_millis(wait_ms + 50)).await;
         let member = node.member.read().await;
         let Some(member) = &*member else { continue };
         config::track_lag(&doctor, &node, member);
         ticks += 1;
         if ticks % TICKS == 0 {
             disk::advance_window(&doctor, member);
+        }
+        if doctor.judge(&node, member).await || ticks % TICKS == 0 {
             let problems = doctor.examine(&node, member).await.problems;
             for FoundProblem { problem, what, next, .. } in problems {
                 tracing::debug!(problem = problem.as_str(), what, next, "the node has a problem");

@@ -7,7 +7,6 @@ pub(crate) mod backup;
 mod copies;
 mod report;
 mod sharing;
-mod spans;
 mod steps;
 mod store;
 
@@ -25,7 +24,7 @@ use base::clock;
 use gateway::{Installed, Samples};
 use prometheus::IntGauge;
 use tokio::sync::{Semaphore, watch};
-use traffic::{Batch, Counts, Parts, Summary, Trace, find_changes};
+use traffic::{Batch, Counts, History, Parts, SLICE_S, Summary};
 
 use self::{
     copies::Copies,
@@ -36,7 +35,6 @@ use crate::cluster::{clocks::Clocks, member::Membership, questions::Responders};
 
 pub(crate) use report::{Received, Span, StepFilter, Steps, TrafficQuestion, ask, installed_at};
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
-pub(crate) use spans::{SPAN_S, compared_spans};
 pub(crate) use steps::STEP_S;
 pub(crate) use store::{HOUR_S, MINUTE_S};
 
@@ -64,6 +62,7 @@ pub(crate) struct Traffic {
     /// Readers hold this lock while they also read `current` and `store`, so that a step that moves
     /// between them is counted exactly once.
     steps: RwLock<RecentSteps>,
+    history: Mutex<History>,
     /// The summaries of earlier minutes.
     store: Store,
     copies: Copies,
@@ -77,6 +76,15 @@ pub(crate) struct Traffic {
 struct CurrentStep {
     from_s: u64,
     counts: Counts,
+    /// The newest requests, which are not yet in `counts` or in the history. They belong to one slice.
+    newest: Counts,
+    newest_from_s: u64,
+}
+
+impl CurrentStep {
+    fn new(from_s: u64) -> Self {
+        Self { from_s, counts: Counts::default(), newest: Counts::default(), newest_from_s: from_s }
+    }
 }
 
 impl Traffic {
@@ -96,8 +104,9 @@ impl Traffic {
         registry.register(Box::new(disk_bytes.clone()))?;
         let traffic = Self {
             samples: Arc::default(),
-            current: Mutex::new(CurrentStep { from_s: clock::unix_s(), counts: Counts::default() }),
+            current: Mutex::new(CurrentStep::new(clock::unix_s())),
             steps: RwLock::default(),
+            history: Mutex::default(),
             store: Store::open(folder, bytes_max),
             copies: Copies::open(folder.join(COPIES_FOLDER), bytes_max / 2),
             bytes_max,
@@ -183,10 +192,15 @@ impl Traffic {
         let mut current = self.current();
         revisions.for_each(|revision| current.counts.install(revision, now_s));
         if let Some(batch) = batch {
-            current.counts.add_batch(batch);
+            current.newest.add_batch(batch);
         }
         current.counts.sampled.merge(&self.samples.take_counts());
         let is_due = is_last || now_s / STEP_S != current.from_s / STEP_S;
+        if is_due || now_s / SLICE_S != current.newest_from_s / SLICE_S {
+            let newest = std::mem::take(&mut current.newest);
+            current.counts.merge(&newest);
+            self.history().add(std::mem::replace(&mut current.newest_from_s, now_s), &newest);
+        }
         drop(current);
         if is_due {
             self.end_step(now_s, is_last);
@@ -196,8 +210,8 @@ impl Traffic {
     /// Ends the current step, and stores the minute if that has ended too.
     fn end_step(&self, now_s: u64, is_last: bool) {
         let mut steps = self.steps.write().unwrap_or_else(PoisonError::into_inner);
-        let next = CurrentStep { from_s: now_s, counts: Counts::default() };
-        let CurrentStep { from_s, counts } = std::mem::replace(&mut *self.current(), next);
+        let CurrentStep { from_s, counts, .. } =
+            std::mem::replace(&mut *self.current(), CurrentStep::new(now_s));
         // The clock may have been set back.
         let to_s = now_s.max(from_s) + u64::from(is_last);
         steps.push(&counts.summary(from_s, to_s, Parts::ALL));
@@ -210,11 +224,9 @@ impl Traffic {
         }
     }
 
-    /// Finds the routes that have degraded on this node. Blocks on file I/O.
-    pub(crate) fn worse_routes(&self) -> Vec<Trace> {
-        let [hour, earlier, last] =
-            compared_spans(clock::unix_s()).map(|span| self.sum(&span, Parts::ROUTES).0);
-        find_changes(&hour, &earlier, &last)
+    /// Returns the last minutes of each route, for the judge.
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds up the traffic in this range of Unix seconds. Also returns when the statistics begin,
@@ -241,9 +253,10 @@ impl Traffic {
         let current = self.current();
         let to_s = clock::unix_s().max(current.from_s);
         if current.from_s < times_s.end && times_s.start <= to_s {
-            let present = current.counts.summary(current.from_s, to_s, parts);
+            let present =
+                [&current.counts, &current.newest].map(|counts| counts.summary(current.from_s, to_s, parts));
             drop(current);
-            each(&present);
+            present.iter().for_each(each);
         }
     }
 }

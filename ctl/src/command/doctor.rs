@@ -2,10 +2,16 @@
 
 use base::clock;
 use clap::Args;
-use model::api::{FoundProblem, ListProblems, ProblemKind, ProblemReport};
+use model::{
+    NodeId,
+    api::{FoundProblem, ListProblems, ProblemKind, ProblemReport, Severity},
+};
 
 use crate::{
-    command::history::age,
+    command::{
+        history::age,
+        traffic::format::{share, time},
+    },
     failure::Failure,
     global::Global,
     output,
@@ -19,52 +25,70 @@ pub(crate) struct Doctor {}
 impl Doctor {
     /// Runs the command. Exits with [`crate::failure::FOUND`] if there is a problem.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let report = global.client()?.call(&ListProblems {}).await?;
-        output::print(global.output, &report, |report| describe(report, clock::unix_ms()))?;
-        if report.problems.is_empty() && report.silent.is_empty() { Ok(()) } else { Err(Failure::found()) }
+        let client = global.client()?;
+        let (report, names) = (client.call(&ListProblems {}).await?, client.node_names().await);
+        output::print(global.output, &report, |report| {
+            describe(report, |id| names.name(id), clock::unix_ms())
+        })?;
+        let is_well =
+            report.problems.iter().all(|found| found.ended_ms.is_some()) && report.silent.is_empty();
+        if is_well { Ok(()) } else { Err(Failure::found()) }
     }
 }
 
-fn describe(report: &ProblemReport, now_ms: u64) -> String {
+fn wrapped(indent: &str, line: &str) -> String {
+    format!("{indent}{}\n", wrap(&sanitize(line), LINE_WIDTH - 4).join("\n    "))
+}
+
+/// Formats a problem as one sentence, with its start or its end.
+pub(super) fn headline(found: &FoundProblem) -> String {
+    let when = match found.ended_ms {
+        Some(ended_ms) => format!("recovered at {}", time(ended_ms / 1_000)),
+        None => format!("since {}", time(found.since_ms / 1_000)),
+    };
+    wrapped("", &format!("{} ({when})", found.what))
+}
+
+fn describe(report: &ProblemReport, name: impl Fn(NodeId) -> String, now_ms: u64) -> String {
+    let names = |ids: &[NodeId]| join(ids.iter().copied().map(&name), ", ");
     let mut text = String::new();
     for found in &report.problems {
         let FoundProblem { problem, what, clients, next, since_ms, nodes, .. } = found;
-        let reporters = match nodes.len() {
-            count if count == report.nodes.len() && count > 1 => "all nodes".to_owned(),
-            _ => format!("node {}", join(nodes, ", ")),
-        };
-        let lines = [
-            ("", format!("{}: {what}", problem.as_str())),
-            ("  ", format!("Found: {} by {reporters}", age(*since_ms, now_ms))),
-            ("  ", format!("Clients: {clients}")),
-            ("  ", format!("Next: {next}")),
-        ];
-        for (indent, line) in lines {
-            text.push_str(&format!("{indent}{}\n", wrap(&sanitize(&line), LINE_WIDTH - 4).join("\n    ")));
+        if found.ended_ms.is_some() {
+            text += &headline(found);
+            continue;
         }
+        let severity = if found.severity == Severity::Critical { "critical" } else { "warning" };
+        let reporters = if nodes.len() == report.nodes.len() && nodes.len() > 1 {
+            "all nodes".to_owned()
+        } else {
+            names(nodes)
+        };
+        let now =
+            found.impact.map(|impact| format!(" (now {}, peak {})", share(impact.share), share(impact.peak)));
+        text += &wrapped("", &format!("{}: {what}", problem.as_str()));
+        text += &wrapped("  ", &format!("Found: {} by {reporters} ({severity})", age(*since_ms, now_ms)));
+        text += &wrapped("  ", &format!("Clients: {clients}{}", now.unwrap_or_default()));
+        text += &wrapped("  ", &format!("Next: {next}"));
     }
     if !report.silent.is_empty() {
-        text.push_str(&format!(
-            "No response from node {}: gwctl cluster status\n",
-            join(&report.silent, ", ")
-        ));
+        text += &format!("No response from {}: gwctl cluster status\n", names(&report.silent));
     }
-    let is_passed = |kind: &&ProblemKind| !report.problems.iter().any(|found| found.problem == **kind);
+    let open = || report.problems.iter().filter(|found| found.ended_ms.is_none());
+    let is_passed = |kind: &&ProblemKind| !open().any(|found| found.problem == **kind);
     let passed = ProblemKind::ALL.iter().filter(is_passed).count().min(report.checks);
-    let problems = match report.problems.len() {
-        0 => "No problems".to_owned(),
+    let problems = match open().count() {
+        0 if report.silent.is_empty() => "No problems".to_owned(),
+        0 => "Not all nodes were checked".to_owned(),
         1 => "1 problem".to_owned(),
         count => format!("{count} problems"),
     };
     let (answered, all) = (report.nodes.len(), report.nodes.len() + report.silent.len());
-    text.push_str(&format!("{problems}, {passed} checks passed on {answered} of {all} nodes\n"));
-    text
+    text + &format!("{problems}, {passed} checks passed on {answered} of {all} nodes\n")
 }
 
 #[cfg(test)]
 mod tests {
-    use model::NodeId;
-
     use super::*;
 
     #[test]
@@ -81,21 +105,22 @@ mod tests {
         };
         let mut report = ProblemReport {
             problems: vec![found],
-            checks: ProblemKind::ALL.len(),
+            checks: 13,
             nodes: vec![NodeId(1), NodeId(2)],
             silent: Vec::new(),
         };
+        let name = |id| format!("gw-{id}");
         let want = "\
 TargetsOut: 1 of 3 targets of upstream orders is unavailable
-  Found: 5m ago by all nodes
+  Found: 5m ago by all nodes (warning)
   Clients: not affected
   Next: gwctl targets --upstream orders
 1 problem, 13 checks passed on 2 of 2 nodes
 ";
-        assert_eq!(describe(&report, 300_000), want);
+        assert_eq!(describe(&report, name, 300_000), want);
         report.problems.clear();
         report.silent.push(NodeId(3));
-        let text = describe(&report, 0);
-        assert!(text.starts_with("No response from node 3") && text.ends_with("on 2 of 3 nodes\n"), "{text}");
+        let text = describe(&report, name, 0);
+        assert!(text.starts_with("No response from gw-3") && text.ends_with("on 2 of 3 nodes\n"), "{text}");
     }
 }

@@ -9,11 +9,12 @@ use clap::Args;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use model::{
     Name, NodeId, Revision,
-    api::{CompareTraffic, GetTraffic, ListUnusedRoutes, TrafficPeriod},
+    api::{CompareTraffic, GetTraffic, ListProblems, ListUnusedRoutes, Severity, TrafficPeriod},
     duration,
 };
 
 use crate::{
+    command::doctor,
     failure::Failure,
     global::Global,
     output::{self, Format},
@@ -118,7 +119,17 @@ impl Traffic {
             format::omissions(&report, &names).lines().for_each(output::note);
             return output::write(&csv::report(&report));
         }
-        output::print(global.output, &report, |report| format::report(report, &names))
+        let mut problems = String::new();
+        if global.output != Format::Json && self.to.is_none() {
+            let mut found = client.call(&ListProblems {}).await?.problems;
+            found.retain(|one| {
+                self.route
+                    .as_ref()
+                    .map_or(one.severity == Severity::Critical, |route| one.routes.contains(route))
+            });
+            problems = found.iter().map(doctor::headline).collect();
+        }
+        output::print(global.output, &report, |report| format::report(report, &names, &problems))
     }
 }
 

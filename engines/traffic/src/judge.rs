@@ -1,297 +1,201 @@
-//! Detects routes that have regressed, when the regression began, and after which config revision.
+//! Decides whether traffic has become worse, since when, and whether it has recovered.
 //!
-//! Error counts fluctuate, especially on routes with little traffic. So a difference counts only if
-//! it is statistically significant: see [`Proportion::z_score_above`].
+//! Traffic is worse if its successful responses are replaced by errors, client errors or slow responses.
+//! The share must be clearly above the baseline in several consecutive periods, so neither chance nor a
+//! burst decides anything (docs/adr/0111).
 
+mod compare;
+mod history;
 mod proportion;
+mod slice;
 #[cfg(test)]
 mod tests;
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::ops::Range;
 
 use self::proportion::Proportion;
-use crate::{Counts, RequestStats, Summary, histogram::BUCKETS_PER_DOUBLING};
+pub use self::{
+    compare::{Comparison, Side, compare},
+    history::{Failure, History},
+    slice::{SLICE_S, Series, Slice, Symptom},
+};
 
-/// The minimum increase in the error rate that is reported: one percentage point.
-const ERROR_RATE_RISE_MIN: f64 = 0.01;
-/// The significance threshold, in standard deviations above the earlier rate. Random variation
-/// exceeds it once in millions of comparisons.
-const Z_SCORE_MIN: f64 = 5.0;
-/// The maximum time from a revision to a regression that is attributed to it, in seconds.
-const CAUSE_WINDOW_S: u64 = 120;
+/// The ways to look at the newest slices: how many slices form a period, and how many periods must be
+/// worse. Busy routes are judged after 15 s, and quiet routes after 27 or 81 s.
+const WINDOWS: [(usize, usize); 3] = [(1, 5), (3, 3), (9, 3)];
+/// The number of slices before a window that form its baseline: 5 minutes.
+const BASELINE_SLICES: usize = 100;
+/// The number of slices that the judge reads.
+const SLICES_MAX: u64 = 27 + BASELINE_SLICES as u64;
+/// The significance threshold for each period, in standard deviations.
+const Z_SCORE_MIN: f64 = 3.0;
+/// A baseline with fewer requests says nothing.
+const BASELINE_REQUESTS_MIN: u64 = 10;
+/// The error rate to which a route without a baseline is compared.
+const ERRORS_OF_NEW_ROUTES: Proportion = Proportion { bad: 10, all: 200 };
 
-/// How a route has regressed.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Worse {
-    /// The error rate has risen.
-    Errors {
-        /// The earlier error rate, from 0 to 1.
-        from: f64,
-        /// The current error rate.
-        to: f64,
-    },
-    /// The p99 latency has at least doubled.
-    Slower {
-        /// The earlier p99 latency, in microseconds.
-        from_us: f64,
-        /// The current p99 latency.
-        to_us: f64,
-    },
+/// The traffic of a period of consecutive slices.
+#[derive(Debug, Clone, Copy, Default)]
+struct Period {
+    sum: Slice,
+    seconds: u64,
 }
 
-/// The criterion by which a request counts as bad.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum BadRequestCriterion {
-    Error,
-    /// Requests in this histogram bucket or a slower one.
-    SlowFrom(usize),
-}
+impl Period {
+    fn new(slices: &[(u64, Slice)]) -> Self {
+        let mut sum = Slice::default();
+        slices.iter().for_each(|(_, slice)| sum += *slice);
+        Self { sum, seconds: slices.len() as u64 * SLICE_S }
+    }
 
-impl BadRequestCriterion {
-    fn part(self, stats: &RequestStats) -> Proportion {
-        match self {
-            Self::Error => Proportion { bad: stats.tally.errors, all: stats.tally.requests },
-            Self::SlowFrom(bucket) => {
-                Proportion { bad: stats.durations.count_from(bucket), all: stats.durations.count() }
-            }
-        }
+    /// True if the client errors in this period have replaced other responses of the baseline. Those of a
+    /// scanner only add to them.
+    fn has_lost_successes(self, baseline: Self) -> bool {
+        let rate = |count: u32, period: Self| f64::from(count) / period.seconds.max(1) as f64;
+        let (usual, now) = (rate(baseline.sum.successes(), baseline), rate(self.sum.successes(), self));
+        let rise = rate(self.sum.client_errors, self) - rate(baseline.sum.client_errors, baseline);
+        // The counts follow a Poisson distribution, whose square root has a standard deviation of 0.5.
+        let seconds = 1.0 / (1.0 / self.seconds as f64 + 1.0 / baseline.seconds as f64);
+        let z_score = 2.0 * (usual.sqrt() - now.sqrt()) * seconds.sqrt();
+        usual - now >= rise.min(usual) / 2.0 && z_score >= Z_SCORE_MIN + 1.0
     }
 }
 
-/// A regression, the criterion for bad requests, and the z-score.
-type Finding = (Worse, BadRequestCriterion, f64);
-
-fn find_error_increase(before: &RequestStats, after: &RequestStats) -> Option<Finding> {
-    let (before, after) = (BadRequestCriterion::Error.part(before), BadRequestCriterion::Error.part(after));
-    let z_score = after.z_score_above(before);
-    let (from, to) = (before.share(), after.share());
-    (z_score >= Z_SCORE_MIN && to >= from + ERROR_RATE_RISE_MIN).then_some((
-        Worse::Errors { from, to },
-        BadRequestCriterion::Error,
-        z_score,
-    ))
+/// True if a share is above the usual one by the symptom's margin, and by `z_score_min` standard deviations.
+fn has_risen(symptom: Symptom, usual: Proportion, now: Proportion, z_score_min: f64) -> bool {
+    now.share() >= usual.share() + symptom.margin() && now.z_score_above(usual) >= z_score_min
 }
 
-/// Compares the latency in several intervals with the baseline. It must have doubled in each.
-fn find_slowdown(before: &RequestStats, after: &[&RequestStats]) -> Option<Finding> {
-    let usual = before.durations.percentile_bucket(99)?;
-    let criterion = BadRequestCriterion::SlowFrom(usual + BUCKETS_PER_DOUBLING);
-    let mut all = crate::Histogram::default();
-    let mut slow = Proportion::default();
-    for stats in after {
-        if stats.durations.percentile_bucket(99)? < usual + BUCKETS_PER_DOUBLING {
+/// A time in which traffic is worse than its baseline.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Regression {
+    /// What has replaced the successful responses.
+    pub symptom: Symptom,
+    /// The start of the first bad slice, in seconds since the Unix epoch.
+    pub since_s: u64,
+    /// The end of the last bad slice, once the traffic has recovered.
+    pub ended_s: Option<u64>,
+    /// The share of such responses in the baseline, from 0 to 1. `None` if there is no baseline.
+    pub usual: Option<f64>,
+    /// Their share now.
+    pub share: f64,
+    /// The requests at the time of the highest share.
+    worst: Proportion,
+}
+
+impl Regression {
+    /// Judges the slices that have ended at `now_s`. Ignores the times of `earlier` regressions.
+    #[must_use]
+    pub fn find(series: &Series, now_s: u64, earlier: &[Range<u64>]) -> Option<Self> {
+        let mut slices = series.until(now_s);
+        slices.retain(|(from_s, _)| !earlier.iter().any(|times_s| times_s.contains(from_s)));
+        let mut found = Self::find_any(&slices)?;
+        found.update(series, now_s);
+        found.ended_s.is_none().then_some(found)
+    }
+
+    fn find_any(slices: &[(u64, Slice)]) -> Option<Self> {
+        let mut ways = Symptom::ALL.into_iter().flat_map(|symptom| WINDOWS.map(|window| (symptom, window)));
+        ways.find_map(|(symptom, window)| Self::find_in(slices, symptom, window))
+    }
+
+    fn find_in(slices: &[(u64, Slice)], symptom: Symptom, (length, periods): (usize, usize)) -> Option<Self> {
+        let (before, window) = slices.split_at(slices.len().checked_sub(length * periods)?);
+        // Most slices have nothing to judge.
+        window.iter().rev().take(length).find(|(_, slice)| slice.part(symptom).bad > 0)?;
+        let baseline = Period::new(&before[before.len().saturating_sub(BASELINE_SLICES)..]);
+        let known = Some(baseline.sum.part(symptom)).filter(|usual| usual.all >= BASELINE_REQUESTS_MIN);
+        let usual = known.or((symptom == Symptom::Errors).then_some(ERRORS_OF_NEW_ROUTES))?;
+        let is_bad = |period| has_risen(symptom, usual, Period::new(period).sum.part(symptom), Z_SCORE_MIN);
+        let whole = Period::new(window);
+        if !window.chunks(length).all(is_bad)
+            || (symptom == Symptom::ClientErrors && !whole.has_lost_successes(baseline))
+        {
             return None;
         }
-        all.merge(&stats.durations);
-        slow += criterion.part(stats);
-    }
-    let z_score = slow.z_score_above(criterion.part(before));
-    let worse = Worse::Slower { from_us: before.durations.percentile(99)?, to_us: all.percentile(99)? };
-    (z_score >= Z_SCORE_MIN).then_some((worse, criterion, z_score))
-}
-
-/// Returns the regression of a route, if any: see [`find_changes`].
-fn find_change(hour: &RequestStats, earlier: &RequestStats, last: &RequestStats) -> Option<Finding> {
-    find_error_increase(hour, last).or_else(|| find_slowdown(hour, &[earlier, last]))
-}
-
-/// Returns the routes that have regressed, the most significant first.
-///
-/// `last` is the traffic of the last 5 minutes, `earlier` of the 5 minutes before, and `hour` of
-/// the hour before these. A route is reported if its error rate in `last` is one percentage point
-/// and five standard deviations higher than in `hour`, or if its p99 latency has doubled for 10
-/// minutes.
-#[must_use]
-pub fn find_changes(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace> {
-    let none = RequestStats::default();
-    let mut found: Vec<(f64, Trace)> = Vec::new();
-    for (route, now) in last.routes.iter() {
-        let Some(before) = hour.route(route) else { continue };
-        let earlier = earlier.route(route).unwrap_or(&none);
-        if let Some((worse, criterion, z_score)) = find_change(before, earlier, now) {
-            found
-                .push((z_score, Trace { route: route.to_owned(), worse, criterion, steps: BTreeMap::new() }));
-        }
-    }
-    found.sort_by(|(one, _), (other, _)| other.total_cmp(one));
-    found.into_iter().map(|(_, trace)| trace).collect()
-}
-
-/// Returns routes with errors that have no baseline, because the hour has hardly any of their
-/// requests: new routes, and all routes of a new cluster. They are sorted by errors, descending.
-///
-/// Takes the same arguments as [`find_changes`]. [`Trace::confirm`] checks whether a route has
-/// become worse.
-#[must_use]
-pub fn find_suspects(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace> {
-    let mut found: Vec<(u64, Trace)> = Vec::new();
-    for (route, now) in last.routes.iter() {
-        let part = |counts: &Counts| counts.route(route).map(|stats| BadRequestCriterion::Error.part(stats));
-        let (before, now) = (part(hour).unwrap_or_default(), BadRequestCriterion::Error.part(now));
-        let mut all = before;
-        all += part(earlier).unwrap_or_default();
-        all += now;
-        if before.all < now.all && now.bad > 0 && all.bad < all.all {
-            let (route, worse) = (route.to_owned(), Worse::Errors { from: 0.0, to: now.share() });
-            found.push((
-                now.bad,
-                Trace { route, worse, criterion: BadRequestCriterion::Error, steps: BTreeMap::new() },
-            ));
-        }
-    }
-    found.sort_by_key(|(errors, _)| Reverse(*errors));
-    found.into_iter().map(|(_, trace)| trace).collect()
-}
-
-/// The change point: the time that best splits a route's requests into a good and a bad period.
-struct ChangePoint {
-    z_score: f64,
-    /// The start and the end of the first bad step.
-    step_s: (u64, u64),
-    before: Proportion,
-    after: Proportion,
-}
-
-/// A route that has regressed. To find out when, [`Trace::add`] the summaries of the last 70
-/// minutes.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Trace {
-    /// The name of the route.
-    pub route: String,
-    /// The change.
-    pub worse: Worse,
-    criterion: BadRequestCriterion,
-    /// The end time and request counts of each interval, keyed by start time.
-    steps: BTreeMap<u64, (u64, Proportion)>,
-}
-
-/// When a regression began.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Start {
-    /// The time in seconds since the Unix epoch, at the resolution of the summaries.
-    pub at_s: u64,
-    /// The revision of the config that was installed shortly before.
-    pub cause: Option<Cause>,
-}
-
-/// A revision that may have caused a change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cause {
-    /// The revision.
-    pub revision: u64,
-    /// The time from its installation to the change, in seconds.
-    pub seconds: u64,
-}
-
-impl Trace {
-    /// Adds a summary that includes the `routes` part. Summaries of several nodes for the same
-    /// interval are added up.
-    pub fn add(&mut self, summary: &Summary) {
-        let mut rows = summary.routes.iter().flat_map(|routes| routes.rows());
-        if let Some((_, row)) = rows.find(|(name, _)| *name == self.route) {
-            let mut stats = RequestStats::default();
-            row.add_to(&mut stats, &[]);
-            let (to_s, part) = self.steps.entry(summary.from_s).or_default();
-            *to_s = summary.to_s.max(*to_s);
-            *part += self.criterion.part(&stats);
-        }
-    }
-
-    fn find_change_point(&self) -> Option<ChangePoint> {
-        let mut after = Proportion::default();
-        self.steps.values().for_each(|(_, part)| after += *part);
-        let mut before = Proportion::default();
-        let mut best: Option<ChangePoint> = None;
-        for (from_s, (to_s, part)) in &self.steps {
-            let z_score = after.z_score_above(before);
-            if z_score > best.as_ref().map_or(0.0, |best| best.z_score) {
-                best = Some(ChangePoint { z_score, step_s: (*from_s, *to_s), before, after });
-            }
-            before += *part;
-            after -= *part;
-        }
-        best
-    }
-
-    /// Returns this suspect from [`find_suspects`] if the added summaries confirm a rise in errors.
-    #[must_use]
-    pub fn confirm(self) -> Option<Self> {
-        let Worse::Errors { to: last, .. } = self.worse else { return None };
-        let ChangePoint { z_score, before, after, .. } = self.find_change_point()?;
-        let (from, to) = (before.share(), after.share());
-        let has_risen = z_score >= Z_SCORE_MIN && to.min(last) >= from + ERROR_RATE_RISE_MIN;
-        has_risen.then_some(Self { worse: Worse::Errors { from, to }, ..self })
-    }
-
-    /// Returns when the regression began: the time that best splits the requests into a good and a
-    /// bad period. `installs` maps revisions to their install times, as in
-    /// [`Totals::installs`](crate::Totals::installs).
-    #[must_use]
-    pub fn start(&self, installs: &BTreeMap<u64, u64>) -> Option<Start> {
-        let (from_s, to_s) = self.find_change_point()?.step_s;
-        let near =
-            installs.iter().filter(|(_, at_s)| (from_s.saturating_sub(CAUSE_WINDOW_S)..to_s).contains(at_s));
-        let Some((revision, installed_s)) = near.max_by_key(|(revision, at_s)| (**at_s, **revision)) else {
-            return Some(Start { at_s: from_s, cause: None });
-        };
-        // The change can't have begun before its cause, even if both are in the same minute.
-        let at_s = from_s.max(*installed_s);
-        Some(Start { at_s, cause: Some(Cause { revision: *revision, seconds: at_s - installed_s }) })
-    }
-}
-
-/// A route before and after a change of the config.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Comparison {
-    /// The name of the route.
-    pub route: String,
-    /// Its traffic before the change.
-    pub before: Side,
-    /// Its traffic after the change.
-    pub after: Side,
-    /// Set if the difference is statistically significant.
-    pub worse: Option<Worse>,
-}
-
-/// One side of a [`Comparison`].
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Side {
-    /// The number of requests.
-    pub requests: u64,
-    /// Server errors.
-    pub errors: u64,
-    /// The p99 latency, in microseconds.
-    pub p99_us: Option<f64>,
-}
-
-impl From<&RequestStats> for Side {
-    fn from(stats: &RequestStats) -> Self {
-        let RequestStats { tally, durations, .. } = stats;
-        Self { requests: tally.requests, errors: tally.errors, p99_us: durations.percentile(99) }
-    }
-}
-
-/// Compares the traffic before and after a config change. Regressed routes come first, then the
-/// busiest.
-#[must_use]
-pub fn compare(before: &Counts, after: &Counts) -> Vec<Comparison> {
-    let none = RequestStats::default();
-    let gone = before.routes.iter().filter(|(route, _)| after.route(route).is_none());
-    let mut all: Vec<Comparison> = after
-        .routes
-        .iter()
-        .chain(gone)
-        .map(|(route, _)| {
-            let (before, after) = (before.route(route).unwrap_or(&none), after.route(route).unwrap_or(&none));
-            let found = find_error_increase(before, after).or_else(|| find_slowdown(before, &[after]));
-            let worse = found.map(|(worse, ..)| worse);
-            Comparison { route: route.to_owned(), before: before.into(), after: after.into(), worse }
+        let worst = whole.sum.part(symptom);
+        let limit = usual.share() + (worst.share() - usual.share()) / 3.0;
+        is_lasting(window, symptom, limit).then(|| Self {
+            symptom,
+            since_s: find_start(slices, symptom, limit),
+            ended_s: None,
+            usual: known.map(Proportion::share),
+            share: worst.share(),
+            worst,
         })
-        .filter(|one| one.before.requests > 0 || one.after.requests > 0)
-        .collect();
-    all.sort_by_cached_key(|one| {
-        let requests = one.before.requests.saturating_add(one.after.requests);
-        (one.worse.is_none(), Reverse(requests), one.route.clone())
-    });
-    all
+    }
+
+    /// The highest share so far.
+    #[must_use]
+    pub fn peak(&self) -> f64 {
+        self.worst.share()
+    }
+
+    /// Updates the share and the peak with the slices that have ended at `now_s`, and detects the recovery.
+    pub fn update(&mut self, series: &Series, now_s: u64) {
+        /// Fewer requests give no useful share.
+        const REQUESTS_MIN: u64 = 10;
+        let mut slices = series.until(now_s);
+        slices.retain(|(from_s, _)| *from_s >= self.since_s);
+        let last =
+            |count: usize| Period::new(&slices[slices.len().saturating_sub(count)..]).sum.part(self.symptom);
+        let now = (3..27).map(last).find(|now| now.all >= REQUESTS_MIN).unwrap_or_else(|| last(27));
+        self.share = now.share();
+        if now.share() > self.peak() {
+            self.worst = now;
+        }
+        let usual = self.usual.unwrap_or(ERRORS_OF_NEW_ROUTES.share());
+        let limit = usual + self.symptom.margin().max((self.peak() - usual) / 10.0);
+        let is_recovered = |count: usize| {
+            let is_certain = count == BASELINE_SLICES || self.worst.z_score_above(last(count)) >= Z_SCORE_MIN;
+            is_certain && last(count).share() < limit
+        };
+        if [4, 9, 27, BASELINE_SLICES].into_iter().any(is_recovered) {
+            let last_bad = slices.iter().rfind(|(_, slice)| slice.part(self.symptom).share() >= limit);
+            self.ended_s = Some(last_bad.map_or(now_s, |(from_s, _)| from_s + SLICE_S));
+        }
+    }
+}
+
+/// True if bursts don't explain the slices whose share is above `limit`. A burst can spoil two slices. So
+/// there must be more bad slices than three bursts give, or five without a good slice after the first.
+fn is_lasting(window: &[(u64, Slice)], symptom: Symptom, limit: f64) -> bool {
+    let parts = window.iter().map(|(_, slice)| slice.part(symptom)).filter(|part| part.all > 0);
+    let from_first = parts.map(|part| part.share() > limit).skip_while(|is_bad| !is_bad);
+    let (bad, all) = from_first.fold((0, 0), |(bad, all), is_bad| (bad + u32::from(is_bad), all + 1));
+    bad > 6 || (bad >= 5 && bad == all)
+}
+
+/// Returns the start of the slice from which most requests exceed the share `limit` (Page's CUSUM).
+fn find_start(slices: &[(u64, Slice)], symptom: Symptom, limit: f64) -> u64 {
+    let (mut excess, mut best) = (0.0, (f64::MIN, 0));
+    for (from_s, slice) in slices.iter().rev() {
+        let Proportion { bad, all } = slice.part(symptom);
+        excess += bad as f64 - limit * all as f64;
+        if excess > best.0 {
+            best = (excess, *from_s);
+        }
+    }
+    best.1
+}
+
+/// True if one node's share of a route's traffic may be part of a regression. Only then are the slices of
+/// the other nodes needed.
+fn is_suspect(series: &Series, now_s: u64) -> bool {
+    const Z_SCORE_OF_SUSPECTS: f64 = 1.5;
+    let slices = series.until(now_s);
+    [5, 27].into_iter().any(|count| {
+        let (before, window) = slices.split_at(slices.len().saturating_sub(count));
+        let (before, window) = (Period::new(before).sum, Period::new(window).sum);
+        Symptom::ALL.into_iter().any(|symptom| match (before.part(symptom), window.part(symptom)) {
+            (_, Proportion { bad: 0, .. }) => false,
+            (usual, _) if usual.all < BASELINE_REQUESTS_MIN => true,
+            (usual, now) => {
+                // Requests without a route are always client errors, so their rate counts too.
+                let usual_rate = usual.bad as f64 / (slices.len() - count) as f64;
+                has_risen(symptom, usual, now, Z_SCORE_OF_SUSPECTS)
+                    || (usual.share() > 0.5 && now.bad as f64 > 1.5 * usual_rate * count as f64)
+            }
+        })
+    })
 }

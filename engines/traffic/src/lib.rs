@@ -4,8 +4,8 @@
 //! - [`Counts`] adds up batches, and the summaries of other minutes and nodes.
 //! - A [`Summary`] is what a node stores of a minute, an hour or a day, and sends to other nodes.
 //! - A [`Query`] returns the rows of `gwctl traffic`, for example the errors of each route.
-//! - [`find_changes`] names the routes that have become worse, and [`Trace`] finds out since when,
-//!   and after which revision of the config. [`compare`] shows what a revision has changed.
+//! - A [`History`] has the last minutes of each route, in which [`Regression::find`] detects that it has
+//!   become worse. [`compare`] shows what a revision has changed.
 //!
 //! ```
 //! use traffic::{Counts, Parts, Query, Record, Sum, Summary};
@@ -43,7 +43,7 @@ pub use counts::Counts;
 pub use epoch::Epoch;
 pub use frequent::{Frequent, Sampled, path_shape};
 pub use histogram::Histogram;
-pub use judge::{Cause, Comparison, Side, Start, Trace, Worse, compare, find_changes, find_suspects};
+pub use judge::{Comparison, Failure, History, Regression, SLICE_S, Series, Side, Slice, Symptom, compare};
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Row, Sum};
 pub use record::{Record, Verdict};

@@ -38,7 +38,7 @@ problems! {
     NameUnresolved "The DNS name of a target has no address, or the name server fails.";
     TargetsOut "Targets of an upstream are ejected or unhealthy, or their requests fail.";
     ProviderDown "An identity provider can't be reached, or refuses the gateway.";
-    ErrorsUp "The errors or times of a route have risen.";
+    ErrorsUp "Errors, 4xx or slow responses have replaced the successful responses of routes.";
     LimitsCutOff "The rate limits of another node do not arrive.";
     SinkBehind "A sink does not take its data, or not fast enough.";
     CertificateEnds "A certificate expires soon, or has expired.";

@@ -92,9 +92,6 @@ pub struct TrafficReport {
     pub to_s: u64,
     /// All requests of that time.
     pub total: TrafficTotal,
-    /// Routes that have regressed, the most significant first. Only for periods that end now.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub worse: Vec<WorseRoute>,
     /// How the rows are grouped, as `route` or `label:team,consumer`.
     pub by: String,
     /// The busiest rows.
@@ -140,30 +137,6 @@ pub struct Quantiles {
     pub p99: f64,
 }
 
-/// A route that has become worse.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct WorseRoute {
-    /// The route.
-    pub route: String,
-    /// The kind of regression.
-    pub change: Worse,
-    /// Since when. Missing if it is not clear.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub since_s: Option<u64>,
-    /// The revision that was installed shortly before.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub revision: Option<Revision>,
-    /// The author of that revision.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub author: String,
-    /// The author's reason for that revision.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub message: String,
-    /// The time from the installation of that revision to the change, in seconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub after_s: Option<u64>,
-}
-
 /// How a route has become worse.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -175,7 +148,14 @@ pub enum Worse {
         /// The share now.
         to: f64,
     },
-    /// The p99 latency has at least doubled.
+    /// 4xx responses have replaced successful responses.
+    ClientErrors {
+        /// The share before, from 0 to 1.
+        from: f64,
+        /// The share now.
+        to: f64,
+    },
+    /// Many more requests take over twice the earlier p95. The values are the p99 latencies.
     Slower {
         /// The duration before.
         from_ms: f64,
@@ -335,6 +315,8 @@ pub struct ComparedRoute {
 pub struct ComparedSide {
     /// The number of requests.
     pub requests: u64,
+    /// Responses with a status 4xx.
+    pub client_errors: u64,
     /// Errors of the server.
     pub errors: u64,
     /// The p99 latency.

@@ -1,45 +1,251 @@
-//! Checks whether the error rate or latency of a route has risen.
+//! Watches the traffic of routes. A node that suspects a regression adds up the traffic of all nodes,
+//! and judges the sum.
 
-use model::api::{FoundProblem, ProblemKind};
-use traffic::{Trace, Worse};
+mod blame;
+mod describe;
 
-use super::CheckContext;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
 
-/// The maximum number of routes that are reported.
-const ROUTES_MAX: usize = 20;
+use model::{NodeId, api::FoundProblem};
+use serde::{Deserialize, Serialize};
+use traffic::{Failure, History, NONE, OTHERS, Regression, SLICE_S, Series, Symptom};
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    visit.worse.iter().take(ROUTES_MAX).map(|Trace { route, worse, .. }| describe(route, *worse)).collect()
+use self::blame::Change;
+use crate::{
+    cluster::{member::Member, questions::Question},
+    node::Node,
+    traffic::Traffic,
+};
+
+/// The maximum number of routes that are judged at once, and of incidents.
+const ROUTES_MAX: usize = 300;
+/// Time limit for the nodes to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an incident is listed after its end, in seconds.
+const LISTED_S: u64 = 15 * 60;
+/// After this time in seconds, client errors and slow responses count as normal. Errors never do.
+const ACCEPTED_S: u64 = 3_600;
+
+/// Asks a node for the recent traffic of routes.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RecentTraffic(BTreeSet<String>);
+
+impl Question for RecentTraffic {
+    const NAME: &'static str = "recent_traffic";
+    type Answer = BTreeMap<String, Series>;
 }
 
-fn describe(route: &str, worse: Worse) -> FoundProblem {
-    let (what, clients) = match worse {
-        Worse::Errors { from, to } => {
-            let percent = |share: f64| format!("{:.1} %", share * 100.0);
-            let (from, to) = (percent(from), percent(to));
-            (format!("the errors of route {route} have risen from {from} to {to}"), "get more errors")
-        }
-        Worse::Slower { from_us, to_us } => {
-            let (from_ms, to_ms) = (from_us / 1e3, to_us / 1e3);
-            let what = format!(
-                "route {route} has become slower: 99 % of the requests took up to {from_ms:.0} ms, and now {to_ms:.0} ms"
-            );
-            (what, "wait longer")
-        }
-    };
-    let next = "gwctl traffic says since when, and after which change";
-    FoundProblem::new(ProblemKind::ErrorsUp, route, what, clients, next)
+pub(super) async fn respond(
+    traffic: Arc<Traffic>,
+    asked: RecentTraffic,
+) -> Result<BTreeMap<String, Series>, String> {
+    let history = traffic.history();
+    let routes = asked.0.into_iter().take(ROUTES_MAX);
+    Ok(routes.filter_map(|route| history.series(&route).cloned().map(|series| (route, series))).collect())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The recent traffic of some routes on all nodes that have answered.
+struct ClusterTraffic(BTreeMap<NodeId, BTreeMap<String, Series>>);
 
-    #[test]
-    fn a_route_that_has_become_worse_is_described_with_numbers() {
-        let found = describe("orders", Worse::Errors { from: 0.001, to: 0.042 });
-        assert_eq!(found.what, "the errors of route orders have risen from 0.1 % to 4.2 %");
-        let found = describe("orders", Worse::Slower { from_us: 20_000.0, to_us: 81_000.0 });
-        assert!(found.what.ends_with("took up to 20 ms, and now 81 ms"), "{}", found.what);
+/// Routes whose traffic is judged as a sum.
+#[derive(Debug, Clone)]
+struct Row {
+    routes: Vec<String>,
+    /// Routes to which a change may have moved the requests of `routes`. Only their client errors count.
+    receivers: Vec<String>,
+}
+
+impl Row {
+    fn add_up<'a>(&self, nodes: impl IntoIterator<Item = &'a BTreeMap<String, Series>>) -> Series {
+        let mut sum = Series::default();
+        for node in nodes {
+            self.routes.iter().filter_map(|route| node.get(route)).for_each(|series| sum.merge(series));
+            self.receivers
+                .iter()
+                .filter_map(|route| node.get(route))
+                .for_each(|series| sum.merge_client_errors(series));
+        }
+        sum
+    }
+}
+
+/// A regression, and what is known about its cause.
+#[derive(Debug)]
+struct Incident {
+    row: Row,
+    regression: Regression,
+    failure: Failure,
+    /// The number of harmed requests in the last minute of the regression.
+    harmed: u32,
+    /// The name of the node, if the other nodes serve the routes well.
+    only_node: Option<String>,
+    change: Option<Change>,
+    /// The problem that explains the regression, such as targets that are down.
+    dependency: Option<FoundProblem>,
+}
+
+/// The current and the recently ended incidents that this node has seen.
+#[derive(Debug, Default)]
+pub(super) struct Incidents(Vec<Incident>);
+
+/// What a node has collected to judge its suspects.
+pub(super) struct Evidence {
+    suspects: Vec<String>,
+    /// The recent changes, the newest first.
+    changes: Vec<Change>,
+    traffic: ClusterTraffic,
+}
+
+/// Collects the traffic of the `watched` routes and of the suspects. Returns `None` if there are none.
+pub(super) async fn collect(
+    node: &Node,
+    member: &Member,
+    watched: Vec<String>,
+    now_s: u64,
+) -> Option<Evidence> {
+    let suspects: Vec<String> = node.traffic.history().suspects(now_s).map(str::to_owned).collect();
+    if suspects.is_empty() && watched.is_empty() {
+        return None;
+    }
+    let active: Vec<String> = node.traffic.history().routes().map(str::to_owned).collect();
+    let changes = blame::recent_changes(&node.catalog, &member.consensus.past(), &active, now_s);
+    let mut asked = BTreeSet::new();
+    for route in watched.iter().chain(&suspects).chain(changes.iter().flat_map(|change| &change.routes)) {
+        if asked.len() < ROUTES_MAX {
+            asked.insert(route.clone());
+        }
+    }
+    let traffic = ClusterTraffic(member.ask_within(&RecentTraffic(asked), ANSWER_TIMEOUT).await.answers);
+    Some(Evidence { suspects, changes, traffic })
+}
+
+impl Incidents {
+    fn open(&self) -> impl Iterator<Item = &Incident> {
+        self.0.iter().filter(|incident| incident.regression.ended_s.is_none())
+    }
+
+    /// Returns the routes of the open incidents.
+    pub(super) fn watched(&self) -> Vec<String> {
+        self.open()
+            .flat_map(|incident| incident.row.routes.iter().chain(&incident.row.receivers))
+            .cloned()
+            .collect()
+    }
+
+    /// Updates the open incidents, and opens new ones.
+    pub(super) fn judge(&mut self, evidence: &Evidence, history: &History, member: &Member, now_s: u64) {
+        let Evidence { suspects, changes, traffic } = evidence;
+        for incident in self.0.iter_mut().filter(|incident| incident.regression.ended_s.is_none()) {
+            incident.regression.update(&incident.row.add_up(traffic.0.values()), now_s);
+        }
+        let config = member.consensus.config().borrow().clone();
+        for route in suspects.iter().filter(|route| ![NONE, OTHERS].contains(&route.as_str())) {
+            let row = Row { routes: vec![route.clone()], receivers: Vec::new() };
+            let Some((regression, series)) = self.find(&row, traffic, now_s) else { continue };
+            // A maintenance page answers 503 on purpose.
+            let responds =
+                config.routes.get(route.as_str()).is_some_and(|route| route.spec.respond.is_some());
+            if regression.usual.is_some() || !responds {
+                let failure = history.failure(route, regression.symptom).cloned().unwrap_or_default();
+                let change = blame::find(changes, route, &regression, &failure, &series).cloned();
+                self.0.push(Incident::new(row, regression, change));
+            }
+        }
+        for change in changes {
+            self.judge_change(change, evidence, now_s);
+        }
+        let cluster = member.consensus.cluster().borrow().clone();
+        for incident in self.0.iter_mut().filter(|incident| incident.regression.ended_s.is_none()) {
+            let only_node = incident.measure(traffic, history, now_s);
+            incident.only_node = only_node.and_then(|id| Some(cluster.nodes.get(&id)?.name.to_string()));
+        }
+    }
+
+    /// Judges the routes of a change together. This finds requests that have lost their route, and a lockout
+    /// of many quiet routes.
+    fn judge_change(&mut self, change: &Change, Evidence { suspects, traffic, .. }: &Evidence, now_s: u64) {
+        if self.0.iter().any(|known| known.change.as_ref().is_some_and(|own| own.revision == change.revision))
+        {
+            return;
+        }
+        let is_free = |route: &&String| !self.open().any(|incident| incident.row.routes.contains(route));
+        let row = Row {
+            routes: change.routes.iter().filter(is_free).cloned().collect(),
+            receivers: suspects
+                .iter()
+                .filter(is_free)
+                .filter(|route| !change.routes.contains(*route))
+                .cloned()
+                .collect(),
+        };
+        if let Some((regression, series)) = self.find(&row, traffic, now_s)
+            && regression.symptom == Symptom::ClientErrors
+            && change.is_just_before(regression.since_s, &series)
+        {
+            self.0.push(Incident::new(row, regression, Some(change.clone())));
+        }
+    }
+
+    /// Returns a new regression of a row, and the row's traffic.
+    fn find(&self, row: &Row, traffic: &ClusterTraffic, now_s: u64) -> Option<(Regression, Series)> {
+        let related =
+            self.0.iter().filter(|known| known.row.routes.iter().any(|route| row.routes.contains(route)));
+        // The slice before a regression can have its first failures.
+        let times_s = |known: &Incident| {
+            Some(known.regression.since_s.saturating_sub(SLICE_S)..known.regression.ended_s?)
+        };
+        let earlier: Vec<Range<u64>> = related.map(times_s).collect::<Option<_>>()?;
+        let series = row.add_up(traffic.0.values());
+        let regression =
+            Regression::find(&series, now_s, &earlier).filter(|_| self.open().count() < ROUTES_MAX)?;
+        Some((regression, series))
+    }
+
+    /// Forgets old incidents.
+    pub(super) fn expire(&mut self, now_s: u64) {
+        self.0.retain(|Incident { regression, .. }| match regression.ended_s {
+            Some(ended_s) => now_s < ended_s + LISTED_S,
+            None => regression.symptom == Symptom::Errors || now_s < regression.since_s + ACCEPTED_S,
+        });
+    }
+}
+
+impl Incident {
+    fn new(row: Row, regression: Regression, change: Option<Change>) -> Self {
+        Self {
+            row,
+            regression,
+            change,
+            failure: Failure::default(),
+            harmed: 0,
+            only_node: None,
+            dependency: None,
+        }
+    }
+
+    /// Updates the number and the kind of harmed requests. Returns the node that has nearly all of them, if
+    /// the other nodes have enough requests to tell.
+    fn measure(&mut self, traffic: &ClusterTraffic, history: &History, now_s: u64) -> Option<NodeId> {
+        let Regression { symptom, since_s, .. } = self.regression;
+        let times_s = since_s.max(now_s.saturating_sub(60))..now_s;
+        let bad_on_this_node =
+            |route: &&String| history.series(route).map(|series| series.sum(&times_s).bad(symptom));
+        let worst = self.row.routes.iter().chain(&self.row.receivers).max_by_key(bad_on_this_node);
+        if let Some(failure) = worst.and_then(|route| history.failure(route, symptom)) {
+            self.failure.clone_from(failure);
+        }
+        let all = self.row.add_up(traffic.0.values()).sum(&times_s);
+        self.harmed = all.bad(symptom).max(1);
+        let sums = traffic.0.iter().map(|(id, node)| (*id, self.row.add_up([node]).sum(&times_s)));
+        let (id, own) = sums.max_by_key(|(_, sum)| sum.bad(symptom))?;
+        let others = u64::from(all.requests.saturating_sub(own.requests));
+        let expected = others * u64::from(own.bad(symptom)) / u64::from(own.requests.max(1));
+        (expected >= 20 && u64::from(all.bad(symptom).saturating_sub(own.bad(symptom))) * 10 <= expected)
+            .then_some(id)
     }
 }

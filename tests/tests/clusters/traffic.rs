@@ -129,41 +129,6 @@ fn the_numbers_outlive_the_nodes_that_have_counted_them() {
 }
 
 #[test]
-fn a_route_that_has_become_worse_is_named_with_the_change_and_its_author() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut cluster, gwctl) = formed(dir.path());
-    let node = &mut cluster.nodes[0];
-    node.stop();
-    // The route had no errors half an hour ago.
-    let folder = node.data.join("traffic");
-    std::fs::remove_dir_all(&folder).unwrap();
-    let minutes = [Series { name: "minutes", keep_s: 86_400, late_s: 0 }];
-    let mut archive = Archive::open(Arc::new(SystemFiles), &folder, &minutes, 1 << 24).unwrap();
-    let mut counts = Counts::default();
-    let route = counts.route_id("orders");
-    (0..1_000).for_each(|_| counts.count(&Record { route, status: 200, ..Record::default() }));
-    let from_s = (SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() / 60 - 30) * 60;
-    archive.append(0, from_s, &counts.summary(from_s, from_s + 60, Parts::ALL).encode()).unwrap();
-    node.start();
-    until("the node is ready", || cluster.admin(0).is_ready().then_some(()));
-    cluster.leader();
-
-    let spec = json!({"respond": {"status": 503}});
-    let changed = cluster.admin(0).must("PUT", "/v1/routes/orders?wait=all&message=oops", &spec);
-    (0..20).for_each(|_| assert_eq!(http::get(cluster.nodes[0].proxy, "/", &[]).unwrap().status, 503));
-    // Neither a change of something else nor the repair is the cause.
-    gwctl.must("consumer add acme");
-    gwctl.must(&format!("revert {} --yes", changed["revision"]));
-    let printed = until("the route is named", || {
-        Some(gwctl.must("traffic"))
-            .filter(|text| text.contains("orders: errors rose from 0.0 % to 100.0 % at "))
-    });
-    let cause = format!(" after revision {} by socket (\"oops\")\n", changed["revision"]);
-    assert!(printed.contains(&cause), "{printed}");
-    assert!(gwctl.run("-o json doctor").out.contains("ErrorsUp"));
-}
-
-#[test]
 fn a_plan_names_recent_requests_that_would_get_another_route() {
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, gwctl) = formed(dir.path());

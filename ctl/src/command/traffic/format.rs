@@ -4,17 +4,14 @@ use base::clock;
 use jiff::{Timestamp, tz::TimeZone};
 use model::{
     NodeId,
-    api::{
-        ComparedRoute, ComparedSide, TrafficComparison, TrafficReport, TrafficRow, UnusedRoutes, Worse,
-        WorseRoute,
-    },
+    api::{ComparedRoute, ComparedSide, TrafficComparison, TrafficReport, TrafficRow, UnusedRoutes, Worse},
 };
 
 use crate::{
     client::NodeNames,
     command::token::format_span,
     output::table::{Table, omitted_rows},
-    text::{LINE_WIDTH, sanitize, wrap},
+    text::LINE_WIDTH,
 };
 
 /// Formats a number with thousands separators.
@@ -84,9 +81,8 @@ pub(super) fn omissions(report: &TrafficReport, names: &NodeNames) -> String {
     text + &format_silent_nodes(&report.silent, names)
 }
 
-/// Formats the report: a summary line, a line for each route that has regressed, and a table with
-/// the rows.
-pub(super) fn report(report: &TrafficReport, names: &NodeNames) -> String {
+/// Formats the report: a summary line, the lines of `problems`, and a table with the rows.
+pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) -> String {
     let TrafficReport { from_s, to_s, total, nodes, .. } = report;
     let seconds = to_s.saturating_sub(*from_s).max(1);
     let rate = total.requests as f64 / seconds as f64;
@@ -105,7 +101,7 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames) -> String {
         _ => format!("{} to {}", time(*from_s), time(*to_s)),
     };
     text.push_str(&format!(" ({time}, {} of {} nodes)\n", nodes.len(), nodes.len() + report.silent.len()));
-    report.worse.iter().for_each(|route| text.push_str(&worse_route(route)));
+    text.push_str(problems);
     if !report.rows.is_empty() {
         text.push('\n');
         text.push_str(&table(report));
@@ -115,33 +111,6 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames) -> String {
         text.push_str("No request has failed\n");
     }
     text + &omissions(report, names)
-}
-
-fn change(change: Worse) -> String {
-    match change {
-        Worse::Errors { from, to } => format!("errors rose from {} to {}", share(from), share(to)),
-        Worse::Slower { from_ms, to_ms } => {
-            format!("p99 rose from {} to {}", duration(from_ms), duration(to_ms))
-        }
-    }
-}
-
-pub(crate) fn worse_route(route: &WorseRoute) -> String {
-    let mut text = format!("{}: {}", sanitize(&route.route), change(route.change));
-    if let Some(since_s) = route.since_s {
-        text.push_str(&format!(" at {}", time(since_s)));
-    }
-    if let (Some(revision), Some(after_s)) = (route.revision, route.after_s) {
-        let delay = if after_s == 0 { "just".to_owned() } else { format_span(after_s) };
-        text.push_str(&format!(", {delay} after revision {revision}"));
-    }
-    if !route.author.is_empty() {
-        text.push_str(&format!(" by {}", sanitize(&route.author)));
-    }
-    if !route.message.is_empty() {
-        text.push_str(&format!(" (\"{}\")", sanitize(&route.message)));
-    }
-    wrap(&text, LINE_WIDTH - 2).join("\n  ") + "\n"
 }
 
 /// Returns the headings of the key columns.
@@ -232,8 +201,8 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
         worse => text.push_str(&format!("{worse} routes have become worse\n")),
     }
     if !routes.is_empty() {
-        let head = ["ROUTE", "REQUESTS", "AFTER", "ERRORS", "AFTER", "P99", "AFTER", "WORSE"];
-        let mut table = Table::new(&head).with_numbers(1..7);
+        let head = ["ROUTE", "REQUESTS", "AFTER", "4XX", "AFTER", "ERRORS", "AFTER", "P99", "AFTER", "WORSE"];
+        let mut table = Table::new(&head).with_numbers(1..9);
         routes.iter().for_each(|route| table.row(compared_row(route)));
         text = text
             + "\n"
@@ -249,18 +218,21 @@ fn has_error_rate_risen(ComparedRoute { before, after, .. }: &ComparedRoute) -> 
     errors(after) > errors(before) + 0.1
 }
 
-fn compared_row(compared: &ComparedRoute) -> [String; 8] {
+fn compared_row(compared: &ComparedRoute) -> [String; 10] {
     let ComparedRoute { route, before, after, worse } = compared;
     let errors = |side: &ComparedSide| part(side.errors, side.requests);
     let p99 = |side: &ComparedSide| side.p99_ms.map(duration).unwrap_or_default();
     let worse = worse.map(|worse| match worse {
         Worse::Errors { .. } => "errors",
+        Worse::ClientErrors { .. } => "4xx",
         Worse::Slower { .. } => "slower",
     });
     [
         route.clone(),
         count(before.requests),
         count(after.requests),
+        part(before.client_errors, before.requests),
+        part(after.client_errors, after.requests),
         errors(before),
         errors(after),
         p99(before),
@@ -304,15 +276,6 @@ mod tests {
             from_s: clock::unix_s() - 300,
             to_s: clock::unix_s(),
             total: TrafficTotal { requests: 372_000, client_errors: 3, errors: 10_044, bytes: 1, ms },
-            worse: vec![WorseRoute {
-                route: "orders".into(),
-                change: Worse::Errors { from: 0.001, to: 0.041 },
-                since_s: Some(clock::unix_s()),
-                revision: Some(Revision(42)),
-                author: "ana".into(),
-                message: "new target".into(),
-                after_s: Some(40),
-            }],
             by: "route".into(),
             rows: vec![TrafficRow {
                 keys: vec!["orders".into()],
@@ -333,11 +296,10 @@ mod tests {
 
     #[test]
     fn a_report_says_first_whether_all_is_well() {
-        let text = report(&example(), &NodeNames::default());
+        let text = report(&example(), &NodeNames::default(), "a problem\n");
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "372,000 requests (1,240/s), 2.7 % errors, p99 18 ms (last 5m, 2 of 3 nodes)");
-        assert!(lines[1].starts_with("orders: errors rose from 0.1 % to 4.1 % at "), "{text}");
-        assert!(lines[1].ends_with(", 40s after revision 42 by ana (\"new target\")"), "{text}");
+        assert_eq!(lines[1], "a problem");
         assert!(lines[4].contains("243,600") && lines[4].ends_with("3.0 MiB  acme (61.0 %)"), "{text}");
         assert!(text.ends_with(
             "2 more are not shown\nnode 3: no response, so its newest requests are missing here\n"
@@ -347,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_comparison_names_what_is_worse() {
-        let side = |errors| ComparedSide { requests: 1_000, errors, p99_ms: Some(12.0) };
+        let side = |errors| ComparedSide { requests: 1_000, client_errors: 0, errors, p99_ms: Some(12.0) };
         let worse = Some(Worse::Errors { from: 0.0, to: 0.1 });
         let routes = vec![ComparedRoute { route: "orders".into(), before: side(0), after: side(100), worse }];
         let compared = TrafficComparison {
@@ -363,8 +325,12 @@ mod tests {
     #[test]
     fn missing_numbers_are_no_all_clear() {
         let compared = |before: u64, after: u64| {
-            let [before, after] =
-                [before, after].map(|requests| ComparedSide { requests, errors: 0, p99_ms: None });
+            let [before, after] = [before, after].map(|requests| ComparedSide {
+                requests,
+                client_errors: 0,
+                errors: 0,
+                p99_ms: None,
+            });
             let routes = vec![ComparedRoute { route: "orders".into(), before, after, worse: None }];
             comparison(&TrafficComparison {
                 revision: Revision(42),
@@ -383,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_few_requests_that_all_fail_are_no_all_clear() {
-        let side = |requests, errors| ComparedSide { requests, errors, p99_ms: None };
+        let side = |requests, errors| ComparedSide { requests, client_errors: 0, errors, p99_ms: None };
         let routes =
             vec![ComparedRoute { route: "a".into(), before: side(44, 0), after: side(3, 3), worse: None }];
         let text = comparison(&TrafficComparison {

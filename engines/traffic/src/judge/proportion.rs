@@ -1,26 +1,10 @@
 //! Compares proportions of bad requests.
 
-use std::ops::{AddAssign, SubAssign};
-
 /// The number of bad requests and of all requests in an interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Proportion {
     pub(super) bad: u64,
     pub(super) all: u64,
-}
-
-impl AddAssign for Proportion {
-    fn add_assign(&mut self, other: Self) {
-        self.bad = self.bad.saturating_add(other.bad);
-        self.all = self.all.saturating_add(other.all);
-    }
-}
-
-impl SubAssign for Proportion {
-    fn sub_assign(&mut self, other: Self) {
-        self.bad = self.bad.saturating_sub(other.bad);
-        self.all = self.all.saturating_sub(other.all);
-    }
 }
 
 /// Returns the term of a cell in the G-test.

@@ -1,8 +1,5 @@
 use super::*;
-use crate::{histogram, stats::Mergeable};
-
-/// The number of times that 5 minutes fit into a day.
-const DAY: usize = 288;
+use crate::{Counts, Record};
 
 /// Random numbers (SplitMix64).
 struct Random(u64);
@@ -34,65 +31,156 @@ impl Random {
     }
 }
 
-/// A route whose traffic varies only randomly and by the time of day.
-struct SteadyRoute {
-    requests_per_s: f64,
-    errors: f64,
-    /// The share of requests in each bucket of the histogram.
-    buckets: Vec<f64>,
-}
-
-impl SteadyRoute {
-    /// Durations have a median of 10 ms and a log-logistic distribution. The lower `shape`, the more
-    /// requests take much longer than the median.
-    fn new(requests_per_s: f64, errors: f64, shape: f64) -> Self {
-        let up_to = |bucket: usize| 1.0 / (1.0 + (10_000.0 / histogram::bucket_midpoint(bucket)).powf(shape));
-        let buckets = (1..histogram::BUCKETS).map(|bucket| up_to(bucket) - up_to(bucket - 1)).collect();
-        Self { requests_per_s, errors, buckets }
-    }
-
-    /// Returns the traffic of 5 minutes, which are numbered from the beginning of a day.
-    fn five_minutes(&self, number: usize, random: &mut Random) -> RequestStats {
-        let time_of_day = (number as f64 / DAY as f64 * std::f64::consts::TAU).sin();
-        let requests = 300.0 * self.requests_per_s * (1.0 + 0.8 * time_of_day);
-        let mut stats = RequestStats::default();
-        for (bucket, share) in self.buckets.iter().enumerate().filter(|(_, share)| **share > 1e-5) {
-            stats.durations.add(bucket, random.events(requests * share));
+/// Simulates a week of a route with a daily rhythm, random failures, scanners and bursts of errors. Returns
+/// the number of alarms.
+fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
+    const WEEK_S: u64 = 7 * 86_400;
+    let (mut random, mut slices, mut alarms) = (Random(seed), Vec::new(), 0);
+    let (mut scanner, mut burst_s) = ((0, 0.0), 0.0..0.0);
+    for from_s in (0..WEEK_S).step_by(3) {
+        let time = from_s as f64;
+        // A burst of 2 s begins every 10 minutes on average, and a scanner every hour.
+        let spilled_s = (burst_s.end - time).max(0.0);
+        if random.share() < 3.0 / 600.0 {
+            let start = time + 3.0 * random.share();
+            burst_s = start..start + 2.0;
         }
-        stats.tally.requests = stats.durations.count();
-        stats.tally.errors = random.events(requests * self.errors).min(stats.tally.requests);
-        stats
-    }
-}
-
-/// Simulates a week of 100 steady routes, and returns the changes that are found. Each route is
-/// checked every 5 minutes, until it is named.
-fn named_in_a_week(seed: u64) -> Vec<Worse> {
-    let mut random = Random(seed);
-    let mut named = Vec::new();
-    for requests_per_s in [0.03, 0.2, 1.0, 3.0, 10.0] {
-        for errors in [0.0, 0.001, 0.005, 0.02, 0.1] {
-            for shape in [1.5, 2.0, 3.0, 5.0] {
-                let route = SteadyRoute::new(requests_per_s, errors, shape);
-                let week: Vec<RequestStats> =
-                    (0..7 * DAY).map(|number| route.five_minutes(number, &mut random)).collect();
-                let change = week.windows(14).find_map(|minutes| {
-                    let (hour, last) = minutes.split_at(12);
-                    let mut before = RequestStats::default();
-                    hour.iter().for_each(|part| before.merge(part));
-                    find_change(&before, &last[0], &last[1])
-                });
-                named.extend(change.map(|(worse, ..)| worse));
-            }
+        let own_s = if burst_s.start >= time { burst_s.end.min(time + 3.0) - burst_s.start } else { 0.0 };
+        if random.share() < 3.0 / 3_600.0 {
+            scanner = (from_s + 300, 3.0 * requests_per_s * 10.0_f64.powf(2.0 * random.share() - 1.0));
+        }
+        let mean = 3.0 * requests_per_s * (1.0 + 0.8 * (time / 86_400.0 * std::f64::consts::TAU).sin());
+        let working = mean * (1.0 - (spilled_s + own_s) / 3.0).max(0.0);
+        let scanned = if from_s < scanner.0 { scanner.1 } else { 0.0 };
+        let means = [
+            working * (1.0 - 3.0 * failures),
+            mean - working * (1.0 - failures),
+            working * failures + scanned,
+            working * failures,
+        ];
+        let [fast, errors, client_errors, slow] =
+            means.map(|mean| u32::try_from(random.events(mean)).unwrap());
+        let requests = fast + errors + client_errors + slow;
+        slices.push((from_s, Slice { requests, errors, client_errors, timed: requests, slow }));
+        let recent = &slices[slices.len().saturating_sub(127)..];
+        if Regression::find_any(recent).is_some() {
+            alarms += 1;
+            slices.truncate(slices.len().saturating_sub(27));
         }
     }
-    named
+    alarms
 }
 
 #[test]
-fn at_most_one_of_100_steady_routes_is_named_in_a_week() {
-    for seed in 0..3 {
-        let named = named_in_a_week(seed);
-        assert!(named.len() <= 1, "seed {seed}: {named:?}");
+fn harmless_traffic_raises_at_most_one_alarm_in_a_week() {
+    for (seed, (requests_per_s, failures)) in
+        (1..).zip([(0.5, 0.01), (5.0, 0.0), (20.0, 0.03), (500.0, 0.002)])
+    {
+        let alarms = false_alarms(requests_per_s, failures, seed);
+        println!("{requests_per_s} requests/s, {failures} failures: {alarms} alarms");
+        assert!(alarms <= 1, "{requests_per_s} requests/s: {alarms} alarms");
     }
+}
+
+/// The traffic of one route, with a clock.
+#[derive(Default)]
+struct Route {
+    history: History,
+    now_s: u64,
+}
+
+impl Route {
+    /// Adds `seconds` of traffic. In each second, it has these numbers of requests, with their status and
+    /// their duration in milliseconds.
+    fn serve(&mut self, seconds: u64, requests: &[(u32, u16, u64)]) -> &mut Self {
+        for _ in 0..seconds {
+            let mut counts = Counts::new(&["key_missing"]);
+            let route = counts.route_id("a");
+            for (count, status, ms) in requests.iter().copied() {
+                let record = Record {
+                    route,
+                    status,
+                    duration_us: ms * 1_000,
+                    code: (status == 401).into(),
+                    ..Record::default()
+                };
+                (0..count).for_each(|_| counts.count(&record));
+            }
+            self.history.add(self.now_s, &counts);
+            self.now_s += 1;
+        }
+        self
+    }
+
+    fn series(&self) -> &Series {
+        self.history.series("a").unwrap()
+    }
+
+    fn judge(&self) -> Option<Regression> {
+        let found = Regression::find(self.series(), self.now_s, &[])?;
+        assert_eq!(self.history.suspects(self.now_s).count(), 1);
+        Some(found)
+    }
+}
+
+const GOOD: &[(u32, u16, u64)] = &[(10, 200, 5)];
+
+#[test]
+fn whatever_replaces_the_successes_is_found_within_18_seconds() {
+    for (bad, symptom) in [
+        (&[(10, 502, 5)][..], Symptom::Errors),
+        (&[(5, 200, 5), (5, 500, 5)], Symptom::Errors),
+        (&[(10, 401, 1)], Symptom::ClientErrors),
+        (&[(4, 200, 5), (6, 429, 1)], Symptom::ClientErrors),
+        (&[(10, 200, 400)], Symptom::Slow),
+    ] {
+        let found = Route::default().serve(30, GOOD).serve(18, bad).judge().unwrap();
+        assert_eq!((found.symptom, found.since_s, found.usual), (symptom, 30, Some(0.0)), "{bad:?}");
+    }
+}
+
+#[test]
+fn a_scanner_and_a_steady_share_of_client_errors_are_harmless() {
+    assert_eq!(Route::default().serve(60, GOOD).serve(30, &[(10, 200, 5), (90, 401, 1)]).judge(), None);
+    assert_eq!(Route::default().serve(90, &[(5, 200, 5), (5, 404, 1)]).judge(), None);
+}
+
+#[test]
+fn a_route_that_fails_from_its_start_is_found() {
+    let found = Route::default().serve(15, &[(5, 200, 5), (5, 500, 5)]).judge().unwrap();
+    assert_eq!((found.usual, found.share), (None, 0.5));
+}
+
+#[test]
+fn a_regression_lasts_until_the_recovery_and_is_no_baseline() {
+    for (bad, reason) in [(&[(10, 401, 1)], Some("key_missing")), (&[(10, 200, 400)], None)] {
+        let mut route = Route::default();
+        let mut found = route.serve(60, GOOD).serve(15, bad).judge().unwrap();
+        assert_eq!(route.history.failure("a", found.symptom).unwrap().reason.as_deref(), reason);
+        route.serve(600, bad);
+        found.update(route.series(), route.now_s);
+        assert_eq!((found.share, found.ended_s), (1.0, None));
+        route.serve(15, GOOD);
+        found.update(route.series(), route.now_s);
+        assert_eq!((found.share, found.peak(), found.ended_s), (0.0, 1.0, Some(675)));
+        route.serve(15, bad);
+        let again = Regression::find(route.series(), route.now_s, std::slice::from_ref(&(60..675)));
+        assert_eq!(again.map(|again| again.since_s), Some(690));
+    }
+}
+
+#[test]
+fn a_comparison_has_the_same_rules() {
+    let minute = |requests: &[(u32, u16)]| {
+        let mut counts = Counts::default();
+        let route = counts.route_id("a");
+        for (count, status) in requests.iter().copied() {
+            (0..count).for_each(|_| counts.count(&Record { route, status, ..Record::default() }));
+        }
+        counts
+    };
+    let worse = |after: &[(u32, u16)]| compare((&minute(&[(600, 200)]), 60), (&minute(after), 60))[0].worse;
+    assert_eq!(worse(&[(570, 200), (30, 502)]), Some(Symptom::Errors));
+    assert_eq!(worse(&[(600, 401)]), Some(Symptom::ClientErrors));
+    assert_eq!([worse(&[(600, 200), (600, 401)]), worse(&[])], [None, None]);
 }

@@ -43,11 +43,8 @@ fn use_summary(summary: &Summary) {
     ] {
         Query::new(by).answer(&sum, |_| None).unwrap();
     }
-    let _ = crate::compare(&counts(), sum.counts());
-    for mut trace in crate::find_changes(&counts(), sum.counts(), sum.counts()) {
-        trace.add(summary);
-        let _ = trace.start(&sum.counts().totals().installs);
-    }
+    let _ = crate::compare((&counts(), 60), (sum.counts(), 60));
+    crate::History::default().add(60, sum.counts());
     let again = sum.counts().summary(summary.from_s, summary.to_s, Parts::ALL);
     Summary::decode(&again.encode(), Parts::ALL).unwrap();
 }

@@ -1,6 +1,11 @@
-//! Collects the problems that the nodes have found.
+//! Collects the problems that the nodes have found, and ranks them.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::BTreeMap,
+    sync::Arc,
+    time::Duration,
+};
 
 use base::clock;
 use model::{
@@ -29,21 +34,51 @@ async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
     silent.retain(|id| !scaled_in.contains(id));
     let mut problems = merge(&answers);
     problems.extend(doctor::compare(&answers, clock::unix_ms(), |id| member.name_of(id)));
-    problems.sort_by(|a, b| (a.problem, &a.subject).cmp(&(b.problem, &b.subject)));
+    problems.sort_by(rank);
     let (checks, nodes) = (ProblemKind::ALL.len(), answers.into_keys().collect());
     reply::json(&ProblemReport { problems, checks, nodes, silent })
 }
 
-/// Merges identical problems from several nodes. Problems without a subject are node-specific.
+/// Orders problems by urgency: open before ended, critical before warnings, and then by the harm to clients.
+fn rank(one: &FoundProblem, other: &FoundProblem) -> Ordering {
+    let class = |found: &FoundProblem| (found.ended_ms.map(Reverse), found.severity);
+    let harm =
+        |found: &FoundProblem| found.impact.map_or(-1.0, |impact| impact.peak * found.routes.len() as f64);
+    let names = (one.problem, &one.subject).cmp(&(other.problem, &other.subject));
+    class(one).cmp(&class(other)).then(harm(other).total_cmp(&harm(one))).then(names)
+}
+
+/// Merges the problems of all nodes into one for each cause, with the most urgent description. Problems
+/// without a subject are node-specific.
 fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
+    let mut all: Vec<&FoundProblem> =
+        answers.values().flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX)).collect();
+    // A node may see the errors of routes before it knows their cause, which another node has found.
+    let lacks_cause =
+        |found: &FoundProblem| found.problem == ProblemKind::ErrorsUp && found.revision.is_none();
+    all.sort_by(|one, other| lacks_cause(one).cmp(&lacks_cause(other)).then_with(|| rank(one, other)));
     let mut merged: Vec<FoundProblem> = Vec::new();
-    for problem in answers.values().flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX)) {
+    for problem in all {
         let is_same = |known: &&mut FoundProblem| {
-            known.problem == problem.problem && known.subject == problem.subject && known.what == problem.what
+            let explains = lacks_cause(problem)
+                && !lacks_cause(known)
+                && known.impact.is_some()
+                && known.ended_ms.is_some() == problem.ended_ms.is_some()
+                && problem.routes.iter().all(|route| known.routes.contains(route));
+            let is_same_part = if problem.subject.is_empty() {
+                known.what == problem.what
+            } else {
+                known.subject == problem.subject
+            };
+            explains || (known.problem == problem.problem && is_same_part)
         };
         match merged.iter_mut().find(is_same) {
+            // The problem is still open on another node.
+            Some(known) if known.ended_ms.is_some() != problem.ended_ms.is_some() => {}
             Some(known) => {
                 known.nodes.extend(&problem.nodes);
+                known.nodes.sort_unstable();
+                known.nodes.dedup();
                 known.since_ms = known.since_ms.min(problem.since_ms);
             }
             None => merged.push(problem.clone()),
@@ -70,7 +105,20 @@ mod tests {
             (NodeId(3), examined(problem(3, 8, "2 of 3"))),
         ]);
         let merged = merge(&answers);
-        assert_eq!(merged.len(), 2);
-        assert_eq!((merged[0].since_ms, &merged[0].nodes[..]), (7, &[NodeId(1), NodeId(2)][..]));
+        assert_eq!(merged.len(), 1);
+        assert_eq!((merged[0].since_ms, merged[0].nodes.len()), (7, 3));
+    }
+
+    #[test]
+    fn harm_to_clients_comes_first_and_ended_problems_last() {
+        let problem = |kind| FoundProblem::new(kind, "", "", "", "");
+        let harmful = FoundProblem {
+            impact: Some(model::api::Impact { usual: 0.0, share: 0.1, peak: 0.1 }),
+            ..problem(ProblemKind::ErrorsUp).critical()
+        };
+        let ended = FoundProblem { ended_ms: Some(1), ..harmful.clone() };
+        let ranked =
+            [harmful, problem(ProblemKind::NodeDown).critical(), problem(ProblemKind::TargetsOut), ended];
+        assert!(ranked.is_sorted_by(|one, other| rank(one, other).is_lt()));
     }
 }

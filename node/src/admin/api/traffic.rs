@@ -1,24 +1,20 @@
-//! Cluster traffic reports: requests, errors and degraded routes.
+//! Cluster traffic reports: requests, errors and latency.
 
 mod admitted;
-pub(super) mod cause;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use base::clock;
-use gateway::Catalog;
 use model::{
     Config, Kind, Name, NodeId, Revision,
     api::{
         BusiestConsumer, CompareTraffic, ComparedRoute, ComparedSide, GetTraffic, GetTrafficSeries,
         ListUnusedRoutes, Quantiles, TrafficComparison, TrafficPeriod, TrafficPoint, TrafficReport,
-        TrafficRow, TrafficSeries, TrafficTotal, UnusedRoutes, Worse, WorseRoute,
+        TrafficRow, TrafficSeries, TrafficTotal, UnusedRoutes, Worse,
     },
 };
 use raft::Past;
-use traffic::{
-    Columns, Comparison, Counts, Parts, Query, Row, Side, Sum, Tally, Trace, find_changes, find_suspects,
-};
+use traffic::{Columns, Comparison, Counts, Parts, Query, Row, Side, Sum, Symptom, Tally};
 
 use self::admitted::admitted_requests;
 use super::{history, limits, search};
@@ -27,8 +23,7 @@ use crate::{
     cluster::{member::Member, questions::Answers},
     node::Node,
     traffic::{
-        HOUR_S, MINUTE_S, Received, SPAN_S, STEP_S, Span, StepFilter, Steps, TrafficQuestion, ask,
-        compared_spans, installed_at,
+        HOUR_S, MINUTE_S, Received, STEP_S, Span, StepFilter, Steps, TrafficQuestion, ask, installed_at,
     },
 };
 
@@ -38,8 +33,6 @@ endpoints!(report, compare, series, unused, admitted_requests);
 const DEFAULT_PERIOD_S: u64 = 5 * MINUTE_S;
 /// A comparison needs this much time before and after the revision.
 const COMPARISON_WINDOW_S: u64 = 10 * MINUTE_S;
-/// The maximum number of degraded routes in a report.
-const WORSE_MAX: usize = 50;
 /// A node that installs a revision this long after its commit was offline or is new.
 const INSTALL_DELAY_MAX_S: u64 = 2 * MINUTE_S;
 
@@ -76,15 +69,9 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let now_s = clock::unix_s();
     let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
     let member = &*node.member().await?;
-    // The aggregated periods must not overlap.
-    let spans = compared_spans(now_s);
-    let mut sums = vec![Span::new(times_s.clone(), query.parts())];
-    if times_s.end > now_s {
-        sums.extend(spans.clone().map(|span| Span::new(span, Parts::ROUTES)));
-    }
+    let sums = vec![Span::new(times_s.clone(), query.parts())];
     let Answers { mut answers, mut silent } =
         ask(&node.traffic, member, TrafficQuestion { sums, steps: None }, &[]).await;
-    let all_silent = silent.clone();
     let cluster = member.consensus.cluster().borrow().clone();
     select_node(member, call.parameters.node, &mut answers, &mut silent)?;
     let (mut sum, mut from_s) = (Sum::default(), None);
@@ -94,12 +81,6 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
             from_s = Some(from_s.map_or(summary.from_s, |first: u64| first.min(summary.from_s)));
         }
     }
-    let mut worse = if times_s.end > now_s {
-        worse_routes(&node, member, &answers, &all_silent, spans[0].start..spans[2].end).await
-    } else {
-        Vec::new()
-    };
-    worse.retain(|worse| query.route.as_ref().is_none_or(|only| *only == worse.route));
     let config = member.consensus.config().borrow().clone();
     let label = |route: &str| {
         let route = config.routes.get(route)?;
@@ -112,7 +93,6 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
         from_s: from_s.unwrap_or(times_s.start),
         to_s: times_s.end.min(now_s),
         total: total(&query, sum.counts(), &config)?,
-        worse,
         by: query.by.to_string(),
         rows: found.rows.into_iter().map(row).collect(),
         more: found.more,
@@ -148,45 +128,6 @@ fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Counts {
     counts
 }
 
-/// Finds the routes that have degraded in `times_s`, and when each degradation began.
-async fn worse_routes(
-    node: &Node,
-    member: &Member,
-    answers: &BTreeMap<NodeId, Received>,
-    silent: &[NodeId],
-    times_s: Range<u64>,
-) -> Vec<WorseRoute> {
-    let counts = [1, 2, 3].map(|index| add_up(answers, index));
-    let [hour, earlier, last] = &counts;
-    let mut traces = find_changes(hour, earlier, last);
-    let certain = traces.len();
-    let mut suspects = find_suspects(hour, earlier, last);
-    suspects.truncate(WORSE_MAX);
-    suspects.retain(|suspect| traces.iter().all(|trace| trace.route != suspect.route));
-    traces.extend(suspects);
-    traces.truncate(WORSE_MAX);
-    if traces.is_empty() {
-        return Vec::new();
-    }
-    let routes = traces.iter().map(|trace| trace.route.clone()).collect();
-    let steps = Steps { times_s, length_s: MINUTE_S, routes, filter: None };
-    let question = TrafficQuestion { sums: Vec::new(), steps: Some(steps) };
-    let minutes = ask(&node.traffic, member, question, silent).await.answers;
-    let mut installs = BTreeMap::new();
-    for (revision, at_s) in counts.iter().flat_map(|counts| &counts.totals().installs) {
-        let first_s = installs.entry(*revision).or_insert(*at_s);
-        *first_s = (*first_s).min(*at_s);
-    }
-    for trace in &mut traces {
-        minutes.values().flat_map(|received| &received.steps).for_each(|minute| trace.add(minute));
-    }
-    let suspects = traces.split_off(certain.min(WORSE_MAX));
-    traces.extend(suspects.into_iter().filter_map(Trace::confirm));
-    let past = member.consensus.past();
-    installs.retain(|revision, at_s| is_timely_install(&past, *revision, *at_s));
-    traces.iter().map(|trace| worse_route(&node.catalog, trace, &installs, &past)).collect()
-}
-
 /// Returns the commit time of a revision, if it is still in the history.
 fn committed_at_s(past: &Past, revision: u64) -> Option<u64> {
     past.history.event_of(Revision(revision)).map(|event| event.at_ms / 1_000)
@@ -195,30 +136,6 @@ fn committed_at_s(past: &Past, revision: u64) -> Option<u64> {
 /// False if this installation was only a node catching up with an old revision.
 fn is_timely_install(past: &Past, revision: u64, installed_s: u64) -> bool {
     committed_at_s(past, revision).is_none_or(|made_s| installed_s <= made_s + INSTALL_DELAY_MAX_S)
-}
-
-fn worse_route(catalog: &Catalog, trace: &Trace, installs: &BTreeMap<u64, u64>, past: &Past) -> WorseRoute {
-    let start = cause::find(catalog, trace, installs, past);
-    let cause = start.and_then(|start| start.cause);
-    let event = cause.and_then(|cause| past.history.event_of(Revision(cause.revision)));
-    WorseRoute {
-        route: trace.route.clone(),
-        change: worse(trace.worse),
-        since_s: start.map(|start| start.at_s),
-        revision: cause.map(|cause| Revision(cause.revision)),
-        author: event.map(|event| event.author.clone()).unwrap_or_default(),
-        message: event.map(|event| event.action.message.clone()).unwrap_or_default(),
-        after_s: cause.map(|cause| cause.seconds),
-    }
-}
-
-fn worse(worse: traffic::Worse) -> Worse {
-    match worse {
-        traffic::Worse::Errors { from, to } => Worse::Errors { from, to },
-        traffic::Worse::Slower { from_us, to_us } => {
-            Worse::Slower { from_ms: from_us / 1e3, to_ms: to_us / 1e3 }
-        }
-    }
 }
 
 fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
@@ -348,22 +265,52 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
         minute_s.saturating_sub(COMPARISON_WINDOW_S)..minute_s,
         minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARISON_WINDOW_S,
     ];
-    let sums = sides.into_iter().map(|side| Span::new(side, Parts::ROUTES)).collect();
+    let sums = sides.clone().into_iter().map(|side| Span::new(side, Parts::ROUTES)).collect();
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
-    let routes =
-        traffic::compare(&add_up(&answers, 0), &add_up(&answers, 1)).into_iter().map(compared).collect();
+    // The cluster may be younger than the first side, and the second side may not have ended.
+    let first_s = answers.values().filter_map(|received| Some(received.sums.first()?.as_ref()?.from_s)).min();
+    let before = (&add_up(&answers, 0), minute_s.saturating_sub(first_s.unwrap_or(minute_s)));
+    let after = (&add_up(&answers, 1), sides[1].end.min(clock::unix_s()).saturating_sub(sides[1].start));
+    let mut routes: Vec<ComparedRoute> = traffic::compare(before, after).into_iter().map(compared).collect();
+    // Only refusals can come from an object that a route does not name, such as a group or a key.
+    for route in routes
+        .iter_mut()
+        .filter(|route| matches!(route.worse, Some(Worse::Errors { .. } | Worse::Slower { .. })))
+    {
+        let objects = history::objects_of(&node.catalog, &past, &route.route);
+        if past.history.can_undo(Revision(revision))
+            && !history::is_listed(&past, Revision(revision), Some(&objects))
+        {
+            route.worse = None;
+        }
+    }
     let comparison = TrafficComparison { revision: Revision(revision), installed_s, routes, silent };
     reply::json(&comparison)
 }
 
-fn compared(Comparison { route, before, after, worse: change }: Comparison) -> ComparedRoute {
-    let side = |side: Side| ComparedSide {
-        requests: side.requests,
-        errors: side.errors,
-        p99_ms: side.p99_us.map(|us| us / 1e3),
+fn compared(Comparison { route, before, after, worse }: Comparison) -> ComparedRoute {
+    let [before, after] = [before, after].map(|Side { requests, client_errors, errors, p99_us }| {
+        ComparedSide { requests, client_errors, errors, p99_ms: p99_us.map(|us| us / 1e3) }
+    });
+    let shares = |bad: fn(ComparedSide) -> u64| {
+        [before, after].map(|side| bad(side) as f64 / side.requests.max(1) as f64)
     };
-    ComparedRoute { route, before: side(before), after: side(after), worse: change.map(worse) }
+    let worse = worse.map(|symptom| match symptom {
+        Symptom::Errors => {
+            let [from, to] = shares(|side| side.errors);
+            Worse::Errors { from, to }
+        }
+        Symptom::ClientErrors => {
+            let [from, to] = shares(|side| side.client_errors);
+            Worse::ClientErrors { from, to }
+        }
+        Symptom::Slow => Worse::Slower {
+            from_ms: before.p99_ms.unwrap_or_default(),
+            to_ms: after.p99_ms.unwrap_or_default(),
+        },
+    });
+    ComparedRoute { route, before, after, worse }
 }
 
 /// Returns the length of a chart's steps. A chart has at most about 400 steps, and none is shorter
@@ -419,13 +366,14 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         })
     };
     let (past, mut installs) = (member.consensus.past(), add_up(&answers, 0).totals().installs.clone());
-    let objects = routes.first().map(|route| cause::objects_of(&node.catalog, &past, route));
+    let objects = routes.first().map(|route| history::objects_of(&node.catalog, &past, route));
     installs.retain(|revision, at_s| {
         is_timely_install(&past, *revision, *at_s)
             && history::is_listed(&past, Revision(*revision), objects.as_deref())
     });
     // Trim the empty start, or a new cluster's data would be squeezed against the chart's edge.
-    let first_s = steps.keys().next().map_or(0, |first_s| (*first_s).min(now_s.saturating_sub(SPAN_S)));
+    let first_s =
+        steps.keys().next().map_or(0, |first_s| (*first_s).min(now_s.saturating_sub(DEFAULT_PERIOD_S)));
     let series = TrafficSeries {
         from_s: times_s.start.max(first_s),
         to_s: times_s.end.min(now_s),

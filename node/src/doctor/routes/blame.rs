@@ -1,0 +1,154 @@
+//! Finds the revision that has made a route worse. A revision is only named if it has changed something
+//! that the route uses.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use gateway::Catalog;
+use model::{Config, Kind, Name, PolicyCatalog, Revision, config::StoredObject, event::Event};
+use raft::Past;
+use serde_json::Value;
+use traffic::{Failure, Regression, SLICE_S, Series};
+
+/// The maximum time from a revision to its effect, in seconds. A rate limit first uses up its burst.
+const DELAY_MAX_S: u64 = 120;
+/// How long the judge can need to find a regression, in seconds.
+const DETECTION_MAX_S: u64 = 90;
+/// The maximum number of recent revisions that are examined.
+const REVISIONS_MAX: usize = 64;
+
+/// A revision that can affect requests.
+#[derive(Debug, Clone)]
+pub(super) struct Change {
+    pub(super) revision: Revision,
+    pub(super) author: String,
+    pub(super) message: String,
+    /// False if `gwctl revert` can't undo it, as for a secret or a key.
+    pub(super) can_revert: bool,
+    /// The routes with recent requests that use an object of the change, or that it has deleted.
+    pub(super) routes: BTreeSet<String>,
+    /// True if it has changed or removed a consumer, a group or a key, or has revoked tokens.
+    affects_callers: bool,
+    at_s: u64,
+}
+
+impl Change {
+    /// True if hardly any requests were served between the change and `since_s`.
+    pub(super) fn is_just_before(&self, since_s: u64, series: &Series) -> bool {
+        self.is_before(since_s) && series.sum(&(self.at_s + SLICE_S..since_s)).requests < 10
+    }
+
+    fn is_before(&self, since_s: u64) -> bool {
+        (since_s.saturating_sub(DELAY_MAX_S)..=since_s + SLICE_S).contains(&self.at_s)
+    }
+}
+
+/// Returns the change that most likely has caused the regression of a route. `changes` has the newest first.
+pub(super) fn find<'a>(
+    changes: &'a [Change],
+    route: &str,
+    regression: &Regression,
+    failure: &Failure,
+    series: &Series,
+) -> Option<&'a Change> {
+    let is_refusal = failure.reason.is_some() && matches!(failure.status, Some(401 | 403 | 429));
+    let is_limit = is_refusal && failure.status == Some(429);
+    let timely = changes.iter().filter(|change| {
+        change.is_just_before(regression.since_s, series)
+            || (is_limit && change.is_before(regression.since_s))
+    });
+    let of_route = timely.clone().find(|change| change.routes.contains(route));
+    of_route.or_else(|| timely.clone().find(|change| is_refusal && change.affects_callers))
+}
+
+/// Returns the recent revisions that affect callers or any of the `active` routes, the newest first.
+pub(super) fn recent_changes(catalog: &Catalog, past: &Past, active: &[String], now_s: u64) -> Vec<Change> {
+    let is_recent = |event: &&Arc<Event>| event.at_ms / 1_000 + DELAY_MAX_S + DETECTION_MAX_S >= now_s;
+    let events =
+        past.history.events().take_while(is_recent).filter_map(|event| Some((event, event.revision?)));
+    let change = |(event, revision): (&Arc<Event>, Revision)| {
+        let (objects, affects_callers) = changed_objects(past, event, revision);
+        let routes = affected_routes(catalog, &past.config, objects, active);
+        (affects_callers || !routes.is_empty()).then(|| Change {
+            revision,
+            author: event.author.clone(),
+            message: event.action.message.clone(),
+            can_revert: past.history.can_undo(revision),
+            routes,
+            affects_callers,
+            at_s: event.at_ms / 1_000,
+        })
+    };
+    events.take(REVISIONS_MAX).filter_map(change).collect()
+}
+
+/// Returns the objects whose behaviour a revision has changed, and whether it affects existing callers.
+fn changed_objects(past: &Past, event: &Event, revision: Revision) -> (BTreeSet<(Kind, Name)>, bool) {
+    let (mut objects, mut affects_callers) = (BTreeSet::new(), false);
+    for change in past.changes_of(revision).unwrap_or_default() {
+        if behaviour(change.before.as_ref()) != behaviour(change.after.as_ref()) {
+            affects_callers |= change.before.is_some() && matches!(change.kind, Kind::Consumer | Kind::Group);
+            objects.insert((change.kind, change.name));
+        }
+    }
+    // The history has no versions of these kinds.
+    for kind in [Kind::Key, Kind::Revocation, Kind::Secret, Kind::Schema, Kind::RuleSet] {
+        let subjects = event.objects.iter().filter(|subject| subject.kind == kind.singular());
+        for name in subjects.filter_map(|subject| Name::new(&subject.name).ok()) {
+            let exists = past.config.get(kind, &name).is_some();
+            affects_callers |= (kind == Kind::Key && !exists) || (kind == Kind::Revocation && exists);
+            objects.insert((kind, name));
+        }
+    }
+    (objects, affects_callers)
+}
+
+/// Returns an object without the fields that can't change a response.
+fn behaviour(object: Option<&StoredObject>) -> Option<Value> {
+    let mut fields: serde_json::Map<String, Value> = serde_json::from_slice(&object?.doc).ok()?;
+    fields.retain(|name, _| !["labels", "access_log"].contains(&name.as_str()));
+    Some(fields.into())
+}
+
+/// Returns the `active` routes that are among the `changed` objects, or use any of them.
+fn affected_routes(
+    catalog: &Catalog,
+    config: &Config,
+    mut changed: BTreeSet<(Kind, Name)>,
+    active: &[String],
+) -> BTreeSet<String> {
+    changed.retain(|(kind, _)| !matches!(kind, Kind::Key | Kind::Consumer | Kind::Revocation));
+    if changed.is_empty() {
+        return BTreeSet::new();
+    }
+    let secrets: Vec<String> = changed
+        .iter()
+        .filter(|(kind, _)| *kind == Kind::Secret)
+        .map(|(_, name)| format!(r#""secret":"{name}""#))
+        .collect();
+    let has_secret = |kind: Kind, name: &Name| {
+        let text = |stored: StoredObject| String::from_utf8_lossy(&stored.doc).into_owned();
+        !secrets.is_empty()
+            && config
+                .get(kind, name)
+                .map(text)
+                .is_some_and(|doc| secrets.iter().any(|secret| doc.contains(secret)))
+    };
+    let is_changed =
+        |kind: Kind, name: &Name| changed.contains(&(kind, name.clone())) || has_secret(kind, name);
+    let policies = config.policies.iter().filter(|(name, policy)| {
+        let named = catalog.references(&policy.spec).unwrap_or_default();
+        is_changed(Kind::Policy, name) || named.iter().any(|named| is_changed(named.kind, &named.name))
+    });
+    let policies: BTreeSet<&Name> = policies.map(|(name, _)| name).collect();
+    let is_affected = |name: &Name| {
+        let uses_changed = |route: &model::Route| {
+            let own = config.policies_of(route);
+            route.calls().any(|(_, upstream)| is_changed(Kind::Upstream, upstream))
+                || own.requirements.iter().any(|one| is_changed(Kind::Requirement, one.name))
+                || own.names().into_iter().any(|policy| policies.contains(policy))
+        };
+        is_changed(Kind::Route, name)
+            || config.routes.get(name).is_some_and(|route| uses_changed(&route.spec))
+    };
+    active.iter().filter(|route| Name::new(route).is_ok_and(|name| is_affected(&name))).cloned().collect()
+}

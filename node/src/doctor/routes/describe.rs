@@ -1,0 +1,185 @@
+//! Turns incidents into problems, one for each cause.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use model::{
+    Name,
+    api::{FoundProblem, Impact, ProblemKind, Severity},
+};
+use traffic::{Failure, Symptom};
+
+use super::{Incident, Incidents, blame::Change};
+
+/// A warning that was known this long before a regression does not explain it.
+const WARNING_AGE_MAX_MS: u64 = 30_000;
+
+impl Incidents {
+    /// Adds the incidents to the problems that the checks have found. An incident becomes a problem of its
+    /// own only if none of these explains it.
+    pub(in crate::doctor) fn add_to(&mut self, found: &mut Vec<FoundProblem>) {
+        let mut by_cause = BTreeMap::<_, Vec<&Incident>>::new();
+        for incident in &mut self.0 {
+            if incident.regression.ended_s.is_none()
+                && let Some(dependency) = incident.find_dependency(found)
+            {
+                incident.dependency = Some(dependency.clone());
+            }
+            by_cause
+                .entry((incident.cause(), incident.regression.ended_s.is_some()))
+                .or_default()
+                .push(incident);
+        }
+        // Open incidents come before ended incidents of the same cause.
+        for (((kind, subject), has_ended), mut incidents) in by_cause {
+            incidents.sort_by_key(|incident| Reverse(incident.harmed));
+            let Some(problem) = describe(&incidents) else { continue };
+            match found.iter_mut().find(|known| (known.problem, &known.subject) == (kind, &subject)) {
+                Some(_) if has_ended => {}
+                Some(known) => *known = problem,
+                None => found.push(problem),
+            }
+        }
+    }
+}
+
+impl Incident {
+    /// Returns the problem that explains the incident.
+    fn find_dependency<'a>(&self, found: &'a [FoundProblem]) -> Option<&'a FoundProblem> {
+        let explains = |problem: &&FoundProblem| {
+            let is_new = problem.since_ms + WARNING_AGE_MAX_MS >= self.regression.since_s * 1_000;
+            self.regression.symptom != Symptom::ClientErrors
+                && (problem.severity == Severity::Critical || is_new)
+                && self.row.routes.iter().all(|route| problem.routes.iter().any(|own| own.as_str() == route))
+        };
+        found.iter().filter(explains).min_by_key(|problem| (problem.severity, problem.problem))
+    }
+
+    /// Returns the kind and the subject of the incident's problem.
+    fn cause(&self) -> (ProblemKind, String) {
+        let subject = match (&self.dependency, &self.change, &self.only_node, &self.failure.upstream) {
+            (Some(dependency), ..) => return (dependency.problem, dependency.subject.clone()),
+            (_, Some(change), ..) => format!("revision {}", change.revision),
+            (_, _, Some(node), _) => format!("node {node}"),
+            (.., Some(upstream)) => format!("upstream {upstream}"),
+            _ => format!("route {}", self.row.routes.join(", ")),
+        };
+        (ProblemKind::ErrorsUp, subject)
+    }
+}
+
+/// Describes the incidents of one cause. The first has harmed most requests.
+fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
+    let first = *incidents.first()?;
+    let mut routes: Vec<Name> = Vec::new();
+    for route in incidents.iter().flat_map(|incident| &incident.row.routes) {
+        routes.extend(Name::new(route).ok().filter(|route| !routes.contains(route)));
+    }
+    // Each incident counts by its number of requests.
+    let weight = |incident: &&Incident| f64::from(incident.harmed) / incident.regression.peak().max(0.01);
+    let mean = |share: fn(&Incident) -> f64| {
+        let sum: f64 = incidents.iter().map(|incident| share(incident) * weight(incident)).sum();
+        sum / incidents.iter().map(weight).sum::<f64>().max(1.0)
+    };
+    let impact = Impact {
+        usual: mean(|incident| incident.regression.usual.unwrap_or_default()),
+        share: mean(|incident| incident.regression.share),
+        peak: mean(|incident| incident.regression.peak()),
+    };
+    let route = routes.first()?;
+    let which = match routes.len() - 1 {
+        0 => route.to_string(),
+        1 => format!("{route} and 1 other route"),
+        others => format!("{route} and {others} other routes"),
+    };
+    let rise = format!(
+        "{which}: {} rose from {} to {}",
+        symptom(first),
+        percent(impact.usual),
+        percent(impact.peak)
+    );
+    let rise =
+        rise + &first.only_node.as_ref().map(|node| format!(", only on node {node}")).unwrap_or_default();
+    let mut problem = match (&first.dependency, &first.change) {
+        (Some(dependency), _) => FoundProblem { clients: rise, ..dependency.clone() },
+        (None, change) => {
+            let (what, next) = match change {
+                Some(change) => (
+                    format!("{rise}, just after {}", revision(change)),
+                    format!("gwctl diff {}", change.revision),
+                ),
+                None => (
+                    format!("{rise}{}. No revision has caused this", source(first)),
+                    format!("gwctl requests --route {route}"),
+                ),
+            };
+            let clients = match first.regression.symptom {
+                Symptom::Errors => "requests fail",
+                Symptom::ClientErrors => "requests that succeeded before are refused",
+                Symptom::Slow => "requests take much longer",
+            };
+            let next = match first.regression.symptom {
+                Symptom::Slow if change.is_none() => format!("gwctl traffic --route {route} --by target"),
+                _ => next,
+            };
+            FoundProblem::new(ProblemKind::ErrorsUp, first.cause().1, what, clients, next)
+        }
+    };
+    if let Some(change) =
+        first.change.as_ref().filter(|change| change.can_revert && problem.revision.is_none())
+    {
+        if first.dependency.is_some() {
+            problem.what += &format!(", just after {}", revision(change));
+        }
+        problem.next += &format!(". To undo it: gwctl revert {}", change.revision);
+        problem.revision = Some(change.revision);
+    }
+    let regressions = || incidents.iter().map(|incident| &incident.regression);
+    Some(FoundProblem {
+        since_ms: regressions().map(|regression| regression.since_s).min()? * 1_000,
+        ended_ms: regressions()
+            .filter_map(|regression| regression.ended_s)
+            .max()
+            .map(|ended_s| ended_s * 1_000),
+        routes,
+        impact: Some(impact),
+        ..problem.critical()
+    })
+}
+
+fn percent(share: f64) -> String {
+    if (0.0005..0.1).contains(&share) {
+        format!("{:.1} %", share * 100.0)
+    } else {
+        format!("{:.0} %", share * 100.0)
+    }
+}
+
+/// Names the bad responses, for example `refusals (401 key_missing)`.
+fn symptom(Incident { regression, failure: Failure { status, reason, .. }, .. }: &Incident) -> String {
+    let kind = match (regression.symptom, reason) {
+        (Symptom::Slow, _) => return "slow responses".to_owned(),
+        (Symptom::Errors, _) => "errors",
+        (Symptom::ClientErrors, Some(_)) => "refusals",
+        (Symptom::ClientErrors, None) => "client errors",
+    };
+    match (status, reason) {
+        (Some(status), Some(reason)) => format!("{kind} ({status} {reason})"),
+        (Some(status), None) => format!("{kind} ({status})"),
+        (None, _) => kind.to_owned(),
+    }
+}
+
+/// Says where the bad responses come from, as the end of a sentence.
+fn source(Incident { regression, failure, .. }: &Incident) -> String {
+    let Some(upstream) = &failure.upstream else { return String::new() };
+    match (regression.symptom, &failure.reason) {
+        (Symptom::Slow, _) => format!(": the targets of upstream {upstream} are slow"),
+        (_, Some(_)) => format!(": requests to the targets of upstream {upstream} fail"),
+        (_, None) => format!(": they come from the targets of upstream {upstream}"),
+    }
+}
+
+fn revision(Change { revision, author, message, .. }: &Change) -> String {
+    let message = if message.is_empty() { String::new() } else { format!(" (\"{message}\")") };
+    format!("revision {revision} by {author}{message}")
+}
