@@ -33,6 +33,21 @@ tests:
               summary: "The cluster has the problem TargetsOut."
               description: "gwctl doctor says what to do."
 
+  - name: a critical problem causes only the critical alert
+    interval: 1m
+    input_series:
+      - {series: 'phalanx_problem{job="phalanx", instance="a:9000", problem="ErrorsUp"}', values: "0 1 1 1"}
+      - {series: 'phalanx_problem_critical{job="phalanx", instance="a:9000", problem="ErrorsUp"}', values: "0 1 1 1"}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: PhalanxProblem, exp_alerts: []}
+      - eval_time: 2m
+        alertname: PhalanxCriticalProblem
+        exp_alerts:
+          - exp_labels: {job: phalanx, problem: ErrorsUp, severity: critical}
+            exp_annotations:
+              summary: "The cluster has the critical problem ErrorsUp."
+              description: "gwctl doctor names the cause."
+
   - name: one panic causes an alert for a while
     interval: 1m
     input_series:

@@ -15,8 +15,19 @@ groups:
           summary: "Prometheus can't reach {{ $labels.instance }}."
           description: "gwctl cluster status shows whether the other nodes reach it."
 
+      # The nodes have already ruled out bursts and chance.
+      - alert: PhalanxCriticalProblem
+        expr: max by (job, problem) (phalanx_problem_critical{job=~"phalanx.*"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster has the critical problem {{ $labels.problem }}."
+          description: "gwctl doctor names the cause."
+
       - alert: PhalanxProblem
-        expr: max by (job, problem) (phalanx_problem{job=~"phalanx.*"}) > 0
+        expr: >-
+          max by (job, problem) (phalanx_problem{job=~"phalanx.*"}) > 0
+          unless max by (job, problem) (phalanx_problem_critical{job=~"phalanx.*"}) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
