@@ -286,6 +286,8 @@ fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
          {gwctl} console   # the same in a browser\n  \
          {gwctl} cluster status\n  \
          kill -9 {pid}   # the leader; then: curl -i http://127.0.0.1:{left}/hello\n\n\
+         Break something, and watch the console or `gwctl doctor` find the cause:\n  \
+         {gwctl} policy set keys --set in.header=x-apikey -m 'a typo'\n\n\
          Ctrl-C ends it.",
         pid = nodes.get(leader).map_or(0, |node| node.child.id()),
         left = if leader == 1 { PROXY + 3 } else { PROXY + 2 },

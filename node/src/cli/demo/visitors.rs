@@ -8,8 +8,8 @@ use tokio::{
 };
 
 /// The time between two requests.
-const INTERVAL: Duration = Duration::from_millis(200);
-/// The paths that are requested in turn. Some need the API key, one fails, one is an attack, and
+const INTERVAL: Duration = Duration::from_millis(100);
+/// The paths that are requested in turn. Some need the API key, one is an attack, and
 /// the last matches no route. The count is not a multiple of the node count.
 const REQUESTS: [&str; 13] = [
     "GET /orders/7",
@@ -20,7 +20,7 @@ const REQUESTS: [&str; 13] = [
     "GET /private/report",
     "GET /search?q=shoes",
     "GET /orders/9",
-    "GET /maintenance",
+    "GET /private",
     "GET /news",
     "GET /search?q=<script>alert(1)</script>",
     "GET /hello",
