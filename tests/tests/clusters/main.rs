@@ -29,6 +29,7 @@ mod gwctl;
 mod histories;
 mod history;
 mod identity;
+mod incidents;
 mod installation;
 mod isolation;
 mod layers;

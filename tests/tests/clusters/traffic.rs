@@ -1,11 +1,7 @@
 //! `gwctl traffic`: any node knows the requests of all nodes.
 
-use std::{sync::Arc, time::SystemTime};
-
-use journal::{Archive, Series, SystemFiles};
 use phalanx_tests::{Cluster, Origin, gwctl::formed, http, until};
 use serde_json::{Value, json};
-use traffic::{Counts, Parts, Record};
 
 fn rows(report: &Value) -> Vec<(String, u64)> {
     let rows = report["rows"].as_array().unwrap().iter();

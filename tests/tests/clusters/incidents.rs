@@ -1,0 +1,81 @@
+//! In an incident, the list of problems names the true causes.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::{SocketAddr, TcpListener},
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
+
+use phalanx_tests::{Cluster, Origin, gwctl::formed, http, until};
+use serde_json::{Value, json};
+
+/// Requests these paths from all nodes in turn, until the returned sender is dropped.
+fn send_traffic(proxies: Vec<SocketAddr>, paths: &'static [&str]) -> mpsc::Sender<()> {
+    let (sender, stopped) = mpsc::channel();
+    thread::spawn(move || {
+        for proxy in proxies.iter().cycle() {
+            paths.iter().for_each(|path| drop(http::get(*proxy, path, &[])));
+            if stopped.recv_timeout(Duration::from_millis(100)) == Err(mpsc::RecvTimeoutError::Disconnected) {
+                return;
+            }
+        }
+    });
+    sender
+}
+
+/// Waits for a problem that has harmed this route.
+fn problem_of(cluster: &Cluster, route: &str, is_wanted: fn(&Value) -> bool) -> Value {
+    until(&format!("a problem names {route}"), || {
+        let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
+        let names_route = |found: &&Value| found["impact"].is_object() && found["routes"] == json!([route]);
+        report["problems"].as_array()?.iter().filter(names_route).find(|found| is_wanted(found)).cloned()
+    })
+}
+
+#[test]
+fn simultaneous_incidents_each_have_their_own_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut cluster, gwctl) = formed(dir.path());
+    cluster.join();
+    let (web, payments) = (Origin::start(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let route =
+        |path: &str, upstream: &str| json!({"match": [{"path": {"prefix": path}}], "upstream": upstream});
+    let upstream = |address: SocketAddr| json!({"targets": [{"address": address.to_string()}]});
+    let document = json!({
+        "version": 1,
+        "upstreams": {"web": upstream(web.address), "payments": upstream(payments.local_addr().unwrap())},
+        "policies": {"keys": {"type": "api-key"}},
+        "routes": {"shop": route("/shop", "web"), "old": route("/old", "web"), "pay": route("/pay", "payments")},
+    });
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    let _traffic = send_traffic(cluster.proxies(&[0, 1]), &["/shop", "/old", "/pay", "/wp-login.php"]);
+    // These requests are the baseline.
+    for stream in payments.incoming().take(150) {
+        let mut stream = BufReader::new(stream.unwrap());
+        (&mut stream).lines().map_while(Result::ok).find(String::is_empty);
+        stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").unwrap();
+    }
+    drop(payments);
+
+    let change = |line: &str| gwctl.json(line)["revision"].clone();
+    let locked = change("route set shop --add policies=keys -m oops");
+    let moved = change("route set old --path /older");
+    change("route set pay --set labels.team=money");
+    change("route set shop --set response.headers.set.x-version=two");
+
+    let lockout = problem_of(&cluster, "shop", |_| true);
+    let what = lockout["what"].as_str().unwrap();
+    assert!(what.starts_with("shop: refusals (401 key_missing) rose from 0 %"), "{lockout}");
+    assert!(what.ends_with("(\"oops\")"), "{lockout}");
+    assert_eq!((&lockout["revision"], &lockout["severity"]), (&locked, &json!("critical")));
+    assert_eq!(problem_of(&cluster, "old", |_| true)["revision"], moved);
+    let outage = problem_of(&cluster, "pay", |found| found["problem"] == "TargetsOut");
+    assert_eq!((&outage["subject"], &outage["revision"]), (&json!("payments"), &Value::Null));
+    assert!(gwctl.must("traffic").contains("shop: refusals"));
+
+    change("route set shop --remove policies=keys");
+    let ended = problem_of(&cluster, "shop", |found| found["ended_ms"].is_u64());
+    assert!(ended["impact"]["peak"].as_f64() > Some(0.9) && ended["impact"]["share"] == 0.0, "{ended}");
+}
