@@ -11,7 +11,6 @@ use crate::{
     client::NodeNames,
     command::token::format_span,
     output::table::{Table, omitted_rows},
-    text::LINE_WIDTH,
 };
 
 /// Formats a number with thousands separators.
@@ -121,7 +120,7 @@ pub(super) fn headings(by: &str) -> Vec<String> {
 
 /// Formats the rows. If long names make the table too wide, it has fewer columns.
 fn table(report: &TrafficReport) -> String {
-    let mut columns = match report.by.as_str() {
+    let columns = match report.by.as_str() {
         "status" | "reason" | "reason,policy" => vec!["REQUESTS", "SHARE"],
         "address" | "path" => vec!["REQUESTS (APPROXIMATE)"],
         _ if report.rows.iter().all(|row| row.bytes.is_none()) => {
@@ -133,21 +132,11 @@ fn table(report: &TrafficReport) -> String {
         }
         _ => vec!["REQUESTS", "4XX", "ERRORS", "P50", "P95", "P99", "BYTES", "BUSIEST CONSUMER"],
     };
-    for least_needed in ["P95", "BYTES", "P50", "BUSIEST CONSUMER"] {
-        let text = table_with(report, &columns);
-        if text.lines().all(|line| line.chars().count() <= LINE_WIDTH) {
-            return text;
-        }
-        columns.retain(|column| *column != least_needed);
-    }
-    table_with(report, &columns)
-}
-
-fn table_with(report: &TrafficReport, columns: &[&str]) -> String {
     let keys = headings(&report.by);
     let head: Vec<&str> = keys.iter().map(String::as_str).chain(columns.iter().copied()).collect();
     let numbers = keys.len()..head.len() - usize::from(columns.contains(&"BUSIEST CONSUMER"));
-    let mut table = Table::new(&head).with_numbers(numbers);
+    let mut table =
+        Table::new(&head).with_numbers(numbers).with_optional(&["P95", "BYTES", "P50", "BUSIEST CONSUMER"]);
     for row in &report.rows {
         let cells = columns.iter().map(|column| match *column {
             "SHARE" => part(row.requests, report.total.requests),
@@ -359,13 +348,5 @@ mod tests {
             silent: Vec::new(),
         });
         assert!(text.contains("too few requests to be sure") && text.contains("  maybe\n"), "{text}");
-    }
-
-    #[test]
-    fn a_table_with_the_longest_names_fits_into_a_terminal() {
-        let mut long = example();
-        long.rows[0].keys = vec!["r".repeat(63)];
-        let text = table(&long);
-        assert!(text.lines().all(|line| line.len() <= LINE_WIDTH) && text.contains("4.1 %"), "{text}");
     }
 }
