@@ -5,6 +5,15 @@ export * from "./objects.d.ts";
 
 export type AccessLog = boolean | string;
 
+export type AdmittedReport = {
+  from_s?: number;
+  items: Array<ConsumerRequests>;
+  left?: Array<NodeId>;
+  silent?: Array<NodeId>;
+  to_s: number;
+  unassigned?: number;
+};
+
 export type AttackReport = {
   at_ms: number;
   findings: Array<ReportedFinding>;
@@ -50,6 +59,7 @@ export type CacheUsage = {
 export type Candidate = {
   failed?: string;
   index: number;
+  is_close: boolean;
   matcher: string;
   route: string;
 };
@@ -89,6 +99,7 @@ export type ComparedRoute = {
 };
 
 export type ComparedSide = {
+  client_errors: number;
   errors: number;
   p99_ms?: number;
   requests: number;
@@ -131,6 +142,15 @@ export type Consumer = {
   aliases?: Array<string>;
   disabled?: boolean;
   groups?: Array<string>;
+  labels?: Record<string, string>;
+};
+
+export type ConsumerRequests = {
+  admitted: number;
+  consumer: string;
+  failed: number;
+  labels?: Record<string, string>;
+  refused: number;
 };
 
 export type Counts = {
@@ -222,11 +242,41 @@ export type Explanation = {
   tcp_route?: string;
 };
 
+export type FailedRequest = {
+  at_ms: number;
+  attempts: Array<RequestAttempt>;
+  bytes_in: number;
+  bytes_out: number;
+  client: string;
+  consumer?: string;
+  duration_ms: number;
+  grpc_status?: number;
+  method?: string;
+  node_id: NodeId;
+  policy?: string;
+  reason?: string;
+  request_id: string;
+  revision: Revision;
+  route?: string;
+  status: number;
+  url?: string;
+};
+
+export type FailedRequests = {
+  items: Array<FailedRequest>;
+  silent?: Array<NodeId>;
+};
+
 export type FoundProblem = {
   clients: string;
+  ended_ms?: number;
+  impact?: Impact;
   next: string;
   nodes: Array<NodeId>;
   problem: ProblemKind;
+  revision?: Revision;
+  routes?: Array<string>;
+  severity: Severity;
   since_ms: number;
   subject?: string;
   what: string;
@@ -249,6 +299,12 @@ export type HistoryReport = {
   revision: Revision;
   since: Revision;
   unconfirmed?: UnconfirmedChange;
+};
+
+export type Impact = {
+  peak: number;
+  share: number;
+  usual: number;
 };
 
 export type JoinResult = {
@@ -416,13 +472,25 @@ export type PathRewrite = {
   prefix?: string;
 };
 
+export type PolicyCounts = {
+  admitted: number;
+  reasons: Record<string, number>;
+  refused: number;
+  would_refuse: number;
+};
+
 export type PolicyResult = "passes" | "refuses" | "would_refuse" | "answers" | "not_checked" | "not_reached";
+
+export type PolicyStatsReport = {
+  policies: Record<string, PolicyCounts>;
+  silent?: Array<NodeId>;
+};
 
 export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "TargetsOut" | "ErrorsUp" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer";
 
 export type ProblemReport = {
   checks: number;
@@ -507,6 +575,16 @@ export type ReportedFinding = {
   score: number;
   target: string;
   value: string;
+};
+
+export type RequestAttempt = {
+  duration_ms: number;
+  reason?: string;
+  start_ms: number;
+  status?: number;
+  step?: string;
+  target?: string;
+  upstream: string;
 };
 
 export type RequestChanges = {
@@ -607,6 +685,8 @@ export type Session = {
   role: Role;
 };
 
+export type Severity = "critical" | "warning";
+
 export type SplitUpstream = {
   request?: RequestChanges;
   response?: ResponseChanges;
@@ -696,20 +776,36 @@ export type TargetCheckResult = {
 };
 
 export type TargetHealth = {
+  address: string | null;
   back_in_ms?: number;
   checked: boolean;
+  drain?: string;
   failures: number;
   found?: Array<TargetCheckResult>;
+  nodes?: Array<TargetOnNode>;
+  open_requests: number;
+  source: string;
   state: string;
+  summary: string;
   target: string;
   upstream: string;
+  weight: number;
   why?: string;
+  zone: string | null;
 };
 
 export type TargetHealthReport = {
   items: Array<TargetHealth>;
   out: number;
+  silent?: Array<NodeId>;
   targets: number;
+};
+
+export type TargetOnNode = {
+  has_drain: boolean;
+  node_id: NodeId;
+  open_requests: number;
+  state: string;
 };
 
 export type TcpCandidate = {
@@ -769,7 +865,6 @@ export type TrafficReport = {
   silent?: Array<NodeId>;
   to_s: number;
   total: TrafficTotal;
-  worse?: Array<WorseRoute>;
 };
 
 export type TrafficRow = {
@@ -781,6 +876,7 @@ export type TrafficRow = {
   keys: Array<string>;
   last_s?: number;
   ms?: Quantiles;
+  refused?: number;
   requests: number;
 };
 
@@ -862,6 +958,10 @@ export type Verb = "create" | "update" | "delete";
 export type WafOutcome = "passed" | "refused" | "would_refuse";
 
 export type Worse = {
+  client_errors?: {
+    from: number;
+    to: number;
+  };
   errors?: {
     from: number;
     to: number;
@@ -870,16 +970,6 @@ export type Worse = {
     from_ms: number;
     to_ms: number;
   };
-};
-
-export type WorseRoute = {
-  after_s?: number;
-  author?: string;
-  change: Worse;
-  message?: string;
-  revision?: Revision;
-  route: string;
-  since_s?: number;
 };
 
 export type WriteResult = {
