@@ -44,15 +44,17 @@ pub struct Record {
     pub code: u8,
     /// The gRPC status. 0 stands for success, or a request without gRPC.
     pub grpc_status: u8,
+    /// True if the body of the response has ended with an error.
+    pub is_incomplete: bool,
 }
 
 impl Record {
-    /// True for 5xx responses, and for the gRPC statuses that count as server errors: unknown,
+    /// True for 5xx and incomplete responses, and for the gRPC statuses that count as server errors: unknown,
     /// deadline exceeded, unimplemented, internal, unavailable and data loss (OpenTelemetry,
     /// semantic conventions for gRPC).
     #[must_use]
     pub fn is_error(&self) -> bool {
-        self.status >= 500 || matches!(self.grpc_status, 2 | 4 | 12..=15)
+        self.status >= 500 || self.is_incomplete || matches!(self.grpc_status, 2 | 4 | 12..=15)
     }
 
     /// Returns the code's id in a name table whose first entries are "none" and "others".

@@ -17,7 +17,7 @@ const SLOW_MAX_S: u64 = 3_600;
 /// What most requests with a symptom have in common.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Failure {
-    /// The status. `None` for slow requests and for errors of gRPC.
+    /// The status. `None` for slow requests, incomplete responses and errors of gRPC.
     pub status: Option<u32>,
     /// The reason, if the gateway itself has refused or failed the requests.
     pub reason: Option<String>,
@@ -128,7 +128,8 @@ fn describe(counts: &Counts, route: &str, stats: &RequestStats, symptom: Symptom
     let status =
         stats.statuses.iter().filter(|(status, _)| statuses.contains(status)).max_by_key(|one| one.1);
     // Reasons are not counted by status, so this takes the reason with about the same count.
-    let code = status.and_then(|(_, count)| {
+    let count = status.map_or_else(|| stats.tally.errors, |(_, count)| count);
+    let code = Some(count).filter(|_| symptom != Symptom::Slow).and_then(|count| {
         let near = stats.codes.iter().filter(|(_, other)| other.abs_diff(count) <= count / 2);
         near.min_by_key(|(_, other)| other.abs_diff(count)).filter(|(code, _)| *code != NONE_ID)
     });

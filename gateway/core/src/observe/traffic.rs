@@ -185,6 +185,7 @@ impl Traffic {
             status: status.as_u16(),
             code,
             grpc_status: labels.grpc_status,
+            is_incomplete: *reason == Some(Reason::ResponseIncomplete),
         };
         counting.record(|recorder| recorder.record(labels.route.epoch, record));
     }

@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use gateway::Reason;
 use model::{
     Name,
     api::{FoundProblem, Impact, ProblemKind, Severity},
@@ -114,7 +115,7 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
             };
             let clients = match first.regression.symptom {
                 Symptom::Errors => "requests fail",
-                Symptom::ClientErrors => "requests that succeeded before are refused",
+                Symptom::ClientErrors => "requests that succeeded before get a 4xx status",
                 Symptom::Slow => "requests take much longer",
             };
             let next = match first.regression.symptom {
@@ -154,10 +155,15 @@ fn percent(share: f64) -> String {
     }
 }
 
+fn is_abandoned(reason: Option<&str>) -> bool {
+    reason == Some(Reason::ClientGone.as_str())
+}
+
 /// Names the bad responses, for example `refusals (401 key_missing)`.
 fn symptom(Incident { regression, failure: Failure { status, reason, .. }, .. }: &Incident) -> String {
     let kind = match (regression.symptom, reason) {
         (Symptom::Slow, _) => return "slow responses".to_owned(),
+        _ if is_abandoned(reason.as_deref()) => return "requests that clients abandon".to_owned(),
         (Symptom::Errors, _) => "errors",
         (Symptom::ClientErrors, Some(_)) => "refusals",
         (Symptom::ClientErrors, None) => "client errors",
@@ -165,7 +171,8 @@ fn symptom(Incident { regression, failure: Failure { status, reason, .. }, .. }:
     match (status, reason) {
         (Some(status), Some(reason)) => format!("{kind} ({status} {reason})"),
         (Some(status), None) => format!("{kind} ({status})"),
-        (None, _) => kind.to_owned(),
+        (None, Some(reason)) => format!("{kind} ({reason})"),
+        (None, None) => kind.to_owned(),
     }
 }
 
@@ -174,6 +181,9 @@ fn source(Incident { regression, failure, .. }: &Incident) -> String {
     let Some(upstream) = &failure.upstream else { return String::new() };
     match (regression.symptom, &failure.reason) {
         (Symptom::Slow, _) => format!(": the targets of upstream {upstream} are slow"),
+        (_, reason) if is_abandoned(reason.as_deref()) => {
+            format!(": targets of upstream {upstream} don't respond in time")
+        }
         (_, Some(_)) => format!(": requests to the targets of upstream {upstream} fail"),
         (_, None) => format!(": they come from the targets of upstream {upstream}"),
     }
