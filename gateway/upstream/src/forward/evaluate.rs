@@ -26,6 +26,31 @@ const FIRST_MESSAGE_WAIT: Duration = Duration::from_millis(500);
 /// The same while the client still sends, because it may be waiting for the head.
 const FIRST_MESSAGE_WAIT_IN_UPLOAD: Duration = Duration::from_millis(50);
 
+/// Counts an attempt on drop. If the client leaves first, the attempt counts as 408, like the request. Otherwise
+/// a target that hangs would look perfect.
+struct CountedAttempt<'f, 'a> {
+    forwarding: &'f Forwarding<'a>,
+    target: &'f Endpoint,
+    sent: Instant,
+    status: Option<StatusCode>,
+    is_counted: bool,
+}
+
+impl Drop for CountedAttempt<'_, '_> {
+    fn drop(&mut self) {
+        let Forwarding { client, upstream, caller, .. } = self.forwarding;
+        if self.is_counted {
+            client.traffic.count_attempt(
+                caller.route,
+                &upstream.name,
+                &self.target.label,
+                self.status,
+                self.sent,
+            );
+        }
+    }
+}
+
 impl<'a> Forwarding<'a> {
     /// Makes one attempt at this target, and records its success or failure in the target's health
     /// and load.
@@ -35,21 +60,24 @@ impl<'a> Forwarding<'a> {
         NextTarget { endpoint: target, fresh }: NextTarget<'a>,
         mut request: Box<Request<RequestBody>>,
     ) -> Result<TargetResponse, FailedAttempt> {
-        let Self { client, upstream, .. } = self;
+        let upstream = self.upstream;
         if let Some(headers) = &upstream.headers {
             headers.add_to(request.headers_mut(), &target.authority);
         }
         self.stats.attempts.add(1);
         let mut load = Load::begin(&upstream.spec.balance, target);
         let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
-        let sent = timer::last();
+        // A hedged request abandons its slower attempts on purpose.
+        let (status, is_counted) = (Some(StatusCode::REQUEST_TIMEOUT), upstream.spec.hedge.is_none());
+        let mut counted =
+            CountedAttempt { forwarding: self, target, sent: timer::last(), status, is_counted };
         let mut attempted = attempt(self.destination(target), caller, self.times, request, fresh).await;
         let took = began.map(|began| began.elapsed());
         if self.call.is_some() {
             attempted = Box::pin(self.read_call_status(attempted)).await;
         }
-        let status = attempted.as_ref().ok().map(|answer| answer.status);
-        client.traffic.count_attempt(self.caller.route, &upstream.name, &target.label, status, sent);
+        (counted.status, counted.is_counted) = (attempted.as_ref().ok().map(|answer| answer.status), true);
+        drop(counted);
         match attempted {
             Ok(mut answer) => {
                 match self.failure_reason(answer.status, took) {
