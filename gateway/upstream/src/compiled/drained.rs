@@ -15,7 +15,7 @@ pub(crate) struct Drained {
     /// The addresses and DNS names of the upstream's drains.
     drains: BTreeSet<String>,
     pub(crate) endpoints: Vec<Endpoint>,
-    /// Drained endpoints that still had open requests when they left the upstream.
+    /// Endpoints that still had open requests when they left the upstream.
     pub(crate) departed: Vec<Endpoint>,
 }
 
@@ -25,14 +25,13 @@ impl Drained {
         all: &mut Vec<Endpoint>,
         spec: &Upstream,
         drains: BTreeSet<String>,
-        old: Option<&Self>,
+        old: Option<&CompiledUpstream>,
     ) -> Self {
         let this = Self { drains, endpoints: Vec::new(), departed: Vec::new() };
         let has_drain = |endpoint: &Endpoint| this.drain(endpoint.target(), Some(endpoint.address)).is_some();
-        let departed = old.into_iter().flat_map(Self::all).filter(|old| {
-            old.state.open_requests.count() > 0
-                && has_drain(old)
-                && all.iter().all(|new| new.label != old.label)
+        let departed = old.into_iter().flat_map(|old| old.drained.all().chain(old.endpoints.all()));
+        let departed = departed.filter(|old| {
+            old.state.open_requests.count() > 0 && all.iter().all(|new| new.label != old.label)
         });
         let departed = departed.cloned().collect();
         let is_drained = |one: &mut Endpoint| has_drain(one) || (one.weight == 0 && spec.sticky.is_none());

@@ -81,7 +81,7 @@ pub(crate) fn gather(
         tracing::warn!(%upstream, limit = ENDPOINTS_MAX, "the names of targets have more addresses than an upstream can use");
     }
     let drains = context.drains.get(upstream).cloned().unwrap_or_default();
-    let drained = Drained::take_from(&mut collector.all, spec, drains, old.map(|old| &old.drained));
+    let drained = Drained::take_from(&mut collector.all, spec, drains, old);
     let is_resolving = is_any_pending && collector.all.is_empty();
     let is_hashed = matches!(spec.balance, Balance::Maglev(_));
     let endpoints =

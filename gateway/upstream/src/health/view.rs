@@ -76,6 +76,11 @@ impl<'u> Row<'u> {
         self.upstream.drained.drain(self.target, self.address())
     }
 
+    fn has_departed(&self) -> bool {
+        self.endpoint
+            .is_some_and(|own| self.upstream.drained.departed.iter().any(|one| one.label == own.label))
+    }
+
     fn spec(&self) -> Option<&'u model::upstream::Target> {
         self.upstream.spec.targets.iter().find(|target| target.address == self.target)
     }
@@ -89,7 +94,7 @@ impl<'u> Row<'u> {
 
     fn state(&self) -> &'static str {
         match self.endpoint {
-            _ if self.drain().is_some() || self.weight() == 0 => "drained",
+            _ if self.drain().is_some() || self.has_departed() || self.weight() == 0 => "drained",
             None => "unresolved",
             Some(endpoint) if endpoint.state.unhealthy.load(Relaxed) => "unhealthy",
             Some(endpoint) if is_ejected(&endpoint.state) => "ejected",
@@ -100,6 +105,12 @@ impl<'u> Row<'u> {
     fn describe(&self, state: &str) -> TargetHealth {
         let (health, drain) = (self.endpoint.map(|endpoint| &*endpoint.state), self.drain());
         let why = match state {
+            "drained" if drain.is_none() && self.has_departed() => {
+                Some("it has left the upstream".to_owned())
+            }
+            "drained" if drain.is_none() && self.upstream.spec.sticky.is_some() => {
+                Some("its weight is 0, but sticky sessions still use it".to_owned())
+            }
             "drained" if drain.is_none() => Some("its weight is 0".to_owned()),
             "unresolved" => Some("the DNS has returned no address".to_owned()),
             "unhealthy" | "ejected" => {
