@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use gateway::Catalog;
 use model::{Config, Kind, Name, PolicyCatalog, Revision, config::StoredObject, event::Event};
-use raft::Past;
+use raft::{Difference, Past};
 use serde_json::Value;
 use traffic::{Failure, Regression, SLICE_S, Series};
 
@@ -28,6 +28,8 @@ pub(super) struct Change {
     pub(super) routes: BTreeSet<String>,
     /// True if it has changed or removed a consumer, a group or a key, or has revoked tokens.
     affects_callers: bool,
+    /// True if it has changed a policy, or which policies a route has.
+    affects_policies: bool,
     at_s: u64,
 }
 
@@ -56,8 +58,11 @@ pub(super) fn find<'a>(
         change.is_just_before(regression.since_s, series)
             || (is_limit && change.is_before(regression.since_s))
     });
-    let of_route = timely.clone().find(|change| change.routes.contains(route));
-    of_route.or_else(|| timely.clone().find(|change| is_refusal && change.affects_callers))
+    let mut of_route = timely.clone().filter(|change| change.routes.contains(route));
+    let of_policies = of_route.clone().find(|change| is_refusal && change.affects_policies);
+    of_policies
+        .or_else(|| of_route.next())
+        .or_else(|| timely.clone().find(|change| is_refusal && change.affects_callers))
 }
 
 /// Returns the recent revisions that affect callers or any of the `active` routes, the newest first.
@@ -75,17 +80,26 @@ pub(super) fn recent_changes(catalog: &Catalog, past: &Past, active: &[String], 
             can_revert: past.history.can_undo(revision),
             routes,
             affects_callers,
+            affects_policies: past
+                .changes_of(revision)
+                .is_ok_and(|changes| changes.iter().any(changes_policies)),
             at_s: event.at_ms / 1_000,
         })
     };
     events.take(REVISIONS_MAX).filter_map(change).collect()
 }
 
+fn changes_policies(Difference { kind, before, after, .. }: &Difference) -> bool {
+    let policies = |route: &Option<StoredObject>| behaviour(*kind, route.as_ref())?.get("policies").cloned();
+    matches!(kind, Kind::Policy | Kind::Requirement)
+        || (*kind == Kind::Route && policies(before) != policies(after))
+}
+
 /// Returns the objects whose behaviour a revision has changed, and whether it affects existing callers.
 fn changed_objects(past: &Past, event: &Event, revision: Revision) -> (BTreeSet<(Kind, Name)>, bool) {
     let (mut objects, mut affects_callers) = (BTreeSet::new(), false);
     for change in past.changes_of(revision).unwrap_or_default() {
-        if behaviour(change.before.as_ref()) != behaviour(change.after.as_ref()) {
+        if behaviour(change.kind, change.before.as_ref()) != behaviour(change.kind, change.after.as_ref()) {
             affects_callers |= change.before.is_some() && matches!(change.kind, Kind::Consumer | Kind::Group);
             objects.insert((change.kind, change.name));
         }
@@ -102,10 +116,13 @@ fn changed_objects(past: &Past, event: &Event, revision: Revision) -> (BTreeSet<
     (objects, affects_callers)
 }
 
-/// Returns an object without the fields that can't change a response.
-fn behaviour(object: Option<&StoredObject>) -> Option<Value> {
+/// Returns an object without the fields that can't change the status or the latency of a response.
+fn behaviour(kind: Kind, object: Option<&StoredObject>) -> Option<Value> {
     let mut fields: serde_json::Map<String, Value> = serde_json::from_slice(&object?.doc).ok()?;
     fields.retain(|name, _| !["labels", "access_log"].contains(&name.as_str()));
+    if kind == Kind::Route {
+        fields.remove("response");
+    }
     Some(fields.into())
 }
 

@@ -125,9 +125,9 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
             FoundProblem::new(ProblemKind::ErrorsUp, first.cause().1, what, clients, next)
         }
     };
-    if let Some(change) =
-        first.change.as_ref().filter(|change| change.can_revert && problem.revision.is_none())
-    {
+    // The check of a broken dependency has better evidence about revisions than their time.
+    let is_explained = problem.revision.is_some() || problem.severity == Severity::Critical;
+    if let Some(change) = first.change.as_ref().filter(|change| change.can_revert && !is_explained) {
         if first.dependency.is_some() {
             problem.what += &format!(", just after {}", revision(change));
         }
