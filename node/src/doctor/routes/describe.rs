@@ -120,6 +120,11 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
             };
             let next = match first.regression.symptom {
                 Symptom::Slow if change.is_none() => format!("gwctl traffic --route {route} --by target"),
+                _ if change.is_none()
+                    && first.failure.reason.as_deref() == Some(Reason::NoTarget.as_str()) =>
+                {
+                    "gwctl targets shows drains, and gwctl upstream undrain ends them".to_owned()
+                }
                 _ => next,
             };
             FoundProblem::new(ProblemKind::ErrorsUp, first.cause().1, what, clients, next)
@@ -183,6 +188,9 @@ fn source(Incident { regression, failure, .. }: &Incident) -> String {
         (Symptom::Slow, _) => format!(": the targets of upstream {upstream} are slow"),
         (_, reason) if is_abandoned(reason.as_deref()) => {
             format!(": targets of upstream {upstream} don't respond in time")
+        }
+        (_, Some(reason)) if reason == Reason::NoTarget.as_str() => {
+            format!(": upstream {upstream} has no target in use, for example after a drain")
         }
         (_, Some(_)) => format!(": requests to the targets of upstream {upstream} fail"),
         (_, None) => format!(": they come from the targets of upstream {upstream}"),
