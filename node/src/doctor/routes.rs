@@ -153,6 +153,7 @@ impl Incidents {
             if regression.usual.is_some() || !responds {
                 let failure = history.failure(route, regression.symptom).cloned().unwrap_or_default();
                 let change = blame::find(changes, route, &regression, &failure, &series).cloned();
+                self.0.retain(|known| known.regression.ended_s.is_some() || known.row.routes != row.routes);
                 self.0.push(Incident::new(row, regression, change));
             }
         }
@@ -191,19 +192,19 @@ impl Incidents {
         }
     }
 
-    /// Returns a new regression of a row, and the row's traffic.
+    /// Returns a new regression of a row, and the row's traffic. It must be worse than the row's open incidents.
     fn find(&self, row: &Row, traffic: &ClusterTraffic, now_s: u64) -> Option<(Regression, Series)> {
         let related =
             self.0.iter().filter(|known| known.row.routes.iter().any(|route| row.routes.contains(route)));
+        let related = related.map(|known| &known.regression);
         // The slice before a regression can have its first failures.
-        let times_s = |known: &Incident| {
-            Some(known.regression.since_s.saturating_sub(SLICE_S)..known.regression.ended_s?)
-        };
-        let earlier: Vec<Range<u64>> = related.map(times_s).collect::<Option<_>>()?;
+        let times_s = |known: &Regression| Some(known.since_s.saturating_sub(SLICE_S)..known.ended_s?);
+        let earlier: Vec<Range<u64>> = related.clone().filter_map(times_s).collect();
         let series = row.add_up(traffic.0.values());
-        let regression =
-            Regression::find(&series, now_s, &earlier).filter(|_| self.open().count() < ROUTES_MAX)?;
-        Some((regression, series))
+        let regression = Regression::find(&series, now_s, &earlier)?;
+        let is_worse =
+            related.filter(|known| known.ended_s.is_none()).all(|open| regression.symptom < open.symptom);
+        (is_worse && self.open().count() < ROUTES_MAX).then_some((regression, series))
     }
 
     /// Forgets old incidents.

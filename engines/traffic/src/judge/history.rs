@@ -1,5 +1,7 @@
 //! The recent slices of each route on one node.
 
+use std::cmp::Reverse;
+
 use ahash::HashMap;
 
 use super::{SLICE_S, SLICES_MAX, Series, Slice, Symptom, is_suspect, slice::slow_bucket};
@@ -81,9 +83,15 @@ impl History {
         self.0.keys().map(String::as_str)
     }
 
-    /// Returns the routes that may be worse at `now_s`, by the traffic of this node alone.
+    /// Returns the routes that may be worse at `now_s`, by the traffic of this node alone. Those with most
+    /// errors come first, and then the busiest.
     pub fn suspects(&self, now_s: u64) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(_, route)| is_suspect(&route.series, now_s)).map(|(name, _)| &**name)
+        let mut found: Vec<_> = self.0.iter().filter(|(_, route)| is_suspect(&route.series, now_s)).collect();
+        found.sort_by_cached_key(|(_, route)| {
+            let recent = route.series.sum(&(now_s.saturating_sub(LEARNING_S)..now_s));
+            Reverse((recent.errors, recent.requests))
+        });
+        found.into_iter().map(|(name, _)| name.as_str())
     }
 
     /// Returns the slices of a route.
