@@ -222,8 +222,10 @@ impl Fetcher {
         let issuer = request.source.issuer.clone();
         let (url, failures) = (request.url.clone(), request.failures.clone());
         let response = self.client.post(request).await;
-        // A 400 is not a provider failure: any client can cause it with an invalid code or token.
-        let is_answer = |status: StatusCode| status.is_success() || status == StatusCode::BAD_REQUEST;
+        // These are no failures of the provider: any client can cause them with an invalid or huge token.
+        let is_answer = |status: StatusCode| {
+            status.is_success() || matches!(status.as_u16(), 400 | 413 | 414 | 422 | 431)
+        };
         let error = match &response {
             Ok(response) if is_answer(response.status()) => None,
             Ok(response) => Some(FetchError::Status(url.to_string(), response.status()).to_string()),
