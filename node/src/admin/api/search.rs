@@ -47,13 +47,13 @@ fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'st
             texts.extend(upstreams.map(|upstream| ("upstream", upstream.as_str())));
             let policies = config.policies_of(route).names();
             texts.extend(policies.into_iter().map(|policy| ("policy", policy.as_str())));
-            texts.extend(route.labels.values().map(|value| ("label", &**value)));
+            texts.extend(route.labels.values().filter_map(|value| label(value)));
         }
         Kind::Consumer => {
             let consumer = &config.consumers.get(name)?.spec;
             texts.extend(consumer.groups.iter().map(|group| ("group", group.as_str())));
             texts.extend(consumer.aliases.iter().map(|alias| ("alias", alias.as_str())));
-            texts.extend(consumer.labels.values().map(|value| ("label", &**value)));
+            texts.extend(consumer.labels.values().filter_map(|value| label(value)));
         }
         Kind::Upstream => {
             let targets = &config.upstreams.get(name)?.spec.targets;
@@ -236,6 +236,11 @@ fn traffic_statistic(row: &TrafficRow, field: &str) -> Option<f64> {
         "last_use" => row.last_s.map(|at_s| at_s as f64),
         _ => None,
     }
+}
+
+/// Returns a label for the search, unless it has a credential. Viewers could otherwise guess it by its prefixes.
+fn label(value: &str) -> Option<(&'static str, &str)> {
+    (model::credential::hide_in_urls(value) == value).then_some(("label", value))
 }
 
 #[cfg(test)]
