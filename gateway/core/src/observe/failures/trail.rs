@@ -73,7 +73,8 @@ impl Trail {
     pub fn read_head(&mut self, head: &Parts, is_https: bool) {
         self.method = self.push(head.method.as_str().as_bytes(), METHOD_BYTES_MAX);
         let start = self.texts.len();
-        if let Some(host) = head.headers.get(header::HOST) {
+        // An invalid host may have a password.
+        if let Some(host) = head.headers.get(header::HOST).filter(|host| !host.as_bytes().contains(&b'@')) {
             self.push_text(if is_https { "https://" } else { "http://" });
             self.push(host.as_bytes(), HOST_BYTES_MAX);
         }
