@@ -13,7 +13,7 @@ mod tests;
 
 use std::ops::Range;
 
-use self::proportion::Proportion;
+use self::proportion::{Proportion, z_score_of_count};
 pub use self::{
     compare::{Comparison, Side, compare},
     history::{Failure, History},
@@ -28,7 +28,7 @@ const BASELINE_SLICES: usize = 100;
 /// The number of slices that the judge reads.
 const SLICES_MAX: u64 = 27 + BASELINE_SLICES as u64;
 /// The significance threshold for each period, in standard deviations.
-const Z_SCORE_MIN: f64 = 3.0;
+const Z_SCORE_MIN: f64 = 3.5;
 /// A baseline with fewer requests says nothing.
 const BASELINE_REQUESTS_MIN: u64 = 10;
 /// The error rate to which a route without a baseline is compared.
@@ -52,12 +52,16 @@ impl Period {
     /// scanner only add to them.
     fn has_lost_successes(self, baseline: Self) -> bool {
         let rate = |count: u32, period: Self| f64::from(count) / period.seconds.max(1) as f64;
-        let (usual, now) = (rate(baseline.sum.successes(), baseline), rate(self.sum.successes(), self));
+        let (usual, now) = (rate(baseline.sum.accepted(), baseline), rate(self.sum.accepted(), self));
         let rise = rate(self.sum.client_errors, self) - rate(baseline.sum.client_errors, baseline);
-        // The counts follow a Poisson distribution, whose square root has a standard deviation of 0.5.
-        let seconds = 1.0 / (1.0 / self.seconds as f64 + 1.0 / baseline.seconds as f64);
-        let z_score = 2.0 * (usual.sqrt() - now.sqrt()) * seconds.sqrt();
-        usual - now >= rise.min(usual) / 2.0 && z_score >= Z_SCORE_MIN + 1.0
+        // A G-test of whether this period has its share of all successes, by its length.
+        let (own, all) = (u64::from(self.sum.accepted()), u64::from(baseline.sum.accepted()));
+        let z_score = z_score_of_count(
+            own,
+            own + all,
+            self.seconds as f64 / (self.seconds + baseline.seconds).max(1) as f64,
+        );
+        usual - now >= rise.min(usual) / 2.0 && z_score >= Z_SCORE_MIN + 0.5
     }
 }
 
@@ -115,11 +119,15 @@ impl Regression {
         }
         let worst = whole.sum.part(symptom);
         let limit = usual.share() + (worst.share() - usual.share()) / 3.0;
-        is_lasting(window, symptom, limit).then(|| Self {
+        let since_s = is_lasting(window, symptom, limit).then(|| find_start(slices, symptom, limit))?;
+        // The regression may have begun before the window.
+        let before =
+            Period::new(&before[..before.partition_point(|(from_s, _)| *from_s < since_s)]).sum.part(symptom);
+        Some(Self {
             symptom,
-            since_s: find_start(slices, symptom, limit),
+            since_s,
             ended_s: None,
-            usual: known.map(Proportion::share),
+            usual: (before.all >= BASELINE_REQUESTS_MIN).then(|| before.share()),
             share: worst.share(),
             worst,
         })
@@ -158,12 +166,12 @@ impl Regression {
 }
 
 /// True if bursts don't explain the slices whose share is above `limit`. A burst can spoil two slices. So
-/// there must be more bad slices than three bursts give, or five without a good slice after the first.
+/// most slices must be bad, and more than three bursts give, or five without a good slice after the first.
 fn is_lasting(window: &[(u64, Slice)], symptom: Symptom, limit: f64) -> bool {
     let parts = window.iter().map(|(_, slice)| slice.part(symptom)).filter(|part| part.all > 0);
     let from_first = parts.map(|part| part.share() > limit).skip_while(|is_bad| !is_bad);
     let (bad, all) = from_first.fold((0, 0), |(bad, all), is_bad| (bad + u32::from(is_bad), all + 1));
-    bad > 6 || (bad >= 5 && bad == all)
+    (bad > 6 && bad * 2 > all) || (bad >= 5 && bad == all)
 }
 
 /// Returns the start of the slice from which most requests exceed the share `limit` (Page's CUSUM).

@@ -12,6 +12,14 @@ fn g_test_term(seen: f64, expected: f64) -> f64 {
     if seen > 0.0 { seen * (seen / expected).ln() } else { 0.0 }
 }
 
+/// Returns by how many standard deviations `count` differs from the `expected` share of `all` events.
+pub(super) fn z_score_of_count(count: u64, all: u64, expected: f64) -> f64 {
+    let (count, all) = (count as f64, all as f64);
+    (2.0 * (g_test_term(count, expected * all) + g_test_term(all - count, (1.0 - expected) * all)))
+        .max(0.0)
+        .sqrt()
+}
+
 impl Proportion {
     /// Returns the fraction of bad requests, or 0 if there were no requests.
     pub(super) fn share(self) -> f64 {

@@ -95,12 +95,18 @@ impl Slice {
     }
 
     pub(super) fn part(self, symptom: Symptom) -> Proportion {
-        let all = if symptom == Symptom::Slow { self.timed } else { self.requests };
+        // The 4xx of a scanner would dilute the other shares, which would then rise when it stops.
+        let all = match symptom {
+            Symptom::Errors => self.accepted(),
+            Symptom::ClientErrors => self.requests,
+            Symptom::Slow => self.timed.saturating_sub(self.client_errors),
+        };
         Proportion { bad: self.bad(symptom).min(all).into(), all: all.into() }
     }
 
-    pub(super) fn successes(self) -> u32 {
-        self.requests.saturating_sub(self.errors).saturating_sub(self.client_errors)
+    /// The number of responses that are not client errors.
+    pub(super) fn accepted(self) -> u32 {
+        self.requests.saturating_sub(self.client_errors)
     }
 }
 

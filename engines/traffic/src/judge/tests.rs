@@ -77,7 +77,7 @@ fn harmless_traffic_raises_at_most_one_alarm_in_a_week() {
         (1..).zip([(0.5, 0.01), (5.0, 0.0), (20.0, 0.03), (500.0, 0.002)])
     {
         let alarms = false_alarms(requests_per_s, failures, seed);
-        println!("{requests_per_s} requests/s, {failures} failures: {alarms} alarms");
+        println!("{requests_per_s} requests/s: {alarms} alarms");
         assert!(alarms <= 1, "{requests_per_s} requests/s: {alarms} alarms");
     }
 }
