@@ -27,7 +27,7 @@ use crate::{
     before_help = "\
 Examples:
   gwctl usage --consumer acme
-  gwctl usage --month 2026-11 -o csv > november.csv"
+  gwctl usage --month 2026-11 -o csv"
 )]
 pub(crate) struct Usage {
     /// Instead of quotas, show the admitted requests of all consumers in this month (UTC), such as

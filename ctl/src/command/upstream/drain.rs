@@ -21,9 +21,7 @@ use crate::{
 pub(super) const DRAIN_EXAMPLES: &str = "\
 Examples:
   gwctl upstream drain orders 10.0.1.11:8080
-  gwctl upstream drain orders 10.0.1.11:8080 --timeout 10m -m reboot
-
-After --timeout, the exit code is 6, and the target stays drained.";
+  gwctl upstream drain orders 10.0.1.11:8080 --timeout 10m -m reboot";
 pub(super) const UNDRAIN_EXAMPLES: &str = "\
 Examples:
   gwctl upstream undrain orders 10.0.1.11:8080";
