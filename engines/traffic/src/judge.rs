@@ -48,13 +48,12 @@ impl Period {
         Self { sum, seconds: slices.len() as u64 * SLICE_S }
     }
 
-    /// True if the client errors in this period have replaced other responses of the baseline. Those of a
-    /// scanner only add to them.
-    fn has_lost_successes(self, baseline: Self) -> bool {
+    /// True if the 4xx in this period have replaced other responses. A scanner's 4xx only add to the traffic.
+    fn has_replaced_responses(self, baseline: Self) -> bool {
         let rate = |count: u32, period: Self| f64::from(count) / period.seconds.max(1) as f64;
         let (usual, now) = (rate(baseline.sum.accepted(), baseline), rate(self.sum.accepted(), self));
         let rise = rate(self.sum.client_errors, self) - rate(baseline.sum.client_errors, baseline);
-        // A G-test of whether this period has its share of all successes, by its length.
+        // A G-test of whether this period has its share of all other responses, by its length.
         let (own, all) = (u64::from(self.sum.accepted()), u64::from(baseline.sum.accepted()));
         let z_score = z_score_of_count(
             own,
@@ -73,7 +72,7 @@ fn has_risen(symptom: Symptom, usual: Proportion, now: Proportion, z_score_min: 
 /// A time in which traffic is worse than its baseline.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Regression {
-    /// What has replaced the successful responses.
+    /// The kind of bad responses.
     pub symptom: Symptom,
     /// The start of the first bad slice, in seconds since the Unix epoch.
     pub since_s: u64,
@@ -113,7 +112,7 @@ impl Regression {
         let is_bad = |period| has_risen(symptom, usual, Period::new(period).sum.part(symptom), Z_SCORE_MIN);
         let whole = Period::new(window);
         if !window.chunks(length).all(is_bad)
-            || (symptom == Symptom::ClientErrors && !whole.has_lost_successes(baseline))
+            || (symptom == Symptom::ClientErrors && !whole.has_replaced_responses(baseline))
         {
             return None;
         }
@@ -166,7 +165,7 @@ impl Regression {
 }
 
 /// True if bursts don't explain the slices whose share is above `limit`. A burst can spoil two slices. So
-/// most slices must be bad, and more than three bursts give, or five without a good slice after the first.
+/// five slices must be bad without a good slice after the first, or else most slices and at least seven.
 fn is_lasting(window: &[(u64, Slice)], symptom: Symptom, limit: f64) -> bool {
     let parts = window.iter().map(|(_, slice)| slice.part(symptom)).filter(|part| part.all > 0);
     let from_first = parts.map(|part| part.share() > limit).skip_while(|is_bad| !is_bad);

@@ -74,7 +74,7 @@ impl Row {
     }
 }
 
-/// A regression, and what is known about its cause.
+/// A regression, with the evidence about its cause.
 #[derive(Debug)]
 struct Incident {
     row: Row,

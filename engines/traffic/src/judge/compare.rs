@@ -58,7 +58,7 @@ pub fn compare((before, before_s): (&Counts, u64), (after, after_s): (&Counts, u
         let period = Period { sum: Slice::new(after, slow_from), seconds: after_s };
         let worse = Symptom::ALL.into_iter().find(|symptom| {
             has_risen(*symptom, baseline.sum.part(*symptom), period.sum.part(*symptom), Z_SCORE_MIN)
-                && (*symptom != Symptom::ClientErrors || period.has_lost_successes(baseline))
+                && (*symptom != Symptom::ClientErrors || period.has_replaced_responses(baseline))
         });
         Comparison { route: route.to_owned(), before: before.into(), after: after.into(), worse }
     };

@@ -13,7 +13,7 @@ use crate::{Histogram, RequestStats, histogram};
 /// The length of a slice in seconds. Slices begin at multiples of it.
 pub const SLICE_S: u64 = 3;
 
-/// What has replaced successful responses. The worst comes first.
+/// A kind of bad responses. The worst kind comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Symptom {
     /// Server errors: see [`Record::is_error`](crate::Record::is_error).

@@ -43,7 +43,7 @@ pub struct Call {
     kind: HeaderValue,
     /// The client's timeout, from the arrival of the request.
     pub timeout: Option<Duration>,
-    /// True if the client has sent a timeout. A target may accept one that is invalid.
+    /// True if the client has sent a timeout. A target may accept an invalid timeout.
     has_deadline: bool,
 }
 

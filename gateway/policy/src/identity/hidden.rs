@@ -68,7 +68,7 @@ impl HiddenCredentials {
                 Some(_) => None,
             };
             if let Some(value) = value {
-                // A full map stays as it is.
+                // A full map stays unchanged.
                 let _ = restored.to_mut().try_insert(name, value);
             }
         }

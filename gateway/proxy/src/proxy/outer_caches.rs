@@ -10,7 +10,7 @@ use policy::{Dependence, credential_source::CredentialSource, exchange::CONSUMER
 
 use crate::plan::{Matched, Plan};
 
-/// Who may get a stored copy of a response, by its own headers.
+/// The clients that may get a stored copy of a response, by the response's headers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Audience {
     /// No shared cache stores the response.

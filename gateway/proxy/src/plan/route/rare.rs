@@ -34,7 +34,7 @@ pub(super) struct RareParts {
     pub(super) log_condition: Option<Arc<access::Condition>>,
     /// The request facts that the path and header expressions read. `None` if there are none.
     pub(super) facts: Option<FactSet>,
-    /// What the expressions depend on, except for those of mirrors.
+    /// The dependence of all expressions, except the expressions of mirrors.
     pub(super) dependence: Dependence,
     /// Whether the target's URLs are rewritten in responses.
     pub(super) public_urls: Option<bool>,

@@ -140,7 +140,7 @@ impl Upstreams<'_> {
             certificate: self.connection.certificate(),
         };
         let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut start.hooks);
-        // The hidden credentials belong to the client's request, and not to that of the step.
+        // The hidden credentials belong to the client's request, not to the step's request.
         let caller = self.caller.map(|caller| Caller { hidden: Default::default(), ..caller.clone() });
         (exchange.remaining, exchange.caller) = (&remaining, caller);
         let names = self.composition.steps[step].policies_after(start.after.as_ref());
