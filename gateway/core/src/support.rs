@@ -4,7 +4,6 @@
 pub mod addresses;
 pub mod budget;
 pub mod cancellations;
-pub mod cidr;
 pub(crate) mod client_lag;
 pub mod guard;
 pub mod helper;

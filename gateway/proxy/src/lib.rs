@@ -32,7 +32,6 @@ pub use gateway_core::{
         tap::{TapBatch, TapError},
     },
     support::{
-        cidr::Cidr,
         lease::{Lease, Moment},
         limits::{Http2Limits, Limits},
         packed::{pack, unpack},

@@ -6,6 +6,7 @@
 pub mod address;
 pub mod backoff;
 pub mod budget;
+pub mod cidr;
 pub mod clock;
 pub mod connection_limiter;
 pub mod cookie;

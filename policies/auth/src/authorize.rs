@@ -4,8 +4,9 @@ mod explain;
 
 use std::{collections::BTreeSet, str, sync::Arc};
 
+use base::cidr::Cidr;
 use expression::Program;
-use gateway_core::{message::reading, support::cidr::Cidr};
+use gateway_core::message::reading;
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway_core::support::cidr::Cidr;
+use base::cidr::Cidr;
 use model::{Code, Name};
 use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,

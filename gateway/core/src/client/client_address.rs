@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
+use base::cidr::Cidr;
 use http::{HeaderMap, HeaderName, header};
 
-use crate::{message::forwarded::X_FORWARDED_FOR, support::cidr::Cidr};
+use crate::message::forwarded::X_FORWARDED_FOR;
 
 /// Alternatives to `X-Forwarded-For` that some proxies use. The gateway ignores them, because a
 /// proxy that sets one of these headers may forward the others unchanged from the client.

@@ -3,6 +3,7 @@
 
 use std::{borrow::Cow, mem, pin::Pin, sync::Arc, time::Duration};
 
+use base::cidr::Cidr;
 use bytes::Bytes;
 use gateway_core::{
     client::client_address::ClientAddress,
@@ -13,7 +14,7 @@ use gateway_core::{
         reason::Reason,
         refusal::Refusal,
     },
-    support::{cidr::Cidr, memory::Memory},
+    support::memory::Memory,
 };
 use http::{HeaderMap, HeaderValue, Request};
 use model::{

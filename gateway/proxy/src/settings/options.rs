@@ -2,7 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use gateway_core::{client::proxy_protocol::ProxyProtocol, support::cidr::Cidr};
+use base::cidr::Cidr;
+use gateway_core::client::proxy_protocol::ProxyProtocol;
 use model::settings::{
     Heading::{Node, Proxies, Tls},
     Reader, list, optional,
