@@ -9,6 +9,7 @@ mod balance;
 mod canary;
 mod certificate;
 mod compose;
+mod floating_ip;
 mod health;
 mod overlap;
 mod path;
@@ -23,12 +24,13 @@ mod upstream;
 
 use std::{fmt, ops::RangeBounds};
 
+pub use self::floating_ip::{floating_ips_of_members, member_addresses};
 pub(crate) use self::references::{forwarded_secrets, references_of};
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, NamedSecret, Op, PolicyCatalog, Revocation, Violation, file_set,
-    named_secret, requirement::REQUIREMENTS_MAX, revocation, sink,
+    floating_ip::FLOATING_IPS_MAX, named_secret, requirement::REQUIREMENTS_MAX, revocation, sink,
 };
 
 /// The maximum number of objects of most kinds.
@@ -42,6 +44,7 @@ fn count_max(kind: Kind) -> usize {
         Kind::Schema | Kind::RuleSet => file_set::SETS_MAX,
         Kind::Sink => sink::SINKS_MAX,
         Kind::Requirement => REQUIREMENTS_MAX,
+        Kind::FloatingIp => FLOATING_IPS_MAX,
         _ => OBJECTS_MAX,
     }
 }
@@ -153,6 +156,9 @@ fn check_object(config: &Config, kind: Kind, name: &Name, violations: &mut Viola
         Kind::Certificate => certificate::check(&config.certificates.get(name)?.spec, violations),
         Kind::TcpRoute => tcp_route::check(&config.tcp_routes.get(name)?.spec, violations),
         Kind::Requirement => requirement::check(&config.requirements.get(name)?.spec, violations),
+        Kind::FloatingIp => {
+            floating_ip::check(config, name, config.floating_ips.get(name)?.spec.ip, violations)
+        }
         Kind::Secret => check_secret(&config.secrets.get(name)?.spec, violations),
         Kind::Revocation => check_revocation(&config.revocations.get(name)?.spec, violations),
         Kind::Consumer => route::check_labels(&config.consumers.get(name)?.spec.labels, violations),

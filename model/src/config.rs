@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::StoredObject;
 use crate::{
-    Certificate, Consumer, Drains, Entry, FileSet, Group, Key, Kind, Name, NamedSecret, Objects, Policy,
-    Requirement, Revision, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
+    Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Objects,
+    Policy, Requirement, Revision, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
     claims::{self, Claims},
     key::{Keys, StoredKey},
     requirement::RoutePolicies,
@@ -92,6 +92,8 @@ pub struct Config {
     pub sinks: Objects<Sink>,
     /// Policies that requests need, whichever route takes them.
     pub requirements: Objects<Requirement>,
+    /// Addresses that one node at a time answers for.
+    pub floating_ips: Objects<FloatingIp>,
     /// Objects from a newer version that this version cannot parse. A node that has any continues
     /// to serve its last Plan.
     pub unreadable: OrdMap<(Kind, Name), UnreadableObject>,
@@ -133,6 +135,7 @@ macro_rules! with_objects {
             Kind::RuleSet => { let $map = $($config)+.rule_sets; $use }
             Kind::Sink => { let $map = $($config)+.sinks; $use }
             Kind::Requirement => { let $map = $($config)+.requirements; $use }
+            Kind::FloatingIp => { let $map = $($config)+.floating_ips; $use }
         }
     };
 }

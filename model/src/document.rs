@@ -21,8 +21,8 @@ pub use self::{
 };
 pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{
-    Certificate, Change, Config, Consumer, FileSet, Group, Key, Kind, Name, NamedSecret, Op, Policy,
-    Requirement, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream, Violation, credential,
+    Certificate, Change, Config, Consumer, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Op,
+    Policy, Requirement, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream, Violation, credential,
     kind::DOCUMENT_KINDS, violation::VIOLATIONS_MAX,
 };
 
@@ -87,6 +87,7 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         Kind::Schema | Kind::RuleSet => reader::read::<FileSet>(path, value).map(drop),
         Kind::Sink => reader::read::<Sink>(path, value).map(drop),
         Kind::Requirement => reader::read::<Requirement>(path, value).map(drop),
+        Kind::FloatingIp => reader::read::<FloatingIp>(path, value).map(drop),
     };
     read.map_err(|(violations, rest)| InvalidObject { violations, rest: canonical(&rest) })?;
     // The placeholder needs no JSON escapes, so a substring search rules out most objects.

@@ -9,7 +9,7 @@ use crate::file_set;
 pub const OBJECT_BYTES_MAX: usize = 64 << 10;
 /// The kinds of objects in a document. The others contain secrets or are generated, so they have
 /// their own commands.
-pub(crate) const DOCUMENT_KINDS: [Kind; 8] = [
+pub(crate) const DOCUMENT_KINDS: [Kind; 9] = [
     Kind::Upstream,
     Kind::Policy,
     Kind::Group,
@@ -18,6 +18,7 @@ pub(crate) const DOCUMENT_KINDS: [Kind; 8] = [
     Kind::TcpRoute,
     Kind::Sink,
     Kind::Requirement,
+    Kind::FloatingIp,
 ];
 
 /// The kinds of objects in a [`Config`](crate::Config).
@@ -69,13 +70,15 @@ pub enum Kind {
     Sink,
     /// [`Requirement`](crate::Requirement).
     Requirement,
+    /// [`FloatingIp`](crate::FloatingIp).
+    FloatingIp,
 }
 
 impl Kind {
     /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
     /// refer to certificates, upstreams and policies to secrets, and policies to groups, consumers and
     /// file sets.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Upstream,
         Self::Policy,
         Self::Group,
@@ -91,6 +94,7 @@ impl Kind {
         Self::RuleSet,
         Self::Sink,
         Self::Requirement,
+        Self::FloatingIp,
     ];
 
     /// Returns the singular, for messages and commands.
@@ -116,6 +120,7 @@ impl Kind {
             Self::RuleSet => "rule_sets",
             Self::Sink => "sinks",
             Self::Requirement => "requirements",
+            Self::FloatingIp => "floating_ips",
         }
     }
 

@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 
 pub use self::marks::Marks;
 use crate::{
-    Certificate, Consumer, FileSet, Group, Key, Kind, Name, NamedSecret, Requirement, Revocation,
+    Certificate, Consumer, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Requirement, Revocation,
     RotatingKey, Route, Sink, TcpRoute, Upstream, document, kind::DOCUMENT_KINDS,
 };
 
@@ -79,6 +79,7 @@ pub fn component(kind: Kind) -> &'static str {
         Kind::Schema | Kind::RuleSet => "FileSet",
         Kind::Sink => "Sink",
         Kind::Requirement => "Requirement",
+        Kind::FloatingIp => "FloatingIp",
     }
 }
 
@@ -126,6 +127,7 @@ fn description(kind: Kind) -> &'static str {
         Kind::RuleSet => "Rules of the firewall, by name.",
         Kind::Sink => "Receivers of traces, log lines and notifications, by name.",
         Kind::Requirement => "Policies that requests need, whichever route takes them, by name.",
+        Kind::FloatingIp => "IP addresses that move to another node if their node fails, by name.",
     }
 }
 
@@ -139,12 +141,17 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
         if matches!(kind, Kind::Group | Kind::Consumer) {
             value = json!({"anyOf": [value, {"type": "null"}]});
         }
-        let schema = json!({
+        let mut schema = json!({
             "description": description(kind),
             "type": ["object", "null"],
             "propertyNames": Name::json_schema(generator),
             "additionalProperties": value,
         });
+        // The key of a new kind is as new as its objects.
+        if let Some(level) = generator.definitions().get(component(kind)).and_then(|own| own.get(marks::MARK))
+        {
+            schema[marks::MARK] = level.clone();
+        }
         fields.insert(kind.plural().to_owned(), schema);
     }
     Map::from_iter([
@@ -173,6 +180,7 @@ fn object(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) 
         Kind::Schema | Kind::RuleSet => generator.subschema_for::<FileSet>(),
         Kind::Sink => generator.subschema_for::<Sink>(),
         Kind::Requirement => generator.subschema_for::<Requirement>(),
+        Kind::FloatingIp => generator.subschema_for::<FloatingIp>(),
     }
 }
 

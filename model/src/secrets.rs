@@ -108,7 +108,7 @@ pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredS
                 with_credentials.extend(names.map(|name| format!("{kind} {name}")));
             }
             // There is no wildcard, so that the compiler reminds us to consider a new kind.
-            Kind::Revocation | Kind::Schema | Kind::RuleSet | Kind::Requirement => {}
+            Kind::Revocation | Kind::Schema | Kind::RuleSet | Kind::Requirement | Kind::FloatingIp => {}
         }
     }
     add(CREDENTIALS, &mut with_credentials.into_iter());

@@ -96,6 +96,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
         Kind::RuleSet => 13,
         Kind::Sink => 14,
         Kind::Requirement => 15,
+        Kind::FloatingIp => 16,
     }
 }
 

@@ -94,6 +94,9 @@ struct ObjectName {
     /// Only changes of this requirement.
     #[arg(long, value_name = "NAME")]
     requirement: Option<Name>,
+    /// Only changes of this floating IP.
+    #[arg(long, value_name = "NAME")]
+    floating_ip: Option<Name>,
 }
 
 impl History {
@@ -104,8 +107,17 @@ impl History {
             let change = client.call(&GetChange { revision: Revision(revision) }).await?;
             return output::print(global.output, &change, describe_change);
         }
-        let ObjectName { route, upstream, policy, consumer, group, tcp_route, sink, requirement } =
-            self.object;
+        let ObjectName {
+            route,
+            upstream,
+            policy,
+            consumer,
+            group,
+            tcp_route,
+            sink,
+            requirement,
+            floating_ip,
+        } = self.object;
         let list = ListChanges {
             filter: self.range.filter(),
             route,
@@ -116,6 +128,7 @@ impl History {
             tcp_route,
             sink,
             requirement,
+            floating_ip,
         };
         let report = client.call(&list).await?;
         output::print(global.output, &report, |report| {

@@ -36,6 +36,8 @@ crate::operations! {
         pub sink: Option<Name>,
         /// Only changes of this requirement.
         pub requirement: Option<Name>,
+        /// Only changes of this floating IP.
+        pub floating_ip: Option<Name>,
     }: GET "/v1/history", Viewer => 200 HistoryReport, common = CONFIG_READ;
 
     /// Show the author and the objects of a change. With `wait=all`, a verdict is returned when the nodes

@@ -103,7 +103,8 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
         | Kind::Revocation
         | Kind::RotatingKey
         | Kind::Sink
-        | Kind::Requirement => &[],
+        | Kind::Requirement
+        | Kind::FloatingIp => &[],
     }
 }
 
@@ -145,7 +146,12 @@ fn for_each_reference(
         Kind::Sink => of(&config.sinks, name, sink_references, &mut each),
         Kind::Requirement => of(&config.requirements, name, requirement_references, &mut each),
         Kind::Certificate => of(&config.certificates, name, certificate_references, &mut each),
-        Kind::Secret | Kind::Revocation | Kind::RotatingKey | Kind::Schema | Kind::RuleSet => {}
+        Kind::Secret
+        | Kind::Revocation
+        | Kind::RotatingKey
+        | Kind::Schema
+        | Kind::RuleSet
+        | Kind::FloatingIp => {}
     }
 }
 

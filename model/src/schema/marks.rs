@@ -135,6 +135,14 @@ mod tests {
     }
 
     #[test]
+    fn every_operation_on_a_floating_ip_needs_level_2() {
+        let marks = Marks::new(&[]);
+        assert_eq!(level(&marks, Kind::FloatingIp, &json!({"ip": "192.0.2.100"})), 2);
+        let delete = Op::Delete { kind: Kind::FloatingIp, name: Name::new("a").unwrap() };
+        assert_eq!(marks.feature_level(&[delete]), FeatureLevel::second_release());
+    }
+
+    #[test]
     fn a_mark_counts_only_for_its_type_of_policy() {
         fn old(_: &mut SchemaGenerator) -> Schema {
             json_schema!({"properties": {"field": {"x-level": 2}}})

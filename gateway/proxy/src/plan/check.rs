@@ -57,14 +57,7 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
                     violations.extend(more);
                 }
             }
-            Kind::Certificate => {
-                if let Some(entry) = after.certificates.get(name)
-                    && let Err(more) =
-                        tls::certificate::compile(name, &entry.spec, &tls::tickets::Tickets::off())
-                {
-                    violations.extend(more);
-                }
-            }
+            Kind::Certificate => check_certificate(&after, name, &mut violations),
             Kind::TcpRoute => {
                 if let Some(entry) = after.tcp_routes.get(name) {
                     violations.extend(install::missing_upstreams(name, &entry.spec, &after));
@@ -79,7 +72,12 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
             // Checked below, with the routes that they concern.
             Kind::Requirement => {}
             Kind::Sink | Kind::Secret => has_changed_sinks = true,
-            Kind::Consumer | Kind::Key | Kind::Revocation | Kind::RotatingKey | Kind::RuleSet => {}
+            Kind::Consumer
+            | Kind::Key
+            | Kind::Revocation
+            | Kind::RotatingKey
+            | Kind::RuleSet
+            | Kind::FloatingIp => {}
         }
     }
     policies.into_iter().for_each(|name| check_policy(catalog, &after, name, &mut violations));
@@ -94,6 +92,14 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
     violations.sort();
     violations.dedup();
     violations
+}
+
+fn check_certificate(after: &Config, name: &Name, violations: &mut Violations) {
+    if let Some(entry) = after.certificates.get(name)
+        && let Err(more) = tls::certificate::compile(name, &entry.spec, &tls::tickets::Tickets::off())
+    {
+        violations.extend(more);
+    }
 }
 
 fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {

@@ -67,8 +67,18 @@ impl<'a> Filter<'a> {
 
 /// Returns the object that the query filters by, for example `route=orders`.
 fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
-    let ListChanges { filter: _, upstream, policy, group, consumer, route, tcp_route, sink, requirement } =
-        query;
+    let ListChanges {
+        filter: _,
+        upstream,
+        policy,
+        group,
+        consumer,
+        route,
+        tcp_route,
+        sink,
+        requirement,
+        floating_ip,
+    } = query;
     let names = [
         (Kind::Upstream, upstream),
         (Kind::Policy, policy),
@@ -78,6 +88,7 @@ fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
         (Kind::TcpRoute, tcp_route),
         (Kind::Sink, sink),
         (Kind::Requirement, requirement),
+        (Kind::FloatingIp, floating_ip),
     ];
     names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)))
 }

@@ -229,7 +229,11 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
 
 /// Checks a change and returns its effects, without making it.
 async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -> Answer<WriteResult> {
-    let violations = admission::violations(&node.catalog, config, &change);
+    let mut violations = admission::violations(&node.catalog, config, &change);
+    if let Some(member) = node.member.read().await.as_ref() {
+        let cluster = member.consensus.cluster().borrow().clone();
+        violations.extend(model::check::floating_ips_of_members(&change.ops, &cluster));
+    }
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));
     }

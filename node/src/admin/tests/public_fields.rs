@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// element of a list, and `*` a name that users choose.
 const PUBLIC: &str = "action addresses[] after after[] aliases[] allow[] audience audience[] base \
     base64url booleans[] by[] ca claims[] client.id client_headers[] content_type cookie deny[] detail \
-    domain each.add expose[] header headers[] host http.path ignore[] internal_url issuer labels.* \
+    domain each.add expose[] header headers[] host http.path ignore[] internal_url ip issuer labels.* \
     lists[] method methods[] name names[] namespaces.* numbers[] omit[] only[] origins[] origins[].regex \
     pages.*.html pages.*.json pages.*.text path.regex pick[] prefix query remove[] rename.* resource \
     resource_scopes[] root scopes[] send[] service sni sticky.path subjects[] tag tags[] take[] target \

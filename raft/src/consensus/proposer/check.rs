@@ -187,6 +187,10 @@ impl ProjectedState<'_> {
                 }
                 self.removed.push(*node_id);
             }
+            Command::Cluster(ClusterChange::Admit { node, .. } | ClusterChange::Update { node, .. }) => {
+                model::check::member_addresses(node, &self.config)
+                    .map_err(|reason| Error::Refused { code: Code::Invalid, reason })?;
+            }
             Command::Cluster(ClusterChange::DeleteAdminToken { id }) => self.deleted_tokens.push(id.clone()),
             _ => {}
         }
@@ -212,7 +216,11 @@ impl ProjectedState<'_> {
         }
         self.check_expectations(edit)?;
         let change = Change { base: self.config.revision, ops: edit.ops.clone() };
-        let violations = catch_panic(|| edit.check(self.admission, &self.config, &change))?;
+        let mut violations = catch_panic(|| edit.check(self.admission, &self.config, &change))?;
+        // A member that has joined in the meantime must not block an automatic revert.
+        if edit.reverts_unconfirmed.is_none() {
+            violations.extend(model::check::floating_ips_of_members(&edit.ops, self.cluster));
+        }
         if !violations.is_empty() {
             return Err(Error::Invalid(violations));
         }

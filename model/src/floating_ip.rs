@@ -1,0 +1,45 @@
+//! Floating IPs: addresses that one node at a time answers for. See ADR 0121.
+
+use std::net::IpAddr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize, de::Error};
+
+/// The maximum number of floating IPs in a cluster.
+pub const FLOATING_IPS_MAX: usize = 64;
+
+/// An IP address that one node at a time answers for. If that node fails, another node takes it over.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("x-level" = 2))]
+pub struct FloatingIp {
+    /// An unused IPv4 or IPv6 address in a subnet of the nodes, without a prefix length.
+    #[serde(deserialize_with = "read_ip")]
+    pub ip: IpAddr,
+}
+
+fn read_ip<'de, D: Deserializer<'de>>(from: D) -> Result<IpAddr, D::Error> {
+    let text = String::deserialize(from)?;
+    text.parse().map_err(|_| match text.split_once('/').map(|(ip, _)| ip.parse::<IpAddr>()) {
+        Some(Ok(ip)) => D::Error::custom(format!("must be one address, without a prefix length: write {ip}")),
+        _ => D::Error::custom("must be an IP address, such as 192.0.2.100 or 2001:db8::100"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::{Kind, Violation, document};
+
+    #[test]
+    fn a_text_that_is_not_one_address_is_refused() {
+        for (ip, expected) in [
+            ("192.0.2.100/24", "without a prefix length: write 192.0.2.100"),
+            ("gateway.example", "must be an IP address"),
+        ] {
+            let refused = document::read_object(Kind::FloatingIp, "a", &json!({"ip": ip})).unwrap_err();
+            let [Violation { path, message }] = &refused.violations[..] else { panic!("{refused:?}") };
+            assert!(path == "a.ip" && message.contains(expected), "{path}: {message}");
+        }
+    }
+}
