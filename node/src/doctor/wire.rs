@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::CheckReport;
 
+/// The kinds that a node of 0.1.0 does not know.
+const NEWER_KINDS: [ProblemKind; 2] = [ProblemKind::BackupFailed, ProblemKind::FloatingIpDown];
+
 #[derive(Serialize, Deserialize)]
 pub(super) struct WireReport {
     problems: Vec<FoundProblem>,
@@ -21,7 +24,7 @@ pub(super) struct WireReport {
 impl From<CheckReport> for WireReport {
     fn from(report: CheckReport) -> Self {
         let (newer_problems, problems) =
-            report.problems.into_iter().partition(|found| found.problem == ProblemKind::BackupFailed);
+            report.problems.into_iter().partition(|found| NEWER_KINDS.contains(&found.problem));
         Self { problems, newer_problems, settings: report.settings }
     }
 }
@@ -39,7 +42,7 @@ mod tests {
 
     #[test]
     fn an_old_node_gets_only_the_kinds_that_it_knows() {
-        let kinds = [ProblemKind::DiskFull, ProblemKind::BackupFailed];
+        let kinds = [ProblemKind::DiskFull, ProblemKind::BackupFailed, ProblemKind::FloatingIpDown];
         let problems = kinds.map(|kind| FoundProblem::new(kind, "", "", "", "")).to_vec();
         let report = CheckReport { problems, settings: BTreeMap::new() };
         let json = serde_json::to_value(&report).unwrap();
