@@ -21,6 +21,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("model", &["base", "yaml"]),
     ("cache", &["base"]),
     ("limits", &[]),
+    ("floating", &[]),
     ("expression", &["base"]),
     ("import", &["model", "yaml"]),
     ("formats", &["expression"]),
@@ -38,6 +39,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "base",
             "expression",
+            "floating",
             "gateway-core",
             "journal",
             "limits",
@@ -86,13 +88,16 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("send-batch", &[]),
     ("panics", &["base"]),
     ("raft", &["base", "cluster-proto", "journal", "model", "panics"]),
+    ("announcer", &["base", "floating"]),
     ("ctl", &["backup-keys", "base", "import", "model", "waf", "yaml"]),
     (
         "node",
         &[
+            "announcer",
             "backup-keys",
             "base",
             "cluster-proto",
+            "floating",
             "gateway",
             "journal",
             "limits",
@@ -112,10 +117,12 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "fuzz",
         &[
+            "announcer",
             "base",
             "cluster-proto",
             "contract",
             "expression",
+            "floating",
             "formats",
             "gateway",
             "gateway-core",
@@ -166,6 +173,7 @@ const OWNED: [(&str, &[&str]); 8] = [
     (
         "tokio",
         &[
+            "announcer",
             "ctl",
             "fuzz",
             "gateway",

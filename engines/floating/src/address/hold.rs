@@ -1,0 +1,124 @@
+//! The state of a holder: when it announces the address, and how far a handover has come.
+
+use super::Packet;
+use crate::report::NodeId;
+
+/// The minimum time between two announcements.
+const FAST_INTERVAL_MS: u64 = 1_000;
+/// How long a new holder announces the address each second.
+const FAST_MS: u64 = 5_000;
+/// The time between later announcements.
+const SLOW_INTERVAL_MS: u64 = 10_000;
+/// When [`HandoverStep::Drain`] begins, from the start of the handover.
+const DRAIN_AT_MS: u64 = 1_000;
+/// The earliest end of a handover. Until then, a handshake may be on its way.
+const END_MIN_MS: u64 = DRAIN_AT_MS + 250;
+/// When [`HandoverStep::Close`] begins.
+const CLOSE_AT_MS: u64 = DRAIN_AT_MS + 2_500;
+/// The latest end of a handover. Clients repeat a dropped SYN after 1 s and after 3 s.
+const END_MAX_MS: u64 = CLOSE_AT_MS + 200;
+
+/// What a node does with its connections to an address. A handover must end without open
+/// connections, because the next holder would reset them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HandoverStep {
+    /// Close each connection after its next response. New connections are still served.
+    Notify,
+    /// Drop SYNs, so that clients repeat them, and close idle connections.
+    Drain,
+    /// Close all connections.
+    Close,
+}
+
+#[derive(Debug)]
+struct Handover {
+    successor: NodeId,
+    since: u64,
+    is_drained: bool,
+}
+
+/// This node holds the address.
+#[derive(Debug)]
+pub(super) struct Hold {
+    /// The claim number. 0 until this node has a stable majority.
+    pub(super) claim: u32,
+    /// Until then, the node keeps the address in a conflict also without a majority.
+    pub(super) defends_until: u64,
+    since: u64,
+    announced_at: Option<u64>,
+    /// True if the neighbours may have heard another machine since the last announcement.
+    must_defend: bool,
+    has_rival: bool,
+    handover: Option<Handover>,
+}
+
+impl Hold {
+    pub(super) fn new(claim: u32, now: u64) -> Self {
+        Self {
+            claim,
+            defends_until: 0,
+            since: now,
+            announced_at: None,
+            must_defend: false,
+            has_rival: false,
+            handover: None,
+        }
+    }
+
+    /// Announces the address again as soon as the rate limit allows it.
+    pub(super) fn defend(&mut self) {
+        self.must_defend = true;
+    }
+
+    /// Records whether another node may hold the address too. A rival may have announced the
+    /// address before it was heard, and until it has yielded.
+    pub(super) fn track_rival(&mut self, has_rival: bool) {
+        self.must_defend |= std::mem::replace(&mut self.has_rival, has_rival) || has_rival;
+    }
+
+    /// Calls `send` for each packet that is due.
+    pub(super) fn send_due(&mut self, has_conflict: bool, now: u64, mut send: impl FnMut(Packet)) {
+        let is_urgent = self.must_defend || has_conflict || now < self.since + FAST_MS + FAST_INTERVAL_MS;
+        let interval = if is_urgent { FAST_INTERVAL_MS } else { SLOW_INTERVAL_MS };
+        if self.announced_at.is_some_and(|at| now < at + interval) {
+            return;
+        }
+        // The probe finds a machine that has the address, but does not announce it.
+        if self.announced_at.is_some() {
+            send(Packet::Probe);
+        }
+        send(Packet::Announcement);
+        (self.announced_at, self.must_defend) = (Some(now), false);
+    }
+
+    pub(super) fn successor(&self) -> Option<NodeId> {
+        self.handover.as_ref().map(|handover| handover.successor)
+    }
+
+    /// Starts a handover, or changes its successor. `None` cancels it.
+    pub(super) fn set_successor(&mut self, successor: Option<NodeId>, now: u64) {
+        let (since, is_drained) =
+            self.handover.take().map_or((now, false), |old| (old.since, old.is_drained));
+        self.handover = successor.map(|successor| Handover { successor, since, is_drained });
+    }
+
+    pub(super) fn record_drained(&mut self, now: u64) {
+        if let Some(handover) = &mut self.handover {
+            handover.is_drained |= now >= handover.since + END_MIN_MS;
+        }
+    }
+
+    pub(super) fn is_handed_over(&self, now: u64) -> bool {
+        self.handover
+            .as_ref()
+            .is_some_and(|handover| handover.is_drained || now >= handover.since + END_MAX_MS)
+    }
+
+    pub(super) fn step(&self, now: u64) -> Option<HandoverStep> {
+        self.handover.as_ref().map(|handover| match now.saturating_sub(handover.since) {
+            ..DRAIN_AT_MS => HandoverStep::Notify,
+            DRAIN_AT_MS..CLOSE_AT_MS => HandoverStep::Drain,
+            _ => HandoverStep::Close,
+        })
+    }
+}

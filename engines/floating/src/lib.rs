@@ -1,0 +1,27 @@
+//! Decides which node holds each floating IP. No clock and no IO: the caller passes the time, in
+//! milliseconds of a monotonic clock. ADR 0121 explains the rules.
+//!
+//! Each node runs a [`Machine`], and sends its [`Report`] to all other nodes: with each heartbeat,
+//! and at once after a change. No quorum is needed.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `machine` | the state of one node, its inputs and its outputs |
+//! | `address` | the rules for one address: take, defend, hand over, drop |
+//! | `placement` | which node should get an address |
+//! | `peers` | the reports of the other nodes, and whether they are a majority |
+//! | `report` | what nodes send to each other |
+
+#![warn(clippy::too_many_lines)]
+
+mod address;
+mod machine;
+mod peers;
+mod placement;
+mod report;
+#[cfg(test)]
+mod tests;
+
+pub use address::{HandoverStep, Packet, Trouble};
+pub use machine::{Inputs, Machine, PAUSE_MS, TICK_MS};
+pub use report::{Entry, Malformed, NodeId, Obstacle, Report, Role};

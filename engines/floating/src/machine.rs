@@ -1,0 +1,152 @@
+//! The state of one node: its inputs and its outputs.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use crate::{
+    address::{Address, Context, HandoverStep, Packet, Trouble},
+    peers::Peers,
+    placement::Placement,
+    report::{NodeId, Obstacle, Report},
+};
+
+/// The time between two calls of [`Machine::tick`].
+pub const TICK_MS: u64 = 50;
+/// After this time without a tick, the announcer has removed the node's addresses, and the other
+/// nodes have taken them.
+pub const PAUSE_MS: u64 = 1_000;
+
+/// What the node knows about itself and the config.
+#[derive(Debug, Clone, Default)]
+pub struct Inputs {
+    /// The members with a vote.
+    pub voters: Vec<NodeId>,
+    /// The floating IPs of the config, each with the reason why this node can't hold it.
+    pub addresses: BTreeMap<IpAddr, Option<Obstacle>>,
+}
+
+/// Decides which addresses one node holds.
+#[derive(Debug)]
+pub struct Machine {
+    me: NodeId,
+    peers: Peers,
+    addresses: BTreeMap<IpAddr, Address>,
+    report: Report,
+    ticked_at: u64,
+}
+
+impl Machine {
+    /// Starts without addresses.
+    pub fn new(me: NodeId, now: u64) -> Self {
+        Self {
+            me,
+            peers: Peers::default(),
+            addresses: BTreeMap::new(),
+            report: Report::default(),
+            ticked_at: now,
+        }
+    }
+
+    /// Stores the report of another member. Returns `true` if it has changed, so that a tick is due.
+    pub fn receive(&mut self, from: NodeId, report: Report, now: u64) -> bool {
+        self.peers.receive(from, report, now)
+    }
+
+    /// Records that the machine with this MAC address has announced `ip`, or has answered a probe.
+    pub fn record_conflict(&mut self, ip: IpAddr, mac: [u8; 6], now: u64) {
+        if let Some(address) = self.addresses.get_mut(&ip) {
+            address.record_conflict(mac, &self.peers, now);
+        }
+    }
+
+    /// Records that `ip` had no open connection at the time `now`. That ends a handover early.
+    pub fn record_drained(&mut self, ip: IpAddr, now: u64) {
+        if let Some(address) = self.addresses.get_mut(&ip) {
+            address.record_drained(now);
+        }
+    }
+
+    /// Takes and gives up addresses. Returns the packets to send, after the interfaces have the
+    /// addresses that [`Self::report`] lists as held.
+    pub fn tick(&mut self, inputs: &Inputs, now: u64) -> Vec<(IpAddr, Packet)> {
+        if self.is_paused(now) {
+            self.peers = Peers::default();
+            self.addresses.values_mut().for_each(|address| address.restart(now));
+        }
+        self.ticked_at = now;
+        self.peers.update(self.me, &inputs.voters, now);
+        let context = Context { me: self.me, peers: &self.peers, now };
+        self.addresses.retain(|ip, _| inputs.addresses.contains_key(ip));
+        for (ip, obstacle) in &inputs.addresses {
+            self.addresses.entry(*ip).or_insert_with(|| Address::new(*ip, now)).observe(*obstacle, &context);
+        }
+
+        let owners = self.addresses.values().filter_map(|address| address.owner(&context));
+        let mut placement = Placement::new(self.me, &self.peers, owners.map(|(owner, _)| owner));
+        let mut packets = Vec::new();
+        for (ip, address) in &mut self.addresses {
+            address.act(&context, &mut placement, |packet| packets.push((*ip, packet)));
+        }
+        self.spread();
+
+        let entries = self.addresses.iter().map(|(ip, address)| (*ip, address.entry(&self.peers)));
+        self.report = Report { has_majority: self.peers.has_majority(), entries: entries.collect() };
+        packets
+    }
+
+    /// Starts the next handover that evens out the nodes, if it is this node's turn.
+    fn spread(&mut self) {
+        let context = self.context();
+        if self.addresses.values().any(|address| address.is_unsettled(&context)) {
+            return;
+        }
+        let owners =
+            self.addresses.iter().filter_map(|(ip, address)| Some((*ip, address.owner(&context)?, address)));
+        let placement = Placement::new(self.me, &self.peers, owners.clone().map(|(_, (owner, _), _)| owner));
+        let held = owners
+            .filter_map(|(ip, (owner, stays), address)| stays.then_some((ip, owner, address.able_since)));
+        if let Some((ip, holder, successor)) = placement.next_move(held, self.ticked_at)
+            && holder == self.me
+            && let Some(address) = self.addresses.get_mut(&ip)
+        {
+            address.hand_over(successor, self.ticked_at);
+        }
+    }
+
+    fn context(&self) -> Context<'_> {
+        Context { me: self.me, peers: &self.peers, now: self.ticked_at }
+    }
+
+    /// True if the last tick is too long ago. [`Self::report`] is wrong then, and must not be sent.
+    pub fn is_paused(&self, now: u64) -> bool {
+        now >= self.ticked_at + PAUSE_MS
+    }
+
+    /// The report of the last tick.
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Returns the addresses that a node holds. That may be this node.
+    pub fn held_by(&self, id: NodeId) -> impl Iterator<Item = IpAddr> {
+        let report = if id == self.me {
+            Some(&self.report)
+        } else {
+            self.peers.heard.get(&id).map(|peer| &peer.report)
+        };
+        report
+            .into_iter()
+            .flat_map(|report| &report.entries)
+            .filter(|(_, entry)| entry.role.holds())
+            .map(|(ip, _)| *ip)
+    }
+
+    /// Returns the addresses whose connections must end on this node.
+    pub fn steps(&self) -> BTreeMap<IpAddr, HandoverStep> {
+        self.addresses.iter().filter_map(|(ip, address)| Some((*ip, address.step(self.ticked_at)?))).collect()
+    }
+
+    /// Returns why clients can't rely on the address, if this node can tell.
+    pub fn trouble(&self, ip: IpAddr) -> Option<Trouble> {
+        self.addresses.get(&ip)?.trouble(&self.context())
+    }
+}

@@ -1,0 +1,128 @@
+//! The latest reports of the other nodes, and whether these nodes are a majority.
+
+use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
+
+use crate::report::{Entry, NodeId, Report, Role};
+
+/// A node that was silent for this long is forgotten.
+const SILENCE_MS: u64 = 1_000;
+/// A voter counts towards a majority for this long after its report. It is shorter than
+/// [`SILENCE_MS`], because an unplugged node loses the others one after the other.
+const MAJORITY_WINDOW_MS: u64 = 500;
+/// A majority is stable after this time. By then, all its members hear each other.
+const STABLE_AFTER_MS: u64 = 1_000;
+/// A majority takes the addresses of a holder that has heard no majority for this long.
+const ISOLATED_AFTER_MS: u64 = 2_000;
+
+/// Another node that is heard.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    pub(crate) report: Report,
+    heard_at: u64,
+    /// When it last reported a majority, or when it was first heard.
+    majority_at: u64,
+    /// Since when it can hold each address.
+    pub(crate) able_since: BTreeMap<IpAddr, u64>,
+}
+
+/// The other nodes, as this node hears them.
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    pub(crate) heard: BTreeMap<NodeId, Peer>,
+    majority_since: Option<u64>,
+    /// When a silent node was last heard again.
+    arrival_at: u64,
+    now: u64,
+}
+
+impl Peers {
+    /// Stores a report. Returns `true` if it differs from the previous one.
+    pub(crate) fn receive(&mut self, from: NodeId, report: Report, now: u64) -> bool {
+        if self.heard.get(&from).is_none_or(|peer| now > peer.heard_at + MAJORITY_WINDOW_MS) {
+            self.arrival_at = now;
+        }
+        let peer = self.heard.entry(from).or_insert_with(|| Peer {
+            report: Report::default(),
+            heard_at: now,
+            majority_at: now,
+            able_since: BTreeMap::new(),
+        });
+        peer.heard_at = now;
+        if report.has_majority {
+            peer.majority_at = now;
+        }
+        if peer.report == report {
+            return false;
+        }
+        let able = report.entries.iter().filter(|(_, entry)| entry.obstacle.is_none());
+        peer.able_since = able.map(|(ip, _)| (*ip, *peer.able_since.get(ip).unwrap_or(&now))).collect();
+        peer.report = report;
+        true
+    }
+
+    /// Forgets silent nodes, and counts the voters.
+    pub(crate) fn update(&mut self, me: NodeId, voters: &[NodeId], now: u64) {
+        self.now = now;
+        self.heard.retain(|_, peer| now < peer.heard_at + SILENCE_MS);
+        let is_recent = |peer: &Peer| now <= peer.heard_at + MAJORITY_WINDOW_MS;
+        let heard = voters.iter().filter(|id| **id == me || self.heard.get(id).is_some_and(is_recent));
+        let has_majority = 2 * heard.count() > voters.len();
+        self.majority_since = has_majority.then(|| self.majority_since.unwrap_or(now));
+    }
+
+    /// True if a silent node has just been heard again. It may have announced any address meanwhile.
+    pub(crate) fn has_new_arrival(&self) -> bool {
+        self.now < self.arrival_at + MAJORITY_WINDOW_MS
+    }
+
+    /// True if this node hears a majority of the voters.
+    pub(crate) fn has_majority(&self) -> bool {
+        self.majority_since.is_some()
+    }
+
+    /// True if this node has heard a majority for so long that it may count up claim numbers.
+    pub(crate) fn has_stable_majority(&self) -> bool {
+        self.majority_since.is_some_and(|since| self.now >= since + STABLE_AFTER_MS)
+    }
+
+    /// True if the node is silent, or hears no majority although this node does. Such a node
+    /// misses changes of the config.
+    pub(crate) fn is_isolated(&self, id: NodeId) -> bool {
+        self.heard.get(&id).is_none_or(|peer| {
+            self.majority_since
+                .is_some_and(|since| self.now >= since.max(peer.majority_at) + ISOLATED_AFTER_MS)
+        })
+    }
+
+    /// Returns what each node reports about the address.
+    pub(crate) fn entries(&self, ip: IpAddr) -> impl Iterator<Item = (NodeId, Entry)> {
+        self.heard.iter().filter_map(move |(id, peer)| Some((*id, *peer.report.entries.get(&ip)?)))
+    }
+
+    /// Returns the holder that wins against all other holders, without the isolated ones.
+    pub(crate) fn holder(&self, ip: IpAddr) -> Option<(NodeId, Entry)> {
+        let holders = self.entries(ip).filter(|(id, entry)| entry.role.holds() && !self.is_isolated(*id));
+        holders.max_by_key(|(id, entry)| (entry.claim, Reverse(*id)))
+    }
+
+    /// Returns the highest claim number of a holder that another node hears.
+    pub(crate) fn witnessed_claim(&self, ip: IpAddr) -> Option<u32> {
+        let witnesses =
+            self.entries(ip).filter(|(id, entry)| entry.role == Role::Witness && !self.is_isolated(*id));
+        witnesses.map(|(_, entry)| entry.claim).max()
+    }
+
+    /// Returns the successor and the claim number, if a node has just released the address.
+    pub(crate) fn release(&self, ip: IpAddr) -> Option<(NodeId, u32)> {
+        let released = self.entries(ip).filter_map(|(_, entry)| match entry.role {
+            Role::Released(successor) => Some((successor, entry.claim)),
+            _ => None,
+        });
+        released.max_by_key(|(_, claim)| *claim)
+    }
+
+    /// True if the node is heard and can hold the address.
+    pub(crate) fn is_able(&self, id: NodeId, ip: IpAddr) -> bool {
+        self.heard.get(&id).is_some_and(|peer| peer.able_since.contains_key(&ip))
+    }
+}

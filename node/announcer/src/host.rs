@@ -1,0 +1,217 @@
+//! Carries out the requests of one node on this machine.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::IpAddr,
+    os::fd::OwnedFd,
+    time::{Duration, Instant},
+};
+
+use base::{cidr::Cidr, log_limit::LogLimit};
+use floating::{Obstacle, Packet};
+use futures::future::select_all;
+use rustix::io::Errno;
+use socket2::Socket;
+use tokio::time::sleep_until;
+
+use crate::{
+    filter,
+    interfaces::{Interface, Interfaces},
+    link::Link,
+    netlink,
+    packet::Mac,
+    protocol::{Event, Update},
+};
+
+/// The time between two renewals of an address in the kernel.
+const RENEW_INTERVAL: Duration = Duration::from_millis(900);
+/// How long a failed system call keeps the node from holding an address.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(3);
+/// The minimum time between two messages about conflicts, so that a flood does not reach the node.
+const CONFLICT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// An address that this process has added.
+struct Added {
+    interface: Interface,
+    renewed_at: Instant,
+}
+
+/// The state of a watched address.
+#[derive(Default)]
+struct Watched {
+    added: Option<Added>,
+    failed_at: Option<Instant>,
+}
+
+/// The addresses and sockets of one session. Dropping it removes the addresses.
+pub(crate) struct Host<'a> {
+    allowed: &'a [Cidr],
+    interfaces: Interfaces,
+    links: Vec<Link>,
+    watched: BTreeMap<IpAddr, Watched>,
+    /// The conflicts that the node does not know yet, and when it may get them.
+    conflicts: BTreeMap<IpAddr, Mac>,
+    conflicts_due_at: Instant,
+    log_limit: LogLimit,
+}
+
+impl<'a> Host<'a> {
+    pub(crate) fn new(allowed: &'a [Cidr]) -> Self {
+        Self {
+            allowed,
+            interfaces: Interfaces::default(),
+            links: Vec::new(),
+            watched: BTreeMap::new(),
+            conflicts: BTreeMap::new(),
+            conflicts_due_at: Instant::now(),
+            log_limit: LogLimit::default(),
+        }
+    }
+
+    /// Adds, renews and removes addresses, and then sends the packets.
+    pub(crate) fn update(&mut self, update: &Update) -> io::Result<Event> {
+        for (ip, mut watched) in self.watched.extract_if(.., |ip, _| !update.watch.contains(ip)) {
+            watched.remove(ip);
+        }
+        self.interfaces = Interfaces::read()?;
+        let mut status = BTreeMap::new();
+        let mut used = Vec::new();
+        for ip in update.watch.iter().copied() {
+            let mut watched = self.watched.remove(&ip).unwrap_or_default();
+            let result = self.find_interface(ip, &watched).and_then(|interface| {
+                used.push((interface.clone(), ip.is_ipv6()));
+                self.apply(ip, interface, &mut watched, update).map_err(|error| {
+                    if self.log_limit.admit() {
+                        tracing::error!(%ip, %error, "can't add, probe or announce a floating IP");
+                    }
+                    watched.failed_at = Some(Instant::now());
+                    Obstacle::Failed
+                })
+            });
+            if result.is_err() || !update.hold.contains(&ip) {
+                watched.remove(ip);
+            }
+            self.watched.insert(ip, watched);
+            status.insert(ip, result.err());
+        }
+        self.links.retain(|link| {
+            used.iter().any(|(one, is_ipv6)| (one, *is_ipv6) == (&link.interface, link.is_ipv6))
+        });
+        Ok(Event::Status(status))
+    }
+
+    fn is_allowed(&self, ip: IpAddr) -> bool {
+        ip == ip.to_canonical() && self.allowed.iter().any(|network| network.contains(ip))
+    }
+
+    fn find_interface(&self, ip: IpAddr, watched: &Watched) -> Result<Interface, Obstacle> {
+        if !self.is_allowed(ip) {
+            return Err(Obstacle::NotAllowed);
+        }
+        // This machine would not answer its own probe, and adding the address would shorten its life.
+        if watched.added.is_none() && self.interfaces.has_ip(ip) {
+            return Err(Obstacle::Configured);
+        }
+        if watched.failed_at.is_some_and(|at| at.elapsed() < FAILURE_BACKOFF) {
+            return Err(Obstacle::Failed);
+        }
+        // The route of a held address is local. On another interface than that of the route, reverse
+        // path filtering would drop the clients' packets.
+        let index = watched
+            .added
+            .as_ref()
+            .map(|added| added.interface.index)
+            .or_else(|| netlink::on_link_interface(ip));
+        index.and_then(|index| self.interfaces.get(index)).cloned().ok_or(Obstacle::NoInterface)
+    }
+
+    fn apply(
+        &mut self,
+        ip: IpAddr,
+        interface: Interface,
+        watched: &mut Watched,
+        update: &Update,
+    ) -> io::Result<()> {
+        let is_match = |link: &Link| link.interface == interface && link.is_ipv6 == ip.is_ipv6();
+        let position = self.links.iter().position(is_match).unwrap_or(self.links.len());
+        if position == self.links.len() {
+            self.links.push(Link::open(interface.clone(), ip.is_ipv6())?);
+        }
+        let send = |packet| match self.links[position].send(ip, packet) {
+            // A full queue loses the packet like the network may. Later packets replace it.
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOBUFS | Errno::AGAIN)) => {
+                Ok(())
+            }
+            sent => sent,
+        };
+        if update.probe.contains(&ip) {
+            send(Packet::Probe)?;
+        }
+        if !update.hold.contains(&ip) {
+            return Ok(());
+        }
+        // A new MAC address, for example after a bond has failed over, needs an announcement too.
+        let is_new = watched.added.as_ref().is_none_or(|added| added.interface != interface);
+        let is_due = watched.added.as_ref().is_none_or(|added| added.renewed_at.elapsed() >= RENEW_INTERVAL);
+        if is_new || is_due || !self.interfaces.has_ip(ip) {
+            netlink::add(interface.index, ip)?;
+            if is_new {
+                tracing::info!(%ip, interface = interface.name, "added a floating IP");
+            }
+            watched.added = Some(Added { interface, renewed_at: Instant::now() });
+        }
+        if is_new || update.announce.contains(&ip) {
+            send(Packet::Announcement)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the listeners drop SYNs to these addresses. The listeners are closed here, so that
+    /// they end with the node.
+    pub(crate) fn drop_syns(&self, addresses: &BTreeSet<IpAddr>, listeners: Vec<OwnedFd>) {
+        let program = filter::drop_syns(addresses.iter().copied().filter(|ip| self.is_allowed(*ip)));
+        let attached =
+            listeners.into_iter().try_for_each(|listener| Socket::from(listener).attach_filter(&program));
+        if let Err(error) = attached {
+            tracing::error!(%error, "can't attach a filter to a listener: the handover may reset connections");
+        }
+    }
+
+    /// Waits until other machines claim watched addresses. Cancelling this loses no packet.
+    pub(crate) async fn next_conflicts(&mut self) -> Event {
+        if self.links.is_empty() {
+            return std::future::pending().await;
+        }
+        while self.conflicts.is_empty() || Instant::now() < self.conflicts_due_at {
+            let claim = tokio::select! {
+                (claim, ..) = select_all(self.links.iter().map(|link| Box::pin(link.receive()))) => claim,
+                () = sleep_until(self.conflicts_due_at.into()), if !self.conflicts.is_empty() => None,
+            };
+            // Another interface of this machine may answer a probe.
+            let is_conflict =
+                |(ip, mac): &(IpAddr, Mac)| self.watched.contains_key(ip) && !self.interfaces.has_mac(*mac);
+            self.conflicts.extend(claim.filter(is_conflict));
+            // A flood of packets must not delay the node's requests.
+            tokio::task::yield_now().await;
+        }
+        self.conflicts_due_at = Instant::now() + CONFLICT_INTERVAL;
+        Event::Conflicts(std::mem::take(&mut self.conflicts))
+    }
+}
+
+impl Watched {
+    fn remove(&mut self, ip: IpAddr) {
+        let Some(Added { interface, .. }) = self.added.take() else { return };
+        match netlink::remove(interface.index, ip) {
+            Ok(()) => tracing::info!(%ip, interface = interface.name, "removed a floating IP"),
+            Err(error) => tracing::error!(%ip, %error, "can't remove a floating IP; it expires within 4 s"),
+        }
+    }
+}
+
+impl Drop for Host<'_> {
+    fn drop(&mut self) {
+        self.watched.iter_mut().for_each(|(ip, watched)| watched.remove(*ip));
+    }
+}

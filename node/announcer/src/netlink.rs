@@ -1,0 +1,99 @@
+//! Adds and removes addresses, and looks up routes, by rtnetlink (`man 7 rtnetlink`).
+
+use std::{io, net::IpAddr};
+
+use netlink_packet_core::{
+    ErrorBuffer, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NLMSG_ERROR, NetlinkBuffer,
+    NetlinkMessage, Parseable,
+};
+use netlink_packet_route::{
+    AddressFamily, RouteNetlinkMessage,
+    address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo},
+    route::{RouteAttribute, RouteMessage, RouteType},
+};
+use rustix::{
+    io::Errno,
+    net::{self, RecvFlags, SendFlags, SocketFlags, SocketType},
+};
+
+/// The kernel removes an address that is not renewed for this long, in seconds.
+const LIFETIME_S: u32 = 3;
+
+/// Adds an address to the interface with this index, or renews its lifetime.
+pub(crate) fn add(index: u32, ip: IpAddr) -> io::Result<()> {
+    let mut message = address(index, ip);
+    let mut lifetimes = CacheInfo::default();
+    lifetimes.ifa_valid = LIFETIME_S;
+    // Linux would start connections from a preferred IPv6 address. They would break when it moves.
+    lifetimes.ifa_preferred = if ip.is_ipv4() { LIFETIME_S } else { 0 };
+    message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
+    if ip.is_ipv6() {
+        // Duplicate address detection would take a second, and fail while the former holder answers.
+        message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | AddressFlags::Noprefixroute));
+    }
+    request(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE).map(drop)
+}
+
+/// Removes an address. It is no error if the address or the interface does not exist.
+pub(crate) fn remove(index: u32, ip: IpAddr) -> io::Result<()> {
+    match request(RouteNetlinkMessage::DelAddress(address(index, ip)), 0) {
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::ADDRNOTAVAIL | Errno::NODEV)) => {
+            Ok(())
+        }
+        result => result.map(drop),
+    }
+}
+
+/// Returns the index of the interface through which the kernel reaches `ip` without a router. That
+/// is `None` for the addresses of this machine, and for broadcast addresses.
+pub(crate) fn on_link_interface(ip: IpAddr) -> Option<u32> {
+    let mut question = RouteMessage::default();
+    (question.header.address_family, question.header.destination_prefix_length) = family(ip);
+    question.attributes.push(RouteAttribute::Destination(ip.into()));
+    let route = RouteMessage::parse(&request(RouteNetlinkMessage::GetRoute(question), 0).ok()?[..]).ok()?;
+    let mut index = None;
+    for attribute in route.attributes {
+        match attribute {
+            RouteAttribute::Gateway(_) | RouteAttribute::Via(_) => return None,
+            RouteAttribute::Oif(found) => index = Some(found),
+            _ => {}
+        }
+    }
+    index.filter(|_| route.header.kind == RouteType::Unicast)
+}
+
+/// Returns the family of the address, and its length in bits.
+fn family(ip: IpAddr) -> (AddressFamily, u8) {
+    if ip.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) }
+}
+
+fn address(index: u32, ip: IpAddr) -> AddressMessage {
+    let mut message = AddressMessage::default();
+    (message.header.family, message.header.prefix_len) = family(ip);
+    message.header.index = index;
+    message.attributes = vec![AddressAttribute::Local(ip), AddressAttribute::Address(ip)];
+    message
+}
+
+/// Sends a request, and returns the payload of the first response. The kernel handles the request
+/// during the send.
+fn request(message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<u8>> {
+    let mut message = NetlinkMessage::from(message);
+    message.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
+    message.finalize();
+    let mut buffer = [0; 1024];
+    let request = &mut buffer[..message.buffer_len()];
+    message.serialize(request);
+    let socket = net::socket_with(net::AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    net::send(&socket, request, SendFlags::empty())?;
+    let (length, _) = net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
+    let response = &buffer[..length];
+    let response = NetlinkBuffer::new_checked(&response).map_err(io::Error::other)?;
+    if response.message_type() != NLMSG_ERROR {
+        return Ok(response.payload().to_vec());
+    }
+    match ErrorBuffer::new_checked(response.payload()).map_err(io::Error::other)?.code() {
+        None => Ok(Vec::new()),
+        Some(code) => Err(io::Error::from_raw_os_error(-code.get())),
+    }
+}

@@ -1,0 +1,139 @@
+//! The socket for the node, and the session with it. The announcer serves one node at a time.
+
+use std::{
+    convert::Infallible,
+    fs::{self, Permissions},
+    io::{self, ErrorKind},
+    net::Ipv4Addr,
+    os::unix::fs::{FileTypeExt, PermissionsExt},
+    path::{Path, PathBuf},
+};
+
+use base::cidr::Cidr;
+use socket2::{Domain, SockAddr, Socket, Type};
+use tokio::{
+    net::UnixListener,
+    time::{Instant, sleep_until},
+};
+
+use crate::{
+    host::Host,
+    link, netlink,
+    protocol::{Channel, Request, TIMEOUT, network_namespace},
+};
+
+/// Why the announcer has ended.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A capability is missing.
+    #[error(
+        "the announcer needs the capability {0} ({1}). Use the unit phalanx-announcer, run it as root, or \
+         give its container the capabilities NET_ADMIN and NET_RAW"
+    )]
+    Capability(&'static str, io::Error),
+    /// The socket for the node does not work.
+    #[error("can't listen on {0}: {1}")]
+    Listen(PathBuf, io::Error),
+    /// A restarted container has a new network namespace. The restart of the announcer joins it.
+    #[error("the node runs in another network namespace. Start the announcer in the namespace of the node")]
+    Namespace,
+}
+
+/// Serves nodes on the Unix socket at `path`. It only adds addresses in the `allowed` networks.
+/// Dropping the future removes them.
+///
+/// # Errors
+/// Only returns with an error.
+pub async fn run(path: &Path, allowed: &[Cidr]) -> Result<Infallible, Error> {
+    link::arp_socket().map_err(|error| Error::Capability("CAP_NET_RAW", error))?;
+    // No interface has the index 0, and the kernel checks the capability first.
+    netlink::remove(0, Ipv4Addr::UNSPECIFIED.into())
+        .map_err(|error| Error::Capability("CAP_NET_ADMIN", error))?;
+    let listen_error = |error| Error::Listen(path.to_owned(), error);
+    let listener =
+        listen(path).and_then(|socket| UnixListener::from_std(socket.into())).map_err(listen_error)?;
+    tracing::info!(socket = %path.display(), "waiting for the node");
+    loop {
+        let (socket, _) = listener.accept().await.map_err(listen_error)?;
+        match serve(Channel::new(socket), Host::new(allowed)).await {
+            Ok(fatal) => return Err(fatal),
+            Err(error) => tracing::info!(reason = %error, "the node is gone"),
+        }
+    }
+}
+
+/// Binds the socket for its owner and group. It replaces the socket of an announcer that has ended.
+fn listen(path: &Path) -> io::Result<Socket> {
+    if let Some(folder) = path.parent().filter(|folder| !folder.as_os_str().is_empty() && !folder.exists()) {
+        fs::create_dir(folder)?;
+        fs::set_permissions(folder, Permissions::from_mode(0o755))?;
+    }
+    let new_socket = || Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None);
+    let address = SockAddr::unix(path)?;
+    match fs::symlink_metadata(path) {
+        Err(_) => {}
+        Ok(file) if !file.file_type().is_socket() => {
+            return Err(io::Error::other("it exists, and is no socket"));
+        }
+        Ok(_) => match new_socket()?.connect(&address) {
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path)?,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error),
+            _ => return Err(io::Error::other("another process listens there")),
+        },
+    }
+    let socket = new_socket()?;
+    socket.bind(&address)?;
+    fs::set_permissions(path, Permissions::from_mode(0o660))?;
+    socket.listen(1)?;
+    Ok(socket)
+}
+
+/// Serves a node until its connection fails or is silent. Returns `Ok` with an error that must end
+/// the announcer.
+async fn serve(mut channel: Channel, mut host: Host<'_>) -> io::Result<Error> {
+    let mut deadline = Instant::now() + TIMEOUT;
+    loop {
+        let received = tokio::select! {
+            biased;
+            () = sleep_until(deadline) => None,
+            received = channel.receive() => Some(received?),
+            conflicts = host.next_conflicts() => {
+                channel.send(&conflicts, &[])?;
+                continue;
+            }
+        };
+        // If this process was paused, the request is stale, and another node has the addresses.
+        let Some((request, listeners)) = received.filter(|_| Instant::now() < deadline) else {
+            return Err(io::Error::new(ErrorKind::TimedOut, "no request for a second"));
+        };
+        deadline = Instant::now() + TIMEOUT;
+        match request {
+            Request::Hello { namespace }
+                if namespace.zip(network_namespace()).is_some_and(|(node, own)| node != own) =>
+            {
+                return Ok(Error::Namespace);
+            }
+            Request::Hello { .. } => tracing::info!("the node has connected"),
+            Request::Update(update) => channel.send(&host.update(&update)?, &[])?,
+            Request::DropSyns(addresses) => host.drop_syns(&addresses, listeners),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_stale_socket_is_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, file) = (folder.path().join("new/socket"), folder.path().join("file"));
+        let first = listen(&path).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
+        assert_eq!(listen(&path).unwrap_err().to_string(), "another process listens there");
+        drop(first);
+        listen(&path).unwrap();
+        fs::write(&file, "data").unwrap();
+        assert!(listen(&file).is_err() && file.is_file());
+    }
+}
