@@ -134,17 +134,17 @@ impl Gateway {
 
     /// Returns the address of the HTTP listener.
     pub fn address(&self) -> SocketAddr {
-        self.server.address
+        self.server.addresses.plain
     }
 
     /// Returns the address of the TLS listener, if there is one.
     pub fn address_tls(&self) -> Option<SocketAddr> {
-        self.server.address_tls
+        self.server.addresses.tls
     }
 
     /// Returns the addresses of the listeners that only have TCP routes.
     pub fn addresses_tcp(&self) -> &[(Name, SocketAddr)] {
-        &self.server.addresses_tcp
+        &self.server.addresses.tcp
     }
 
     /// Returns the state of the config, as a channel that reports changes.
@@ -229,6 +229,12 @@ impl Gateway {
             Some(name) => view::targets_health(plan.upstream(name).into_iter(), target),
             None => view::targets_health(plan.upstreams.values(), target),
         }
+    }
+
+    /// Returns all listening sockets if [`Settings::handovers`] is set. A duplicate of one keeps it
+    /// open after [`Self::drain`].
+    pub fn listeners(&self) -> &[std::net::TcpListener] {
+        &self.server.shared_listeners
     }
 
     /// Notifies clients that the node will stop soon, so that they open connections to other nodes:

@@ -53,4 +53,4 @@ pub use upstream::{
 pub use gateway::{Gateway, Installed, trial};
 pub use plan::{Plan, check::check, sinks::Webhook};
 pub use proxy::sinks::webhook::WEBHOOK_TIMEOUT;
-pub use settings::{AuditLog, AuditPositions, Options, Settings};
+pub use settings::{AuditLog, AuditPositions, Handovers, Options, Settings};

@@ -1,14 +1,16 @@
 //! The server: listeners, worker threads, and their shutdown.
 
 mod connection;
+mod handover;
 mod handshake;
 pub(crate) mod http1;
 pub(crate) mod http2;
+mod listeners;
 pub(crate) mod tcp;
 pub(crate) mod worker;
 
 use std::{
-    net::SocketAddr,
+    net::TcpListener,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -22,15 +24,9 @@ use gateway_core::{
     message::error::Error,
     observe::{access, failures::Failures, tap::Taps},
     support::{
-        addresses::ConnectionsByAddress,
-        cancellations::CancellationsByAddress,
-        memory::Memory,
-        socket::{self, KEEPALIVE},
-        timer,
+        addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory, socket, timer,
     },
 };
-use model::Name;
-use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -39,12 +35,13 @@ use crate::{
         services::{self, WorkerCounts},
         sinks::{self, webhook::Post},
     },
-    server::worker::{Listeners, Phase, Shared},
+    server::{
+        listeners::Addresses,
+        worker::{Phase, Shared},
+    },
     settings::Settings,
 };
 
-/// The listen backlog of each worker's socket.
-const BACKLOG: i32 = 4096;
 /// How long a stopped worker may take to end.
 const STOP_WAIT: Duration = Duration::from_secs(2);
 /// How long a server that ends waits for its access log, which may be blocked.
@@ -53,9 +50,9 @@ const FLUSH_WAIT: Duration = Duration::from_secs(2);
 /// The workers' threads.
 #[derive(Debug)]
 pub(crate) struct Server {
-    pub(crate) address: SocketAddr,
-    pub(crate) address_tls: Option<SocketAddr>,
-    pub(crate) addresses_tcp: Vec<(Name, SocketAddr)>,
+    pub(crate) addresses: Addresses,
+    /// A descriptor of each listening socket, if the node can hold floating IPs.
+    pub(crate) shared_listeners: Vec<TcpListener>,
     threads: Vec<JoinHandle<()>>,
     /// See [`Shared::ticks_due_ms`].
     ticks_due_ms: Arc<[AtomicU64]>,
@@ -80,18 +77,9 @@ impl Server {
         plan: Arc<arc_swap::ArcSwap<crate::plan::Plan>>,
         (counts, sink_counts): (&[WorkerCounts], WorkerCounts),
     ) -> Result<Self, Error> {
-        let (address, plain) = bind_listeners(settings.listen, counts.len())?;
-        let tls = settings.listen_tls.map(|address| bind_listeners(address, counts.len()));
-        let (address_tls, tls) = tls.transpose()?.unzip();
-        let mut tls = tls.into_iter().flatten();
-        let listeners = plain.into_iter().map(|plain| Listeners { plain, tls: tls.next(), tcp: Vec::new() });
-        let mut listeners: Vec<_> = listeners.collect();
-        let mut addresses_tcp = Vec::with_capacity(settings.listen_tcp.len());
-        for (name, address) in &settings.listen_tcp {
-            let (address, tcp) = bind_listeners(*address, counts.len())?;
-            listeners.iter_mut().zip(tcp).for_each(|(all, one)| all.tcp.push((name.clone(), one)));
-            addresses_tcp.push((name.clone(), address));
-        }
+        let (addresses, listeners) = listeners::bind(&settings, counts.len())?;
+        let shared_listeners = if settings.handovers.is_some() { &listeners[..] } else { &[] };
+        let shared_listeners = listeners::duplicate(shared_listeners).map_err(Error::Worker)?;
         let (phase, phases) = watch::channel(Phase::Serve);
         let (running, ended) = watch::channel(());
         let running = Arc::new(running);
@@ -101,7 +89,7 @@ impl Server {
             Arc::new(Taps::new(settings.access_log.is_some(), plan.load().catalog.log_fields().to_vec()));
         let failures = Arc::new(Failures::default());
         let by_address_max = settings.limits.connections_by_address_max;
-        let addresses = (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
+        let by_address = (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
         timer::refresh();
         let shared = Shared {
             ticks_due_ms: counts.iter().map(|_| AtomicU64::new(timer::now_ms())).collect(),
@@ -118,7 +106,7 @@ impl Server {
                 settings,
             },
             connections: Arc::default(),
-            addresses,
+            addresses: by_address,
             phase: phases,
         };
         let memories = [shared.services.body_memory.clone(), shared.services.response_memory.clone()];
@@ -136,9 +124,8 @@ impl Server {
             threads.push(thread.map_err(Error::Worker)?);
         }
         Ok(Self {
-            address,
-            address_tls,
-            addresses_tcp,
+            addresses,
+            shared_listeners,
             threads,
             ticks_due_ms: shared.ticks_due_ms,
             memories,
@@ -166,6 +153,7 @@ impl Server {
 
     /// Closes the listeners, waits up to `grace` for requests to finish, and ends the threads.
     pub(crate) async fn drain(mut self, grace: Duration) {
+        self.shared_listeners.clear();
         self.phase.send_replace(Phase::Drain);
         // `changed` fails once all senders are dropped, which means that all workers have exited.
         let ended = tokio::time::timeout(grace, async { while self.ended.changed().await.is_ok() {} });
@@ -229,62 +217,4 @@ fn start_sinks(
     });
     thread.map_err(Error::Worker)?;
     Ok((Arc::new(working), post))
-}
-
-/// Fails if another process uses the address. Listeners with `SO_REUSEPORT` would silently share it
-/// with another gateway.
-fn check_unused(address: SocketAddr) -> std::io::Result<()> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.bind(&address.into())
-}
-
-/// Binds `count` listeners to the same address. Returns the address, which has a real port even if
-/// `wanted` has port 0.
-fn bind_listeners(
-    wanted: SocketAddr,
-    count: usize,
-) -> Result<(SocketAddr, Vec<std::net::TcpListener>), Error> {
-    let listen_error = |error| Error::Listen { address: wanted, error };
-    check_unused(wanted).map_err(listen_error)?;
-    let first = bind_listener(wanted).map_err(listen_error)?;
-    let address = first.local_addr().map_err(listen_error)?;
-    let mut all = vec![first];
-    for _ in 1..count {
-        all.push(bind_listener(address).map_err(listen_error)?);
-    }
-    Ok((address, all))
-}
-
-/// Binds a listener that shares its address with others. The kernel distributes connections among
-/// them.
-fn bind_listener(address: SocketAddr) -> std::io::Result<std::net::TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.set_reuse_port(true)?;
-    socket.set_nonblocking(true)?;
-    // Accepted connections inherit these options on Linux. Keepalive detects dead clients during
-    // tunnels and slow responses.
-    socket.set_tcp_keepalive(&KEEPALIVE)?;
-    // Otherwise small responses would be delayed until the client has acknowledged earlier data.
-    socket.set_tcp_nodelay(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn accepted_connections_have_nodelay_and_keepalive() {
-        let listener = bind_listener(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        listener.set_nonblocking(false).unwrap();
-        let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (accepted, _) = listener.accept().unwrap();
-        let accepted = socket2::SockRef::from(&accepted);
-        assert!(accepted.tcp_nodelay().unwrap() && accepted.keepalive().unwrap());
-        assert_eq!(accepted.tcp_keepalive_time().unwrap(), Duration::from_secs(60));
-    }
 }

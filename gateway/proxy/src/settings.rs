@@ -5,7 +5,7 @@ mod options;
 
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::{Arc, mpsc::SyncSender},
 };
@@ -27,6 +27,9 @@ pub use self::options::Options;
 /// For each sink, the number of the last audit record that needs no more sending.
 pub type AuditPositions = BTreeMap<Name, u64>;
 
+/// The local addresses that move to another node, and what happens to their connections.
+pub type Handovers = BTreeMap<IpAddr, floating::HandoverStep>;
+
 /// The part of the audit log that sinks still need.
 #[derive(Debug, Clone, Default)]
 pub struct AuditLog {
@@ -47,6 +50,8 @@ pub struct Settings {
     pub listen_tls: Option<SocketAddr>,
     /// The listeners that only have TCP routes, by name.
     pub listen_tcp: Vec<(Name, SocketAddr)>,
+    /// The handovers of floating IPs. `None` saves a system call for each connection.
+    pub handovers: Option<watch::Receiver<Handovers>>,
     /// How clients, proxies and targets are treated.
     pub options: Options,
     /// The destination of the access log. `None` disables it. Routes can override this.
@@ -91,6 +96,7 @@ impl Settings {
             listen,
             listen_tls: None,
             listen_tcp: Vec::new(),
+            handovers: None,
             options: Options::default(),
             access_log: None,
             route_log: AccessLog { to: Destination::Stderr, json: false },

@@ -259,6 +259,12 @@ impl Connection {
         !self.used.get() && timer::now_ms().saturating_sub(self.idle_since_ms.get()) < NEW_CONNECTION_GRACE_MS
     }
 
+    /// True if the connection has had no exchange for this long, and no request is arriving.
+    pub fn is_idle_for(&self, time: Duration) -> bool {
+        let idle_ms = timer::now_ms().saturating_sub(self.idle_since_ms.get());
+        self.exchanges.get() == 0 && self.watch.head_since_ms.get() == 0 && idle_ms >= timer::millis(time)
+    }
+
     /// Marks the connection as busy until the guard is dropped. For work other than requests.
     pub fn keep_busy(self: &Rc<Self>) -> BusyGuard {
         self.begin_exchange();
@@ -337,7 +343,7 @@ impl Connection {
         if over(head_since, timer::millis(limits.header_timeout)) {
             return self.request_end(Ending::Now).then_some(Limit::HeaderTimeout);
         }
-        let idle = head_since == 0 && over(self.idle_since_ms.get(), timer::millis(limits.idle_timeout));
+        let idle = self.is_idle_for(limits.idle_timeout);
         (idle && self.request_end(Ending::AfterExchanges)).then_some(Limit::IdleTimeout)
     }
 

@@ -58,6 +58,16 @@ struct RequestProperties {
     trailers: bool,
 }
 
+/// Shows the client by a reset that a response without framing is incomplete (RFC 9112, section 8).
+/// That also holds if a handover or the end of the grace period drops the task.
+struct ResetOnDrop<'a>(&'a Wire);
+
+impl Drop for ResetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.io.borrow().reset_on_close();
+    }
+}
+
 /// Serves a connection until it ends. All steps but the waiting are boxed, so an idle connection is small.
 pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Connection>) {
     let wire = Rc::new(Wire::new(io, connection.watch.clone()));
@@ -239,15 +249,12 @@ async fn respond(
     // The buffer of the target's response can only be recycled when nothing refers to it.
     buffers::recycle_headers(&mut head.headers);
     drop(head);
-    let sent = send(wire, connection, &mut outbox, &mut body, request.trailers).await;
-    if !sent {
+    let reset = (framing == Framing::Close).then(|| ResetOnDrop(wire));
+    if !send(wire, connection, &mut outbox, &mut body, request.trailers).await {
         body.record_truncation();
-        if framing == Framing::Close {
-            // A reset shows the client that the response is incomplete (RFC 9112, section 8).
-            wire.io.borrow().reset_on_close();
-        }
         return None;
     }
+    std::mem::forget(reset);
     if switches {
         connection.watch.become_tunnel();
         return body.take_tunnel().map(NextStep::Tunnel);

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use futures::FutureExt;
+use futures::{FutureExt, future::OptionFuture};
 use gateway_core::{
     client::{connection::Connection, proxy_protocol},
     support::{
@@ -30,12 +30,13 @@ use tokio::{
     net::{TcpListener, TcpStream},
     runtime::LocalOptions,
     sync::{Notify, watch},
+    task::JoinHandle,
 };
 use upstream::health::active;
 
 use crate::{
     proxy::services::{self, Services, WorkerCounts},
-    server::{connection, tcp},
+    server::{connection, handover::LocalConnections, listeners::Listeners, tcp},
 };
 
 /// The number of ticks between sweeps of connections and pools.
@@ -82,15 +83,6 @@ impl Phase {
     }
 }
 
-/// The listeners of one worker.
-#[derive(Debug)]
-pub(crate) struct Listeners {
-    pub(crate) plain: std::net::TcpListener,
-    pub(crate) tls: Option<std::net::TcpListener>,
-    /// Listeners that only have TCP routes, by name.
-    pub(crate) tcp: Vec<(Name, std::net::TcpListener)>,
-}
-
 /// The listener that accepted a connection.
 #[derive(Debug, Clone)]
 struct ListenerInfo {
@@ -109,6 +101,8 @@ enum ListenerKind {
 struct Worker {
     services: Rc<Services>,
     connections: RefCell<HashMap<u64, Rc<Connection>, ahash::RandomState>>,
+    /// `None` if the node holds no floating IPs.
+    local_connections: Option<LocalConnections>,
     /// How many connections have been accepted.
     accepted: Cell<u64>,
     /// Notified when a connection is added or removed.
@@ -121,6 +115,7 @@ impl Worker {
         Self {
             services: Services::new(number, shared.services.clone(), counts),
             connections: RefCell::default(),
+            local_connections: shared.services.settings.handovers.clone().map(LocalConnections::new),
             accepted: Cell::new(0),
             changed: Notify::new(),
             shared,
@@ -210,7 +205,7 @@ impl Worker {
         let identity_proxies = &self.services.settings.options.trusted_identity_proxies;
         connection.is_identity_trusted = identity_proxies.iter().any(|range| range.contains(peer.ip()));
         let plan = self.services.plan();
-        if plan.proxy_protocol_upstreams > 0 {
+        if plan.proxy_protocol_upstreams > 0 || self.local_connections.is_some() {
             connection.local = stream.local_addr().ok();
         }
         connection.port = listener.port;
@@ -221,16 +216,20 @@ impl Worker {
         if self.connections.borrow_mut().insert(guard.number, connection.clone()).is_none() {
             self.changed.notify_waiters();
         }
-        let services = self.services.clone();
+        let (services, number) = (self.services.clone(), guard.number);
+        let local = self.local_connections.as_ref().map(|all| (all, connection.clone()));
         // Spawn a separate future for each kind, so that small ones don't pay for the size of the
         // largest.
-        match &listener.kind {
+        let task = match &listener.kind {
             ListenerKind::Plain => spawn(guard, connection::serve(services, stream, connection)),
             ListenerKind::Tls if plan.tcp.on(PROXY_TLS).is_some() => {
-                spawn(guard, tcp::serve_tls(services, stream, connection));
+                spawn(guard, tcp::serve_tls(services, stream, connection))
             }
             ListenerKind::Tls => spawn(guard, connection::serve_tls(services, stream, connection)),
             ListenerKind::Tcp(name) => spawn(guard, tcp::serve(services, stream, connection, name.clone())),
+        };
+        if let Some((all, connection)) = local {
+            all.insert(number, connection, task.abort_handle());
         }
     }
 
@@ -359,6 +358,9 @@ struct ConnectionGuard {
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.worker.connections.borrow_mut().remove(&self.number);
+        if let Some(all) = &self.worker.local_connections {
+            all.remove(self.number);
+        }
         self.worker.shared.connections.fetch_sub(1, Relaxed);
         self.worker.services.metrics.connections.sub(1);
         self.worker.changed.notify_waiters();
@@ -366,9 +368,9 @@ impl Drop for ConnectionGuard {
 }
 
 /// Serves a connection in its own task.
-fn spawn(guard: ConnectionGuard, serving: impl Future<Output = ()> + 'static) {
+fn spawn(guard: ConnectionGuard, serving: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     // An `async` block would store the future twice.
-    task::spawn(Operation::Connection, serving.map(|()| drop(guard)));
+    task::spawn(Operation::Connection, serving.map(|()| drop(guard)))
 }
 
 /// True if the error only concerns one connection, so that others can still be accepted.
@@ -415,6 +417,7 @@ pub(crate) fn run(
             served = serving => served,
             () = worker.run_periodic_work(number) => Ok(()),
             () = worker.announce_end(announced) => Ok(()),
+            Some(()) = OptionFuture::from(worker.local_connections.as_ref().map(LocalConnections::follow)) => Ok(()),
             () = check_targets(&worker.services), if number == 0 => Ok(()),
         }
     })

@@ -1,0 +1,70 @@
+//! Ends a worker's connections to a floating IP that moves to another node (ADR 0121).
+
+use std::{cell::RefCell, collections::HashMap, net::IpAddr, rc::Rc, time::Duration};
+
+use floating::HandoverStep;
+use gateway_core::{client::connection::Connection, support::timer};
+use tokio::{sync::watch, task::AbortHandle};
+
+use crate::settings::Handovers;
+
+/// During [`HandoverStep::Drain`], a connection is closed after it was idle for this long.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+
+struct Tracked {
+    local: IpAddr,
+    connection: Rc<Connection>,
+    /// Tunnels and TCP routes only end with their task.
+    task: AbortHandle,
+}
+
+/// The connections of a worker with their local addresses.
+pub(super) struct LocalConnections {
+    handovers: watch::Receiver<Handovers>,
+    tracked: RefCell<HashMap<u64, Tracked, ahash::RandomState>>,
+}
+
+impl LocalConnections {
+    pub(super) fn new(handovers: watch::Receiver<Handovers>) -> Self {
+        Self { handovers, tracked: RefCell::default() }
+    }
+
+    /// Tracks a new connection, which `task` serves.
+    pub(super) fn insert(&self, number: u64, connection: Rc<Connection>, task: AbortHandle) {
+        let Some(local) = connection.local.map(|local| local.ip().to_canonical()) else { return };
+        if self.handovers.borrow().contains_key(&local) {
+            connection.end_soon();
+        }
+        self.tracked.borrow_mut().insert(number, Tracked { local, connection, task });
+    }
+
+    pub(super) fn remove(&self, number: u64) {
+        self.tracked.borrow_mut().remove(&number);
+    }
+
+    /// Applies the step of each handover to its connections. Never returns.
+    pub(super) async fn follow(&self) {
+        let mut handovers = self.handovers.clone();
+        loop {
+            let steps = handovers.borrow_and_update().clone();
+            timer::refresh();
+            for Tracked { local, connection, task } in self.tracked.borrow().values() {
+                match steps.get(local) {
+                    None => {}
+                    Some(HandoverStep::Drain) if connection.is_idle_for(IDLE_MAX) => connection.finish(),
+                    Some(HandoverStep::Notify | HandoverStep::Drain) => connection.end_soon(),
+                    Some(HandoverStep::Close) => {
+                        connection.end_now();
+                        task.abort();
+                    }
+                }
+            }
+            let is_draining = steps.values().any(|step| *step == HandoverStep::Drain);
+            tokio::select! {
+                Ok(()) = handovers.changed() => {}
+                () = tokio::time::sleep(timer::TICK), if is_draining => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+}
