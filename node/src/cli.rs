@@ -10,7 +10,10 @@ mod terminal;
 use std::{io::IsTerminal, path::PathBuf, process::ExitCode};
 
 use anyhow::Context;
-use base::stderr::{self, Stderr};
+use base::{
+    cidr::Cidr,
+    stderr::{self, Stderr},
+};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use gateway::Catalog;
 use model::api::{CheckReadiness, CommonParameters, NoBody};
@@ -38,6 +41,23 @@ enum Command {
         config: Option<PathBuf>,
         #[command(flatten)]
         given: RawSettings,
+    },
+    /// Run the helper that adds floating IPs to this machine for its node. It needs CAP_NET_ADMIN and
+    /// CAP_NET_RAW
+    Announcer {
+        /// Unix socket to create for the node, whose setting `announcer` has the same path
+        #[arg(long, env = "PHALANX_ANNOUNCER_SOCKET", value_name = "SOCKET")]
+        socket: PathBuf,
+        /// Networks from which the node may take addresses, such as 192.0.2.96/28. Repeat the flag,
+        /// or use commas
+        #[arg(
+            long,
+            env = "PHALANX_ANNOUNCER_ALLOW",
+            value_name = "CIDR",
+            value_delimiter = ',',
+            required = true
+        )]
+        allow: Vec<Cidr>,
     },
     /// Run three nodes and two origins on this machine, to try Phalanx
     Demo {
@@ -106,14 +126,19 @@ pub fn main(catalog: Catalog) -> ExitCode {
     let command = || terminal::without_links(Arguments::command());
     let matches = terminal::without_empty_variables(command()).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    match arguments.command {
+    let code = match arguments.command {
         Command::Run { config, given } => with_settings(given, config, |settings| {
-            let code = finish(async move {
-                start_log(&settings).context("start the thread that writes the log")?;
+            finish(async move {
+                start_log(&settings.log, settings.log_json)?;
                 Box::pin(run::run(settings, catalog, gateway::Registry::new())).await
-            });
-            stderr::flush();
-            code
+            })
+        }),
+        Command::Announcer { socket, allow } => finish(async move {
+            start_log("info", false)?;
+            tokio::select! {
+                Err(error) = Box::pin(announcer::run(&socket, &allow)) => Err(error.into()),
+                () = os::shutdown_signal() => Ok(()),
+            }
         }),
         Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None)),
         Command::Restore { source, key, config, given, .. } => {
@@ -136,7 +161,9 @@ pub fn main(catalog: Catalog) -> ExitCode {
             }
             Ok(())
         }),
-    }
+    };
+    stderr::flush();
+    code
 }
 
 /// Runs a command if the settings are valid.
@@ -188,11 +215,11 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     ExitCode::from(EXIT_STORAGE)
 }
 
-fn start_log(settings: &Settings) -> std::io::Result<()> {
-    stderr::start()?;
+fn start_log(filter: &str, is_json: bool) -> anyhow::Result<()> {
+    stderr::start().context("start the thread that writes the log")?;
     // h2 logs a warning for each unexpected frame, so any client could fill the log. The setting
     // `log` can override this.
-    let filter = tracing_subscriber::EnvFilter::try_new(format!("h2=off,{}", settings.log))
+    let filter = tracing_subscriber::EnvFilter::try_new(format!("h2=off,{filter}"))
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -200,7 +227,7 @@ fn start_log(settings: &Settings) -> std::io::Result<()> {
         // Otherwise the subscriber prints its own errors directly, which can block or panic.
         .log_internal_errors(false)
         .with_writer(|| Stderr);
-    if settings.log_json {
+    if is_json {
         log.json().init();
     } else {
         log.init();

@@ -5,6 +5,7 @@ pub(crate) mod address;
 pub(crate) mod admission;
 pub(crate) mod clocks;
 pub(crate) mod counters;
+pub(crate) mod floating_ips;
 pub(crate) mod gossip;
 pub(crate) mod health_gossip;
 pub(crate) mod join;

@@ -13,6 +13,7 @@ mod config;
 mod dependents;
 mod disk;
 mod files;
+mod floating_ips;
 mod members;
 mod names;
 mod outages;
@@ -76,9 +77,10 @@ struct CheckContext<'a> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 12] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 13] = [
     members::check,
     config::check,
+    floating_ips::check,
     names::check,
     targets::check,
     providers::check,

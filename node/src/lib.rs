@@ -8,6 +8,7 @@
 //! | `run` | starts, connects and stops all parts; forms or joins a cluster |
 //! | `admin` | the admin API |
 //! | `rollout` | which config the data plane serves; guards and canaries |
+//! | `floating_ips` | takes and hands over floating IPs, with the announcer |
 //! | `notify` | notifications to webhooks |
 //! | `doctor` | the checks of `gwctl doctor` |
 //! | `node` | the state of a running node, as the admin API and the doctor see it |
@@ -27,6 +28,7 @@ mod backup;
 mod cli;
 mod cluster;
 mod doctor;
+mod floating_ips;
 #[doc(hidden)]
 pub mod fuzzing;
 mod identity;

@@ -29,6 +29,7 @@ use crate::{
     backup::schedule::BackupStatus,
     cluster::{
         clocks::Clocks,
+        floating_ips::FloatingIps,
         gossip::Facts,
         member::{Member, Membership},
     },
@@ -94,6 +95,7 @@ pub(crate) struct Node {
     pub(crate) refusals: Refusals,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) backups: BackupStatus,
+    pub(crate) floating: Arc<FloatingIps>,
     /// `None` once the node drains.
     pub(crate) gateway: Mutex<Option<Gateway>>,
     pub(crate) dns: Dns,

@@ -28,6 +28,7 @@ use tokio::{
 use self::member::MemberParts;
 use crate::{
     cluster::member::first_reason,
+    floating_ips,
     identity::NodeIdentity,
     node::{Node, Phase},
     os::{data_dir, descriptors::Descriptors, disk, shutdown_signal},
@@ -51,6 +52,7 @@ struct Runner {
     failed: watch::Sender<Option<String>>,
     /// How far the data plane has sent the audit log.
     audit_delivered: watch::Sender<AuditPositions>,
+    floating: Arc<floating_ips::Outputs>,
 }
 
 /// Runs a node until it receives a signal to stop. Its parts add their metrics to `registry`.
@@ -118,9 +120,9 @@ impl Runner {
         Err(anyhow::anyhow!("{why}"))
     }
 
-    /// Gives load balancers time to notice that the node is not ready. Then closes the listeners,
-    /// finishes open requests, hands over the leadership and closes the storage. `collector` is the
-    /// thread that collects the traffic statistics.
+    /// Hands over the floating IPs, and gives load balancers time to notice that the node is not
+    /// ready. Then closes the listeners, finishes open requests, hands over the leadership and closes
+    /// the storage. `collector` is the thread that collects the traffic statistics.
     async fn stop(&self, collector: JoinHandle<()>) {
         let node = &self.node;
         let _ = node.with_gateway(Gateway::announce_end);
@@ -130,6 +132,7 @@ impl Runner {
             }
         };
         let draining = async {
+            self.floating.handed_over().await;
             tokio::time::sleep(node.settings.shutdown_delay).await;
             let gateway = node.gateway.lock().unwrap_or_else(PoisonError::into_inner).take();
             if let Some(gateway) = gateway {

@@ -52,6 +52,9 @@ model::declare_settings! {
         /// Addresses for [TCP routes](tcp.md), with the names that the routes use:
         /// `postgres=0.0.0.0:5432`. A list: repeat the flag, or use commas
         pub(crate) tcp: Vec<(Name, SocketAddr)> = list(Node, values::tcp_listener()),
+        /// Socket of `gwnode announcer` on this machine. With it, the node can hold
+        /// [floating IPs](../recipes/floating-ip.md)
+        pub(crate) announcer: Option<PathBuf> = optional(Node, path("SOCKET")),
         /// Address for other nodes: TCP for Raft and joining, UDP for gossip
         pub(crate) peer: SocketAddr = setting(Node, values::address(7000), "0.0.0.0:7000"),
         /// Address for the admin API, which is available once the node is in a cluster

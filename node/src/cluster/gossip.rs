@@ -54,7 +54,7 @@ use self::{
     transport::{GossipSocket, Metrics},
 };
 use crate::{
-    cluster::{counters::Counters, health_gossip::HealthGossip},
+    cluster::{counters::Counters, floating_ips::FloatingIps, health_gossip::HealthGossip},
     identity,
 };
 
@@ -83,7 +83,8 @@ pub(crate) struct Gossip {
 impl Gossip {
     /// Starts gossiping on this UDP socket with the members of the cluster, which may change at any
     /// time. Sends nothing while there is no gossip key. `ask` asks other members for their
-    /// [`Session`]. Counters of rate limits and results of health checks use the same socket.
+    /// [`Session`]. Counters of rate limits, results of health checks and the reports about floating
+    /// IPs use the same socket.
     #[expect(clippy::too_many_arguments, reason = "the parts that a node is made of")]
     pub(crate) async fn start(
         node_id: NodeId,
@@ -94,7 +95,7 @@ impl Gossip {
         socket: UdpSocket,
         cluster: watch::Receiver<Arc<Cluster>>,
         facts: Facts,
-        (rates, health): (Counters, HealthGossip),
+        exchanges: (Counters, HealthGossip, Arc<FloatingIps>),
         registry: &Registry,
     ) -> anyhow::Result<Self> {
         let metrics = Metrics::new(registry).context("gossip metrics")?;
@@ -103,7 +104,7 @@ impl Gossip {
         socket.writable().await.context("the gossip socket")?;
         let directory = Directory::new(node_id, cluster_id, address, cluster);
         let started_ms = boot.boot.started_ms;
-        rates.view().set_start(NodeProcess { node: node_id, at_ms: started_ms });
+        exchanges.0.view().set_start(NodeProcess { node: node_id, at_ms: started_ms });
         let port = Arc::new(GossipSocket {
             socket,
             node: node_id,
@@ -113,7 +114,7 @@ impl Gossip {
             contacts: Mutex::default(),
         });
         let (announced, announcements) = watch::channel(facts);
-        let (mut reader, messages) = Reader::new(&port, cluster_id, ask, removed_senders, (rates, health));
+        let (mut reader, messages) = Reader::new(&port, cluster_id, ask, removed_senders, exchanges);
         let starting = Exchange::start(port.clone(), address, cluster_id, messages, announcements);
         let mut exchange = Box::pin(starting).await?;
         let known = exchange.known.clone();

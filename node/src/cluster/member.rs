@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     admission::Checks,
     counters::{Counters, Roles, View},
+    floating_ips::FloatingIps,
     gossip::{self, Ask, Facts, Gossip, LocalBoot, RemovedSenderLog},
     health_gossip::HealthGossip,
     peer_service,
@@ -80,6 +81,7 @@ pub(crate) struct Member {
 pub(crate) struct MemberContext<'a> {
     pub(crate) counters: Counters,
     pub(crate) health: HealthGossip,
+    pub(crate) floating: Arc<FloatingIps>,
     pub(crate) settings: &'a Settings,
     pub(crate) catalog: gateway::Catalog,
     pub(crate) installed: watch::Receiver<Revision>,
@@ -143,7 +145,7 @@ impl Member {
             port.udp,
             cluster,
             context.facts,
-            (counters, context.health),
+            (counters, context.health, context.floating),
             context.registry,
         );
         // Boxed, because the future is large.

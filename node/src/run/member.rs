@@ -96,6 +96,7 @@ async fn start_member(
     let context = MemberContext {
         counters,
         health,
+        floating: node.floating.clone(),
         responders,
         settings: &node.settings,
         catalog: node.catalog.clone(),

@@ -26,6 +26,7 @@ use crate::{
         member::{Membership, PeerPort},
     },
     doctor::{self, Doctor},
+    floating_ips,
     identity::NodeIdentity,
     node::{
         self, Node, Phase,
@@ -97,6 +98,8 @@ pub(super) async fn start(
     let notifier = Arc::new(Notifier::new(doctor.clone()));
 
     let mut proxy = settings.data_plane(&descriptors);
+    let floating = Arc::new(floating_ips::Outputs::new(&registry).context("metrics of floating IPs")?);
+    proxy.handovers = settings.announcer.is_some().then(|| floating.handovers());
     let lease = proxy.lease.clone();
     let counters = share_rate_limits(&mut proxy, &settings, &storage, &registry)?;
     let challenges = proxy.challenges.clone();
@@ -140,6 +143,7 @@ pub(super) async fn start(
             refusals,
             traffic,
             backups,
+            floating: Arc::default(),
             dns: Dns::new(gateway.names(), dns_answers),
             gateway: Mutex::new(Some(gateway)),
             config: storage.config(),
@@ -175,6 +179,7 @@ pub(super) async fn start(
             tasks: Mutex::default(),
             failed: watch::Sender::new(None),
             audit_delivered,
+            floating: floating.clone(),
         }
     });
     let node = &runner.node;
@@ -194,6 +199,7 @@ pub(super) async fn start(
     }
 
     runner.spawn_until_stop(announce(node.clone()));
+    runner.spawn_restarted(move |node| floating_ips::run(floating.clone(), node.clone()));
     runner.spawn_restarted(|node| dns::keep_stored(node.clone()));
     runner.spawn_restarted(|node| dns::fill_missing(node.clone()));
     runner.spawn_restarted(|node| certificates::watch(node.member.clone()));

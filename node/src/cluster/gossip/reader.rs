@@ -17,11 +17,12 @@ use super::{
     seal::{Drop, Head, Kind},
     transport::{DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Members, Messages, is_transient},
 };
-use crate::cluster::{counters::Counters, health_gossip::HealthGossip};
+use crate::cluster::{counters::Counters, floating_ips::FloatingIps, health_gossip::HealthGossip};
 
 /// The capacity of chitchat's message queue. Excess messages are dropped, which gossip tolerates.
 const MESSAGES_MAX: usize = 256;
-/// A heartbeat is one byte of flags. This flag is set if the sender runs health checks.
+/// A heartbeat is one byte of flags, and then the report about floating IPs, which 0.1.0 ignores.
+/// This flag is set if the sender runs health checks.
 const RUNS_CHECKS: u8 = 1;
 /// The maximum number of datagrams that are read in a row before counters and health checks are
 /// sent.
@@ -42,6 +43,7 @@ pub(super) struct Reader {
     health_outlet: DatagramSender,
     counters: Counters,
     health: HealthGossip,
+    floating: Arc<FloatingIps>,
     buffer: Vec<u8>,
 }
 
@@ -52,7 +54,7 @@ impl Reader {
         cluster_id: &str,
         ask: Ask,
         removed_senders: RemovedSenderLog,
-        (counters, health): (Counters, HealthGossip),
+        (counters, health, floating): (Counters, HealthGossip, Arc<FloatingIps>),
     ) -> (Box<Self>, Messages) {
         let (messages, taken) = mpsc::channel(MESSAGES_MAX);
         let reader = Self {
@@ -69,6 +71,7 @@ impl Reader {
             heartbeat_outlet: DatagramSender::new(Kind::Heartbeat, port),
             counters,
             health,
+            floating,
             buffer: vec![0; DATAGRAM_BYTES_MAX + 1],
         };
         (Box::new(reader), taken)
@@ -85,6 +88,7 @@ impl Reader {
                 (node, session) = self.confirmations.next() => self.opener.confirm(node, session),
                 () = rates.due() => self.counters.make_due(),
                 () = checks.is_urgent() => self.health.make_due(),
+                () = self.floating.heartbeat_due.notified() => self.heartbeats_due_at = Instant::now(),
                 () = sleep_until(at.into()) => {}
             }
             // Always read first. If this process was paused, the other members only seem silent.
@@ -144,7 +148,9 @@ impl Reader {
             }
             Kind::Health => self.health.receive(sender, opened.body, now).map_err(|_| Drop::Message)?,
             Kind::Heartbeat => {
-                if opened.body.first().ok_or(Drop::Message)? & RUNS_CHECKS != 0 {
+                let (flags, report) = opened.body.split_first().ok_or(Drop::Message)?;
+                self.floating.receive(sender, report).map_err(|_| Drop::Message)?;
+                if flags & RUNS_CHECKS != 0 {
                     self.health.hear(sender, now);
                 }
             }
@@ -178,10 +184,11 @@ impl Reader {
     }
 
     fn send_heartbeats(&mut self, members: &Members, now: Instant) {
-        let flags = if self.health.checks().is_running() { RUNS_CHECKS } else { 0 };
+        let mut heartbeat = vec![if self.health.checks().is_running() { RUNS_CHECKS } else { 0 }];
+        self.floating.write_report(&mut heartbeat);
         let others: Vec<_> =
             members.addresses.keys().copied().filter(|node| *node != self.port.node).collect();
-        self.heartbeat_outlet.try_send(members, &[flags], &others);
+        self.heartbeat_outlet.try_send(members, &heartbeat, &others);
         self.heartbeats_due_at = now + HEARTBEAT_INTERVAL;
     }
 }

@@ -86,7 +86,8 @@ impl Ring {
         });
         let watch = self.cluster.subscribe();
         let registry = Registry::new();
-        let exchanges = (Counters::for_tests(&registry), HealthGossip::without_targets(&registry));
+        let exchanges =
+            (Counters::for_tests(&registry), HealthGossip::without_targets(&registry), Arc::default());
         let removed = RemovedSenderLog::new(|_| false);
         Gossip::start(id, "c", boot, ask, removed, socket, watch, facts("starting"), exchanges, &registry)
             .await

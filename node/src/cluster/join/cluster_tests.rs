@@ -86,7 +86,8 @@ async fn start(identity: NodeIdentity, data: TempDir, listener: TcpListener, soc
     let (id, name) = (identity.node_id, identity.cluster_id.clone());
     let registry = Registry::new();
     let rates = crate::cluster::counters::Counters::for_tests(&registry);
-    let exchanges = (rates, crate::cluster::health_gossip::HealthGossip::without_targets(&registry));
+    let exchanges =
+        (rates, crate::cluster::health_gossip::HealthGossip::without_targets(&registry), Default::default());
     let ask = member::ask(&consensus, &identity, &boot);
     let removed = RemovedSenderLog::new(|_| false);
     let starting = Gossip::start(id, &name, boot, ask, removed, socket, cluster, facts, exchanges, &registry);

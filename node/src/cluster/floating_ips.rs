@@ -1,0 +1,73 @@
+//! The state machine of the floating IPs, as gossip, the task that drives it, and the admin API share
+//! it. Its reports travel in the heartbeats.
+
+use std::{
+    net::IpAddr,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Instant,
+};
+
+use base::clock::millis;
+use floating::{Machine, Malformed, Report, Trouble};
+use model::NodeId;
+use tokio::sync::Notify;
+
+/// Which node holds which floating IP.
+pub(crate) struct FloatingIps {
+    /// `None` while the config has no floating IP.
+    machine: Mutex<Option<Machine>>,
+    started_at: Instant,
+    /// Notified when the report of another member has changed.
+    pub(crate) tick_due: Notify,
+    /// Notified when this node's report has changed.
+    pub(crate) heartbeat_due: Notify,
+}
+
+impl Default for FloatingIps {
+    fn default() -> Self {
+        Self {
+            machine: Mutex::default(),
+            started_at: Instant::now(),
+            tick_due: Notify::new(),
+            heartbeat_due: Notify::new(),
+        }
+    }
+}
+
+impl FloatingIps {
+    pub(crate) fn machine(&self) -> MutexGuard<'_, Option<Machine>> {
+        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The time of the state machine.
+    pub(crate) fn now_ms(&self) -> u64 {
+        millis(self.started_at.elapsed())
+    }
+
+    /// Stores the report in a heartbeat of the member `from`.
+    pub(crate) fn receive(&self, from: NodeId, report: &[u8]) -> Result<(), Malformed> {
+        if let Some(machine) = &mut *self.machine()
+            && machine.receive(from.0, Report::decode(report)?, self.now_ms())
+        {
+            self.tick_due.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Appends this node's report to a heartbeat.
+    pub(crate) fn write_report(&self, heartbeat: &mut Vec<u8>) {
+        if let Some(machine) = self.machine().as_ref().filter(|machine| !machine.is_paused(self.now_ms())) {
+            machine.report().encode(heartbeat);
+        }
+    }
+
+    /// Returns the addresses that a member holds, as far as this node hears it.
+    pub(crate) fn held_by(&self, id: NodeId) -> Vec<IpAddr> {
+        self.machine().iter().flat_map(|machine| machine.held_by(id.0)).collect()
+    }
+
+    /// Returns why clients can't rely on the address, if this node can tell.
+    pub(crate) fn trouble(&self, ip: IpAddr) -> Option<Trouble> {
+        self.machine().as_ref()?.trouble(ip)
+    }
+}

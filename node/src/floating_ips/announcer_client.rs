@@ -1,0 +1,150 @@
+//! The node's connection to its announcer. It never waits, and reconnects by itself.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    io,
+    net::{IpAddr, TcpListener},
+    os::fd::AsFd,
+    path::PathBuf,
+    time::Instant,
+};
+
+use announcer::protocol::{Channel, DESCRIPTORS_MAX, Event, Request, TIMEOUT, UPDATE_INTERVAL, Update};
+use floating::Obstacle;
+use socket2::SockRef;
+
+pub(super) struct AnnouncerClient {
+    /// `None` without the setting `announcer`.
+    path: Option<PathBuf>,
+    session: Option<Session>,
+    /// The last update, and when it was sent or failed.
+    last: Option<(Update, Instant)>,
+    /// The addresses whose SYNs the listeners drop.
+    filtered: BTreeSet<IpAddr>,
+    /// When the last request for a filter may have been sent, also by an earlier client.
+    filter_sent_at: Instant,
+    /// True if the log says that the announcer does not answer.
+    has_logged_failure: bool,
+}
+
+struct Session {
+    channel: Channel,
+    status: BTreeMap<IpAddr, Option<Obstacle>>,
+    /// The addresses that the announcer has confirmed to hold.
+    held: BTreeSet<IpAddr>,
+    /// The updates without an answer: when each was sent, and its addresses to hold.
+    unanswered: VecDeque<(Instant, BTreeSet<IpAddr>)>,
+}
+
+impl AnnouncerClient {
+    pub(super) fn new(path: Option<PathBuf>) -> Self {
+        Self {
+            path,
+            session: None,
+            last: None,
+            filtered: BTreeSet::new(),
+            filter_sent_at: Instant::now(),
+            has_logged_failure: false,
+        }
+    }
+
+    /// Returns why the announcer can't hold the address.
+    pub(super) fn obstacle(&self, ip: IpAddr) -> Option<Obstacle> {
+        let status = self.session.as_ref().and_then(|session| session.status.get(&ip).copied());
+        status.unwrap_or(Some(if self.path.is_some() {
+            Obstacle::AnnouncerSilent
+        } else {
+            Obstacle::NoAnnouncer
+        }))
+    }
+
+    /// Returns the filtered addresses whose removal the announcer has not confirmed.
+    pub(super) fn filtered_and_held(&self) -> impl Iterator<Item = &IpAddr> {
+        self.session.iter().flat_map(|session| session.held.intersection(&self.filtered))
+    }
+
+    /// Sends the update if it has news, or the last one is too old.
+    pub(super) fn update(&mut self, update: Update) {
+        let Some(path) = &self.path else { return };
+        let has_packets = !update.probe.is_empty() || !update.announce.is_empty();
+        if self.last.as_ref().is_some_and(|(last, at)| {
+            at.elapsed() < UPDATE_INTERVAL
+                && !has_packets
+                && (&last.watch, &last.hold) == (&update.watch, &update.hold)
+        }) {
+            return;
+        }
+        let session = match self.session.take() {
+            Some(session) => Ok(session),
+            None => Channel::connect(path).map(Session::new),
+        };
+        match session.and_then(|mut session| session.send(&update).map(|()| session)) {
+            Ok(session) => self.session = Some(session),
+            Err(error) => self.fail(&error),
+        }
+        self.last = Some((update, Instant::now()));
+    }
+
+    /// Makes the listeners drop SYNs to these addresses, and no others. Call it at each tick.
+    pub(super) fn drop_syns(&mut self, addresses: BTreeSet<IpAddr>, listeners: &[TcpListener]) {
+        let Some(session) = self.session.as_ref().filter(|_| !addresses.is_empty()) else {
+            // Removing a filter needs no capability, and fails if there is none. It is repeated,
+            // because the announcer may not have read the last request yet.
+            if !self.filtered.is_empty() || self.filter_sent_at.elapsed() < 2 * TIMEOUT {
+                listeners.iter().for_each(|listener| drop(SockRef::from(listener).detach_filter()));
+            }
+            return self.filtered.clear();
+        };
+        if addresses == self.filtered {
+            return;
+        }
+        let descriptors: Vec<_> = listeners.iter().map(AsFd::as_fd).collect();
+        let request = Request::DropSyns(addresses.clone());
+        let sent =
+            descriptors.chunks(DESCRIPTORS_MAX).try_for_each(|some| session.channel.send(&request, some));
+        (self.filtered, self.filter_sent_at) = (addresses, Instant::now());
+        if let Err(error) = sent {
+            self.fail(&error);
+        }
+    }
+
+    /// Reads the announcer's messages until other machines claim addresses. Returns these with the
+    /// MAC addresses. Cancelling this loses no message.
+    pub(super) async fn next_conflicts(&mut self) -> BTreeMap<IpAddr, [u8; 6]> {
+        while let Some(session) = &mut self.session {
+            match session.channel.receive().await {
+                Ok((Event::Conflicts(conflicts), _)) => return conflicts,
+                Ok((Event::Status(status), _)) => {
+                    session.status = status;
+                    session.held = session.unanswered.pop_front().map(|(_, hold)| hold).unwrap_or_default();
+                    if std::mem::take(&mut self.has_logged_failure) {
+                        tracing::info!("the announcer answers again");
+                    }
+                }
+                Err(error) => self.fail(&error),
+            }
+        }
+        std::future::pending().await
+    }
+
+    fn fail(&mut self, error: &io::Error) {
+        self.session = None;
+        if !std::mem::replace(&mut self.has_logged_failure, true) {
+            tracing::warn!(socket = ?self.path, %error, "the announcer does not answer, so this node holds no floating IP");
+        }
+    }
+}
+
+impl Session {
+    fn new(channel: Channel) -> Self {
+        Self { channel, status: BTreeMap::new(), held: BTreeSet::new(), unanswered: VecDeque::new() }
+    }
+
+    fn send(&mut self, update: &Update) -> io::Result<()> {
+        if self.unanswered.front().is_some_and(|(sent_at, _)| sent_at.elapsed() >= TIMEOUT) {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        self.unanswered.push_back((Instant::now(), update.hold.clone()));
+        self.channel.send(&Request::Update(update.clone()), &[])
+    }
+}
