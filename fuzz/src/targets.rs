@@ -6,6 +6,7 @@ mod compressed;
 mod convert;
 mod document;
 mod expression;
+mod floating_ips;
 mod framing;
 mod gossip;
 mod headers;
@@ -35,9 +36,9 @@ mod waf;
 macro_rules! with_target_names {
     ($callback:ident) => {
         $callback! {
-            admin chitchat compressed convert document expression framing gossip headers hello
-            imports journal jwt login path peer_certificate proto proto_files proxy_header records request
-            responses signing_request sinks summaries tokens transcode validate waf
+            admin chitchat compressed convert document expression floating_ips framing gossip headers
+            hello imports journal jwt login path peer_certificate proto proto_files proxy_header records
+            request responses signing_request sinks summaries tokens transcode validate waf
         }
     };
 }
