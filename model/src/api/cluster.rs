@@ -1,6 +1,6 @@
 //! The JSON for forming and managing a cluster: members, tokens and status.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -370,6 +370,9 @@ pub struct MemberStatus {
     pub feature_level: Option<u32>,
     /// When the node's certificate expires, in milliseconds since the Unix epoch.
     pub certificate_expires_at_ms: Option<u64>,
+    /// The floating IPs that the member holds.
+    #[serde(default)]
+    pub floating_ips: Vec<IpAddr>,
 }
 
 impl ClusterStatus {

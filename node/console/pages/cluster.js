@@ -9,6 +9,15 @@ import { table } from "../parts/table.js";
 import { known, nodeName, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
+/** @import { Column } from "../parts/table.js" */
+
+/** @type {Column<Api.MemberStatus>} */
+const FLOATING_IPS = {
+  name: "Floating IPs",
+  field: "floating_ips",
+  style: "code",
+  value: (member) => member.floating_ips.join(", ") || undefined,
+};
 
 export const docs = "docs/recipes/nodes.md";
 export const title = () => "Cluster";
@@ -58,6 +67,7 @@ export async function load() {
           { name: "Role", field: "role", style: "short", value: (member) => member.role },
           { name: "Zone", field: "zone", style: "short", value: (member) => member.zone },
           { name: "Address", field: "address", style: "code", value: (member) => member.address },
+          ...(known.cluster?.members.some((member) => member.floating_ips.length) ? [FLOATING_IPS] : []),
           {
             name: "Version",
             field: "version",

@@ -233,7 +233,7 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
 }
 
 fn table(status: &ClusterStatus) -> String {
-    Columns::new(&status.members)
+    let mut columns = Columns::new(&status.members)
         .column("ID", |member| member.id)
         .column("NAME", |member| &member.name)
         .column("ROLE", |member| &member.role)
@@ -248,8 +248,13 @@ fn table(status: &ClusterStatus) -> String {
         .column("CERTIFICATE", |member| optional(member.certificate_expires_at_ms.map(format_expiry)))
         .column("PEER", |member| &member.address)
         .column("ADMIN", |member| &member.admin)
-        .column("ZONE", |member| &member.zone)
-        .text()
+        .column("ZONE", |member| &member.zone);
+    if status.members.iter().any(|member| !member.floating_ips.is_empty()) {
+        columns = columns.column("FLOATING IPS", |member| {
+            member.floating_ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+        });
+    }
+    columns.text()
 }
 
 #[cfg(test)]

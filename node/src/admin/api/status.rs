@@ -95,6 +95,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             version: facts.map_or_else(|| listed.version.clone(), |facts| facts.version.clone()),
             feature_level: member.consensus.feature_level(*id),
             certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),
+            floating_ips: node.floating.held_by(*id),
         }
     });
     let mut members: Vec<MemberStatus> = members.collect();
