@@ -13,6 +13,7 @@ use crate::{
         apply, audit, cache, certificate, cluster, console,
         consumer::ConsumerSpec,
         context, doctor, export,
+        floating_ip::FloatingIpSpec,
         group::GroupSpec,
         history, import, issuer, key, limits,
         object::{Verbs, edit::Edit},
@@ -80,6 +81,9 @@ enum Command {
     /// Sinks: destinations for traces, access logs, the audit log and notifications.
     #[command(subcommand)]
     Sink(sink::Command),
+    /// Floating IPs: addresses that move to another node if their node fails.
+    #[command(subcommand)]
+    FloatingIp(Verbs<FloatingIpSpec>),
     /// API keys of consumers.
     #[command(subcommand)]
     Key(key::Command),
@@ -258,6 +262,7 @@ impl Command {
             Command::Group(verb) => verb.run(global).await,
             Command::Requirement(verb) => verb.run(global).await,
             Command::Sink(verb) => verb.run(global).await,
+            Command::FloatingIp(verb) => verb.run(global).await,
             Command::Key(command) => command.run(global).await,
             Command::Certificate(command) => command.run(global).await,
             Command::Secret(command) => command.run(global).await,

@@ -13,6 +13,7 @@ pub(crate) mod doctor;
 pub(crate) mod explain;
 pub(crate) mod export;
 pub(crate) mod files;
+pub(crate) mod floating_ip;
 pub(crate) mod group;
 pub(crate) mod history;
 pub(crate) mod import;

@@ -73,6 +73,7 @@ fn the_examples_in_help_texts_work() {
         ("group", format!("policies: {{per-client: {limit}}}")),
         ("consumer", "groups: {gold: {}, beta: {}}".to_owned()),
         ("requirement", format!("policies: {{shield: {limit}, staff: {limit}}}")),
+        ("floating-ip", String::new()),
     ] {
         let applied = gwctl.feed("apply --prune -f -", &format!("version: 1\n{others}\n"));
         assert_eq!(applied.code, 0, "{}", applied.err);

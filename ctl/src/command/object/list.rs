@@ -1,11 +1,11 @@
 //! The command `list`, which lets the node filter and sort.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use clap::Args;
 use model::{
     Kind,
-    api::{ListObjects, Object, TrafficRow},
+    api::{GetCluster, ListObjects, MemberStatus, Object, TrafficRow},
     duration,
     suggest::unknown_name,
 };
@@ -18,7 +18,7 @@ use crate::{
     global::Global,
     output::{
         self,
-        table::{Table, omitted_rows},
+        table::{Columns, Table, omitted_rows},
     },
 };
 
@@ -59,9 +59,14 @@ impl List {
         if items.is_empty() {
             check_fields(S::KIND, self.filter.as_deref().unwrap_or_default())?;
         }
-        output::print_list(global.output, &items, |items| match self.traffic {
-            Some(_) => table_with_traffic::<S>(items),
-            None => super::table::<S>(items),
+        let status = match S::KIND {
+            Kind::FloatingIp => Some(client.call(&GetCluster {}).await?),
+            _ => None,
+        };
+        output::print_list(global.output, &items, |items| match (&status, self.traffic) {
+            (Some(status), _) => table_with_holders(items, &status.members),
+            (None, Some(_)) => table_with_traffic::<S>(items),
+            (None, None) => super::table::<S>(items),
         })?;
         omitted_rows(omitted).lines().for_each(output::note);
         for id in silent {
@@ -86,6 +91,20 @@ fn check_fields(kind: Kind, filter: &str) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Formats floating IPs with the members that hold them.
+fn table_with_holders(items: &[Object], members: &[MemberStatus]) -> String {
+    Columns::new(items)
+        .column("NAME", |item| &item.name)
+        .column("IP", |item| item.spec["ip"].as_str().unwrap_or_default())
+        .column("HOLDER", |item| {
+            let ip = item.spec["ip"].as_str().and_then(|text| text.parse::<IpAddr>().ok());
+            let holders =
+                members.iter().filter(|member| ip.is_some_and(|ip| member.floating_ips.contains(&ip)));
+            holders.map(|member| member.name.as_str()).collect::<Vec<_>>().join(",")
+        })
+        .text()
 }
 
 fn table_with_traffic<S: Spec>(items: &[Object]) -> String {

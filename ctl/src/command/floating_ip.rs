@@ -1,0 +1,43 @@
+//! `gwctl floating-ip`: options for floating IPs, and the columns of the list.
+
+use clap::Args;
+use model::Kind;
+use serde_json::Value;
+
+use crate::{command::object::Spec, failure::Failure, input::field};
+
+/// The options for a floating IP.
+#[derive(Debug, Args)]
+pub(crate) struct FloatingIpSpec {
+    /// Unused IPv4 or IPv6 address in a subnet of the nodes, without a prefix length.
+    #[arg(long, value_name = "ADDRESS")]
+    ip: Option<String>,
+}
+
+impl Spec for FloatingIpSpec {
+    const KIND: Kind = Kind::FloatingIp;
+    const ADD: &'static str = "\
+Examples:
+  gwctl floating-ip add public --ip 192.0.2.100
+  gwctl floating-ip add public-v6 --ip 2001:db8::100";
+    const SET: &'static str = "\
+Examples:
+  gwctl floating-ip set public --ip 192.0.2.101";
+    const COLUMNS: &'static [&'static str] = &["IP"];
+
+    fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
+        field::put_option(spec, &["ip"], &self.ip);
+        Ok(())
+    }
+
+    fn check(spec: &Value) -> Result<(), Failure> {
+        match spec["ip"].is_null() {
+            true => Err(Failure::usage("the floating IP has no address").hint("use --ip ADDRESS or -f FILE")),
+            false => Ok(()),
+        }
+    }
+
+    fn cells(spec: &Value) -> Vec<String> {
+        vec![spec["ip"].as_str().unwrap_or_default().to_owned()]
+    }
+}
