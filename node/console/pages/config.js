@@ -20,6 +20,7 @@ const KINDS = {
   group: "Groups",
   tcp_route: "TCP routes",
   sink: "Sinks",
+  floating_ip: "Floating IPs",
   certificate: "Certificates",
   secret: "Secrets",
   schema: "Schemas",

@@ -1,4 +1,4 @@
-// One upstream, policy, requirement, group, TCP route or sink.
+// One upstream, policy, requirement, group, TCP route, sink or floating IP.
 
 import * as api from "../api.js";
 import { card, heading, joined, named, PLURALS } from "../parts/blocks.js";

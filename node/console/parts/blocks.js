@@ -117,6 +117,7 @@ export const PLURALS = {
   tcp_route: "tcp_routes",
   sink: "sinks",
   requirement: "requirements",
+  floating_ip: "floating_ips",
 };
 
 /** The kinds whose page has the name of the kind. */

@@ -17,6 +17,7 @@ const DOCS = {
   requirement: "docs/reference/requirements.md",
   tcp_route: "docs/reference/tcp.md",
   sink: "docs/reference/sinks.md",
+  floating_ip: "docs/reference/floating-ips.md",
 };
 
 /** @type {Record<string, Api.JsonSchema> | undefined} */
