@@ -9,7 +9,7 @@ use std::{mem, sync::Arc, time::Duration};
 use anyhow::{Context, bail};
 use futures::future::join_all;
 use hickory_resolver::proto::rr::Name;
-use model::{AcmeDns, Config};
+use model::AcmeDns;
 use tokio::{runtime::Handle, time::timeout};
 
 use self::{
@@ -40,14 +40,17 @@ enum Provider {
 }
 
 impl Provider {
-    fn new(config: &Config, dns: &AcmeDns, resolver: &Resolver) -> anyhow::Result<Self> {
+    fn new(handles: &Handles, dns: &AcmeDns, resolver: &Resolver) -> anyhow::Result<Self> {
+        let config = handles.cluster.config();
         let read = |name: &model::Name| {
             let secret = config.secrets.get(name).with_context(|| format!("there is no secret {name}"))?;
             anyhow::Ok(secret.spec.value.0.trim().to_owned())
         };
         let secret = dns.secret.as_ref().map(read).transpose()?;
         Ok(match (&dns.webhook, &dns.server, &dns.key, secret.as_deref()) {
-            (Some(url), _, _, secret) => Self::Webhook(Box::new(Webhook::new(url, secret)?)),
+            (Some(url), _, _, secret) => {
+                Self::Webhook(Box::new(Webhook::new(url, secret, &handles.dns_servers)?))
+            }
             (None, Some(server), Some(key), Some(secret)) => {
                 let key = update::Key::new(key, secret, dns.algorithm.unwrap_or_default())?;
                 Self::Update(Box::new(Updater { server: server.clone(), key, resolver: resolver.clone() }))
@@ -87,7 +90,7 @@ impl Records {
     /// If the secret is missing or malformed.
     pub(super) fn new(handles: &Handles, dns: &AcmeDns) -> anyhow::Result<Self> {
         let resolver = Resolver::new(&handles.dns_servers);
-        let provider = Arc::new(Provider::new(&handles.cluster.config(), dns, &resolver)?);
+        let provider = Arc::new(Provider::new(handles, dns, &resolver)?);
         Ok(Self { provider, resolver, published: Vec::new() })
     }
 

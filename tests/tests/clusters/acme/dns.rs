@@ -103,10 +103,10 @@ fn update_zone(verb: &str, request: &Value) {
     assert!(child.wait().unwrap().success());
 }
 
-/// Starts a webhook whose records appear late, and returns its URL.
+/// Starts a webhook whose records appear late, and returns its URL. Only Knot knows its host.
 fn start_webhook() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}/hook", listener.local_addr().unwrap());
+    let url = format!("http://ns.a.example:{}/hook", listener.local_addr().unwrap().port());
     accept(listener, |stream| {
         let mut stream = BufReader::new(stream);
         let head = read_head(&mut stream)?;
@@ -140,6 +140,8 @@ fn in_own_network(name: &str, test: fn()) {
     let mut again = Command::new("unshare");
     again.args(["--map-root-user", "--net", "sh", "-c", r#"ip link set lo up && exec "$0" "$@""#]);
     again.arg(env::current_exe().unwrap()).args(["--ignored", "--exact", &format!("acme::dns::{name}")]);
+    // Pebble inherits this. With reused authorizations, a second order would publish no records.
+    again.env("PEBBLE_AUTHZREUSE", "0");
     let output = again.env(MARK, "1").output().unwrap();
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success() && printed.contains(" 1 passed"), "{printed}");
