@@ -1,12 +1,13 @@
 //! Webhooks get each problem once, also without a leader or a quorum.
 
 use std::{
+    collections::BTreeMap,
     io::{self, BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Mutex},
 };
 
-use phalanx_tests::{Cluster, node::free_port, until};
+use phalanx_tests::{Cluster, dns::Dns, gwnode, node::free_port, until};
 use serde_json::{Value, json};
 
 /// Accepts notifications at `/alerts`, and answers other paths with 404.
@@ -29,13 +30,13 @@ impl Receiver {
         receiver
     }
 
-    fn count(&self, key: &str) -> usize {
+    fn count(&self, key: &str, state: &str) -> usize {
         let all = self.notifications.lock().unwrap();
-        all.iter().filter(|one| one["key"] == key && one["state"] != "resolved").count()
+        all.iter().filter(|one| one["key"] == key && one["state"] == state).count()
     }
 
-    fn wait_for(&self, key: &str) {
-        until(&format!("{key} arrives"), || (self.count(key) > 0).then_some(()));
+    fn wait_for(&self, key: &str, state: &str) {
+        until(&format!("{key} arrives as {state}"), || (self.count(key, state) > 0).then_some(()));
     }
 }
 
@@ -67,16 +68,28 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
     let (mut cluster, receiver) = (Cluster::form(3), Receiver::start());
     let active = json!({"http": {"path": "/"}, "interval": "250ms", "timeout": "250ms", "unhealthy": 2});
     let targets = json!([{"address": free_port().to_string()}]);
-    put(&cluster, "upstreams/orders", json!({"targets": targets, "health": {"active": active}}));
-    put(&cluster, "routes/orders", json!({"match": [{"path": {"prefix": "/"}}], "upstream": "orders"}));
+    for name in ["orders", "carts"] {
+        put(
+            &cluster,
+            &format!("upstreams/{name}"),
+            json!({"targets": targets, "health": {"active": active}}),
+        );
+        let route = json!({"match": [{"path": {"prefix": format!("/{name}")}}], "upstream": name});
+        put(&cluster, &format!("routes/{name}"), route);
+    }
     put(&cluster, "upstreams/pager", json!({"targets": [{"address": receiver.address.to_string()}]}));
     put(&cluster, "sinks/ops", json!({"type": "webhook", "upstream": "pager", "path": "/alerts"}));
-    receiver.wait_for("TargetsOut/orders");
+    receiver.wait_for("TargetsOut/orders", "found");
+    receiver.wait_for("TargetsOut/carts", "found");
+    for path in ["/v1/routes/carts", "/v1/upstreams/carts"] {
+        cluster.admin(0).must("DELETE", path, &Value::Null);
+    }
 
     // A sender that dies during a delivery may cause a duplicate. The next round begins with an exchange of
     // the ledger, so a later notification shows that all nodes know the first.
     let change = cluster.admin(0).must("PUT", "/v1/consumers/ana?confirm_within=1s", &json!({}));
-    receiver.wait_for(&format!("Reverted/{}", change["revision"]));
+    receiver.wait_for(&format!("Reverted/{}", change["revision"]), "found");
+    receiver.wait_for("TargetsOut/carts", "resolved");
 
     let ids: Vec<u64> = (0..3).map(|index| cluster.admin(index).id()).collect();
     let leader = cluster.leader();
@@ -86,26 +99,46 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
         cluster.nodes[index].kill();
         keys.push(format!("NodeDown/{}", ids[index]));
     }
-    keys.iter().for_each(|key| receiver.wait_for(key));
+    keys.iter().for_each(|key| receiver.wait_for(key, "found"));
     for key in &keys {
-        assert_eq!(receiver.count(key), 1, "{key}");
+        assert_eq!(receiver.count(key, "found"), 1, "{key}");
     }
 }
 
 #[test]
-fn a_test_notification_uses_the_secret_path_and_reports_the_status() {
-    let (cluster, receiver) = (Cluster::form(1), Receiver::start());
+fn a_test_notification_is_relayed_uses_the_secret_path_and_reports_the_status() {
+    // Only the name server of the third node has the receiver's address.
+    let [wrong, right] = ["127.0.0.2", "127.0.0.1"].map(|address| {
+        let dns = Dns::start();
+        dns.set_ttl(3_600);
+        dns.set_addresses("pager.test", &[address]);
+        BTreeMap::from([("PHALANX_DNS_SERVERS".to_owned(), dns.address.to_string())])
+    });
+    let (mut cluster, receiver) = (Cluster::form_of(gwnode(), wrong, 3), Receiver::start());
+    cluster.nodes[2].stop();
+    cluster.nodes[2].environment = right;
+    cluster.nodes[2].start();
+    until("all nodes are ready", || (0..3).all(|index| cluster.admin(index).is_ready()).then_some(()));
     put(&cluster, "secrets/hook", json!({"value": "/alerts"}));
-    put(&cluster, "upstreams/pager", json!({"targets": [{"address": receiver.address.to_string()}]}));
+    let address = format!("pager.test:{}", receiver.address.port());
+    put(&cluster, "upstreams/pager", json!({"targets": [{"address": address}]}));
     put(&cluster, "sinks/ops", json!({"type": "webhook", "upstream": "pager", "path": {"secret": "hook"}}));
     put(&cluster, "sinks/wrong", json!({"type": "webhook", "upstream": "pager"}));
-    let socket = cluster.admin(0).socket().to_str().unwrap();
-    cluster.gwctl(&["--socket", socket, "sink", "test", "ops"]);
-    assert_eq!(receiver.count("test"), 1);
+    let test = |index: usize, sink: &str| {
+        let socket = cluster.admin(index).socket().to_str().unwrap();
+        cluster.gwctl_command().args(["--socket", socket, "sink", "test", sink]).output().unwrap()
+    };
 
-    let failed =
-        cluster.gwctl_command().args(["--socket", socket, "sink", "test", "wrong"]).output().unwrap();
-    assert_eq!(failed.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&failed.stderr).contains("404"), "{failed:?}");
+    // A failure has the reason of the asked node. Until its name server answers, a node may use the
+    // address that another member knows.
+    for (index, reason) in [(2, "404"), (0, "connect_refused"), (1, "connect_refused")] {
+        let failed = until(&format!("node {index} reports {reason}"), || {
+            Some(test(index, "wrong"))
+                .filter(|output| String::from_utf8_lossy(&output.stderr).contains(reason))
+        });
+        assert_eq!(failed.status.code(), Some(1));
+    }
+    until("the third node relays the request", || test(0, "ops").status.success().then_some(()));
+    assert_eq!(receiver.count("test", "test"), 1);
     assert!(cluster.admin(0).ask("DELETE", "/v1/secrets/hook", &Value::Null).unwrap().status >= 400);
 }
