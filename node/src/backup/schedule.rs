@@ -25,6 +25,8 @@ use crate::{
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// How often a node that is not a member checks whether it has become one.
 const MEMBER_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits for a leader before it backs up the state with which it has started.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time, listing or deleting files counts as a failure.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this time, writing and checking a file counts as a failure.
@@ -91,10 +93,24 @@ impl Scheduler<'_> {
     pub(crate) async fn run(&self) {
         let Some(path) = &self.settings.backup_dir else { return };
         let folder = Folder::new(path, &self.settings.name);
+        self.catch_up().await;
         loop {
             let result = self.back_up_if_due(&folder).await;
             self.status.set_failure(result.as_ref().err().map(|error| format!("{error:#}")));
             tokio::time::sleep(result.unwrap_or(self.settings.backup_every).min(INTERVAL_MAX)).await;
+        }
+    }
+
+    /// Waits until the node is a member, and has the changes that it has missed. Otherwise its first
+    /// backup would lack them for a whole `backup_every`. A removed node learns of its removal here.
+    async fn catch_up(&self) {
+        loop {
+            if let Some(consensus) = self.consensus().await {
+                // Backups need no quorum.
+                let _ = Box::pin(consensus.read_barrier(CATCH_UP_TIMEOUT)).await;
+                return;
+            }
+            tokio::time::sleep(MEMBER_INTERVAL).await;
         }
     }
 
@@ -136,9 +152,10 @@ impl Scheduler<'_> {
     /// removed in the meantime.
     async fn collect(&self) -> anyhow::Result<Option<Content>> {
         // The export may wait for silent members, so the state is fresher if it comes second.
+        // Its two waits must leave time for the rest of the backup.
+        let (data, wait_max) = (&self.settings.data, self.settings.backup_every / 4);
         // Boxed, because the future is large.
-        let exported =
-            Box::pin(traffic::backup::export(self.traffic, self.member, &self.settings.data)).await;
+        let exported = Box::pin(traffic::backup::export(self.traffic, self.member, data, wait_max)).await;
         let traffic = exported.context("collect the traffic statistics")?;
         let Some(consensus) = self.consensus().await else { return Ok(None) };
         let state = consensus.backup().await.context("copy the state")?;

@@ -85,7 +85,8 @@ impl Export {
     }
 }
 
-/// Collects the most complete summary of each node and day, in a temporary file in `data`.
+/// Collects the most complete summary of each node and day, in a temporary file in `data`. It waits
+/// for the newest counts, and then for silent members, each for at most `wait_max`.
 ///
 /// # Errors
 /// Fails if the file can't be written, or if the node is stopping.
@@ -93,15 +94,16 @@ pub(crate) async fn export(
     traffic: &Arc<Traffic>,
     membership: &Membership,
     data: &Path,
+    wait_max: Duration,
 ) -> anyhow::Result<Export> {
     let sharing = Sharing::from_membership(traffic, membership).await.map_err(anyhow::Error::msg)?;
     let (me, data) = (sharing.identity.node_id, data.to_owned());
     let mut export = Export::new(traffic.run_blocking(move |_| tempfile::tempfile_in(data)).await??);
-    tokio::time::sleep(BATCH_DELAY).await;
+    tokio::time::sleep(BATCH_DELAY.min(wait_max)).await;
     let local = traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
     let mut lists = vec![(me, local.await?)];
     let members = sharing.others(me);
-    let listed = join_all(members.iter().map(|id| list(&sharing, *id))).await;
+    let listed = join_all(members.iter().map(|id| list(&sharing, *id, wait_max))).await;
     for (id, days) in members.into_iter().zip(listed) {
         match days {
             Some(days) => lists.push((id, days)),
@@ -135,8 +137,8 @@ pub(crate) async fn export(
     Ok(traffic.run_blocking(move |_| export.finish(clock::unix_s())).await??)
 }
 
-async fn list(sharing: &Sharing, member: NodeId) -> Option<Vec<Day>> {
-    tokio::time::timeout(HAND_OVER_TIMEOUT, sharing.ask(member, ListDays)).await.ok()?.ok()
+async fn list(sharing: &Sharing, member: NodeId, wait_max: Duration) -> Option<Vec<Day>> {
+    tokio::time::timeout(HAND_OVER_TIMEOUT.min(wait_max), sharing.ask(member, ListDays)).await.ok()?.ok()
 }
 
 async fn fetch(sharing: &Sharing, holder: NodeId, day: Day) -> anyhow::Result<Option<Vec<u8>>> {

@@ -176,13 +176,20 @@ fn schedule(node: &mut Node, folder: &Path, every: &str) {
     node.start();
 }
 
-/// Returns the backups in a folder, the oldest first.
-fn list_backups(folder: &Path) -> Vec<PathBuf> {
+/// Returns the backups in a folder whose names begin with `prefix`, the oldest first.
+fn list_backups(folder: &Path, prefix: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> =
         paths.filter(|path| path.extension().is_some_and(|end| end == "age")).collect();
+    files.retain(|file| file.file_name().unwrap().to_str().unwrap().starts_with(prefix));
     files.sort();
     files
+}
+
+/// Waits until two more backups have displaced the newest. The second has begun after this call.
+fn wait_for_two_backups(folder: &Path, prefix: &str) {
+    let newest = until("there is a backup", || list_backups(folder, prefix).pop());
+    until("the backup is deleted", || (!newest.exists()).then_some(()));
 }
 
 #[test]
@@ -190,13 +197,9 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     let (mut cluster, dir) = (Cluster::form(3), tempfile::tempdir().unwrap());
     let (folder, key) = (dir.path().join("backups"), dir.path().join("key"));
     fs::write(&key, KEYS[0].1).unwrap();
-    assert_eq!(cluster.admin(0).put_route("orders", "10s").status, 200);
-    until("the first node has the route", || cluster.admin(0).has_route("orders").then_some(()));
     schedule(&mut cluster.nodes[0], &folder, "1s");
     until("the node is ready again", || cluster.admin(0).is_ready().then_some(()));
-    cluster.nodes[1].kill();
-    cluster.nodes[2].kill();
-    // `None` if the node was too slow to answer its own question.
+    // `None` if no node has answered in time.
     let has_failed = || {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
         let is_found = report["problems"].as_array()?.iter().any(|found| found["problem"] == "BackupFailed");
@@ -205,12 +208,16 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     until("the missing folder is reported", || has_failed().filter(|failed| *failed));
 
     fs::create_dir(&folder).unwrap();
-    let first = until("there is a backup", || list_backups(&folder).into_iter().next());
+    until("there is a backup", || list_backups(&folder, "").pop());
+    assert_eq!(cluster.admin(0).put_route("orders", "10s").status, 200);
+    until("the first node has the route", || cluster.admin(0).has_route("orders").then_some(()));
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
     until("the problem is gone", || has_failed().filter(|failed| !*failed));
-    until("the first backup is deleted", || (!first.exists()).then_some(()));
+    wait_for_two_backups(&folder, "");
     cluster.nodes[0].kill();
 
-    let files = list_backups(&folder);
+    let files = list_backups(&folder, "");
     assert!(matches!(files.len(), 2 | 3), "{files:?}");
     let newest = files.last().unwrap();
     assert_eq!(fs::metadata(newest).unwrap().permissions().mode() & 0o777, 0o600);

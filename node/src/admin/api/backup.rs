@@ -47,7 +47,9 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     };
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, revision = %backup.revision, "backup");
     // Boxed, because the future is large.
-    let exported = Box::pin(traffic::backup::export(&node.traffic, &node.member, &node.settings.data)).await;
+    let exported =
+        Box::pin(traffic::backup::export(&node.traffic, &node.member, &node.settings.data, Duration::MAX))
+            .await;
     let export = exported.map_err(|error| {
         let reason = format!("can't collect the traffic statistics: {error:#}. Try another node");
         Refusal::from_code(model::Code::Unavailable, reason)
