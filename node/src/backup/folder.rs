@@ -10,6 +10,7 @@ use std::{
 use anyhow::{Context, anyhow};
 use backup_keys::PublicKey;
 use jiff::Timestamp;
+use model::NodeId;
 use raft::RestoreSource;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::NamedTempFile;
@@ -25,8 +26,10 @@ const DRAFT_SUFFIX: &str = ".partial";
 #[derive(Clone)]
 pub(super) struct Folder {
     path: PathBuf,
-    /// The start of the names of this node's files.
+    /// The start of the names of this node's new files.
     prefix: String,
+    /// The prefix with the node's id. These files stay its own when its name becomes unique.
+    id_prefix: String,
 }
 
 /// A file that is not checked yet. Only its owner can read it. Dropping a draft deletes it.
@@ -64,46 +67,53 @@ impl Draft {
 }
 
 impl Folder {
-    /// Does not access the directory.
-    pub(super) fn new(path: &Path, node_name: &str) -> Self {
-        Self { path: path.to_owned(), prefix: format!("{}-", node_name.replace('/', "_")) }
+    /// Does not access the directory. If an older member has the same name, the files begin with
+    /// `NAME#ID`, because both nodes may use this directory.
+    pub(super) fn new(path: &Path, node_name: &str, id: NodeId, is_name_taken: bool) -> Self {
+        let name = node_name.replace('/', "_");
+        let id_prefix = format!("{name}#{id}-");
+        let prefix = if is_name_taken { id_prefix.clone() } else { format!("{name}-") };
+        Self { path: path.to_owned(), prefix, id_prefix }
     }
 
-    fn file_name(&self, time: Timestamp) -> String {
-        format!("{}{}.age", self.prefix, time.strftime("%Y%m%dT%H%M%SZ"))
+    /// Returns the rest of a name that begins like this node's files.
+    fn strip_prefix<'a>(&self, name: &'a str) -> Option<&'a str> {
+        name.strip_prefix(self.prefix.as_str()).or_else(|| name.strip_prefix(self.id_prefix.as_str()))
     }
 
     /// Returns the time in the name of a backup, or `None` if the file is not a backup of this node.
     fn parse_name(&self, name: &str) -> Option<Timestamp> {
-        let time: Timestamp = name.strip_prefix(self.prefix.as_str())?.strip_suffix(".age")?.parse().ok()?;
-        (self.file_name(time) == name).then_some(time)
+        let rest = self.strip_prefix(name)?;
+        let time: Timestamp = rest.strip_suffix(".age")?.parse().ok()?;
+        (file_name("", time) == rest).then_some(time)
     }
 
     fn is_draft(&self, name: &str) -> bool {
-        let rest = name.strip_prefix('.').and_then(|name| name.strip_prefix(self.prefix.as_str()));
+        let rest = name.strip_prefix('.').and_then(|name| self.strip_prefix(name));
         rest.and_then(|rest| rest.strip_suffix(DRAFT_SUFFIX))
             .is_some_and(|random| random.len() == DRAFT_RANDOM_BYTES)
     }
 
-    /// Returns the times of this node's backups up to `now`, the oldest first. Also deletes the
-    /// drafts that a crash has left.
-    pub(super) fn scan(&self, now: Timestamp) -> anyhow::Result<Vec<Timestamp>> {
-        let mut times = Vec::new();
+    /// Returns the times and names of this node's backups up to `now`, the oldest first. Also
+    /// deletes the drafts that a crash has left.
+    pub(super) fn scan(&self, now: Timestamp) -> anyhow::Result<Vec<(Timestamp, String)>> {
+        let mut backups = Vec::new();
         for entry in fs::read_dir(&self.path).context("read the directory")? {
             let name = entry.context("read the directory")?.file_name();
             let Some(name) = name.to_str() else { continue };
             if self.is_draft(name) {
                 self.delete(name)?;
             }
-            times.extend(self.parse_name(name).filter(|time| *time <= now));
+            let time = self.parse_name(name).filter(|time| *time <= now);
+            backups.extend(time.map(|time| (time, name.to_owned())));
         }
-        times.sort_unstable();
-        Ok(times)
+        backups.sort_unstable();
+        Ok(backups)
     }
 
     /// Deletes this node's backups up to `now`, except for the newest `keep`.
     pub(super) fn prune(&self, now: Timestamp, keep: usize) -> anyhow::Result<()> {
-        self.scan(now)?.into_iter().rev().skip(keep).try_for_each(|time| self.delete(&self.file_name(time)))
+        self.scan(now)?.into_iter().rev().skip(keep).try_for_each(|(_, name)| self.delete(&name))
     }
 
     fn delete(&self, name: &str) -> anyhow::Result<()> {
@@ -133,13 +143,17 @@ impl Folder {
         let (encryptor, throwaway) = backup_keys::encryptor_with_throwaway_key(keys)?;
         let draft = self.create_draft().context("create a file")?;
         encrypt(content, encryptor, draft.file()).context("write the file")?;
-        let name = self.file_name(time);
+        let name = file_name(&self.prefix, time);
         let written = File::open(draft.path()).context("open the written file")?;
         check(Path::new(&name), written, &*throwaway).context("check the written file")?;
         draft.publish(&self.path.join(&name)).with_context(|| format!("create {name}"))?;
         tracing::info!(file = %name, revision = %content.state.revision, "wrote a backup");
         Ok(())
     }
+}
+
+fn file_name(prefix: &str, time: Timestamp) -> String {
+    format!("{prefix}{}.age", time.strftime("%Y%m%dT%H%M%SZ"))
 }
 
 fn encrypt(content: &Content, encryptor: age::Encryptor, file: &File) -> io::Result<()> {
@@ -181,20 +195,22 @@ mod tests {
     #[test]
     fn only_the_oldest_own_backups_and_own_drafts_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::new(dir.path(), "gw");
+        let folder = Folder::new(dir.path(), "gw", NodeId(2), false);
         let kept = [
             ".gw-1-abcdefgh.partial",
+            "gw#3-20261201T030000Z.age",
             "gw-1-20261201T030000Z.age",
             "gw-2026-12-01T03:00:00Z.age",
             "gw-20261226T030000Z.age",
             "gw-20261227T030000Z.age",
             "gw-20991227T030000Z.age",
         ];
-        for name in kept.into_iter().chain([".gw-abcdefgh.partial", "gw-20261225T030000Z.age"]) {
+        let deleted = [".gw-abcdefgh.partial", "gw#2-20261224T030000Z.age", "gw-20261225T030000Z.age"];
+        for name in kept.into_iter().chain(deleted) {
             fs::write(dir.path().join(name), "").unwrap();
         }
         let now: Timestamp = "2026-12-27T03:00:00Z".parse().unwrap();
-        assert_eq!(folder.scan(now).unwrap().last(), Some(&now));
+        assert_eq!(folder.scan(now).unwrap().pop().unwrap().0, now);
         folder.prune(now, 2).unwrap();
         assert_eq!(names(dir.path()), kept);
     }
@@ -203,7 +219,7 @@ mod tests {
     fn a_draft_is_private_and_stays_only_if_it_is_published() {
         for create in [Folder::create_draft, Folder::create_hidden_draft] {
             let dir = tempfile::tempdir().unwrap();
-            let (folder, target) = (Folder::new(dir.path(), "gw"), dir.path().join("done"));
+            let (folder, target) = (Folder::new(dir.path(), "gw", NodeId(2), false), dir.path().join("done"));
             drop(create(&folder).unwrap());
             let draft = create(&folder).unwrap();
             assert!(names(dir.path()).iter().all(|name| folder.is_draft(name)));

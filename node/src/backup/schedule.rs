@@ -2,6 +2,7 @@
 //! of the files are the only state, so a restart neither skips a backup nor adds one.
 
 use std::{
+    path::Path,
     pin::pin,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -92,10 +93,9 @@ impl Scheduler<'_> {
     /// Writes backups until it is cancelled. Returns at once without `backup_dir`.
     pub(crate) async fn run(&self) {
         let Some(path) = &self.settings.backup_dir else { return };
-        let folder = Folder::new(path, &self.settings.name);
         self.catch_up().await;
         loop {
-            let result = self.back_up_if_due(&folder).await;
+            let result = self.back_up_if_due(path).await;
             self.status.set_failure(result.as_ref().err().map(|error| format!("{error:#}")));
             tokio::time::sleep(result.unwrap_or(self.settings.backup_every).min(INTERVAL_MAX)).await;
         }
@@ -115,16 +115,15 @@ impl Scheduler<'_> {
     }
 
     /// Returns the time until the next backup is due.
-    async fn back_up_if_due(&self, folder: &Folder) -> anyhow::Result<Duration> {
+    async fn back_up_if_due(&self, path: &Path) -> anyhow::Result<Duration> {
         let (every, keep) = (self.settings.backup_every, self.settings.backup_keep);
-        let (now, scanned) = (Timestamp::from_second(i64::try_from(clock::unix_s())?)?, folder.clone());
-        if self.consensus().await.is_none() {
-            return Ok(MEMBER_INTERVAL);
-        }
-        let times = self.status.run_blocking(SCAN_TIMEOUT, move || scanned.scan(now)).await?;
-        let mut newest_s = times.last().map_or(0, |time| time.as_second());
+        let now = Timestamp::from_second(i64::try_from(clock::unix_s())?)?;
+        let Some(folder) = self.folder(path).await else { return Ok(MEMBER_INTERVAL) };
+        let scanned = folder.clone();
+        let backups = self.status.run_blocking(SCAN_TIMEOUT, move || scanned.scan(now)).await?;
+        let mut newest_s = backups.last().map_or(0, |(time, _)| time.as_second());
         self.status.last_success.set(newest_s);
-        let is_due = times.is_empty() || time_left(newest_s, every, clock::unix_time()).is_zero();
+        let is_due = backups.is_empty() || time_left(newest_s, every, clock::unix_time()).is_zero();
         if is_due {
             let Some(content) = self.collect().await? else { return Ok(MEMBER_INTERVAL) };
             let (folder, keys) = (folder.clone(), self.settings.backup_encrypt_to.clone());
@@ -134,10 +133,18 @@ impl Scheduler<'_> {
         }
         // The last attempt may have failed after it had written its file.
         if is_due || self.status.failure().is_some() {
-            let folder = folder.clone();
             self.status.run_blocking(SCAN_TIMEOUT, move || folder.prune(now, keep)).await?;
         }
         Ok(time_left(newest_s, every, clock::unix_time()))
+    }
+
+    /// Returns `None` if the node must write no backups.
+    async fn folder(&self, path: &Path) -> Option<Folder> {
+        let cluster = self.consensus().await?.cluster().borrow().clone();
+        let me = self.member.read().await.as_ref()?.identity.node_id;
+        let name = &self.settings.name;
+        let is_name_taken = cluster.nodes.iter().any(|(id, node)| *id < me && node.name == *name);
+        Some(Folder::new(path, name, me, is_name_taken))
     }
 
     /// Returns `None` if the node has not received the state of a cluster yet, or was removed.

@@ -2,13 +2,14 @@
 //! key. Also tests scheduled backups.
 
 use std::{
+    collections::BTreeMap,
     fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Output},
 };
 
-use phalanx_tests::{Cluster, Node, until};
+use phalanx_tests::{Cluster, Node, gwnode, until};
 use serde_json::{Value, json};
 
 /// Two key pairs of `age-keygen`.
@@ -200,12 +201,12 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     schedule(&mut cluster.nodes[0], &folder, "1s");
     until("the node is ready again", || cluster.admin(0).is_ready().then_some(()));
     // `None` if no node has answered in time.
-    let has_failed = || {
+    let has_failed = |cluster: &Cluster| {
         let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
         let is_found = report["problems"].as_array()?.iter().any(|found| found["problem"] == "BackupFailed");
         report["nodes"].get(0).map(|_| is_found)
     };
-    until("the missing folder is reported", || has_failed().filter(|failed| *failed));
+    until("the missing folder is reported", || has_failed(&cluster).filter(|failed| *failed));
 
     fs::create_dir(&folder).unwrap();
     until("there is a backup", || list_backups(&folder, "").pop());
@@ -213,7 +214,7 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     until("the first node has the route", || cluster.admin(0).has_route("orders").then_some(()));
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    until("the problem is gone", || has_failed().filter(|failed| !*failed));
+    until("the problem is gone", || has_failed(&cluster).filter(|failed| !*failed));
     wait_for_two_backups(&folder, "");
     cluster.nodes[0].kill();
 
@@ -224,4 +225,42 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     let restored = Cluster::restored_with(newest, &["--identity", key.to_str().unwrap()]);
     until("the restored node is the leader", || restored.admin(0).is_ready().then_some(()));
     assert!(restored.admin(0).has_route("orders"));
+}
+
+/// The nodes have the same name and the same folder. The backups of one node show that the other
+/// has had the time to write one.
+#[test]
+fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
+    let environment = BTreeMap::from([("PHALANX_NAME".to_owned(), "gw".to_owned())]);
+    let (mut cluster, dir) = (Cluster::form_of(gwnode(), environment, 2), tempfile::tempdir().unwrap());
+    let (folder, first, second) = (dir.path(), "gw-", format!("gw#{}-", cluster.admin(1).id()));
+    schedule(&mut cluster.nodes[1], folder, "1s");
+    schedule(&mut cluster.nodes[0], folder, "24h");
+    let only = until("the first node has a backup", || list_backups(folder, first).pop());
+
+    schedule(&mut cluster.nodes[0], folder, "24h");
+    until("the restarted node has found its backup", || {
+        let metrics = cluster.admin(0).ask("GET", "/metrics", &Value::Null).ok()?.body;
+        let metrics = String::from_utf8(metrics).unwrap();
+        let time =
+            metrics.lines().find_map(|line| line.strip_prefix("phalanx_backup_last_success_seconds "))?;
+        (time != "0").then_some(())
+    });
+    // With the long interval, a backup would take longer than two of the other node.
+    (0..2).for_each(|_| wait_for_two_backups(folder, &second));
+    assert_eq!(list_backups(folder, first), [only]);
+
+    schedule(&mut cluster.nodes[0], folder, "1s");
+    until("the second node has left", || {
+        let _ = cluster.admin(1).ask("POST", "/v1/cluster/leave", &json!({}));
+        (cluster.admin(1).status()["removed"] == true).then_some(())
+    });
+    let newest_time = |prefix: &str| {
+        let file = until("there is a backup", || list_backups(folder, prefix).pop());
+        file.to_str().unwrap().rsplit('-').next().unwrap().to_owned()
+    };
+    wait_for_two_backups(folder, first);
+    let after_removal = newest_time(first);
+    wait_for_two_backups(folder, first);
+    assert!(newest_time(&second) <= after_removal);
 }
