@@ -31,7 +31,13 @@ pub(super) fn build(sh: &Shell, folder: &Path, dist: &Path) -> Result<()> {
         let script = cmd!(sh, "{gwctl} completions {shell}").read()?;
         sh.write_file(staging.join(format!("completions/gwctl.{shell}")), format!("{script}\n"))?;
     }
-    for file in ["deploy/phalanx.service", "deploy/packages/settings.toml", "LICENSE"] {
+    for file in [
+        "deploy/phalanx.service",
+        "deploy/phalanx-announcer.service",
+        "deploy/packages/settings.toml",
+        "deploy/packages/announcer.env",
+        "LICENSE",
+    ] {
         sh.copy_file(file, &staging)?;
     }
     licenses::write(sh, &staging)?;
