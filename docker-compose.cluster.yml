@@ -3,8 +3,10 @@
 #   cargo xtask dist image                                         the image phalanx:dev
 #   docker-compose -f docker-compose.cluster.yml up -d
 #   docker-compose -f docker-compose.cluster.yml exec node1 /gwctl cluster status
+#   docker-compose -f docker-compose.cluster.yml exec node1 /gwctl floating-ip add public --ip 10.214.0.200
 #
 # To be set in the environment: PHALANX_IMAGE, and the ports on this machine as NODE1_PROXY_PORT and NODE1_ADMIN_PORT.
+# CLIENTS_NET replaces 10.214.0 in the subnet of `clients` and in the floating IP.
 version: "3.8"
 
 x-node: &node
@@ -27,10 +29,26 @@ x-settings: &settings
   PHALANX_PEER: 0.0.0.0:7000
   PHALANX_ADMIN: 0.0.0.0:9000
   PHALANX_JOIN_TOKEN_FILE: /shared/join-token
+  PHALANX_ANNOUNCER: /announcer/socket
   # Longer than between two looks at its health: docker's ports break off what a closed listener would refuse.
   PHALANX_SHUTDOWN_DELAY: 3s
   # These start together and empty, so none has much to catch up with before it votes.
   PHALANX_PROMOTE_AFTER: 1s
+
+# Adds floating IPs to the network namespace of its node, so that the node needs no capability.
+x-announcer: &announcer
+  image: "${PHALANX_IMAGE:-phalanx:dev}"
+  command: ["announcer", "--socket", "/announcer/socket", "--allow", "${CLIENTS_NET:-10.214.0}.192/26"]
+  # Docker gives capabilities only to root. The group is that of the node, which may then use the socket.
+  user: "0:65532"
+  # A restarted node has a new network namespace. The announcer then exits, and Docker restarts it there.
+  restart: unless-stopped
+  read_only: true
+  cap_drop: [ALL]
+  cap_add: [NET_ADMIN, NET_RAW]
+  security_opt: ["no-new-privileges:true"]
+  healthcheck:
+    disable: true
 
 x-origin: &origin
   image: "${PHALANX_IMAGE:-phalanx:dev}"
@@ -56,7 +74,7 @@ services:
       clients: {}
       peers: {aliases: [node1.peers]}
     ports: ["127.0.0.1:${NODE1_PROXY_PORT:-8081}:8080", "127.0.0.1:${NODE1_ADMIN_PORT:-9081}:9000"]
-    volumes: ["node1:/data", "shared:/shared"]
+    volumes: ["node1:/data", "shared:/shared", "announcer1:/announcer:ro"]
   node2:
     <<: *node
     hostname: node2
@@ -71,7 +89,7 @@ services:
       clients: {}
       peers: {aliases: [node2.peers]}
     ports: ["127.0.0.1:${NODE2_PROXY_PORT:-8082}:8080", "127.0.0.1:${NODE2_ADMIN_PORT:-9082}:9000"]
-    volumes: ["node2:/data", "shared:/shared"]
+    volumes: ["node2:/data", "shared:/shared", "announcer2:/announcer:ro"]
   node3:
     <<: *node
     hostname: node3
@@ -86,7 +104,20 @@ services:
       clients: {}
       peers: {aliases: [node3.peers]}
     ports: ["127.0.0.1:${NODE3_PROXY_PORT:-8083}:8080", "127.0.0.1:${NODE3_ADMIN_PORT:-9083}:9000"]
-    volumes: ["node3:/data", "shared:/shared"]
+    volumes: ["node3:/data", "shared:/shared", "announcer3:/announcer:ro"]
+
+  announcer1:
+    <<: *announcer
+    network_mode: service:node1
+    volumes: ["announcer1:/announcer"]
+  announcer2:
+    <<: *announcer
+    network_mode: service:node2
+    volumes: ["announcer2:/announcer"]
+  announcer3:
+    <<: *announcer
+    network_mode: service:node3
+    volumes: ["announcer3:/announcer"]
 
   origin1:
     <<: *origin
@@ -99,7 +130,13 @@ services:
 
 # Apart, as the nodes of a real cluster often are: what cuts the nodes off from each other leaves clients and origins be.
 networks:
-  clients: {}
+  clients:
+    ipam:
+      config:
+        # Docker gives containers only addresses of the lower half. Floating IPs are from .192 to .254.
+        - subnet: "${CLIENTS_NET:-10.214.0}.0/24"
+          ip_range: "${CLIENTS_NET:-10.214.0}.0/25"
+          gateway: "${CLIENTS_NET:-10.214.0}.1"
   # No way out of it, so that the published ports are those of `clients`.
   peers: {internal: true}
 
@@ -108,3 +145,6 @@ volumes:
   node2: {}
   node3: {}
   shared: {}
+  announcer1: {}
+  announcer2: {}
+  announcer3: {}

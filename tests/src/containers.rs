@@ -1,12 +1,16 @@
 //! The cluster of `docker-compose.cluster.yml`: three nodes and two origins, in a compose project
 //! of their own.
 
-use std::{net::SocketAddr, process::Command};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    process::Command,
+};
 
 use serde_json::Value;
 
 use crate::{
-    docker::{self, docker, must},
+    docker::{self, docker, must, try_run},
+    floating::FloatingIpState,
     gwctl::GwctlOutput,
     leftovers::{self, Guard},
     member::{is_leader, is_whole},
@@ -20,6 +24,8 @@ const NODES: [&str; 3] = ["node1", "node2", "node3"];
 pub struct Containers {
     project: String,
     nodes: Vec<String>,
+    /// The third number in the addresses of the clients' network, `10.215.N.0/24`.
+    net: u8,
     _guard: Guard,
 }
 
@@ -29,16 +35,30 @@ impl Containers {
     /// `$PHALANX_IMAGE` is the image, which `cargo xtask test` builds.
     pub fn up() -> Self {
         let project = leftovers::name();
-        let mut containers = Self { _guard: Guard::new(&project), project, nodes: Vec::new() };
-        must(containers.compose().args(["up", "-d"]));
+        // Processes start with different networks, to avoid conflicts.
+        let net = std::process::id().to_le_bytes()[0];
+        let mut containers = Self { _guard: Guard::new(&project), project, nodes: Vec::new(), net };
+        containers.start_in_free_network();
         let id = |name: &&str| must(containers.compose().args(["ps", "-q", name]));
         containers.nodes = NODES.iter().map(id).collect();
         containers.wait_until_whole();
         containers
     }
 
+    fn start_in_free_network(&mut self) {
+        for _ in 0..=u8::MAX {
+            match try_run(self.compose().args(["up", "-d"])) {
+                Ok(_) => return,
+                Err(why) if why.contains("overlaps") => self.net = self.net.wrapping_add(1),
+                Err(why) => panic!("{why}"),
+            }
+        }
+        panic!("all networks 10.215.N.0/24 are in use: see `docker network ls`");
+    }
+
     fn compose(&self) -> Command {
         let mut command = docker::compose(&self.project, &[]);
+        command.env("CLIENTS_NET", format!("10.215.{}", self.net));
         // Docker chooses free ports.
         for node in ["NODE1", "NODE2", "NODE3"] {
             command.env(format!("{node}_PROXY_PORT"), "0").env(format!("{node}_ADMIN_PORT"), "0");
@@ -50,6 +70,20 @@ impl Containers {
     pub fn proxy(&self, index: usize) -> SocketAddr {
         let port = docker(&["port", &self.nodes[index], "8080/tcp"]);
         port.parse().unwrap_or_else(|error| panic!("{port:?}: {error}"))
+    }
+
+    /// An address that the announcers allow as a floating IP.
+    pub fn floating_ip(&self) -> IpAddr {
+        Ipv4Addr::new(10, 215, self.net, 200).into()
+    }
+
+    /// Waits until exactly one node has the floating IP and the address answers. Returns the index
+    /// of that node.
+    pub fn holder(&self) -> usize {
+        let pids: Vec<_> = self.nodes.iter().map(|id| docker::pid(id)).collect();
+        until("exactly one node has the floating IP, and the address answers", || {
+            FloatingIpState::observe(self.floating_ip(), &pids).serving_holder()
+        })
     }
 
     /// Runs `gwctl` in the container of a node.

@@ -32,6 +32,11 @@ pub fn docker(words: &[&str]) -> String {
     must(Command::new("docker").args(words))
 }
 
+/// Returns the process id of a container on this machine, or `None` if it is not running.
+pub fn pid(container: &str) -> Option<u32> {
+    docker(&["inspect", "-f", "{{.State.Pid}}", container]).parse().ok().filter(|pid| *pid != 0)
+}
+
 /// Runs `gwctl` in this container.
 pub fn gwctl(container: &str, words: &[&str]) -> GwctlOutput {
     let mut command = Command::new("docker");

@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod containers;
 pub mod dns;
 pub mod docker;
+pub mod floating;
 pub mod gwctl;
 pub mod history;
 pub mod http;
@@ -48,13 +49,18 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` returns a value, and returns that value. `what` describes the condition
 /// in the error message.
-pub fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+    try_until(condition).unwrap_or_else(|| panic!("timed out after {PATIENCE:?} while waiting until {what}"))
+}
+
+/// Like [`until`], but returns `None` after the timeout.
+pub fn try_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let begun = Instant::now();
     loop {
-        if let Some(value) = condition() {
+        let value = condition();
+        if value.is_some() || begun.elapsed() >= PATIENCE {
             return value;
         }
-        assert!(begun.elapsed() < PATIENCE, "timed out after {PATIENCE:?} while waiting until {what}");
         // Most conditions ask a node, so frequent polling would take the CPU from the nodes.
         let backoff = (begun.elapsed() / 10).clamp(Duration::from_millis(5), Duration::from_millis(200));
         std::thread::park_timeout(backoff);

@@ -17,7 +17,7 @@ pub(crate) fn nextest<'a>(sh: &'a Shell, command: &str, filter: &str) -> Cmd<'a>
 
 /// Runs the tests in containers with this image.
 pub(crate) fn run_in_containers(sh: &Shell, image: &str) -> Result<()> {
-    tools::install(sh, &[Tool::Nextest])?;
+    tools::install(sh, &[Tool::Nextest, Tool::Curl])?;
     let gwnode = build::debug(sh)?.join("gwnode");
     Ok(nextest(sh, "run", CONTAINER_TESTS).env("PHALANX_GWNODE", gwnode).env("PHALANX_IMAGE", image).run()?)
 }

@@ -5,6 +5,7 @@
 //! on this machine. Everything is removed when the [`Compose`] is dropped or its process ends for
 //! any reason.
 
+mod announcer;
 mod membership;
 mod network;
 mod node;
@@ -115,6 +116,7 @@ impl Compose {
             compose.add_container(index, id);
         }
         must(compose.project.compose().args(["up", "-d", "--no-recreate"]).args(compose.project.services()));
+        compose.start_announcers(&compose.indexes());
         compose.wait_until_whole();
         compose
     }
@@ -139,6 +141,7 @@ impl Compose {
         let plan = &self.project.plans[index];
         let member = Member { name: plan.name.clone(), admin: Admin::at(&plan.data), proxy: plan.proxy };
         self.nodes.push(Node { member, id, is_removed: false });
+        self.create_announcer(index);
     }
 
     /// Returns the number of nodes, including removed ones.

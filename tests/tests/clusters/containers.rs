@@ -3,11 +3,12 @@
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
+    process::Command,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
 };
 
-use phalanx_tests::{Containers, Load, gwctl::GwctlOutput, http, until};
+use phalanx_tests::{Containers, Load, docker::must, gwctl::GwctlOutput, http, until};
 
 /// Routes all requests to both origins with one command, and waits until all nodes have the route.
 fn route(containers: &Containers) {
@@ -195,4 +196,47 @@ fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes() {
     });
     assert_none_failed(load);
     wait_until_all_serve(&containers, &acknowledged);
+}
+
+/// Requests `url` with the options of docs/start/containers.md, and more retries for slow machines.
+fn curl(url: &str) {
+    let options = ["--connect-timeout", "1", "--retry", "30", "--retry-delay", "1", "--retry-all-errors"];
+    let checks = ["--fail", "--silent", "--show-error", "--max-time", "10", "--noproxy", "*"];
+    let body = must(Command::new("curl").args(options).args(checks).arg(url));
+    assert!(body.contains("origin"), "{body}");
+}
+
+/// Runs curl again and again while `fault` runs, and once more after it.
+fn while_curl_runs(url: &str, fault: impl FnOnce() + Send) {
+    thread::scope(|scope| {
+        let fault = scope.spawn(fault);
+        while !fault.is_finished() {
+            curl(url);
+        }
+    });
+    curl(url);
+}
+
+#[test]
+#[ignore = "needs Docker and curl: run `cargo xtask test`"]
+fn curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed() {
+    let containers = Containers::up();
+    route(&containers);
+    let ip = containers.floating_ip().to_string();
+    let output = containers.gwctl(0, &["floating-ip", "add", "public", "--ip", &ip]);
+    assert_eq!(output.code, 0, "{output:?}");
+    let (url, first) = (format!("http://{ip}:8080/"), containers.holder());
+
+    while_curl_runs(&url, || containers.kill(first));
+    assert_ne!(containers.holder(), first);
+
+    // The restarted node has a new network namespace, and its announcer must follow it there. The
+    // last node needs no quorum.
+    containers.start(first);
+    containers.wait_until_whole();
+    while_curl_runs(&url, || {
+        containers.kill((first + 1) % 3);
+        containers.kill((first + 2) % 3);
+    });
+    assert_eq!(containers.holder(), first);
 }

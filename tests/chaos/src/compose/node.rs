@@ -83,6 +83,7 @@ impl Compose {
         for index in indexes {
             self.restore_cuts(*index);
         }
+        self.start_announcers(indexes);
     }
 
     /// Pauses a node. Its connections stay open.
@@ -114,7 +115,7 @@ impl Compose {
     /// The process id of a node on this machine, for `nsenter` and similar tools. `None` if it is
     /// not running.
     pub fn pid(&self, index: usize) -> Option<u32> {
-        self.inspect(index, "{{.State.Pid}}").parse().ok().filter(|pid| *pid != 0)
+        docker::pid(self.id(index))
     }
 
     /// Runs `gwctl` in the container of a node.
@@ -151,8 +152,10 @@ impl Compose {
         change(&mut self.project.plans[index].options);
         let log = self.saved_log(index);
         fs::write(&log, self.logs(index)).unwrap_or_else(|error| panic!("{}: {error}", log.display()));
+        self.remove_announcer(index);
         docker(&["rm", self.id(index)]);
         self.nodes[index].id = self.project.create_node(index);
+        self.create_announcer(index);
         self.connect_container(index);
     }
 

@@ -40,10 +40,11 @@ pub(super) struct Plan {
 pub(super) struct Project {
     pub(super) name: String,
     pub(super) dir: PathBuf,
-    image: String,
+    pub(super) image: String,
     environment: Map<String, Value>,
     origins: bool,
-    /// The third number in the addresses of the nodes' network, `10.213.N.0/24`.
+    /// The third number in the addresses of the nodes' network, `10.213.N.0/24`, and of the
+    /// clients' network, `10.215.N.0/24`.
     net: u8,
     pub(super) plans: Vec<Plan>,
 }
@@ -74,6 +75,23 @@ impl Project {
     /// The address of this machine in the network between the nodes.
     pub(super) fn gateway(&self) -> IpAddr {
         Ipv4Addr::new(10, 213, self.net, 1).into()
+    }
+
+    /// The first three numbers of the addresses in the clients' network.
+    pub(super) fn clients_net(&self) -> [u8; 3] {
+        [10, 215, self.net]
+    }
+
+    /// The volume with the socket of a node's announcer.
+    pub(super) fn announcer_volume(&self, index: usize) -> String {
+        self.plans[index].name.replace("node", "announcer")
+    }
+
+    /// The user and group of the nodes. They own the folder, so that this process can use their
+    /// sockets and remove their files.
+    pub(super) fn owner(&self) -> (u32, u32) {
+        let folder = fs::metadata(&self.dir).expect("the folder exists");
+        (folder.uid(), folder.gid())
     }
 
     /// The address of a node in the network between the nodes.
@@ -112,7 +130,7 @@ impl Project {
                 Err(why) => panic!("{why}"),
             }
         }
-        panic!("all networks 10.213.N.0/24 are in use: see `docker network ls`");
+        panic!("all networks 10.213.N.0/24 or 10.215.N.0/24 are in use: see `docker network ls`");
     }
 
     /// The names of the services to start.
@@ -122,6 +140,8 @@ impl Project {
     }
 
     fn renumber(&mut self) {
+        // One of the two networks may have been created.
+        must(self.compose().arg("down"));
         let before = format!("{}:", self.gateway());
         self.net = self.net.wrapping_add(1);
         let after = format!("{}:", self.gateway());
@@ -151,7 +171,8 @@ impl Project {
     pub(super) fn compose(&self) -> Command {
         let overrides = self.dir.join("overrides.json");
         let mut command = compose(&self.name, &[&overrides.to_string_lossy()]);
-        command.env("PHALANX_IMAGE", &self.image);
+        let [a, b, c] = self.clients_net();
+        command.env("PHALANX_IMAGE", &self.image).env("CLIENTS_NET", format!("{a}.{b}.{c}"));
         for (number, plan) in (1..).zip(&self.plans) {
             command.env(format!("NODE{number}_PROXY_PORT"), plan.proxy.port().to_string());
             command.env(format!("NODE{number}_ADMIN_PORT"), plan.admin.port().to_string());
@@ -170,10 +191,12 @@ impl Project {
             (0..self.plans.len()).map(|index| (self.plans[index].name.clone(), self.service(index)));
         let peers =
             json!({"internal": true, "ipam": {"config": [{"subnet": format!("10.213.{}.0/24", self.net)}]}});
+        let volumes = (0..self.plans.len()).map(|index| (self.announcer_volume(index), json!({})));
         let file = json!({
             "version": "3.8",
             "services": services.collect::<Map<String, Value>>(),
             "networks": {"peers": peers},
+            "volumes": volumes.collect::<Map<String, Value>>(),
         });
         let path = self.dir.join("overrides.json");
         fs::write(&path, file.to_string()).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -189,6 +212,7 @@ impl Project {
             "PHALANX_PEER": format!("0.0.0.0:{PEER_PORT}"),
             "PHALANX_ADMIN": "0.0.0.0:9000",
             "PHALANX_JOIN_TOKEN_FILE": "/shared/join-token",
+            "PHALANX_ANNOUNCER": "/announcer/socket",
             "PHALANX_PROMOTE_AFTER": "1s",
             "PHALANX_NAME": name,
             "PHALANX_ADVERTISE": advertise,
@@ -205,12 +229,10 @@ impl Project {
         let environment = environment.as_object_mut().expect("the environment is an object");
         environment.extend(self.environment.clone());
         environment.extend(options.environment.iter().map(|(key, value)| (key.clone(), json!(value))));
-        // The node runs as the owner of the folder, so that this process can use its socket and
-        // remove its files.
-        let owner = fs::metadata(&self.dir).expect("the folder exists");
+        let (user, group) = self.owner();
         let mut service = json!({
             "image": self.image(index),
-            "user": format!("{}:{}", owner.uid(), owner.gid()),
+            "user": format!("{user}:{group}"),
             "hostname": name,
             "restart": "no",
             "stop_grace_period": "30s",
@@ -229,6 +251,7 @@ impl Project {
             "volumes": [
                 format!("{}:/data", data.display()),
                 format!("{}:/shared", self.dir.join("shared").display()),
+                format!("{}:/announcer:ro", self.announcer_volume(index)),
             ],
         });
         let service_object = service.as_object_mut().expect("the service is an object");
