@@ -8,6 +8,7 @@ mod atomic;
 mod autonomy;
 mod corruption;
 mod durability;
+mod floating;
 mod full;
 mod idempotent;
 mod leaders;
@@ -27,6 +28,7 @@ pub use self::{
     revocation::{KeyCheck, RevokedKey},
 };
 use crate::{
+    floating::FloatingIpState,
     history::{History, Operation, judge},
     watch::StatusReports,
 };
@@ -91,6 +93,8 @@ pub struct Observed {
     pub revoked: Vec<RevokedKey>,
     /// The state of the cluster before and after a restore.
     pub restored: Option<Restored>,
+    /// States of floating IPs that had time to settle, each with its time in microseconds.
+    pub floating_ips: Vec<(u64, FloatingIpState)>,
 }
 
 impl Observed {
@@ -154,6 +158,7 @@ const CHECKS: &[(u8, Check)] = &[
     (9, full::check),
     (10, corruption::check),
     (11, restored::check),
+    (12, floating::check),
 ];
 
 /// A violation of a promise.

@@ -2,14 +2,18 @@
 //! meanwhile.
 
 mod end;
+mod floating;
 
 use std::{
+    cell::RefCell,
     io,
+    net::IpAddr,
     time::{Duration, Instant},
 };
 
 use phalanx_tests::{
     Admin, Keys, Member, Origin, Watch,
+    floating::FloatingIpState,
     history::{Pace, Recording},
     http,
     invariant::{DamagedStart, ImpairedPeriod, Impairment, RepeatedRequest},
@@ -67,6 +71,8 @@ pub struct Experiment {
     /// The number of elections that the fault causes.
     expected_elections: u64,
     impaired_periods: Vec<ImpairedPeriod>,
+    floating_ips: Vec<IpAddr>,
+    floating_ip_states: RefCell<Vec<(u64, FloatingIpState)>>,
     watch: Watch,
     _origin: Origin,
 }
@@ -103,6 +109,8 @@ impl Experiment {
             first_term,
             expected_elections: 0,
             impaired_periods: Vec::new(),
+            floating_ips: Vec::new(),
+            floating_ip_states: RefCell::default(),
             watch,
             _origin: origin,
         };
@@ -141,9 +149,11 @@ impl Experiment {
         disks.lose_power(&mut *self.nodes, loss);
     }
 
-    /// Waits until more writes are acknowledged.
+    /// Waits until more writes are acknowledged. Some nodes work then, so it also observes the
+    /// floating IPs.
     pub fn wait_for_writes(&self) {
         self.recording.wait_for_writes(WRITES);
+        self.observe_floating_ips();
     }
 
     /// Waits for this time, while clients continue.

@@ -78,6 +78,17 @@ impl Fault {
         self.requires.contains(&Requirement::Disks)
     }
 
+    /// Injects the fault, ends it again, and waits until the cluster works. Observes the floating
+    /// IPs before and after the fault.
+    pub fn run(&self, experiment: &mut Experiment) {
+        // The previous release can't read a config with floating IPs.
+        if !self.requires.contains(&Requirement::BuildBefore) {
+            experiment.add_floating_ips();
+        }
+        (self.inject)(experiment);
+        experiment.wait_for_writes();
+    }
+
     /// Returns why the fault can't be injected on this platform, or `None` if it can.
     pub fn unmet_requirement(&self, platform: Platform) -> Option<&'static str> {
         self.requires.iter().find_map(|requirement| requirement.unmet_requirement(platform))

@@ -51,10 +51,7 @@ pub fn run(fault: &'static Fault, platform: Platform, nodes: usize, seed: u64, k
             };
         }
     };
-    let injected = catch_unwind(AssertUnwindSafe(|| {
-        (fault.inject)(&mut experiment);
-        experiment.wait_for_writes();
-    }));
+    let injected = catch_unwind(AssertUnwindSafe(|| fault.run(&mut experiment)));
     let mut problems: Vec<String> = injected.err().map(|panic| message(&*panic)).into_iter().collect();
     let ended = match catch_unwind(AssertUnwindSafe(|| experiment.end())) {
         Ok(ended) => ended,

@@ -143,6 +143,11 @@ pub trait Nodes {
     /// Reopens all links, and restores their quality.
     fn heal(&self);
 
+    /// Addresses that the nodes can hold as floating IPs. Empty if the nodes have no announcers.
+    fn floating_ips(&self) -> Vec<IpAddr> {
+        Vec::new()
+    }
+
     /// Cuts the link from one node to another for all protocols.
     fn cut(&self, from: usize, to: usize) {
         Protocol::ALL.into_iter().for_each(|protocol| self.cut_protocol(protocol, from, to));

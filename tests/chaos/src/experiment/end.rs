@@ -56,6 +56,7 @@ impl Experiment {
             damaged_starts: self.damaged_starts,
             revoked: keys.revoked,
             restored,
+            floating_ips: self.floating_ip_states.into_inner(),
         };
         let mut writes: Vec<u64> = write_latencies(&observed.history.operations).collect();
         writes.sort_unstable();

@@ -17,6 +17,7 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
     inject: |experiment| {
         experiment.links().set_quality(&NetworkQuality { loss_percent: 30, delay_ms: 50..150 });
         experiment.wait(DURATION);
+        experiment.observe_floating_ips();
         experiment.nodes.heal();
         experiment.measure_convergence(Instant::now());
     },

@@ -22,6 +22,7 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
         let held = Instant::now();
         experiment.nodes.pause(leader);
         experiment.measure_election(&others, held);
+        experiment.observe_floating_ips();
         experiment.wait(PAUSE.saturating_sub(held.elapsed()));
         let resumed = Instant::now();
         experiment.nodes.resume(leader);

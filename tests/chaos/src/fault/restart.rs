@@ -43,6 +43,7 @@ fn roll(experiment: &mut Experiment, builds: &[Option<String>]) {
             experiment.begin_impairment(index, Impairment::Down);
             assert_eq!(experiment.nodes.stop(index), 0, "the node shuts down gracefully");
             load.wait_for_requests(100);
+            experiment.observe_floating_ips();
             if let Some(build) = build {
                 experiment.nodes.set_build(index, build);
             }

@@ -125,6 +125,10 @@ impl Nodes for Compose {
     fn heal(&self) {
         self.heal();
     }
+
+    fn floating_ips(&self) -> Vec<IpAddr> {
+        self.floating_ips()
+    }
 }
 
 impl Compose {

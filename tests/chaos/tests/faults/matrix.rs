@@ -8,13 +8,14 @@ use chaos::{compose::NetworkMode, experiment::Experiment, fault, nodes::Platform
 fn assert_promises_hold(platform: Platform, name: &str) {
     let fault = fault::all().find(|fault| fault.name == name).expect("a fault with this name");
     let mut experiment = Experiment::start(platform, 3, fault.requires_disks(), 1).expect("a cluster");
-    let injected = catch_unwind(AssertUnwindSafe(|| (fault.inject)(&mut experiment)));
+    let injected = catch_unwind(AssertUnwindSafe(|| fault.run(&mut experiment)));
     let ended = experiment.end();
     assert!(injected.is_ok(), "{:#?}", ended.logs);
     assert_eq!(ended.violations, []);
     assert_eq!(ended.observed.unexpected_failures().collect::<Vec<_>>(), Vec::<&_>::new());
     assert!(!ended.observed.reports.samples.is_empty() && !ended.observed.reports.views.is_empty());
     assert!(!ended.observed.revoked.is_empty() && ended.observed.restored.is_some());
+    assert_eq!(ended.observed.floating_ips.is_empty(), platform == Platform::Processes);
 }
 
 #[test]
