@@ -13,7 +13,7 @@ use std::{
 use crate::{Member, balancer::Balancer, http, until};
 
 /// Sends one request. An error says why it failed.
-type Client = Box<dyn FnMut() -> Result<(), String> + Send>;
+pub type Client = Box<dyn FnMut() -> Result<(), String> + Send>;
 
 /// Clients that send requests in the background.
 pub struct Load {
@@ -35,7 +35,7 @@ impl Load {
             }) as Client
         };
         let proxies = proxies.iter().flat_map(|proxy| std::iter::repeat_n(*proxy, clients));
-        Self::run(Arc::default(), proxies.map(client).collect(), rate)
+        Self::start_clients(proxies.map(client).collect(), rate)
     }
 
     /// Starts `clients` clients of a load balancer in front of these nodes. `rate` is the total
@@ -48,6 +48,11 @@ impl Load {
             Box::new(move || client.get(&target).and_then(|answer| must_be_ok(&answer))) as Client
         };
         Self::run(stop, (0..clients).map(client).collect(), rate)
+    }
+
+    /// Starts these clients. `rate` is the total number of requests per second.
+    pub fn start_clients(clients: Vec<Client>, rate: u32) -> Self {
+        Self::run(Arc::default(), clients, rate)
     }
 
     fn run(stop: Arc<AtomicBool>, clients: Vec<Client>, rate: u32) -> Self {

@@ -75,8 +75,9 @@ pub struct Node {
     pub program: PathBuf,
     /// The number of workers. Changes take effect at the next start.
     pub workers: usize,
-    /// Unless this is empty, the node starts under strace with these options.
-    pub strace_options: Vec<String>,
+    /// The words before the path of `gwnode` in its command, such as `nsenter` with its options. That
+    /// program must replace itself with the node, so that signals reach the node.
+    pub prefix: Vec<String>,
     listens: SocketAddr,
     child: Option<Child>,
     pid: Arc<AtomicU32>,
@@ -102,7 +103,7 @@ impl Node {
             environment,
             program,
             workers: 1,
-            strace_options: Vec::new(),
+            prefix: Vec::new(),
             listens,
             child: None,
             pid,
@@ -134,14 +135,18 @@ impl Node {
         Self::new(&self.program, data, None)
     }
 
+    /// Runs the node under strace with these options, from the next start.
+    pub fn use_strace(&mut self, options: &[&str]) {
+        // With `--daemonize`, the child process is the node itself.
+        let words = ["strace", "--daemonize", "--follow-forks"].iter().chain(options);
+        self.prefix = words.map(|word| (*word).to_owned()).collect();
+    }
+
     fn command(&self) -> Command {
-        if self.strace_options.is_empty() {
-            return Command::new(&self.program);
-        }
-        let mut strace = Command::new("strace");
-        // With `--daemonize`, the child process is the node itself, so signals reach it.
-        strace.args(["--daemonize", "--follow-forks"]).args(&self.strace_options).arg(&self.program);
-        strace
+        let Some((first, options)) = self.prefix.split_first() else { return Command::new(&self.program) };
+        let mut command = Command::new(first);
+        command.args(options).arg(&self.program);
+        command
     }
 
     fn spawn(&self) -> Child {

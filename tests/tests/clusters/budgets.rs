@@ -55,7 +55,7 @@ fn trace_request(io_uring: &str) -> Vec<String> {
     let trace = dir.path().join("trace").display().to_string();
     let mut node = Node::new(&gwnode(), dir.path().join("node"), None);
     node.environment.insert("PHALANX_IO_URING".into(), io_uring.into());
-    node.strace_options = vec!["--output-separately".into(), format!("--output={trace}")];
+    node.use_strace(&["--output-separately", &format!("--output={trace}")]);
     form_cluster(&mut node);
     node.admin.route_to(&origin);
 

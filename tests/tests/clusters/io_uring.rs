@@ -12,11 +12,11 @@ fn start_without(system_call: &str) {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Node::new(&gwnode(), dir.path().join("node"), None);
     // Docker's seccomp profile returns the same error.
-    node.strace_options = vec![
-        format!("--trace={system_call}"),
-        format!("--inject={system_call}:error=EPERM"),
-        "--output=/dev/null".into(),
-    ];
+    node.use_strace(&[
+        &format!("--trace={system_call}"),
+        &format!("--inject={system_call}:error=EPERM"),
+        "--output=/dev/null",
+    ]);
 
     node.environment.insert("PHALANX_IO_URING".into(), "on".into());
     assert!(node.try_start().is_err_and(|status| !status.success()));
