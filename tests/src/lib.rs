@@ -21,6 +21,7 @@ pub mod limits;
 pub mod links;
 pub mod load;
 pub mod member;
+pub mod namespace;
 pub mod node;
 pub mod origin;
 pub mod preload;

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The tools that the ignored tests need.
-const TOOLS: [Tool; 12] = [
+const TOOLS: [Tool; 13] = [
     Tool::Nextest,
     Tool::Chromium,
     Tool::Curl,
@@ -28,6 +28,7 @@ const TOOLS: [Tool; 12] = [
     Tool::Python,
     Tool::Rsyslog,
     Tool::Strace,
+    Tool::UtilLinux,
 ];
 
 /// The tests in containers that cut links with iptables, in the network namespace of a node.
@@ -154,7 +155,8 @@ fn why_no_strace(sh: &Shell) -> Option<&'static str> {
 }
 
 fn why_no_unshare(sh: &Shell) -> Option<&'static str> {
-    (!works(cmd!(sh, "unshare --map-root-user --net true"))).then_some("user namespaces are forbidden")
+    let unshare = cmd!(sh, "unshare --map-root-user --net --pid --mount-proc --fork true");
+    (!works(unshare)).then_some("user namespaces are forbidden, or can't mount /proc")
 }
 
 fn why_no_fuse() -> Option<&'static str> {

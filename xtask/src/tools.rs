@@ -48,6 +48,8 @@ pub(crate) enum Tool {
     /// With the module for TLS.
     Rsyslog,
     Strace,
+    /// mount, nsenter, setpriv and unshare.
+    UtilLinux,
     Wrk,
 }
 
@@ -104,6 +106,10 @@ impl Tool {
             Self::Python => Source::Pip,
             Self::Rsyslog => debian_only(&["rsyslog", "rsyslog-gnutls"], &["usr/sbin/rsyslogd"]),
             Self::Strace => debian(&["strace"], &["usr/bin/strace"]),
+            Self::UtilLinux => debian(
+                &["mount", "util-linux"],
+                &["usr/bin/mount", "usr/bin/nsenter", "usr/bin/setpriv", "usr/bin/unshare"],
+            ),
             Self::Wrk => debian(&["wrk"], &["usr/bin/wrk"]),
         }
     }

@@ -72,6 +72,8 @@ impl Authority {
             ])
             .env("PEBBLE_VA_NOSLEEP", "1")
             .env("PEBBLE_WFE_NONCEREJECT", "0")
+            // With a reused authorization, an order would need no challenge.
+            .env("PEBBLE_AUTHZREUSE", "0")
             .stdout(std::fs::File::create(file("log")).unwrap())
             .stderr(Stdio::null())
             .spawn()

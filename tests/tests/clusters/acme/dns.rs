@@ -1,8 +1,9 @@
-//! DNS-01 challenges, with Knot as the name server.
+//! DNS-01 challenges, with Knot as the name server. It needs port 53, so each test has its own
+//! network.
 
 use std::{
     collections::BTreeMap,
-    env, fs,
+    fs,
     io::{BufReader, Read, Write},
     net::{SocketAddr, TcpListener},
     process::{Child, Command, Stdio},
@@ -10,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use phalanx_tests::{Cluster, gwnode, node::free_port, until};
+use phalanx_tests::{Cluster, gwnode, namespace::in_own_network, node::free_port, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -130,23 +131,6 @@ fn start_webhook() -> String {
     url
 }
 
-/// Runs a test again in a network namespace of its own, where port 53 is free.
-fn in_own_network(name: &str, test: fn()) {
-    const MARK: &str = "TEST_HAS_OWN_NETWORK";
-    if env::var_os(MARK).is_some() {
-        test();
-        return;
-    }
-    let mut again = Command::new("unshare");
-    again.args(["--map-root-user", "--net", "sh", "-c", r#"ip link set lo up && exec "$0" "$@""#]);
-    again.arg(env::current_exe().unwrap()).args(["--ignored", "--exact", &format!("acme::dns::{name}")]);
-    // Pebble inherits this. With reused authorizations, a second order would publish no records.
-    again.env("PEBBLE_AUTHZREUSE", "0");
-    let output = again.env(MARK, "1").output().unwrap();
-    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success() && printed.contains(" 1 passed"), "{printed}");
-}
-
 fn start_cluster() -> Cluster {
     let environment = BTreeMap::from([("PHALANX_DNS_SERVERS".to_owned(), NAME_SERVER.to_owned())]);
     let cluster = Cluster::form_of(gwnode(), environment, 1);
@@ -185,7 +169,7 @@ fn webhook_flags(secret: &str) -> String {
 #[test]
 #[ignore = "needs Knot and Pebble: run `cargo xtask test`"]
 fn a_wildcard_is_issued_at_the_first_attempt() {
-    in_own_network("a_wildcard_is_issued_at_the_first_attempt", || {
+    in_own_network("acme::dns::a_wildcard_is_issued_at_the_first_attempt", || {
         let (_knot, cluster) = (Knot::start(), start_cluster());
         let resolver: Option<SocketAddr> = NAME_SERVER.parse().ok();
         let authority = Authority::launch(free_port().port(), free_port().port(), 86_400, &[], resolver);
@@ -206,7 +190,7 @@ fn a_wildcard_is_issued_at_the_first_attempt() {
 #[test]
 #[ignore = "needs Knot and Pebble: run `cargo xtask test`"]
 fn a_failure_is_reported_and_leaves_no_records() {
-    in_own_network("a_failure_is_reported_and_leaves_no_records", || {
+    in_own_network("acme::dns::a_failure_is_reported_and_leaves_no_records", || {
         let (_knot, cluster) = (Knot::start(), start_cluster());
         // This authority asks another name server, so its checks fail.
         let authority = Authority::start(free_port().port(), free_port().port(), 86_400);
