@@ -38,7 +38,7 @@ const FUSE_TESTS: &str = "package(chaos) & test(/^(disk::tests|full|power|slow):
 /// The tests that run a node under strace.
 const STRACE_TESTS: &str = "package(tests) & test(/^budgets::.*system_calls|^io_uring::/)";
 /// The tests that create a network namespace, inside a user namespace.
-const UNSHARE_TESTS: &str = "package(tests) & test(/^demo::|^acme::dns::/)";
+const UNSHARE_TESTS: &str = "package(tests) & test(/^demo::|^acme::dns::|^floating::/)";
 /// The tests that fail without io_uring.
 const IO_URING_TESTS: &str = "package(send-batch) | (package(gateway-core) & test(support::socket::tests::)) \
                               | test(system_calls_with_io_uring)";

@@ -29,6 +29,7 @@ mod drains;
 mod extremes;
 mod failures;
 mod fields;
+mod floating;
 mod gitops;
 mod gwctl;
 mod histories;

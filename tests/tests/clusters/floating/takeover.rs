@@ -1,0 +1,127 @@
+//! Another node takes the address of a holder that fails.
+
+use std::{fs, net::IpAddr};
+
+use phalanx_tests::{namespace::in_own_network, until};
+use rustix::process::Signal;
+
+use super::site::{ALL, Site};
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Fault {
+    NodeKilled,
+    NodeFrozen,
+    AnnouncerKilled,
+    /// Only the kernel can remove the address.
+    NodeAndAnnouncerFrozen,
+    Unplugged,
+    /// The machine reaches clients, but no other node.
+    Isolated,
+}
+
+impl Fault {
+    const ALL: [Self; 6] = [
+        Self::NodeKilled,
+        Self::NodeFrozen,
+        Self::AnnouncerKilled,
+        Self::NodeAndAnnouncerFrozen,
+        Self::Unplugged,
+        Self::Isolated,
+    ];
+
+    fn begin(self, site: &mut Site, index: usize) {
+        let (machine, node) = (&mut site.machines[index], &mut site.nodes[index]);
+        match self {
+            Self::NodeKilled => node.kill(),
+            Self::NodeFrozen => node.pause(),
+            Self::AnnouncerKilled => assert!(!machine.end_announcer(Signal::KILL).success()),
+            Self::NodeAndAnnouncerFrozen => {
+                machine.signal_announcer(Signal::STOP);
+                node.pause();
+            }
+            Self::Unplugged => machine.unplug(),
+            Self::Isolated => change_blackholes(site, index, "add"),
+        }
+    }
+
+    fn end(self, site: &mut Site, index: usize) {
+        let (machine, node) = (&mut site.machines[index], &mut site.nodes[index]);
+        match self {
+            Self::NodeKilled => node.start(),
+            Self::NodeFrozen => node.resume(),
+            Self::AnnouncerKilled => machine.start_announcer(),
+            Self::NodeAndAnnouncerFrozen => {
+                machine.signal_announcer(Signal::CONT);
+                node.resume();
+            }
+            Self::Unplugged => machine.plug_in(),
+            Self::Isolated => change_blackholes(site, index, "delete"),
+        }
+    }
+}
+
+/// Adds or deletes the routes that drop all packets between this machine and the others.
+fn change_blackholes(site: &Site, index: usize, verb: &str) {
+    for other in ALL.into_iter().filter(|other| *other != index) {
+        for (from, to) in [(index, other), (other, index)] {
+            site.machines[from].ip(&format!("route {verb} blackhole {}", site.machines[to].ipv4()));
+        }
+    }
+}
+
+fn take_over(site: &mut Site, ip: IpAddr, fault: Fault) {
+    let old = site.wait_for_holder(ip);
+    fault.begin(site, old);
+    until(&format!("another node answers for {ip} after {fault:?}"), || {
+        site.responder(ip).filter(|new| *new != old)
+    });
+    // An unplugged node can't know that it is not the last one.
+    if fault != Fault::Unplugged {
+        until(&format!("the old holder loses {ip} after {fault:?}"), || {
+            (!site.machines[old].has(ip)).then_some(())
+        });
+    }
+    fault.end(site, old);
+    site.wait_until_whole();
+    until(&format!("`cluster status` agrees with `ip address` about {ip} after {fault:?}"), || {
+        let holder = site.wait_for_holder(ip);
+        (site.reported_holders(old, ip) == [holder]).then_some(())
+    });
+}
+
+fn wait_until_held_by(site: &Site, index: usize, ips: [IpAddr; 2]) {
+    until("the last node holds all addresses", || {
+        ips.into_iter().all(|ip| site.wait_for_holder(ip) == index).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs ip and user namespaces: run `cargo xtask test`"]
+fn an_address_survives_each_failure_of_its_holder() {
+    in_own_network("floating::takeover::an_address_survives_each_failure_of_its_holder", || {
+        let mut site = Site::form();
+        let status = fs::read_to_string(format!("/proc/{}/status", site.nodes[0].pid().unwrap())).unwrap();
+        assert!(status.contains("gwnode") && status.contains("CapPrm:\t0000000000000000"), "{status}");
+
+        let ips = [site.add("four", "192.0.2.100"), site.add("six", "2001:db8::100")];
+        for fault in Fault::ALL {
+            for ip in ips {
+                take_over(&mut site, ip, fault);
+            }
+        }
+
+        // The last node had none of the two addresses, and has no quorum.
+        let holders = ips.map(|ip| site.wait_for_holder(ip));
+        let last = ALL.into_iter().find(|index| !holders.contains(index)).unwrap();
+        for other in ALL.into_iter().filter(|other| *other != last) {
+            site.nodes[other].kill();
+        }
+        wait_until_held_by(&site, last, ips);
+        site.nodes[last].kill();
+        until("no machine has an address", || {
+            ips.into_iter().all(|ip| site.holders(ip).is_empty()).then_some(())
+        });
+        site.nodes[last].start();
+        wait_until_held_by(&site, last, ips);
+    });
+}
