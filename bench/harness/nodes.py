@@ -25,14 +25,14 @@ class Node(Process):
     added to its environment.
     """
 
-    def __init__(self, *options, program=GWNODE, host=None, port=None, variables=None):
+    def __init__(self, *options, program=GWNODE, host=None, port=None, proxy_ip="127.0.0.1", variables=None):
         self.data, self.gwctl_program = temporary_path("data"), program.with_name("gwctl")
         self.socket = self.data / "admin.sock"
         self.port, self.peer_port, self.admin_port = port or free_port(), free_port(), free_port()
         self.host, self.peer_address = host, f"{host.address if host else '127.0.0.1'}:{self.peer_port}"
         super().__init__(
             *(host.prefix if host else ()),
-            program, "run", "--data", self.data, "--proxy", f"127.0.0.1:{self.port}",
+            program, "run", "--data", self.data, "--proxy", f"{proxy_ip}:{self.port}",
             "--peer", self.peer_address, "--admin", f"127.0.0.1:{self.admin_port}",
             "--promote-after", "100ms", "--shutdown-delay", "0s", "--log", "warn", *options,
             env=os.environ | (variables or {}))

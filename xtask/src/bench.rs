@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The tools that the Python benchmarks need.
-const TOOLS: [Tool; 8] = [
+const TOOLS: [Tool; 10] = [
     Tool::Python,
     Tool::Iproute,
     Tool::Wrk,
@@ -32,6 +32,8 @@ const TOOLS: [Tool; 8] = [
     Tool::Openssl,
     Tool::Chromium,
     Tool::Etcd,
+    Tool::Keepalived,
+    Tool::UtilLinux,
 ];
 /// The Rust benchmarks that start real nodes. The others measure code in their own process.
 const RUST_ON_NODES: [&str; 2] = ["limits_live", "training"];

@@ -29,6 +29,7 @@ pub(crate) enum Tool {
     H2load,
     Helm,
     Iproute,
+    Keepalived,
     /// With kdig and knsupdate.
     Knot,
     /// The OpenAPI document of Kubernetes, as a large real input.
@@ -85,6 +86,7 @@ impl Tool {
             Self::H2load => debian(&["nghttp2-client"], &["usr/bin/h2load"]),
             Self::Helm => Source::Conda { package: "kubernetes-helm", version: "3", program: "helm" },
             Self::Iproute => debian(&["iproute2"], &["usr/bin/ip"]),
+            Self::Keepalived => debian(&["keepalived"], &["usr/sbin/keepalived"]),
             Self::Knot => {
                 debian(&["knot", "knot-dnsutils"], &["usr/sbin/knotd", "usr/bin/kdig", "usr/bin/knsupdate"])
             }
