@@ -374,7 +374,7 @@ export type Key = {
   pepper?: number;
 };
 
-export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement";
+export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip";
 
 export type LimitReport = {
   cut_off: boolean;
@@ -417,6 +417,7 @@ export type MemberStatus = {
   applied: Revision | null;
   certificate_expires_at_ms: number | null;
   feature_level: number | null;
+  floating_ips: Array<string>;
   health: string;
   id: NodeId;
   installed: Revision | null;
@@ -551,7 +552,7 @@ export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "FloatingIpDown" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer";
 
 export type ProblemReport = {
   checks: number;
