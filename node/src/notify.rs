@@ -5,10 +5,12 @@
 
 mod ledger;
 mod message;
+mod stored;
 mod tracker;
 
 use std::{
     collections::BTreeSet,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -39,6 +41,8 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node without webhooks checks whether it has one now.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a changed ledger is stored.
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for another node to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of other nodes that repeat a failed request.
@@ -57,8 +61,8 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    pub(crate) fn new(doctor: Arc<Doctor>) -> Self {
-        Self { ledger: Mutex::default(), doctor }
+    pub(crate) fn new(doctor: Arc<Doctor>, data: &Path) -> Self {
+        Self { ledger: Mutex::new(stored::load(data)), doctor }
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -172,6 +176,28 @@ pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>) {
             sender.notifier.doctor.webhooks.retain(|_| false);
         }
         tokio::time::sleep_until(begun + if finished.is_some() { INTERVAL } else { IDLE_INTERVAL }).await;
+    }
+}
+
+/// Stores the ledger after each change. This is its own task, so a hanging disk delays no delivery.
+pub(crate) async fn keep_stored(notifier: Arc<Notifier>, node: Arc<Node>) {
+    let mut written = Ledger::default();
+    loop {
+        tokio::time::sleep(STORE_INTERVAL).await;
+        let ledger = notifier.ledger().clone();
+        if ledger == written {
+            continue;
+        }
+        let data = node.settings.data.clone();
+        match panics::spawn_blocking(move || stored::save(&data, &ledger).map(|()| ledger)).await {
+            Ok(Ok(ledger)) => written = ledger,
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "can't store the delivered notifications");
+                tokio::time::sleep(INTERVAL).await;
+            }
+            // The panic was reported, or the node is stopping.
+            Err(_) => {}
+        }
     }
 }
 

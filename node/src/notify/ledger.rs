@@ -1,4 +1,4 @@
-//! The last delivered notification for each sink and key. Each node has a copy in memory.
+//! The last delivered notification for each sink and key. Each node has a copy.
 
 use std::collections::BTreeMap;
 

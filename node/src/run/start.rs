@@ -95,7 +95,7 @@ pub(super) async fn start(
     let refusals = Refusals::new(&registry).context("metrics of the admin API")?;
     let backups = BackupStatus::new(&registry).context("metrics of backups")?;
     let doctor = Arc::new(Doctor::new(&registry).context("metrics of problems")?);
-    let notifier = Arc::new(Notifier::new(doctor.clone()));
+    let notifier = Arc::new(Notifier::new(doctor.clone(), &settings.data));
 
     let mut proxy = settings.data_plane(&descriptors);
     let floating = Arc::new(floating_ips::Outputs::new(&registry).context("metrics of floating IPs")?);
@@ -207,6 +207,8 @@ pub(super) async fn start(
     runner.spawn_restarted(|node| write_backups(node.clone()));
     runner.spawn_restarted(move |node| rollout::lead_guards(rollouts.clone(), node.clone()));
     runner.spawn_restarted(|node| rollout::lead_canaries(node.clone()));
+    let storing = notifier.clone();
+    runner.spawn_restarted(move |node| notify::keep_stored(storing.clone(), node.clone()));
     runner.spawn_restarted(move |node| notify::run(notifier.clone(), node.clone()));
     runner.spawn_restarted(move |node| doctor::watch(doctor.clone(), node.clone()));
     runner.spawn_until_stop(audit_log::publish(

@@ -103,6 +103,19 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
     for key in &keys {
         assert_eq!(receiver.count(key, "found"), 1, "{key}");
     }
+
+    // Only the last node knows that this problem is open, and the problem ends while no node runs.
+    let key = format!("NodeDown/{}", ids[leader]);
+    let last = cluster.others(leader).into_iter().find(|index| *index != second).unwrap();
+    until("the ledger is stored", || {
+        let stored = std::fs::read(cluster.nodes[last].data.join("notifications")).ok()?;
+        String::from_utf8_lossy(&stored).contains(&key).then_some(())
+    });
+    cluster.nodes[last].kill();
+    for index in [leader, second, last] {
+        cluster.nodes[index].start();
+    }
+    receiver.wait_for(&key, "resolved");
 }
 
 #[test]
