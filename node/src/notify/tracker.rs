@@ -5,7 +5,10 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{NodeId, Revision, api::FoundProblem};
+use model::{
+    NodeId, Revision,
+    api::{FoundProblem, ProblemKind},
+};
 
 use super::{
     ledger::{Ledger, RETENTION_MS, Record},
@@ -19,7 +22,7 @@ const SEEN_AGE_MS: u64 = 10_000;
 
 /// A webhook.
 pub(super) struct Subscriber {
-    /// Differs from the id of a deleted sink with the same name.
+    /// `NAME@CREATED`, which differs from the id of a deleted sink with the same name.
     pub(super) id: String,
     pub(super) created: Revision,
     pub(super) ignore: Vec<String>,
@@ -86,7 +89,10 @@ impl Tracker {
         self.seen = present.into_keys().collect();
         self.is_taking_over = false;
         self.unsent.retain(|id, _| subscribers.iter().any(|sink| sink.id == *id));
-        subscribers.iter().map(|sink| self.collect_due(sink, round, &confirmed, ledger)).collect()
+        let mut due: Vec<Vec<Record>> =
+            subscribers.iter().map(|sink| self.collect_due(sink, round, &confirmed, ledger)).collect();
+        defer_recoveries(subscribers, &mut due);
+        due
     }
 
     fn count_misses(
@@ -149,6 +155,26 @@ impl Tracker {
             }
         }
         due
+    }
+}
+
+/// Holds back `resolved` for the `SinkBehind` of a webhook while notifications wait for that webhook.
+/// A new sender needs a minute of failures to find the problem again.
+fn defer_recoveries(subscribers: &[Subscriber], due: &mut [Vec<Record>]) {
+    let is_recovery = |record: &Record| {
+        record.notification.state == State::Resolved
+            && record.notification.problem == ProblemKind::SinkBehind.as_str()
+    };
+    let waiting: BTreeSet<&str> = subscribers
+        .iter()
+        .zip(due.iter())
+        .filter(|(_, records)| !records.iter().all(is_recovery))
+        .filter_map(|(sink, _)| sink.id.split_once('@').map(|(name, _)| name))
+        .collect();
+    for records in due {
+        records.retain(|record| {
+            !(is_recovery(record) && waiting.contains(record.notification.subject.as_str()))
+        });
     }
 }
 

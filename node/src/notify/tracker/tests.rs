@@ -70,6 +70,17 @@ fn a_problem_is_found_after_two_rounds_and_resolved_three_rounds_after_its_end()
 }
 
 #[test]
+fn a_webhook_stays_behind_while_notifications_wait_for_it() {
+    let mut sender = Fixture::new(vec![problem(ProblemKind::SinkBehind, "ops", &[1])]);
+    sender.run(2);
+    (sender.tracker, sender.round.problems) = (Tracker::default(), targets_out());
+    sender.is_receiver_up = false;
+    assert!(!sender.run(5).contains("Resolved"));
+    sender.is_receiver_up = true;
+    assert_eq!(sender.run(3), "1 Found TargetsOut/a, 2 Resolved SinkBehind/ops");
+}
+
+#[test]
 fn a_problem_stays_open_while_its_finder_is_a_silent_member() {
     let mut sender = Fixture::new(targets_out());
     sender.run(2);
