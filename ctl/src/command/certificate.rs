@@ -64,7 +64,7 @@ impl Command {
             Self::Renew { name, message } => renew(global, name, message).await,
             Self::Expiry => {
                 let mut items = list(&global.client()?, Kind::Certificate).await?;
-                items.sort_by_key(|item| item.spec["leaf"]["not_after_s"].as_u64());
+                items.sort_by_key(|item| expiry_s(&item.spec));
                 output::print_list(global.output, &items, |items| format_expiries(items, clock::unix_s()))
             }
         }
@@ -73,13 +73,14 @@ impl Command {
 
 /// Formats the days that each certificate has left, and marks certificates that expire soon.
 fn format_expiries(items: &[Object], now_s: u64) -> String {
-    let end_s = |item: &Object| item.spec["leaf"]["not_after_s"].as_u64();
+    let end_s = |item: &Object| expiry_s(&item.spec);
     let days_left = |item: &Object| end_s(item).map(|end_s| end_s.saturating_sub(now_s) / 86_400);
     Columns::new(items)
         .column("NAME", |item| &item.name)
         .column("EXPIRES", |item| optional(end_s(item).map(format_date)))
         .column("DAYS LEFT", |item| optional(days_left(item)))
         .column("STATE", |item| match days_left(item) {
+            _ if is_placeholder(&item.spec) => "NOT ISSUED YET",
             _ if end_s(item).is_some_and(|end_s| end_s <= now_s) => "EXPIRED",
             Some(..WARNING_DAYS) => "EXPIRES SOON",
             Some(_) => "valid",
@@ -89,6 +90,16 @@ fn format_expiries(items: &[Object], now_s: u64) -> String {
         .column("HOSTS", |item| format_hosts(&item.spec))
         .with_optional(&["RENEWAL"])
         .text()
+}
+
+/// True if the ACME authority has not issued the certificate yet, so the nodes serve a placeholder.
+fn is_placeholder(spec: &Value) -> bool {
+    !spec["acme"].is_null() && spec["leaf"]["subject"] == "CN=not issued yet"
+}
+
+/// Returns when an issued certificate expires, in seconds since the Unix epoch.
+fn expiry_s(spec: &Value) -> Option<u64> {
+    spec["leaf"]["not_after_s"].as_u64().filter(|_| !is_placeholder(spec))
 }
 
 fn format_hosts(spec: &Value) -> String {
@@ -264,7 +275,7 @@ Examples:
         let leaf = &spec["leaf"];
         vec![
             format_hosts(spec),
-            leaf["not_after_s"].as_u64().map(format_date).unwrap_or_default(),
+            expiry_s(spec).map(format_date).unwrap_or_default(),
             if spec["default"] == true { "yes".to_owned() } else { String::new() },
             leaf["subject"].as_str().unwrap_or_default().to_owned(),
         ]
@@ -284,6 +295,14 @@ mod tests {
             let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
             assert!(text.ends_with(&format!(" {words} manual a.example")), "{text}");
         }
+    }
+
+    #[test]
+    fn a_placeholder_has_no_expiry_date() {
+        let spec = json!({"acme": {}, "leaf": {"not_after_s": 86_400, "subject": "CN=not issued yet"}});
+        let item = json!({"kind": "certificate", "name": "a", "created": 1, "changed": 1, "spec": spec});
+        let text = format_expiries(&[serde_json::from_value(item).unwrap()], 0);
+        assert!(text.contains("NOT ISSUED YET") && !text.contains("1970"), "{text}");
     }
 
     #[test]
