@@ -113,7 +113,7 @@ fn diagnose(
             ProblemKind::NodeDown,
             id,
             format!("node {name} does not answer"),
-            "not affected if the load balancer leaves the node out",
+            "not affected if the load balancer leaves the node out, or its floating IPs have moved",
             format!("start the node at {address}, or remove it: gwctl cluster remove {name}"),
         )
         .critical()
