@@ -102,7 +102,7 @@ fn served_hosts(plan: &Plan, name: &Name) -> Vec<String> {
 fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> FoundProblem {
     let next = match wait_s.div_ceil(60) {
         0 => format!(
-            "remove the cause. The cluster tries again within an hour, or now: gwctl certificate renew {name}"
+            "remove the cause. The cluster retries with a backoff from 5 s to 1 h. To retry now: gwctl certificate renew {name}"
         ),
         minutes => format!("the authority has asked for a wait. The cluster tries again in {minutes} min"),
     };

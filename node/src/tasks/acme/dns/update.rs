@@ -133,7 +133,7 @@ impl Key {
         let code = u16::from(header.metadata.response_code);
         match signature.as_ref().and_then(|(_, tsig)| tsig.error) {
             Some(error) => bail!(
-                "the server answers {} ({}): check the key's name, secret and algorithm, and the clocks",
+                "the server answers {} ({}): check the key's name, secret, algorithm and permission (ACL), and the clocks",
                 code_name(code),
                 code_name(error.into())
             ),
