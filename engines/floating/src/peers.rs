@@ -80,7 +80,7 @@ impl Peers {
         self.majority_since.is_some()
     }
 
-    /// True if this node has heard a majority for so long that it may count up claim numbers.
+    /// True if this node has heard a majority for a second. Then it may count up claim numbers.
     pub(crate) fn has_stable_majority(&self) -> bool {
         self.majority_since.is_some_and(|since| self.now >= since + STABLE_AFTER_MS)
     }

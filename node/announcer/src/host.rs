@@ -116,7 +116,7 @@ impl<'a> Host<'a> {
         if watched.failed_at.is_some_and(|at| at.elapsed() < FAILURE_BACKOFF) {
             return Err(Obstacle::Failed);
         }
-        // The route of a held address is local. On another interface than that of the route, reverse
+        // The route of a held address is local. On any interface but the route's, reverse
         // path filtering would drop the clients' packets.
         let index = watched
             .added
