@@ -27,7 +27,7 @@ use crate::{
     json::{Document, RawText, Token, View, count_tokens},
 };
 
-/// A value: null, a boolean, a number, a string, a list or an object. Cloning is cheap.
+/// A value: null, a boolean, a number, a string, bytes, a list or an object. Cloning is cheap.
 #[derive(Debug, Clone)]
 pub struct Value(pub(crate) Kind);
 
@@ -45,7 +45,7 @@ pub(crate) enum Kind {
     Double(f64),
     Short(Short),
     Long(Arc<String>),
-    Bytes(Arc<Vec<u8>>),
+    Bytes(Arc<Bytes>),
     List(Arc<Vec<Value>>),
     /// Members in their order. Keys are strings, numbers or booleans, and occur once.
     Object(Arc<Vec<(Value, Value)>>),
@@ -266,6 +266,13 @@ impl From<&str> for Value {
 impl From<String> for Value {
     fn from(text: String) -> Self {
         Self(Short::new(&text).map_or_else(|| Kind::Long(Arc::new(text)), Kind::Short))
+    }
+}
+
+impl From<Bytes> for Value {
+    /// Returns a value of the type `bytes`, without a copy.
+    fn from(bytes: Bytes) -> Self {
+        Self(Kind::Bytes(Arc::new(bytes)))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Conversions between types.
 
-use std::sync::Arc;
+use bytes::Bytes;
 
 use super::{Function, free_function, method_function, number, wrong_type};
 use crate::{
@@ -46,7 +46,7 @@ fn to_bytes(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     }
     let text = super::text(&values[0], cost)?;
     cost.spend_memory(text.len())?;
-    Ok(Value(Kind::Bytes(Arc::new(text.as_bytes().to_vec()))))
+    Ok(Bytes::copy_from_slice(text.as_bytes()).into())
 }
 
 fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
@@ -117,7 +117,8 @@ fn size(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     } else if let Some(members) = value.object_members() {
         members.size()
     } else if let Kind::Bytes(bytes) = &value.0 {
-        bytes.len()
+        // Nothing is counted, so a large body costs no more than a small one.
+        return Ok(i64::try_from(bytes.len()).unwrap_or(i64::MAX).into());
     } else {
         return Err(wrong_type(value, "a text, a list or an object"));
     };

@@ -1,6 +1,6 @@
 //! Evaluates chains such as `a + b - c`.
 
-use std::sync::Arc;
+use bytes::Bytes;
 
 use super::Run;
 use crate::{
@@ -67,7 +67,7 @@ impl Run<'_, '_> {
             }
             if let (Kind::Bytes(a), Kind::Bytes(b)) = (&left.0, &right.0) {
                 self.cost.spend_memory(a.len() + b.len())?;
-                return Ok(Accumulator::Value(Value(Kind::Bytes(Arc::new([&***a, &***b].concat())))));
+                return Ok(Accumulator::Value(Bytes::from([&a[..], &b[..]].concat()).into()));
             }
         }
         let verb = match operation {

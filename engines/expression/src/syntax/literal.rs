@@ -1,8 +1,8 @@
 //! String and bytes literals.
 
-use std::sync::Arc;
+use bytes::Bytes;
 
-use crate::{Value, value::Kind};
+use crate::Value;
 
 /// An error: its position and message.
 type LiteralError = (usize, &'static str);
@@ -42,7 +42,7 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, LiteralError>
         at += character.len_utf8();
     }
     let value = if is_bytes {
-        Value(Kind::Bytes(Arc::new(content)))
+        Value::from(Bytes::from(content))
     } else {
         String::from_utf8(content).map_err(|_| (0, "invalid text"))?.into()
     };
