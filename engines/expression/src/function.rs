@@ -1,6 +1,8 @@
 //! The functions of the language, by topic.
 
 mod convert;
+mod crypto;
+mod encoding;
 mod format;
 mod list;
 mod math;
@@ -16,7 +18,7 @@ pub(crate) use list::sort_by_keys;
 use crate::{
     Failure, Value,
     cost::Cost,
-    value::{Elements, Number},
+    value::{Elements, Kind, Number},
 };
 
 /// A built-in function. It must charge its cost before any long work.
@@ -51,8 +53,10 @@ const fn free_function(name: &'static str, min: usize, max: usize, run: Run) -> 
     Function { name, style: Style::Global, counts: (min, max), run }
 }
 
-const TOPICS: [&[Function]; 8] = [
+const TOPICS: [&[Function]; 10] = [
     &convert::FUNCTIONS,
+    &crypto::FUNCTIONS,
+    &encoding::FUNCTIONS,
     &format::FUNCTIONS,
     &list::FUNCTIONS,
     &math::FUNCTIONS,
@@ -78,7 +82,10 @@ pub(crate) fn global(name: &str) -> Option<&'static Function> {
 
 /// True for a function namespace, such as `math` in `math.ceil`.
 pub(crate) fn is_namespace(name: &str) -> bool {
-    matches!(name, "cel" | "lists" | "math" | "optional" | "strings")
+    matches!(
+        name,
+        "base64" | "base64url" | "cel" | "hex" | "hmac" | "lists" | "math" | "optional" | "strings"
+    )
 }
 
 /// Returns the names of all functions.
@@ -94,6 +101,18 @@ fn wrong_type(value: &Value, needed: &str) -> Failure {
 
 fn text<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, Failure> {
     value.read_text(cost)?.ok_or_else(|| wrong_type(value, "a text"))
+}
+
+/// Returns bytes, or a text as UTF-8.
+fn binary<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, [u8]>, Failure> {
+    if let Kind::Bytes(bytes) = &value.0 {
+        return Ok(Cow::Borrowed(&bytes[..]));
+    }
+    match value.read_text(cost)? {
+        Some(Cow::Borrowed(text)) => Ok(Cow::Borrowed(text.as_bytes())),
+        Some(Cow::Owned(text)) => Ok(Cow::Owned(text.into_bytes())),
+        None => Err(wrong_type(value, "a text or bytes")),
+    }
 }
 
 fn number(value: &Value, cost: &mut Cost<'_>) -> Result<Number, Failure> {

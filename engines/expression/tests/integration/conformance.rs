@@ -297,3 +297,17 @@ fn some_rules_differ() {
         ("google.protobuf.Int64Value{value: 1} == 1", FAILS),
     ]);
 }
+
+#[test]
+fn the_parts_of_a_token_budget_work_together() {
+    check(&[
+        (
+            "b'12345678'.size() / 4 + [?body.?none, ?body.?map.?a, ?body.?text, ?body.?number]
+              .filter(n, type(n) == int && n > 0).sort().last().orValue(4096)",
+            "3",
+        ),
+        ("[?body.?none].filter(n, type(n) == int && n > 0).sort().last().orValue(4096)", "4096"),
+        ("type(body) == map && body.?method.orValue('') != 'tools/call'", "true"),
+        ("has(body.total) ? body.total : body.map.a + body.?cached.orValue(0)", "1"),
+    ]);
+}
