@@ -23,6 +23,7 @@ pub mod drain;
 pub mod duration;
 mod entry;
 pub mod event;
+pub mod expressions;
 pub mod feature;
 pub mod file_set;
 pub mod floating_ip;

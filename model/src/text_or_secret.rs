@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use crate::{Kind, Name, policy::Reference, texts};
+use crate::{Kind, Name, expressions::secrets_in_text, policy::Reference, texts};
 
 /// The value of a header or parameter for a target. Integers, `true` and `false` count as texts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -37,12 +37,14 @@ impl TextOrSecret {
 
 /// Returns the references to the secrets among `values`. `field` is the path of the map.
 pub(crate) fn references(field: &str, values: &BTreeMap<String, TextOrSecret>) -> Vec<Reference> {
-    let reference = |(name, value): (&String, &TextOrSecret)| {
-        let secret = &value.secret()?.secret;
-        let reference = Reference::new(format!("{field}.{name}.secret"), Kind::Secret, secret);
-        Some(Reference { is_forwarded: true, ..reference })
+    let references = |(name, value): (&String, &TextOrSecret)| match value {
+        TextOrSecret::Text(text) => secrets_in_text(&format!("{field}.{name}"), text),
+        TextOrSecret::Secret(text) => {
+            let reference = Reference::new(format!("{field}.{name}.secret"), Kind::Secret, &text.secret);
+            vec![Reference { is_forwarded: true, ..reference }]
+        }
     };
-    values.iter().filter_map(reference).collect()
+    values.iter().flat_map(references).collect()
 }
 
 impl<'de> Deserialize<'de> for TextOrSecret {

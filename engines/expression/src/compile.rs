@@ -4,6 +4,7 @@ mod call;
 mod hint;
 mod names;
 mod pattern;
+mod secret;
 
 pub use call::function_names;
 pub(crate) use hint::{looks_like_unquoted_string, quoting_hint};

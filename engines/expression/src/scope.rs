@@ -1,5 +1,7 @@
 //! The names that an expression may use.
 
+use std::{fmt, sync::Arc};
+
 /// A name in a [`Scope`], such as `body` or `request.method`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Name {
@@ -38,7 +40,21 @@ impl Name {
 /// ```
 #[derive(Debug, Clone, Default)]
 pub struct Scope {
-    names: Vec<Name>,
+    names: Arc<Vec<Name>>,
+    /// `None` if `secret()` is not allowed.
+    pub(crate) secrets: Option<SecretStore>,
+}
+
+type FindSecret = dyn Fn(&str) -> Option<Vec<u8>> + Send + Sync;
+
+/// Finds the value of a secret by its name.
+#[derive(Clone)]
+pub(crate) struct SecretStore(pub(crate) Arc<FindSecret>);
+
+impl fmt::Debug for SecretStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretStore")
+    }
 }
 
 impl Scope {
@@ -88,6 +104,13 @@ impl Scope {
         self.value("response.status").lookup("response.headers")
     }
 
+    /// Allows `secret('NAME')`. `find` returns the value of a secret. It is called when an expression
+    /// is compiled, so a new value needs a new program.
+    #[must_use]
+    pub fn secrets(self, find: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static) -> Self {
+        Self { secrets: Some(SecretStore(Arc::new(find))), ..self }
+    }
+
     /// Returns the names in the order in which they were added.
     pub fn names(&self) -> &[Name] {
         &self.names
@@ -95,7 +118,7 @@ impl Scope {
 
     fn with(mut self, name: &str, is_lookup: bool) -> Self {
         let index = self.names.len();
-        self.names.push(Name { text: name.into(), index, is_lookup });
+        Arc::make_mut(&mut self.names).push(Name { text: name.into(), index, is_lookup });
         self
     }
 }

@@ -183,7 +183,13 @@ impl Catalog {
 
 impl PolicyCatalog for Catalog {
     fn references(&self, policy: &model::Policy) -> Option<Vec<Reference>> {
-        (self.get(&policy.kind)?.references)(policy)
+        let mut references = (self.get(&policy.kind)?.references)(policy)?;
+        for reference in model::expressions::secret_references(&policy.body) {
+            if !references.contains(&reference) {
+                references.push(reference);
+            }
+        }
+        Some(references)
     }
 
     fn credentials(&self, name: &Name, policy: &model::Policy) -> Option<CredentialUse> {

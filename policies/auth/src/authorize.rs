@@ -5,7 +5,7 @@ mod explain;
 use std::{collections::BTreeSet, str, sync::Arc};
 
 use base::cidr::Cidr;
-use expression::Program;
+use expression::{Program, Scope};
 use gateway_core::message::reading;
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
@@ -103,13 +103,16 @@ impl PolicyType for Authorize {
         if spec.allow.as_ref().is_some_and(Vec::is_empty) {
             violations.add(format!("{path}.allow"), "would refuse every request: add a rule".to_owned());
         }
+        let scope = context.scope_with_secrets(head_scope());
         let mut compile = |rules: Vec<RuleSpec>, field: &str| -> Box<[Rule]> {
             let path = format!("{path}.{field}");
             if rules.len() > ENTRIES_MAX {
                 violations.add(path.clone(), format!("may have {ENTRIES_MAX} rules at most"));
             }
             let rules = rules.into_iter().enumerate();
-            rules.map(|(index, rule)| rule.compile(&format!("{path}[{index}]"), &mut violations)).collect()
+            rules
+                .map(|(index, rule)| rule.compile(&format!("{path}[{index}]"), &scope, &mut violations))
+                .collect()
         };
         let deny = compile(spec.deny, "deny");
         let allow = spec.allow.map(|rules| compile(rules, "allow"));
@@ -158,7 +161,7 @@ impl PolicyType for Authorize {
 }
 
 impl RuleSpec {
-    fn compile(self, path: &str, violations: &mut Violations) -> Rule {
+    fn compile(self, path: &str, scope: &Scope, violations: &mut Violations) -> Rule {
         let lengths = [
             ("groups", self.groups.as_ref().map(BTreeSet::len)),
             ("consumers", self.consumers.as_ref().map(BTreeSet::len)),
@@ -185,7 +188,7 @@ impl RuleSpec {
         let methods =
             self.methods.map(|texts| violations.parse_each(&format!("{path}.methods"), &texts, parse_method));
         let when = self.when.and_then(|text| {
-            let program = Program::compile(&text, head_scope());
+            let program = Program::compile(&text, scope);
             program.map_err(|problems| violations.add_problems(&format!("{path}.when"), &problems)).ok()
         });
         let scopes = self.scopes.unwrap_or_default().into_iter().map(Box::from).collect();

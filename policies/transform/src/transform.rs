@@ -98,7 +98,7 @@ pub(super) fn compile(
         let path = format!("{path}.request");
         Mapping::compile(
             request.into(),
-            facts::request_scope(),
+            &context.scope_with_secrets(facts::request_scope()),
             Some(&secrets),
             &path,
             &stats,

@@ -33,7 +33,7 @@ const LOOPS: [(&str, LoopKind, usize, usize); 10] = [
 ];
 
 /// The other functions that the compiler treats in a special way.
-const SPECIAL: [&str; 5] = ["has", "cel.bind", "matches", "optFlatMap", "optMap"];
+const SPECIAL: [&str; 6] = ["has", "cel.bind", "matches", "optFlatMap", "optMap", "secret"];
 
 /// Returns the names of all functions of the language, such as `size` and `math.ceil`.
 pub fn function_names() -> impl Iterator<Item = &'static str> {
@@ -84,7 +84,10 @@ impl<'c> Compiler<'c> {
         {
             return self.matches(target, std::slice::from_ref(pattern), at);
         }
-        let codes = self.all(arguments);
+        if name == "secret" {
+            return self.misplaced_secret(at);
+        }
+        let codes = self.arguments(name, arguments);
         if let Some(function) = function::global(name) {
             self.check_count(name, arguments.len(), function.counts, at);
             return Code::Call(function, codes, at);

@@ -34,7 +34,7 @@ fn rows(head: &str) -> Vec<Vec<&'static str>> {
 fn every_example_of_a_function_gives_the_result_on_the_page() {
     let body = PAGE.split("```json\n").nth(1).and_then(|rest| rest.split("\n```").next()).unwrap();
     let facts = Example(Value::from_json(body).unwrap());
-    let scope = Scope::new().value("body");
+    let scope = Scope::new().value("body").secrets(|_| Some(b"hush".to_vec()));
     let rows = rows("| function | example | result |");
     assert!(rows.len() > 70, "only {} examples were found", rows.len());
     for row in rows {

@@ -65,6 +65,8 @@ impl CompiledHeaders {
             return Self(None);
         }
         ineffective::check(spec, scope, path, violations);
+        let with_secrets = stored.map(|stored| secrets::extend_scope(scope, stored));
+        let scope = with_secrets.as_ref().unwrap_or(scope);
         let count = spec.set.len() + spec.add.len();
         header_map::check_count(count, header_map::CONFIGURED_MAX, path, violations);
         let mut remove = Vec::with_capacity(spec.remove.len());

@@ -50,10 +50,12 @@ impl CompiledQuery {
             for (name, value) in values {
                 let path = format!("{path}.{field}.{name}");
                 let text = match value {
-                    TextOrSecret::Text(text) => Template::compile(text, scope)
-                        .map_err(|problems| violations.add_problems(&path, &problems))
-                        .ok()
-                        .map(QueryText::Template),
+                    TextOrSecret::Text(text) => {
+                        Template::compile(text, &secrets::extend_scope(scope, stored))
+                            .map_err(|problems| violations.add_problems(&path, &problems))
+                            .ok()
+                            .map(QueryText::Template)
+                    }
                     TextOrSecret::Secret(secret) => {
                         secrets::text(secret, stored, &path, violations).map(Secret).map(QueryText::Secret)
                     }

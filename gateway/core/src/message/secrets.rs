@@ -3,6 +3,7 @@
 //! Errors name the secret, but never contain its value. A missing secret gives no value and no
 //! error, because `model` reports dangling references.
 
+use expression::Scope;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, header};
 use model::{NamedSecret, Objects, SecretText, TextOrSecret};
 
@@ -21,6 +22,13 @@ pub type Secrets = Objects<NamedSecret>;
 
 /// The maximum size of a secret in a request, with its prefix.
 const BYTES_MAX: usize = 16 << 10;
+
+/// Returns the scope in which expressions may also use `secret('NAME')`. Use it only for fields in
+/// which `model::expressions` finds the references. Otherwise a new value would have no effect.
+pub fn extend_scope(scope: &Scope, secrets: &Secrets) -> Scope {
+    let secrets = secrets.clone();
+    scope.clone().secrets(move |name| Some(secrets.get(name)?.spec.value.0.as_bytes().to_vec()))
+}
 
 /// Returns the prefix and the value of a secret. `path` is the path of the field in the config.
 pub fn text(spec: &SecretText, secrets: &Secrets, path: &str, violations: &mut Violations) -> Option<String> {

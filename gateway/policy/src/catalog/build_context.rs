@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use gateway_core::support::Map as PersistentMap;
+use expression::Scope;
+use gateway_core::{message::secrets, support::Map as PersistentMap};
 use model::{Config, Name, Violation, document};
 use serde_json::{Map, Value};
 
@@ -79,6 +80,13 @@ impl<'a> BuildContext<'a> {
     /// Returns `None` if no data plane runs.
     pub fn node_state<T: Send + Sync + 'static>(self) -> Option<Arc<T>> {
         self.node?.get()
+    }
+
+    /// Returns the scope in which the policy's expressions may also use `secret('NAME')`. Don't use it
+    /// for fields that groups can override: a group has no references to secrets.
+    pub fn scope_with_secrets(self, scope: &Scope) -> Scope {
+        let stored = self.config.map(|config| config.secrets.clone()).unwrap_or_default();
+        secrets::extend_scope(scope, &stored)
     }
 
     /// Returns the fields of the policy as JSON, from which a policy can derive a version.

@@ -69,7 +69,7 @@ pub trait PolicyType: 'static {
 
     /// Returns the objects that a policy references. They must exist, and can't be deleted while
     /// referenced. If a referenced secret, policy, schema or rule set changes, the policy is
-    /// recompiled.
+    /// recompiled. The catalog adds the secrets that expressions name.
     fn references(_spec: &Self::Spec) -> Vec<Reference> {
         Vec::new()
     }

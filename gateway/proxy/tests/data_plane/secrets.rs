@@ -150,3 +150,28 @@ async fn a_trial_sends_secrets_but_never_shows_them() {
         }
     }
 }
+
+#[tokio::test]
+async fn expressions_verify_and_sign_with_the_present_value_of_a_secret() {
+    let origin = Origin::with_body("hello").await;
+    let sign = "{hex.encode(hmac.sha256(secret('s'), request.path))}";
+    let allow = json!([{"when": "secureEquals(request.headers['x-token'], secret('s'))"}]);
+    let request = json!({"headers": {"set": {"x-policy": sign}}});
+    let policies = [
+        (Kind::Policy, "check", json!({"type": "authorize", "allow": allow})),
+        (Kind::Policy, "sign", json!({"type": "transform", "request": request})),
+    ];
+    let request = json!({"headers": {"set": {"x-route": sign}}});
+    let route = json!({"upstream": "u", "policies": ["check", "sign"], "request": request});
+    let gateway = start_with(upstream(&origin), route, &policies);
+    for (value, other, signature) in [
+        ("hush/1", "new", "12d54a9ddd9525d625da91f6d1c2d283d3f2e4d44ee680a785c723255c414df6"),
+        ("new", "hush/1", "ad237774cf2ff93bda4e20f59d07d5aaeaa243c020d8599ed5d70b4beab79932"),
+    ] {
+        assert_eq!(status(&send(&gateway, "GET /a", &format!("X-Token: {other}\r\n")).await), "403");
+        assert_eq!(status(&send(&gateway, "GET /a", &format!("X-Token: {value}\r\n")).await), "200");
+        let head = origin.last().head;
+        assert_eq!((header(&head, "x-route"), header(&head, "x-policy")), (Some(signature), Some(signature)));
+        gateway.put(&[(Kind::Secret, "s", json!({"value": other}))]).await;
+    }
+}

@@ -1,0 +1,128 @@
+//! Compiles `secret('NAME')`.
+//!
+//! A secret must be a direct argument of a function whose result does not reveal it. So no variable,
+//! result or failure can contain a secret, and a run does not need to track values.
+
+use bytes::Bytes;
+
+use super::Compiler;
+use crate::{
+    code::Code,
+    failure::Span,
+    syntax::{Form, Tree},
+};
+
+/// True if the argument at this position may be a secret.
+fn accepts_secret(function: &str, position: usize) -> bool {
+    function == "secureEquals" || (function.starts_with("hmac.") && position == 0)
+}
+
+impl<'c> Compiler<'c> {
+    /// Compiles the arguments of a function that is called as `function(…)`.
+    pub(super) fn arguments(&mut self, function: &str, trees: &'c [Tree]) -> Box<[Code]> {
+        let mut codes = Vec::with_capacity(trees.len());
+        for (position, tree) in trees.iter().enumerate() {
+            codes.push(match &tree.form {
+                Form::Call { target: None, name, arguments }
+                    if name == "secret" && accepts_secret(function, position) =>
+                {
+                    match self.secret_value(arguments) {
+                        Ok(value) => Code::Constant(Bytes::from(value).into()),
+                        Err(message) => self.report_error(tree.at, message),
+                    }
+                }
+                _ => self.code(tree),
+            });
+        }
+        codes.into()
+    }
+
+    /// Reports a secret in any other place.
+    pub(super) fn misplaced_secret(&mut self, at: Span) -> Code {
+        self.report_error(at, "a secret can only be the key of `hmac.*`, or an argument of `secureEquals`")
+    }
+
+    fn secret_value(&self, arguments: &[Tree]) -> Result<Vec<u8>, String> {
+        let Some(store) = &self.scope.secrets else {
+            return Err("this field can't use secrets: they work in `authorize`, in the headers and \
+                        the query of a route's request, and in `request` of `transform`"
+                .to_owned());
+        };
+        let name = match arguments {
+            [Tree { form: Form::Literal(value), .. }] => value.as_text(),
+            _ => None,
+        };
+        // The config finds its references to secrets by these spellings, without a compiler.
+        let name = name.filter(|name| {
+            self.text.contains(&format!("secret('{name}')"))
+                || self.text.contains(&format!("secret(\"{name}\")"))
+        });
+        let Some(name) = name else {
+            return Err("write secret('NAME'), with a fixed name and without spaces".to_owned());
+        };
+        (store.0)(&name)
+            .ok_or_else(|| format!("there is no secret {name}: store it with `gwctl secret set {name}`"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        Program, Scope, Template,
+        testing::{Sample, evaluate},
+    };
+
+    fn scope() -> Scope {
+        Sample::scope().secrets(|name| (name == "s").then(|| b"hush".to_vec()))
+    }
+
+    fn problem(text: &str) -> String {
+        Program::compile(text, &scope()).unwrap_err().remove(0).message
+    }
+
+    #[test]
+    fn a_secret_is_a_key_or_is_compared() {
+        for text in [
+            "secureEquals(secret('s'), 'hush') && !secureEquals('hus', secret(\"s\"))",
+            "cel.bind(t, '1700000001', math.abs(now - int(t)) < 300 && secureEquals(
+               'v0=' + hex.encode(hmac.sha256('hush', 'v0:1700000001:a')),
+               'v0=' + hex.encode(hmac.sha256(secret('s'), bytes('v0:' + t + ':') + b'a'))))",
+        ] {
+            let program = Program::compile(text, &scope()).unwrap();
+            assert_eq!(program.run_condition(&Sample::default(), 1_000), Ok(true), "{text}");
+        }
+    }
+
+    #[test]
+    fn every_other_place_is_refused() {
+        for text in [
+            "secret('s')",
+            "secret('s') == 'a'",
+            "sha256(secret('s'))",
+            "hmac.sha256('key', secret('s'))",
+            "hmac.sha256(secret('s') + b'a', 'a')",
+            "secureEquals(true ? secret('s') : 'a', 'a')",
+            "secureEquals([secret('s')][0], 'a')",
+            "secureEquals(string(secret('s')).substring(0, 1), 'a')",
+            "cel.bind(key, secret('s'), hmac.sha256(key, 'a'))",
+            "[1].map(hmac, hmac.sha256(secret('s'), 'a'))[0]",
+            "{'a': secret('s')}",
+        ] {
+            let problems = Program::compile(text, &scope()).unwrap_err();
+            assert!(
+                problems.iter().any(|problem| problem.message.starts_with("a secret can only")),
+                "{text}"
+            );
+        }
+        assert!(Template::compile("a{secret('s')}", &scope()).is_err());
+    }
+
+    #[test]
+    fn a_secret_needs_a_plain_name_a_value_and_a_field_with_secrets() {
+        for call in ["secret(request.path)", "secret( 's')", r"secret('\x73')", "secret()"] {
+            assert!(problem(&format!("secureEquals({call}, 'a')")).starts_with("write secret("), "{call}");
+        }
+        assert!(problem("secureEquals(secret('t'), 'a')").starts_with("there is no secret t"));
+        assert!(evaluate("secureEquals(secret('s'), 'a')").contains("this field can't use secrets"));
+    }
+}
