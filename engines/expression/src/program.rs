@@ -251,7 +251,7 @@ mod tests {
             ("request.metod", "! column 1: `request` has no member `metod`; did you mean `request.method`?"),
             (
                 "request",
-                "! column 1: `request` has no value; use one of its members: method, scheme, host, port, authority, path, query_string, address, id, query, headers, params",
+                "! column 1: `request` has no value; use one of its members: method, scheme, host, port, authority, path, query_string, address, id, query, headers, params, cookies",
             ),
             (
                 "request.query",

@@ -80,7 +80,7 @@ impl Scope {
     }
 
     /// Adds the values of `request`, such as `request.method`, and lookups for `request.query`,
-    /// `headers` and `params`.
+    /// `headers`, `params` and `cookies`.
     #[must_use]
     pub fn request(self) -> Self {
         let values = [
@@ -94,7 +94,7 @@ impl Scope {
             "request.address",
             "request.id",
         ];
-        let lookups = ["request.query", "request.headers", "request.params"];
+        let lookups = ["request.query", "request.headers", "request.params", "request.cookies"];
         lookups.into_iter().fold(values.into_iter().fold(self, Self::value), Self::lookup)
     }
 

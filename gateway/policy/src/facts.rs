@@ -40,6 +40,8 @@ pub enum Fact {
     Headers,
     /// `request.params`: the variables of the path template.
     Params,
+    /// `request.cookies`
+    Cookies,
     /// A member of `caller`.
     Caller(CallerFact),
     /// `now`
@@ -53,7 +55,7 @@ pub enum Fact {
 }
 
 /// The variables, in the order in which the scopes declare them.
-const FACTS: [(&str, Fact); 24] = [
+const FACTS: [(&str, Fact); 25] = [
     ("request.method", Fact::Method),
     ("request.scheme", Fact::Scheme),
     ("request.host", Fact::Host),
@@ -66,6 +68,7 @@ const FACTS: [(&str, Fact); 24] = [
     ("request.query", Fact::Query),
     ("request.headers", Fact::Headers),
     ("request.params", Fact::Params),
+    ("request.cookies", Fact::Cookies),
     ("caller.consumer", Fact::Caller(CallerFact::Consumer)),
     ("caller.groups", Fact::Caller(CallerFact::Groups)),
     ("caller.key", Fact::Caller(CallerFact::Key)),
@@ -90,7 +93,7 @@ fn fact(name: &Name) -> Option<Fact> {
 /// True if authentication can change any of these variables. Authentication identifies the caller,
 /// and sets and removes headers.
 pub fn needs_authentication(names: &[Name]) -> bool {
-    names.iter().any(|name| matches!(fact(name), Some(Fact::Caller(_) | Fact::Headers)))
+    names.iter().any(|name| matches!(fact(name), Some(Fact::Caller(_) | Fact::Headers | Fact::Cookies)))
 }
 
 static HEAD: LazyLock<Scope> = LazyLock::new(|| {

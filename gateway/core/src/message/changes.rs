@@ -219,7 +219,7 @@ impl Dependence {
     /// Returns the dependence of expressions that read these variables.
     pub fn from_names<'n>(names: impl IntoIterator<Item = &'n Name>) -> Self {
         let of_name = |name: &Name| match name.as_str() {
-            "request.headers" | "request.address" | "request.id" => Self::Request,
+            "request.headers" | "request.cookies" | "request.address" | "request.id" => Self::Request,
             _ if name.root() == "caller" => Self::Caller,
             _ => Self::None,
         };

@@ -30,6 +30,7 @@ enum Part {
     Variable,
     Parameter,
     Header,
+    Cookie,
 }
 
 /// The error for an ambiguous request: a decision depends on how a target interprets it.
@@ -49,6 +50,7 @@ impl Ambiguous {
             }
             Part::Parameter => format!("the query parameter `{name}` {advice}"),
             Part::Header => format!("the header `{name}` {advice}"),
+            Part::Cookie => format!("the cookie `{name}` {advice}"),
         };
         Self(text.into())
     }
@@ -164,12 +166,22 @@ impl Reading {
 
     /// Returns the value of a header, or `None` if it is missing. The name must be in lower case.
     pub fn header<'r>(&self, headers: &'r HeaderMap, name: &str) -> Option<Cow<'r, [u8]>> {
+        self.record_header(name);
+        self.choose(Part::Header, name, || header(headers, name))
+    }
+
+    /// Returns the decoded value of a cookie, or `None` if it is missing.
+    pub fn cookie<'r>(&self, headers: &'r HeaderMap, name: &str) -> Option<Cow<'r, [u8]>> {
+        self.record_header("cookie");
+        self.choose(Part::Cookie, name, || values::cookie(headers, name))
+    }
+
+    fn record_header(&self, name: &str) {
         if let Some(recorded) = &self.headers
             && !recorded.borrow().iter().any(|known| known.as_str() == name)
         {
             recorded.borrow_mut().extend(HeaderName::from_bytes(name.as_bytes()).ok());
         }
-        self.choose(Part::Header, name, || header(headers, name))
     }
 
     /// Returns the value of a part in this reading. `read` returns all its values.

@@ -124,7 +124,7 @@ impl Facts for ReadingFacts<'_, '_> {
 
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
         match fact(name) {
-            Some(fact @ (Fact::Query | Fact::Headers | Fact::Params)) => {
+            Some(fact @ (Fact::Query | Fact::Headers | Fact::Params | Fact::Cookies)) => {
                 self.decision.request.entry_in(&self.decision.reading, fact, key)
             }
             _ => self.facts.entry(name, key),

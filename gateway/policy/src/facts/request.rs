@@ -4,7 +4,10 @@ use std::{net::IpAddr, str};
 
 use expression::{Failure, Name, Value};
 use gateway_core::message::{pattern::PathPattern, reading::Reading};
-use http::{HeaderMap, HeaderValue, Method, header::HOST};
+use http::{
+    HeaderMap, HeaderValue, Method,
+    header::{COOKIE, HOST},
+};
 
 use super::{Fact, fact};
 use crate::{caller::Caller, exchange::Exchange};
@@ -75,8 +78,8 @@ impl RequestView<'_> {
         named.unwrap_or(if self.scheme == "https" { 443 } else { 80 })
     }
 
-    /// Returns a header, a query parameter or a variable of the path, in the first reading of the
-    /// request. Expressions that decide about the request need a [`Decision`](super::Decision).
+    /// Returns a header, a cookie, a query parameter or a variable of the path, in the first reading
+    /// of the request. Expressions that decide about it need a [`Decision`](super::Decision).
     ///
     /// # Errors
     /// If the value is not UTF-8.
@@ -101,6 +104,7 @@ impl RequestView<'_> {
                 reading.header(self.headers, &key.to_ascii_lowercase())
             }
             Fact::Headers => reading.header(self.headers, key),
+            Fact::Cookies => reading.cookie(self.headers, key),
             Fact::Params => self.variable(key).and_then(|encoded| reading.variable(key, encoded)),
             _ => None,
         };
@@ -130,6 +134,7 @@ impl RequestView<'_> {
             // Parsing many short parameters is slower than scanning a string of the same length.
             Fact::Query => self.query.map_or(0, str::len).saturating_mul(8),
             Fact::Headers => self.headers.len().saturating_mul(32),
+            Fact::Cookies => self.headers.get_all(COOKIE).iter().map(|line| line.len() * 8).sum(),
             Fact::Params => self.path.len(),
             _ => 0,
         }
@@ -162,7 +167,7 @@ impl FactSet {
                 Some(Fact::Port | Fact::Authority) => facts.authority = true,
                 Some(Fact::Query | Fact::QueryString) => facts.query = true,
                 Some(Fact::Id) => facts.id = true,
-                Some(Fact::Headers) => facts.headers = true,
+                Some(Fact::Headers | Fact::Cookies) => facts.headers = true,
                 Some(Fact::Params) => facts.params = true,
                 Some(Fact::Caller(_)) => facts.caller = true,
                 _ => {}

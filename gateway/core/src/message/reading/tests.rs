@@ -129,3 +129,18 @@ fn too_many_readings_are_an_error() {
     assert_eq!(reading.parameter(Some(&query), "a").as_deref(), Some(&b"0"[..]));
     assert!(reading.advance().unwrap_err().to_string().contains("`a`"));
 }
+
+#[test]
+fn a_cookie_has_the_values_that_any_target_reads() {
+    for (line, want) in [
+        ("x=1; ab=2", "-"),
+        ("x=1, 2; a=b+c%3D d", "b+c= d"),
+        (r#"x="1"; a="2""#, "2"),
+        ("a=1; a=2; A=3; %61=4", "1|2|3|4"),
+        ("x=1, a=2", "-|2"),
+        ("a=1 x=2", "1 x=2|1"),
+        (r#"x="1; a=2; y=""#, "2|-"),
+    ] {
+        assert_eq!(show(&values::cookie(&map(&[("cookie", line)]), "a")), want, "{line}");
+    }
+}

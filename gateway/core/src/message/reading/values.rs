@@ -198,6 +198,45 @@ pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
     values.with_lossy_decodings()
 }
 
+/// Returns the values of a cookie, without quotes and percent-decoded: each occurrence, also with
+/// another spelling of the name.
+pub(super) fn cookie<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
+    let mut values = Values::new(base::cookie::get(headers, name).map(decode_cookie));
+    let mut is_in_quotes = false;
+    for pair in base::cookie::pairs(headers) {
+        if let Some(value) = find_cookie(pair, name) {
+            values.add(Some(value));
+            if is_in_quotes {
+                // Some servers read `a="1; b=2"` as one cookie.
+                values.add(None);
+            }
+        }
+        is_in_quotes ^= !pair.iter().filter(|byte| **byte == b'"').count().is_multiple_of(2);
+        // Older libraries also separate cookies by commas or spaces.
+        let parts = pair.split(|byte| matches!(byte, b',' | b' ' | b'\t'));
+        if parts.clone().skip(1).any(|part| part.contains(&b'=')) {
+            for value in parts.filter_map(|part| find_cookie(part, name)) {
+                values.add(Some(value));
+            }
+        }
+    }
+    values.with_lossy_decodings()
+}
+
+/// Returns the decoded value of a pair that a target may treat as the cookie `name`.
+fn find_cookie<'p>(pair: &'p [u8], name: &str) -> Option<Cow<'p, [u8]>> {
+    let at = pair.iter().position(|byte| *byte == b'=')?;
+    let key = decode_cookie(pair[..at].trim_ascii());
+    let is_named =
+        *key == *name.as_bytes() || Spelling::Parameter.matches(&String::from_utf8_lossy(&key), name);
+    is_named.then(|| decode_cookie(pair[at + 1..].trim_ascii()))
+}
+
+fn decode_cookie(value: &[u8]) -> Cow<'_, [u8]> {
+    let value = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(value);
+    str::from_utf8(value).map_or(Cow::Borrowed(value), path::decode_segment)
+}
+
 /// Returns the decoded values of a query parameter: each occurrence, and all as one list. Parameters
 /// with another spelling of the name count too.
 pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
