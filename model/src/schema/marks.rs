@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{PolicyType, component, components};
-use crate::{Kind, Op, feature::FeatureLevel};
+use crate::{Kind, Op, expressions, feature::FeatureLevel};
 
 /// The keyword that gives a part of a schema its feature level.
 pub(super) const MARK: &str = "x-level";
@@ -30,7 +30,7 @@ impl Marks {
     }
 
     /// Returns the level that a build needs for these operations. Only documents of kinds with marks
-    /// are parsed.
+    /// or expressions are parsed.
     pub fn feature_level(&self, ops: &[Op]) -> FeatureLevel {
         let levels = ops.iter().filter_map(|op| match op {
             Op::Put { kind, doc, .. } => self.document_level(*kind, doc),
@@ -41,9 +41,13 @@ impl Marks {
     }
 
     fn document_level(&self, kind: Kind, doc: &[u8]) -> Option<u64> {
-        let schema = self.0.get(component(kind))?;
+        let schema = self.0.get(component(kind));
+        if schema.is_none() && !expressions::KINDS.contains(&kind) {
+            return None;
+        }
         // The checks of the change refuse a document that is not JSON.
-        self.level(schema, &serde_json::from_slice(doc).ok()?)
+        let object: Value = serde_json::from_slice(doc).ok()?;
+        schema.and_then(|schema| self.level(schema, &object)).max(expressions::level(kind, &object))
     }
 
     /// Returns the highest mark among the parts of the schema that the value uses.
@@ -124,6 +128,14 @@ mod tests {
         let delete = Op::Delete { kind: Kind::Route, name: Name::new("a").unwrap() };
         assert_eq!(marks.feature_level(&[delete]), FeatureLevel::first_release());
         assert!(!marks.0.contains_key(component(Kind::Key)), "keys are not parsed");
+    }
+
+    #[test]
+    fn a_new_function_in_a_template_needs_level_2() {
+        let route = |text: &str| json!({"request": {"headers": {"set": {"a": text}}}});
+        let marks = Marks::new(&[]);
+        assert_eq!(level(&marks, Kind::Route, &route("{request.path}")), 1);
+        assert_eq!(level(&marks, Kind::Route, &route("{hex.encode(request.path)}")), 2);
     }
 
     #[test]
