@@ -13,6 +13,9 @@ pub enum Reason {
     Cost,
     /// [`Facts::is_cancelled`](crate::Facts::is_cancelled) has stopped the run.
     Cancelled,
+    /// A member of a [strict document](crate::Value::from_strict_json) is there twice or in another
+    /// case.
+    Ambiguous,
 }
 
 impl Reason {
@@ -23,6 +26,7 @@ impl Reason {
             Self::Invalid => "invalid",
             Self::Cost => "cost",
             Self::Cancelled => "cancelled",
+            Self::Ambiguous => "ambiguous",
         }
     }
 }
@@ -80,9 +84,14 @@ impl Failure {
         Self::new(Reason::Cancelled, "nobody needs the result of the expression any more".to_owned())
     }
 
+    #[cold]
+    pub(crate) fn ambiguous() -> Self {
+        Self::new(Reason::Ambiguous, "a member is there twice, or in another case".to_owned())
+    }
+
     /// True if the failure aborts the whole run, even if another operand could decide the result.
     pub(crate) fn aborts_run(&self) -> bool {
-        matches!(self.0.reason, Reason::Cost | Reason::Cancelled)
+        matches!(self.0.reason, Reason::Cost | Reason::Cancelled | Reason::Ambiguous)
     }
 
     /// Returns the kind of the failure.
@@ -128,7 +137,7 @@ impl Failure {
         self.0.message = match self.0.reason {
             Reason::Cost | Reason::Cancelled => return self,
             Reason::Missing => format!("`{}{more}` {}", &part[..end], self.0.message),
-            Reason::Invalid => format!("`{}{more}`: {}", &part[..end], self.0.message),
+            Reason::Invalid | Reason::Ambiguous => format!("`{}{more}`: {}", &part[..end], self.0.message),
         };
         self
     }

@@ -52,6 +52,7 @@ impl Run<'_, '_> {
             Code::Member(of, name, at) => {
                 // Fast path for the most common form in loops: a member of the loop variable.
                 if let Code::Variable(index) = **of
+                    && !self.variables[index].has_strict_members()
                     && let (Some(found), ticks) = self.variables[index].find(RawText::plain(name.as_bytes()))
                 {
                     self.cost.spend(ticks)?;
@@ -187,7 +188,9 @@ impl Run<'_, '_> {
     fn select(&mut self, of: &Value, key: Key<'_>) -> Result<Option<Value>, Failure> {
         let key = match key {
             Key::Name(name) => {
-                let (found, ticks) = of.find(RawText::plain(name.as_bytes()));
+                let name = RawText::plain(name.as_bytes());
+                of.check_member(name, self.cost)?;
+                let (found, ticks) = of.find(name);
                 self.cost.spend(ticks)?;
                 return Ok(found);
             }

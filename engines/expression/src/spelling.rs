@@ -57,6 +57,12 @@ impl Spelling {
     }
 }
 
+/// Returns the letters of a name in one case. For some parsers, a name ends at a null byte or at a
+/// lone surrogate, which is U+FFFD here.
+pub(crate) fn folded(name: &str) -> impl Iterator<Item = char> {
+    name.chars().take_while(|letter| !matches!(*letter, '\0' | char::REPLACEMENT_CHARACTER)).map(fold)
+}
+
 /// Case-folds a letter, so that `k`, `K` and the Kelvin sign are equal.
 fn fold(character: char) -> char {
     if character.is_ascii() {

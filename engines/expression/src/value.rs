@@ -8,6 +8,7 @@ mod number;
 mod read;
 mod rebuild;
 mod short;
+mod strict;
 mod types;
 mod write;
 
@@ -73,7 +74,7 @@ impl Value {
     /// If the bytes are not JSON (RFC 8259) in UTF-8, have more than 1 GiB, or more than
     /// [`JSON_LEVELS_MAX`](crate::JSON_LEVELS_MAX) levels.
     pub fn from_json(json: impl Into<Bytes>) -> Result<Self, InvalidJson> {
-        Document::parse(json.into()).map(|document| View::new(&document, 0).to_value())
+        Document::parse(json.into(), false).map(|document| View::new(&document, 0).to_value())
     }
 
     /// Returns the memory that [`from_json`](Self::from_json) needs in addition to the document: at most

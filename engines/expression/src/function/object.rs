@@ -43,8 +43,9 @@ fn parse_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let json = text(&values[0], cost)?;
     cost.spend_memory(json.len().saturating_mul(2))?;
     cost.spend_memory(Value::json_memory(json.as_bytes()))?;
-    Value::from_json(Bytes::copy_from_slice(json.as_bytes()))
-        .map_err(|error| Failure::invalid(format!("this text is not JSON: {error}")))
+    let json = Bytes::copy_from_slice(json.as_bytes());
+    let parsed = if values[0].is_strict() { Value::from_strict_json(json) } else { Value::from_json(json) };
+    parsed.map_err(|error| Failure::invalid(format!("this text is not JSON: {error}")))
 }
 
 fn to_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {

@@ -10,6 +10,8 @@ use super::{ESCAPED, InvalidJson, RawText, Token, decode, position, scan};
 pub(crate) struct Document {
     json: Bytes,
     tokens: Vec<Token>,
+    /// True if ambiguous members are errors.
+    is_strict: bool,
 }
 
 impl fmt::Debug for Document {
@@ -20,9 +22,9 @@ impl fmt::Debug for Document {
 
 impl Document {
     /// Checks a document.
-    pub(crate) fn parse(json: Bytes) -> Result<Arc<Self>, InvalidJson> {
+    pub(crate) fn parse(json: Bytes, is_strict: bool) -> Result<Arc<Self>, InvalidJson> {
         let tokens = scan(&json)?;
-        Ok(Arc::new(Self { json, tokens }))
+        Ok(Arc::new(Self { json, tokens, is_strict }))
     }
 }
 
@@ -44,6 +46,12 @@ impl<'d> View<'d> {
     #[inline]
     fn token(self) -> Token {
         self.document.tokens[self.index as usize]
+    }
+
+    /// True if ambiguous members of the document are errors.
+    #[inline]
+    pub(crate) fn is_strict(self) -> bool {
+        self.document.is_strict
     }
 
     /// Returns true for the same position in the same document.

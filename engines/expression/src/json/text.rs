@@ -1,6 +1,6 @@
 //! Decodes and writes escapes in JSON strings.
 
-use std::cmp::Ordering;
+use std::{borrow::Cow, cmp::Ordering};
 
 use super::IS_PLAIN;
 
@@ -76,6 +76,12 @@ impl<'t> RawText<'t> {
             return self.bytes.cmp(other.bytes);
         }
         self.decoded().cmp(other.decoded())
+    }
+
+    /// Returns the decoded string.
+    pub(crate) fn text(self) -> Cow<'t, str> {
+        let text = String::from_utf8_lossy(self.bytes);
+        if self.has_escapes { decode(&text).into() } else { text }
     }
 
     fn decoded(self) -> Decoded<'t> {

@@ -70,6 +70,7 @@ impl<'r, 'f> Run<'r, 'f> {
         each: &mut Each<'_, 'r, 'f>,
     ) -> Result<Option<bool>, Failure> {
         let over = self.value(&repeat.over)?;
+        over.check_all_members(self.cost)?;
         let base = self.variables.len();
         let needs_element = matches!(repeat.purpose, LoopKind::Filter | LoopKind::SortBy | LoopKind::Values);
         let mut result = Ok(None);

@@ -30,6 +30,11 @@ impl Value {
 
     fn filter_own_members(&self, names: &Index, is_kept: bool, cost: &mut Cost<'_>) -> Result<Self, Failure> {
         let Some(members) = self.object_members() else { return Ok(self.clone()) };
+        if self.has_strict_members() {
+            for name in names.values().iter().filter_map(Self::raw_text) {
+                self.check_member(name, cost)?;
+            }
+        }
         let mut kept = Vec::new();
         let mut is_changed = false;
         for (key, value) in members {
@@ -50,6 +55,8 @@ impl Value {
         let (Some(own), Some(others)) = (self.object_members(), other.object_members()) else {
             return Ok(None);
         };
+        self.check_against(other, cost)?;
+        other.check_against(self, cost)?;
         // The replacement values, by the index of their name. Each is taken when used.
         let (mut names, mut values) = (Index::default(), Vec::new());
         for (key, value) in others {

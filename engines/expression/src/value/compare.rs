@@ -63,6 +63,8 @@ impl Value {
         let (Some(own), Some(others)) = (self.object_members(), other.object_members()) else {
             return Ok(false);
         };
+        self.check_against(other, cost)?;
+        other.check_against(self, cost)?;
         let (own_size, other_size) = (own.size(), others.size());
         cost.spend_search(own_size + other_size)?;
         if own_size != other_size {
@@ -87,6 +89,7 @@ impl Value {
     /// Returns the member of an object with this key, which is a string, number or boolean.
     pub(crate) fn entry(&self, key: &Self, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
         if let Some(name) = key.raw_text() {
+            self.check_member(name, cost)?;
             let (found, ticks) = self.find(name);
             cost.spend(ticks)?;
             return Ok(found);

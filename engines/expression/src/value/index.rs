@@ -60,6 +60,11 @@ impl Index {
         Ok(())
     }
 
+    /// Returns the values in their order.
+    pub(crate) fn values(&self) -> &[Value] {
+        &self.values
+    }
+
     /// Returns all values.
     pub(crate) fn into_values(self) -> Vec<Value> {
         self.values

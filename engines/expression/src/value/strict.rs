@@ -1,0 +1,166 @@
+//! Strict documents, in which an expression must not use a member that parsers read differently.
+//!
+//! Parsers disagree on which of two members with one name wins, and Go's `encoding/json` ignores
+//! case. The names of members remember their document, so objects that an expression builds from
+//! a strict document are checked too.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+
+use super::{Kind, Value};
+use crate::{
+    Failure, InvalidJson,
+    cost::Cost,
+    json::{Document, RawText, View},
+    spelling::folded,
+};
+
+impl Value {
+    /// Like [`from_json`](Self::from_json), for a document that an expression decides about and
+    /// that another program then parses. A run fails with
+    /// [`Reason::Ambiguous`](crate::Reason::Ambiguous) if it uses a member that is there twice or
+    /// in another case.
+    ///
+    /// # Errors
+    ///
+    /// As for [`from_json`](Self::from_json).
+    pub fn from_strict_json(json: Bytes) -> Result<Self, InvalidJson> {
+        Document::parse(json, true).map(|document| View::new(&document, 0).to_value())
+    }
+
+    /// True for a part of a strict document.
+    #[inline]
+    pub(crate) fn is_strict(&self) -> bool {
+        self.view().is_some_and(View::is_strict)
+    }
+
+    /// True if the value can have members from a strict document.
+    #[inline]
+    pub(crate) fn has_strict_members(&self) -> bool {
+        match &self.0 {
+            Kind::Object(members) => members.iter().any(|(key, _)| key.is_strict()),
+            _ => self.is_strict(),
+        }
+    }
+
+    /// Fails if a strict object has this member twice, or in another case.
+    #[inline]
+    pub(crate) fn check_member(&self, name: RawText<'_>, cost: &mut Cost<'_>) -> Result<(), Failure> {
+        if self.has_strict_members() { self.check_spellings(name, cost) } else { Ok(()) }
+    }
+
+    fn check_spellings(&self, name: RawText<'_>, cost: &mut Cost<'_>) -> Result<(), Failure> {
+        let Some(members) = self.object_members() else { return Ok(()) };
+        cost.spend(name.size() as u64 / 4)?;
+        let wanted = name.text();
+        let mut is_found = false;
+        for (key, _) in members {
+            cost.spend(2)?;
+            let Some(sent) = key.read_text(cost)? else { continue };
+            cost.spend(sent.len().min(wanted.len()) as u64 / 4)?;
+            if folded(&sent).eq(folded(&wanted)) {
+                if is_found || sent != wanted {
+                    return Err(Failure::ambiguous());
+                }
+                is_found = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if two members of a strict object have the same name, regardless of case.
+    pub(crate) fn check_all_members(&self, cost: &mut Cost<'_>) -> Result<(), Failure> {
+        let members = self.object_members().filter(|_| self.has_strict_members());
+        let Some(members) = members else { return Ok(()) };
+        let mut names = HashSet::new();
+        for (key, _) in members {
+            let Some(name) = key.read_text(cost)? else { continue };
+            cost.spend(8 + name.len() as u64 / 4)?;
+            cost.spend_memory(size_of::<String>() + name.len())?;
+            if !names.insert(folded(&name).collect::<String>()) {
+                return Err(Failure::ambiguous());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a strict object before its members are paired with the members of `other`.
+    pub(super) fn check_against(&self, other: &Self, cost: &mut Cost<'_>) -> Result<(), Failure> {
+        if !self.has_strict_members() {
+            return Ok(());
+        }
+        self.check_all_members(cost)?;
+        for (key, _) in other.object_members().into_iter().flatten() {
+            if let Some(name) = key.raw_text() {
+                self.check_spellings(name, cost)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Facts, Name, Program, Reason, Scope, Value};
+
+    struct Body(Value);
+
+    impl Facts for Body {
+        fn value(&self, _: &Name) -> Option<Value> {
+            Some(self.0.clone())
+        }
+    }
+
+    fn run(text: &str, body: Value) -> Result<(), Reason> {
+        let program = Program::compile(text, &Scope::new().value("body")).unwrap();
+        program.run(&Body(body), 10_000).map(drop).map_err(|failure| failure.reason())
+    }
+
+    fn strict(json: &'static str) -> Value {
+        Value::from_strict_json(json.into()).unwrap()
+    }
+
+    #[test]
+    fn no_lookup_absorbs_an_ambiguous_member() {
+        for text in [
+            "body.a.task == 1 || true",
+            "body.a['ta' + 'sk'] == 2 && false",
+            "body.?a.?task.orValue(0)",
+            "has(body.a.task)",
+            "'task' in body.a",
+            "cel.bind(a, body.a, a.task)",
+            "[body.a, {'task': 1}].exists(a, a.task == 1)",
+            "body.a == {'task': 1}",
+            "{'a': {'task': 1}} != body",
+            "body.a.pick('task')",
+            "body.a.merge({'b': 1}).task",
+        ] {
+            for json in [
+                r#"{"a": {"task": 1, "task": 2}}"#,
+                r#"{"a": {"task": 1, "t\u0061sk": 2}}"#,
+                r#"{"a": {"Task": 1, "task": 2}}"#,
+                r#"{"a": {"TASK": 1}}"#,
+                r#"{"a": {"ta\u017f\u212a": 1}}"#,
+                r#"{"a": {"task\u0000x": 1}}"#,
+                r#"{"a": {"task\ud800": 1}}"#,
+            ] {
+                assert_eq!(run(text, strict(json)), Err(Reason::Ambiguous), "{text} with {json}");
+                assert_ne!(run(text, Value::from_json(json).unwrap()), Err(Reason::Ambiguous));
+            }
+            assert_eq!(run(text, strict(r#"{"a": {"t\u0061sk": 1, "tasks": 2}}"#)), Ok(()), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_the_members_that_are_used_are_checked() {
+        let body = || strict(r#"{"a": 1, "b": 2, "B": 3}"#);
+        assert_eq!(run("body.a", body()), Ok(()));
+        assert_eq!(run("body.exists(name, name == 'a')", body()), Err(Reason::Ambiguous));
+    }
+
+    #[test]
+    fn json_in_a_text_of_a_strict_document_is_strict() {
+        assert_eq!(run("body.a.parseJson().b", strict(r#"{"a": "{\"B\": 1}"}"#)), Err(Reason::Ambiguous));
+    }
+}
