@@ -35,6 +35,9 @@ pub struct Declaration {
     /// True if the policy neither changes nor judges the content of messages. Otherwise, a change of
     /// the policy invalidates the responses that an earlier cache has stored.
     pub is_transparent: bool,
+    /// The size above which the policy refuses request bodies. Policies that decide by the body read
+    /// this much of it.
+    pub body_bytes_max: Option<u64>,
 }
 
 impl Declaration {

@@ -102,6 +102,7 @@ static HEAD: LazyLock<Scope> = LazyLock::new(|| {
 });
 static RESPONSE_HEAD: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().response());
 static REQUEST: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body"));
+static BODY: LazyLock<Scope> = LazyLock::new(|| REQUEST.clone().value("raw_body"));
 static RESPONSE: LazyLock<Scope> = LazyLock::new(|| REQUEST.clone().response());
 
 /// Returns the variables for an expression about a request whose body is not read.
@@ -117,6 +118,12 @@ pub fn response_head_scope() -> &'static Scope {
 /// Returns the variables for an expression about a request.
 pub fn request_scope() -> &'static Scope {
     &REQUEST
+}
+
+/// Returns the variables for a decision that may use `body` and `raw_body`. They have values after
+/// [`Exchange::load_body`](crate::exchange::Exchange::load_body).
+pub fn body_scope() -> &'static Scope {
+    &BODY
 }
 
 /// Returns the facts for the variables in [`request_scope`], in their order.

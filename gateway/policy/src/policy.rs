@@ -22,7 +22,7 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     /// or refuses it. To change the response, the policy registers a hook in [`Exchange::hooks`].
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal>;
 
-    /// Declares what the policy reads, adds and removes. Called once, after the policy is compiled.
+    /// Declares what the policy reads, adds and removes. The result must always be the same.
     fn declare(&self) -> Declaration {
         Declaration::default()
     }

@@ -1,5 +1,6 @@
 //! One request on its way through the policies of a route.
 
+pub(crate) mod body;
 pub mod exchange;
 pub mod hooks;
 pub mod outbound;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::header;
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Refusal, Stage,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, Stage,
     exchange::{Exchange, Verdict},
     refused,
     stats::PolicyStats,
@@ -60,6 +60,10 @@ impl BodyLimit {
 impl Policy for BodyLimit {
     fn name(&self) -> &Name {
         &self.name
+    }
+
+    fn declare(&self) -> Declaration {
+        Declaration { body_bytes_max: Some(self.bytes_max), ..Declaration::default() }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

@@ -35,8 +35,11 @@ enum Part {
 
 /// The error for an ambiguous request: a decision depends on how a target interprets it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Ambiguous(Box<str>);
+#[error("{text}")]
+pub struct Ambiguous {
+    text: Box<str>,
+    is_in_body: bool,
+}
 
 impl Ambiguous {
     #[cold]
@@ -52,7 +55,18 @@ impl Ambiguous {
             Part::Header => format!("the header `{name}` {advice}"),
             Part::Cookie => format!("the cookie `{name}` {advice}"),
         };
-        Self(text.into())
+        Self { text: text.into(), is_in_body: false }
+    }
+
+    /// Returns the error for a body that does not allow a decision. The text says why.
+    #[cold]
+    pub fn in_body(text: &str) -> Self {
+        Self { text: text.into(), is_in_body: true }
+    }
+
+    /// True if the body is at fault. Such a request must be refused, whatever other rules say.
+    pub fn is_in_body(&self) -> bool {
+        self.is_in_body
     }
 
     /// Returns the 400 response for the request.

@@ -80,6 +80,11 @@ impl GroupedPolicy {
         (!is_transparent).then_some(Effect { version, dependence })
     }
 
+    /// Returns the size above which the policy refuses the bodies of a caller in these groups.
+    pub fn body_bytes_max(&self, groups: &[Name]) -> Option<u64> {
+        self.declaration.body_bytes_max.and_then(|_| self.for_groups(groups).declare().body_bytes_max)
+    }
+
     /// Returns the policy's statistics.
     pub fn stats(&self) -> Option<&Arc<PolicyStats>> {
         self.base.stats()

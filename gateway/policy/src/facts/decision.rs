@@ -8,10 +8,15 @@ use gateway_core::message::{
 use smallvec::SmallVec;
 
 use super::{Fact, MessageFacts, RequestView, fact};
-use crate::exchange::Exchange;
+use crate::{BodyUse, exchange::Exchange};
 
 /// Up to this many readings each get the full cost limit. More readings share the same total.
 const FULL_COST_READINGS: u64 = 8;
+/// An expression that uses the body gets one more unit of cost for this many bytes of it, which is
+/// enough to copy and hash them.
+const BODY_BYTES_PER_UNIT: usize = 16;
+/// Larger bodies don't raise the cost limit further, because the expression runs on the worker.
+const BODY_BYTES_PAID_MAX: usize = 1 << 20;
 
 /// The result of an expression, or an error if it differs between readings.
 pub(crate) type UnambiguousResult<T> = Result<Result<T, Failure>, Ambiguous>;
@@ -45,12 +50,14 @@ impl<'r> Decision<'r> {
         run: impl Fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
     ) -> UnambiguousResult<T> {
         let first = run(self.program, &ReadingFacts { decision: self, facts }, cost_max);
+        check_members(&first)?;
         if first.as_ref().is_err_and(|failure| failure.reason() == expression::Reason::Cost) {
             return Ok(first);
         }
         while self.reading.advance()? {
             let share = cost_max / (self.reading.count() as u64).div_ceil(FULL_COST_READINGS);
             let other = run(self.program, &ReadingFacts { decision: self, facts }, share);
+            check_members(&other)?;
             if other.ok().as_ref() != first.as_ref().ok() {
                 return Err(self.reading.ambiguous());
             }
@@ -69,12 +76,21 @@ impl<'r> Decision<'r> {
     }
 }
 
+/// Fails if a run has used an ambiguous member of the body.
+fn check_members<T>(result: &Result<T, Failure>) -> Result<(), Ambiguous> {
+    if result.as_ref().is_err_and(|failure| failure.reason() == expression::Reason::Ambiguous) {
+        return Err(Ambiguous::in_body("a member of the body is there twice, or in another case"));
+    }
+    Ok(())
+}
+
 impl Exchange<'_> {
-    /// Evaluates a condition for the request, as if it had this method and no override.
+    /// Evaluates a condition for the request, as if it had this method and no override. If it
+    /// uses the body, call [`load_body`](Self::load_body) first.
     pub fn condition(&self, program: &Program, method: &str) -> UnambiguousResult<bool> {
         let reading = Reading::new(self.body.is_some()).with_one_method();
         let mut decision = Decision { method, reading, ..Decision::new(program, self.view()) };
-        let agreed = decision.condition(&MessageFacts::head(self.view()), COST_ON_WORKER);
+        let agreed = decision.condition(&ExchangeFacts::new(self), self.cost_max(program));
         self.withhold_trailers(&mut decision.reading);
         agreed
     }
@@ -88,12 +104,23 @@ impl Exchange<'_> {
     ) -> Result<Option<T>, Ambiguous> {
         let reading = Reading::new(self.body.is_some());
         let mut decision = Decision { has_plain_path: true, reading, ..Decision::new(program, self.view()) };
-        let facts = MessageFacts::head(self.view());
-        let agreed = decision.agree(&facts, COST_ON_WORKER, |program, facts, cost_max| {
-            Ok(program.run(facts, cost_max).ok().and_then(&convert))
+        let facts = ExchangeFacts::new(self);
+        let agreed = decision.agree(&facts, self.cost_max(program), |program, facts, cost_max| {
+            match program.run(facts, cost_max) {
+                Err(failure) if is_caused_by_body(&failure, program) => Err(failure),
+                result => Ok(result.ok().and_then(&convert)),
+            }
         });
         self.withhold_trailers(&mut decision.reading);
-        Ok(agreed?.ok().flatten())
+        agreed?.map_err(|_| Ambiguous::in_body("the body has too many parts to be counted"))
+    }
+
+    fn cost_max(&self, program: &Program) -> u64 {
+        let size = self.body.as_ref().map_or(0, |body| body.beginning().len());
+        if size == 0 || BodyUse::of(program.names()) == BodyUse::None {
+            return COST_ON_WORKER;
+        }
+        COST_ON_WORKER + (size.min(BODY_BYTES_PAID_MAX) / BODY_BYTES_PER_UNIT) as u64
     }
 
     /// Withholds trailers from the target if a header with the same name was read.
@@ -101,6 +128,42 @@ impl Exchange<'_> {
         if let Some(body) = &*self.body {
             body.withhold_trailers(&reading.take_headers());
         }
+    }
+}
+
+/// True for a failure that a client can cause at will with its body, to escape a limit.
+fn is_caused_by_body(failure: &Failure, program: &Program) -> bool {
+    matches!(failure.reason(), expression::Reason::Ambiguous | expression::Reason::Cost)
+        && BodyUse::of(program.names()) != BodyUse::None
+}
+
+/// The head of a request, and its body if that is loaded.
+struct ExchangeFacts<'e, 'a> {
+    head: MessageFacts<'e>,
+    exchange: &'e Exchange<'a>,
+}
+
+impl<'e, 'a> ExchangeFacts<'e, 'a> {
+    fn new(exchange: &'e Exchange<'a>) -> Self {
+        Self { head: MessageFacts::head(exchange.view()), exchange }
+    }
+}
+
+impl Facts for ExchangeFacts<'_, '_> {
+    fn value(&self, name: &Name) -> Option<Value> {
+        match BodyUse::of([name]) {
+            BodyUse::None => self.head.value(name),
+            BodyUse::Raw => self.exchange.raw_body().map(Value::from),
+            BodyUse::Json => self.exchange.json_body(),
+        }
+    }
+
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+        self.head.entry(name, key)
+    }
+
+    fn search_size(&self, name: &Name) -> usize {
+        self.head.search_size(name)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, pin::Pin, sync::Arc};
 
-use base::clock;
+use base::{budget::Permit, clock};
 use gateway_core::{
     client::{
         client_address::ClientAddress,
@@ -84,6 +84,16 @@ pub struct Exchange<'a> {
     pub caller: Option<Caller<'a>>,
     /// The response hooks, and guards that are held until the exchange ends.
     pub hooks: &'a mut Hooks,
+    /// The body as JSON, once a policy has [loaded](Self::load_body) it.
+    pub(super) parsed_body: Option<Box<ParsedBody>>,
+}
+
+/// The result of parsing a request body.
+pub(super) struct ParsedBody {
+    /// The bytes that were parsed. A policy may have replaced the body since.
+    pub(super) bytes: bytes::Bytes,
+    pub(super) json: Result<expression::Value, expression::InvalidJson>,
+    pub(super) _memory: Permit,
 }
 
 /// The head of a request before the gateway has changed it. It may have forged identity headers, so it must
@@ -167,6 +177,7 @@ impl<'a> Exchange<'a> {
             remaining: &EmptyChain,
             caller: None,
             hooks,
+            parsed_body: None,
         }
     }
 

@@ -50,6 +50,12 @@ pub trait RemainingChain {
     /// Calls `visit` for all policies that run for the client's request, also for the earlier ones.
     fn for_each_declaration(&self, _visit: &mut dyn FnMut(&Declaration)) {}
 
+    /// Returns the lowest [`Declaration::body_bytes_max`] of all policies that run for the client's
+    /// request, for a caller in these groups.
+    fn body_bytes_max(&self, _groups: &[Name]) -> Option<u64> {
+        None
+    }
+
     /// Returns the request headers that the config explicitly sets to per-request values. The
     /// response is assumed to depend on them, even if its `Vary` does not list them.
     fn chosen_headers(&self) -> &[HeaderName] {

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, cell::Cell, future::poll_fn, time::Duration};
 
 use gateway_core::{
-    client::client_address::ClientAddress,
+    client::{client_address::ClientAddress, upload::Content},
     message::{body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal},
 };
 use http::{Response, request::Parts};
@@ -221,10 +221,12 @@ impl Services {
 
     async fn read_body(&self, exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), Refusal> {
         let Some(body) = exchange.body else { return Ok(()) };
+        if !matches!(body.content(bytes_max), Content::Whole(_)) {
         // Unauthenticated clients may send their bodies slowly.
         let memory = self.body_memory.reserve(exchange.client.single());
         let read = body.read(bytes_max, memory).await;
         read.map_err(|missing| unreadable(missing, body.progress().exceeded()))?;
+}
         decoded_size::check(body, exchange.headers, bytes_max).await
     }
 }

@@ -68,6 +68,10 @@ impl RemainingChain for RouteChain<'_> {
         self.plan.declarations(self.matched).for_each(visit);
     }
 
+    fn body_bytes_max(&self, groups: &[Name]) -> Option<u64> {
+        self.matched.policies().filter_map(|name| self.plan.policies.get(name)?.body_bytes_max(groups)).min()
+    }
+
     fn owns(&self, address: &Address, head: &Head<'_>) -> bool {
         self.plan.router.is_owner(self.matched.route, address, head)
             && !self.matched.evades_requirement(head.host, &address.paths)

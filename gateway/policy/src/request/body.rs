@@ -1,0 +1,181 @@
+//! The whole body of a request, for decisions about it. It is read and parsed once for all policies,
+//! and is forwarded unchanged.
+
+use base::budget::Permit;
+use bytes::Bytes;
+use expression::{InvalidJson, Value};
+use gateway_core::{
+    client::upload::Content,
+    message::{reason::Reason, refusal::Refusal},
+    support::helper,
+};
+use http::{HeaderMap, StatusCode, header};
+use model::Code;
+
+use crate::exchange::{Exchange, ParsedBody, Verdict};
+
+/// The maximum size of a body on a route without a limit.
+const BYTES_DEFAULT: usize = 1 << 20;
+/// The maximum size of a body, even if the route allows more.
+const BYTES_MAX: usize = 16 << 20;
+
+/// The form in which a decision needs the request body. Each form includes the earlier ones.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BodyUse {
+    /// The body is not read.
+    #[default]
+    None,
+    /// The bytes: `raw_body` in expressions.
+    Raw,
+    /// One JSON value: `body` in expressions.
+    Json,
+}
+
+impl BodyUse {
+    /// Returns the form that these variables need.
+    pub fn of<'n>(names: impl IntoIterator<Item = &'n expression::Name>) -> Self {
+        let uses = names.into_iter().map(|name| match name.as_str() {
+            "body" => Self::Json,
+            "raw_body" => Self::Raw,
+            _ => Self::None,
+        });
+        uses.max().unwrap_or_default()
+    }
+}
+
+impl ParsedBody {
+    /// Parses a body. Returns `None` if the memory budget is exhausted.
+    fn new(bytes: Bytes, mut memory: Permit) -> Option<Box<Self>> {
+        let json = memory.grow(Value::json_memory(&bytes)).then(|| Value::from_strict_json(bytes.clone()))?;
+        Some(Box::new(Self { bytes, json, _memory: memory }))
+    }
+}
+
+impl Exchange<'_> {
+    /// Makes the body available to [`raw_body`](Self::raw_body) and to expressions. If this returns
+    /// a verdict, the policy must return that verdict, and is then called again.
+    ///
+    /// ```
+    /// use policy::{BodyUse, Refusal, exchange::{Exchange, Verdict}};
+    ///
+    /// fn request(exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+    ///     if let Some(wait) = exchange.load_body(BodyUse::Raw)? {
+    ///         return Ok(wait);
+    ///     }
+    ///     let size = exchange.raw_body().map_or(0, |bytes| bytes.len());
+    ///     exchange.headers.insert("x-size", size.into());
+    ///     Ok(Verdict::Pass)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// 413 if the body exceeds the route's limit (at most 16 MiB), or 1 MiB without one. For JSON
+    /// also 415 for a `Content-Encoding`, 400 for anything but one JSON value in UTF-8, and 503 if
+    /// the memory budget is exhausted. The body can still be forwarded after an error.
+    pub fn load_body(&mut self, form: BodyUse) -> Result<Option<Verdict>, Refusal> {
+        if form == BodyUse::None {
+            return Ok(None);
+        }
+        let bytes_max = self.body_bytes_max();
+        let bytes = match self.body_content(bytes_max) {
+            Content::Whole(bytes) => bytes,
+            Content::Unread if !self.announces_more_than(bytes_max) => {
+                return Ok(Some(Verdict::ReadBody(bytes_max)));
+            }
+            Content::Unread | Content::TooLarge(_) => return Err(Refusal::body_too_large(bytes_max as u64)),
+        };
+        if form == BodyUse::Raw || bytes.is_empty() {
+            return Ok(None);
+        }
+        check_encoding(self.headers, &bytes)?;
+        if self.parsed(&bytes).is_none() {
+            let memory = self.memory.reserve(self.client.single());
+            if bytes.len() > helper::DOCUMENT_BYTES_MAX {
+                return Ok(Some(parse_on_helper(bytes, memory, bytes_max)));
+            }
+            self.parsed_body = ParsedBody::new(bytes.clone(), memory);
+        }
+        match self.parsed(&bytes) {
+            Some(Ok(_)) => Ok(None),
+            Some(Err(error)) => Err(invalid(format!("The body is not valid JSON: {error}."))),
+            None => Err(no_memory()),
+        }
+    }
+
+    /// True if expressions can use the body in this form, without [`load_body`](Self::load_body).
+    pub fn is_body_loaded(&self, form: BodyUse) -> bool {
+        let fits = || matches!(self.body_content(self.body_bytes_max()), Content::Whole(_));
+        match form {
+            BodyUse::None => true,
+            BodyUse::Raw => fits(),
+            BodyUse::Json => fits() && self.json_body().is_some(),
+        }
+    }
+
+    /// Returns the bytes of the body, which are empty without a body. `None` if they are not loaded.
+    pub fn raw_body(&self) -> Option<Bytes> {
+        if let Content::Whole(bytes) = self.body_content(BYTES_MAX) { Some(bytes) } else { None }
+    }
+
+    /// Returns the body as JSON, which is null without a body. `None` if it is not loaded.
+    pub(crate) fn json_body(&self) -> Option<Value> {
+        let bytes = self.raw_body()?;
+        if bytes.is_empty() { Some(Value::null()) } else { self.parsed(&bytes)?.as_ref().ok().cloned() }
+    }
+
+    /// Returns the result of parsing these very bytes, if they were parsed.
+    fn parsed(&self, bytes: &Bytes) -> Option<&Result<Value, InvalidJson>> {
+        let parsed = self.parsed_body.as_ref()?;
+        (parsed.bytes.as_ptr_range() == bytes.as_ptr_range()).then_some(&parsed.json)
+    }
+
+    fn body_bytes_max(&self) -> usize {
+        let limit = self.remaining.body_bytes_max(self.groups());
+        limit.map_or(BYTES_DEFAULT, |limit| usize::try_from(limit).unwrap_or(BYTES_MAX).min(BYTES_MAX))
+    }
+
+    fn announces_more_than(&self, bytes_max: usize) -> bool {
+        let length = self.headers.get(header::CONTENT_LENGTH);
+        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        length.is_some_and(|length| length > bytes_max as u64)
+    }
+}
+
+/// Parses a body that would block the worker for too long, and then has the policy called again.
+fn parse_on_helper(bytes: Bytes, memory: Permit, bytes_max: usize) -> Verdict {
+    Verdict::wait(async move {
+        let parsed = helper::run(move || ParsedBody::new(bytes, memory)).await.flatten();
+        move |exchange: &mut Exchange<'_>| {
+            exchange.parsed_body = Some(parsed.ok_or_else(no_memory)?);
+            Ok(Verdict::ReadBody(bytes_max))
+        }
+    })
+}
+
+/// Refuses a body that a target would decode into another text. In UTF-7, `+AGE-` is `a`.
+fn check_encoding(headers: &HeaderMap, body: &[u8]) -> Result<(), Refusal> {
+    if headers.contains_key(header::CONTENT_ENCODING) {
+        let refusal = invalid("Send the body without a Content-Encoding.".to_owned());
+        return Err(refusal.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+    }
+    for value in headers.get_all(header::CONTENT_TYPE) {
+        let value = String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase();
+        let is_harmless = |rest: &str| {
+            let name = rest.split(';').next().unwrap_or_default().trim_matches(['=', '"', ' ', '\t']);
+            matches!(name, "utf-8" | "utf8") || (matches!(name, "us-ascii" | "iso-8859-1") && body.is_ascii())
+        };
+        if !value.split("charset").skip(1).all(is_harmless) {
+            return Err(invalid("The body must be JSON in UTF-8, but names another charset.".to_owned()));
+        }
+    }
+    Ok(())
+}
+
+fn invalid(detail: String) -> Refusal {
+    Refusal::new(Code::Invalid, Reason::Invalid, detail)
+}
+
+fn no_memory() -> Refusal {
+    let text = "The gateway has no memory left to read the request's body. Try again later.";
+    Refusal::new(Code::Unavailable, Reason::Overloaded, text)
+}
