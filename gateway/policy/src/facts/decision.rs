@@ -105,11 +105,11 @@ impl Exchange<'_> {
         let reading = Reading::new(self.body.is_some());
         let mut decision = Decision { has_plain_path: true, reading, ..Decision::new(program, self.view()) };
         let facts = ExchangeFacts::new(self);
-        let agreed = decision.agree(&facts, self.cost_max(program), |program, facts, cost_max| {
-            match program.run(facts, cost_max) {
-                Err(failure) if is_caused_by_body(&failure, program) => Err(failure),
-                result => Ok(result.ok().and_then(&convert)),
-            }
+        let agreed = decision.agree(&facts, self.cost_max(program), |program, facts, cost_max| match program
+            .run(facts, cost_max)
+        {
+            Err(failure) if is_caused_by_body(&failure, program) => Err(failure),
+            result => Ok(result.ok().and_then(&convert)),
         });
         self.withhold_trailers(&mut decision.reading);
         agreed?.map_err(|_| Ambiguous::in_body("the body has too many parts to be counted"))

@@ -222,11 +222,11 @@ impl Services {
     async fn read_body(&self, exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), Refusal> {
         let Some(body) = exchange.body else { return Ok(()) };
         if !matches!(body.content(bytes_max), Content::Whole(_)) {
-        // Unauthenticated clients may send their bodies slowly.
-        let memory = self.body_memory.reserve(exchange.client.single());
-        let read = body.read(bytes_max, memory).await;
-        read.map_err(|missing| unreadable(missing, body.progress().exceeded()))?;
-}
+            // Unauthenticated clients may send their bodies slowly.
+            let memory = self.body_memory.reserve(exchange.client.single());
+            let read = body.read(bytes_max, memory).await;
+            read.map_err(|missing| unreadable(missing, body.progress().exceeded()))?;
+        }
         decoded_size::check(body, exchange.headers, bytes_max).await
     }
 }
