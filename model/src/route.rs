@@ -107,7 +107,7 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-level" = 2))]
     pub canary: Option<Box<Canary>>,
-    /// Forward to these upstreams, divided by weight.
+    /// Forward to these upstreams, chosen by their conditions and divided by weight.
     #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = UPSTREAMS_MAX))]
     pub upstreams: Vec<SplitUpstream>,
@@ -276,6 +276,12 @@ pub struct SplitUpstream {
     /// Its weight compared with the others, from 0 (no requests) to 65,535.
     #[serde(default = "WeightedUpstream::weight_default")]
     pub weight: u16,
+    /// A condition, such as `body.model == 'large'`, that is evaluated after the policies. The
+    /// upstreams whose condition is true share the request. If there are none, the upstreams without
+    /// a condition do, or else the client gets 404.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-level" = 2))]
+    pub when: Option<Box<str>>,
     /// Changes to the requests for this upstream, after the changes of the route. A path or host
     /// replaces the route's.
     #[serde(default, skip_serializing_if = "is_default")]

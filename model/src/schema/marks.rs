@@ -139,6 +139,13 @@ mod tests {
     }
 
     #[test]
+    fn a_condition_of_an_upstream_needs_level_2() {
+        let marks = Marks::new(&[]);
+        assert_eq!(level(&marks, Kind::Route, &json!({"upstreams": [{"upstream": "a"}]})), 1);
+        assert_eq!(level(&marks, Kind::Route, &json!({"upstreams": [{"upstream": "a", "when": "true"}]})), 2);
+    }
+
+    #[test]
     fn webhooks_and_secret_paths_need_level_2() {
         let marks = Marks::new(&[]);
         assert_eq!(level(&marks, Kind::Sink, &json!({"type": "otlp", "path": "/otlp"})), 1);

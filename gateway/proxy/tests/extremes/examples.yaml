@@ -57,6 +57,7 @@ examples:
     - {upstream: a1, mirror: [{upstream: a1}]}
     - {upstream: a1, canary: {upstream: next, steps: [99, 100], every: 10s, by: {header: a1}}}
     - {upstreams: [{upstream: a1}], match: [{path: {prefix: /}}]}
+    - {upstreams: [{upstream: a1, when: "true"}]}
     - upstreams:
         - upstream: a1
           request:
