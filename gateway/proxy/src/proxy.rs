@@ -4,6 +4,7 @@
 mod admit;
 mod authorize;
 mod background;
+mod candidates;
 pub(crate) mod client_body;
 mod compose;
 mod decoded_size;
@@ -66,7 +67,7 @@ use self::{
 };
 use crate::plan::{
     Action, CompiledRoute, Matched,
-    route::{CompiledResponse, SplitChanges, Weighted},
+    route::{Candidates, CompiledResponse, SplitChanges, Weighted},
 };
 
 /// Why the gateway answers a request with an error.
@@ -279,7 +280,7 @@ impl<'a> Flow<'a> {
         self.ending.record.client(client.nearest());
         let mut query = target.query.map(Cow::Borrowed);
         let (mut caller, mut new_path, mut hidden) = (None, None, HiddenCredentials::default());
-        if !route.policies.is_empty() || route.expression_facts().is_some() {
+        if route.needs_exchange() {
             self.matched = Some(matched);
             // The client may leave before the policies have decided.
             self.ending.labels.verdict = Verdict::Refused;
@@ -329,7 +330,7 @@ impl<'a> Flow<'a> {
         if !decrement_max_forwards(&head.method, &mut head.headers) {
             return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
         }
-        let (upstream, split) = self.upstream(route, weighted).await?;
+        let (upstream, split) = self.upstream(route, weighted, head.extensions.get().copied()).await?;
         self.services.client.traffic.upstream(&mut self.ending.labels, &upstream.name);
         self.ending.labels.side = self.side;
         self.ending.record.upstream(&upstream.name);
@@ -354,6 +355,7 @@ impl<'a> Flow<'a> {
         &self,
         route: &'a CompiledRoute,
         weighted: &'a Weighted,
+        candidates: Option<Candidates>,
     ) -> Result<(UpstreamRef<'a>, Option<&'a SplitChanges>), ErrorResponse> {
         let plan = self.plan;
         // Borrow from the pinned Plan instead of cloning: all cores contend on an upstream's
@@ -366,8 +368,10 @@ impl<'a> Flow<'a> {
             _ => self
                 .connection
                 .logins
-                .find_latest(|target| weighted.upstreams().find(|name| has_target(name, *target)))
-                .or_else(|| weighted.pick(self.services.turn())),
+                .find_latest(|target| {
+                    weighted.upstreams_among(candidates).find(|name| has_target(name, *target))
+                })
+                .or_else(|| weighted.pick_among(candidates, self.services.turn())),
         };
         let name = name.ok_or(ErrorResponse::unavailable(Reason::Internal))?;
         let upstream = plan.upstream(name).ok_or(ErrorResponse::unavailable(Reason::Internal))?;

@@ -90,7 +90,7 @@ impl Plan {
                 explanation.action = Some("redirect to https with 308".to_owned());
             } else {
                 explanation.policies = self.unchecked_policies(matched, host, &path);
-                explanation.action = Some(matched.route.action.describe());
+                explanation.action = Some(matched.route.describe_action(role));
                 explanation.steps = matched.route.explain_steps(role);
             }
         } else {

@@ -1,6 +1,7 @@
 //! A compiled route.
 
 mod canary;
+mod conditions;
 mod kinds;
 mod rare;
 mod weighted;
@@ -38,10 +39,11 @@ use crate::plan::{
     required::{PartialRequirements, RequirementSet},
 };
 pub(crate) use canary::CompiledCanary;
+pub(crate) use conditions::UpstreamConditions;
 pub(crate) use kinds::PolicyKinds;
 pub(crate) use rare::{NewPath, NewTarget, SplitChanges};
 use rare::{RareParts, compile_headers};
-pub(crate) use weighted::Weighted;
+pub(crate) use weighted::{Candidates, Weighted};
 
 /// A compiled route. It refers to policies and upstreams by name, so it need not be recompiled when
 /// they change.
@@ -343,8 +345,10 @@ impl CompiledRoute {
 fn version(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
     let required: Vec<_> =
         policies.requirements.iter().map(|one| (&one.spec.policies, one.is_partial)).collect();
-    let upstreams =
-        spec.upstreams.iter().map(|choice| (&choice.upstream, &*choice.request, &*choice.response));
+    let upstreams = spec
+        .upstreams
+        .iter()
+        .map(|choice| (&choice.upstream, &choice.when, &*choice.request, &*choice.response));
     let upstreams: Vec<_> = upstreams.collect();
     let action = (&spec.upstream, upstreams, &spec.redirect, &spec.respond, &spec.compose);
     let text = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required)).unwrap_or_default();
@@ -411,7 +415,7 @@ impl Action {
 mod tests {
     use super::*;
 
-    fn compile(text: &str) -> Result<CompiledRoute, Vec<Violation>> {
+    pub(super) fn compile(text: &str) -> Result<CompiledRoute, Vec<Violation>> {
         let spec: Arc<Route> = Arc::new(serde_json::from_str(text).unwrap());
         let entry = Entry { created: Revision(1), changed: Revision(1), doc: text.as_bytes().into(), spec };
         // The name of a policy begins with its type.

@@ -41,7 +41,8 @@ pub(super) struct Authorized {
 }
 
 impl Flow<'_> {
-    /// Runs the policies of the route, until one answers or refuses the request.
+    /// Runs the policies of the route, until one answers or refuses the request. If the upstreams
+    /// have conditions, stores the candidates in the extensions of `head`.
     pub(super) async fn authorize(
         &mut self,
         head: &mut Parts,
@@ -97,6 +98,11 @@ impl Flow<'_> {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
         }
         self.ending.record_consumer(exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref()));
+        let mut outcome = outcome.map_err(|refused| Rejection::Refusal(refused.refusal));
+        if let Some(conditions) = route.conditions().filter(|_| matches!(outcome, Ok(None))) {
+            let found = Box::pin(self.services.find_candidates(conditions, &mut exchange)).await;
+            outcome = found.map(|candidates| head.extensions.insert(candidates)).and(outcome);
+        }
         let is_composed = matches!(route.action, Action::Compose(_));
         let caller =
             exchange.caller.as_ref().filter(|_| is_composed).map(|caller| Box::new(caller.detached()));
@@ -108,10 +114,7 @@ impl Flow<'_> {
         if let Some(method) = new_method {
             head.extensions.insert(ClientMethod(std::mem::replace(&mut head.method, method)));
         }
-        match outcome {
-            Ok(response) => Ok(Authorized { response, changed_query, new_path, caller, hidden }),
-            Err(refused) => Err(Rejection::Refusal(refused.refusal)),
-        }
+        Ok(Authorized { response: outcome?, changed_query, new_path, caller, hidden })
     }
 }
 
@@ -190,7 +193,7 @@ impl Services {
 
     /// Drives a policy until it decides, performing each operation that it waits for. Returns the
     /// response if the policy answers the request.
-    async fn decide(
+    pub(super) async fn decide(
         &self,
         policy: &dyn Policy,
         exchange: &mut Exchange<'_>,

@@ -20,7 +20,7 @@ use model::{
 };
 use policy::facts::{self, FactSet};
 
-use super::{PolicyKinds, canary::CompiledCanary};
+use super::{PolicyKinds, canary::CompiledCanary, conditions::UpstreamConditions};
 use crate::plan::{new_path::NewPathTemplate, required::PartialRequirements};
 
 /// The rarely used parts of a route, boxed to keep the route small.
@@ -40,6 +40,8 @@ pub(super) struct RareParts {
     pub(super) public_urls: Option<bool>,
     /// The per-upstream changes of a traffic split. Empty if there are none.
     pub(super) splits: Box<[SplitChanges]>,
+    /// The conditions of the upstreams, if any upstream has one.
+    pub(super) conditions: Option<UpstreamConditions>,
     /// The new version to which the route moves in steps.
     pub(super) canary: Option<Box<CompiledCanary>>,
     /// The header changes of each mirror. Empty if there are none.
@@ -134,10 +136,9 @@ impl RareParts {
             CompiledHeaders::compile(changes, facts::head_scope(), Some(secrets), &location, violations)
         });
         parts.mirrors = mirrors.collect();
+        parts.conditions = UpstreamConditions::compile(spec, path, violations);
         parts.facts = parts.facts_read(headers);
-        let of_splits = parts.splits.iter().flat_map(|split| [&split.request, &split.response]);
-        let of_headers = headers.into_iter().chain(of_splits).flat_map(CompiledHeaders::names);
-        parts.dependence = Dependence::from_names(parts.url_names().chain(of_headers));
+        parts.dependence = parts.find_dependence(headers);
         let [request, _] = headers;
         parts.secrets.record(request, &parts.target.query);
         for split in &parts.splits {
@@ -148,6 +149,7 @@ impl RareParts {
             || !parts.target.query.is_empty()
             || parts.log_condition.is_some()
             || parts.facts.is_some()
+            || parts.conditions.is_some()
             || !parts.secrets.is_empty()
             || public_urls.is_some()
             || has_mirror_changes
@@ -166,6 +168,14 @@ impl RareParts {
             || headers.iter().any(|changes| changes.has_expressions());
         let of_headers = headers.iter().flat_map(|changes| changes.names());
         has_expressions.then(|| FactSet::of(self.url_names().chain(of_headers)))
+    }
+
+    /// Returns the dependence of the expressions. `headers` are the route's own changes.
+    fn find_dependence(&self, headers: [&CompiledHeaders; 2]) -> Dependence {
+        let of_splits = self.splits.iter().flat_map(|split| [&split.request, &split.response]);
+        let of_headers = headers.into_iter().chain(of_splits).flat_map(CompiledHeaders::names);
+        let of_conditions = self.conditions.iter().flat_map(UpstreamConditions::names);
+        Dependence::from_names(self.url_names().chain(of_headers).chain(of_conditions))
     }
 
     fn targets(&self) -> impl Iterator<Item = &NewTarget> {
