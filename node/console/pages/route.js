@@ -37,7 +37,8 @@ export async function load() {
     api.history({ route: query.route, limit: 10 }),
   ]);
   const { spec } = route;
-  const upstreams = spec.upstream ? [spec.upstream] : spec.upstreams?.map((split) => split.upstream) ?? [];
+  const splits = spec.upstreams?.map((split) => split.upstream);
+  const upstreams = spec.upstream ? [spec.upstream] : [...new Set(splits)];
   if (spec.canary) upstreams.push(spec.canary.upstream);
   const calls = upstreams.length > 0 || spec.compose !== undefined;
   const [targets, byUpstream, byTarget] = await Promise.all([

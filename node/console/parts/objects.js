@@ -46,8 +46,12 @@ export function policiesOf({ spec, required_policies: required = [] }) {
 
 /** What a route does with requests. @param {Api.Route} route */
 export function destination(route) {
-  const upstreams = route.upstream ? [route.upstream] : route.upstreams?.map((split) => split.upstream);
-  if (upstreams) return joined(upstreams.map((name) => named("upstream", name)));
+  if (route.upstream) return joined([named("upstream", route.upstream)]);
+  if (route.upstreams) {
+    return joined(
+      route.upstreams.map((split) => [named("upstream", split.upstream), split.when ? " (conditional)" : ""]),
+    );
+  }
   const text = route.compose
     ? "composition"
     : route.redirect

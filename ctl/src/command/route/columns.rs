@@ -60,7 +60,9 @@ pub(crate) fn upstreams(spec: &Value) -> String {
         };
     }
     join_items(spec["upstreams"].as_array().into_iter().flatten().map(|one| {
-        format!("{}:{}", one["upstream"].as_str().unwrap_or_default(), one["weight"].as_u64().unwrap_or(1))
+        let name = one["upstream"].as_str().unwrap_or_default();
+        let note = if one["when"].is_string() { " (conditional)" } else { "" };
+        format!("{name}:{}{note}", one["weight"].as_u64().unwrap_or(1))
     }))
 }
 
@@ -86,6 +88,10 @@ mod tests {
             ),
             (json!({"respond": {"status": 404}}), "response 404"),
             (json!({"upstream": "u"}), "u"),
+            (
+                json!({"upstreams": [{"upstream": "u", "when": "true"}, {"upstream": "v"}]}),
+                "u:1 (conditional), v:1",
+            ),
             (json!({"upstream": "u", "canary": {"upstream": "v"}}), "u, canary v"),
             (
                 json!({"compose": {"steps": {"a": {"upstream": "v"}, "b": {"upstream": "u"}, "c": {"upstream": "u"}}}}),
