@@ -1,25 +1,27 @@
 //! Policy `authorize`: allow and deny rules on the caller and the request.
 
+mod decide;
 mod explain;
 
 use std::{collections::BTreeSet, str, sync::Arc};
 
 use base::cidr::Cidr;
 use expression::{Program, Scope};
-use gateway_core::message::reading;
+use gateway_core::message::reading::{self, Ambiguous};
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, FieldNames, Policy, PolicyType, Reason, Refusal, RequestUse, Stage,
+    BodyUse, BuildContext, BuildResult, FieldNames, Policy, PolicyType, Reason, Refusal, RequestUse, Stage,
     Violations,
     exchange::{Exchange, Verdict},
-    facts::head_scope,
+    facts::body_scope,
     refused,
     stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use self::decide::Objection;
 use crate::identity;
 
 /// The maximum number of rules in a list, and of values in a field of a rule.
@@ -86,6 +88,8 @@ struct Rule {
     addresses: Option<Vec<Cidr>>,
     scopes: Box<[Box<str>]>,
     when: Option<Program>,
+    /// The form in which `when` needs the body.
+    body: BodyUse,
 }
 
 impl PolicyType for Authorize {
@@ -103,7 +107,7 @@ impl PolicyType for Authorize {
         if spec.allow.as_ref().is_some_and(Vec::is_empty) {
             violations.add(format!("{path}.allow"), "would refuse every request: add a rule".to_owned());
         }
-        let scope = context.scope_with_secrets(head_scope());
+        let scope = context.scope_with_secrets(body_scope());
         let mut compile = |rules: Vec<RuleSpec>, field: &str| -> Box<[Rule]> {
             let path = format!("{path}.{field}");
             if rules.len() > ENTRIES_MAX {
@@ -131,6 +135,9 @@ impl PolicyType for Authorize {
 
     fn request_use(fields: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
         let mentions = |texts: &[&str]| RequestUse::is_mentioned(fields, texts);
+        if mentions(&["body.", "body[", "body)", "body,", "in body", "body ==", "body !=", "raw_body"]) {
+            return RequestUse { field_names: FieldNames::Exact, ..RequestUse::CONTENT };
+        }
         RequestUse {
             reads_content: mentions(&["\"methods\"", "request.method", "request.path", "request.query"]),
             field_names: if mentions(&["request.query"]) {
@@ -192,7 +199,8 @@ impl RuleSpec {
             program.map_err(|problems| violations.add_problems(&format!("{path}.when"), &problems)).ok()
         });
         let scopes = self.scopes.unwrap_or_default().into_iter().map(Box::from).collect();
-        Rule { groups: self.groups, consumers: self.consumers, methods, addresses, scopes, when }
+        let body = BodyUse::of(when.iter().flat_map(Program::names));
+        Rule { groups: self.groups, consumers: self.consumers, methods, addresses, scopes, when, body }
     }
 }
 
@@ -205,13 +213,17 @@ enum IfUndecidable {
 }
 
 /// A field of a rule that a request does not match.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 enum Mismatch {
     Methods,
     Groups,
     Consumers,
     Addresses,
     When,
+    /// `when` can't be evaluated before the body is loaded.
+    UnreadBody,
+    /// `when` has used an ambiguous member of the body.
+    AmbiguousBody(Ambiguous),
 }
 
 impl Rule {
@@ -255,11 +267,15 @@ impl Rule {
         if self.addresses.as_ref().is_some_and(|ranges| !is_within(ranges)) {
             return Some(Mismatch::Addresses);
         }
-        let is_true = |program: &Program| match exchange.condition(program, method) {
+        if !exchange.is_body_loaded(self.body) {
+            return Some(Mismatch::UnreadBody);
+        }
+        let is_true = match exchange.condition(self.when.as_ref()?, method) {
             Ok(Ok(is_true)) => is_true,
+            Err(ambiguous) if ambiguous.is_in_body() => return Some(Mismatch::AmbiguousBody(ambiguous)),
             _ => in_doubt,
         };
-        self.when.as_ref().is_some_and(|program| !is_true(program)).then_some(Mismatch::When)
+        (!is_true).then_some(Mismatch::When)
     }
 
     /// True if this `deny` rule matches the request.
@@ -281,14 +297,23 @@ impl Policy for Authorize {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        match self.find_for_methods(exchange, |method| self.find_refusal_reason(exchange, method)) {
+        let objection = self.find_for_methods(exchange, |method| self.check(exchange, method).err());
+        let refusal = match objection {
             Ok(None) => {
                 self.stats.admit();
-                Ok(Verdict::Pass)
+                return Ok(Verdict::Pass);
             }
-            Ok(Some((reason, scopes))) => self.refuse(reason, scopes),
-            Err(TooManyMethods) => self.refuse(Reason::RuleDenied, &[]),
-        }
+            Ok(Some(Objection::Denied(reason, scopes))) => return self.refuse(reason, scopes),
+            Err(TooManyMethods) => return self.refuse(Reason::RuleDenied, &[]),
+            Ok(Some(Objection::AmbiguousBody(ambiguous))) => ambiguous.refusal(),
+            Ok(Some(Objection::UnreadBody(form))) => match exchange.load_body(form) {
+                Ok(Some(wait)) => return Ok(wait),
+                // The body is loaded now, so this happens at most once for each form.
+                Ok(None) => return self.request(exchange),
+                Err(refusal) => refusal,
+            },
+        };
+        refused::refuse(&self.stats, self.is_shadow, || refusal)
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
@@ -296,7 +321,10 @@ impl Policy for Authorize {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
-        Some(self.explain_decision(exchange))
+        let mut rules = self.deny.iter().chain(self.allow.iter().flatten());
+        let uses_body = rules.any(|rule| rule.body != BodyUse::None);
+        let note = if uses_body { " (checked without a body)" } else { "" };
+        Some(self.explain_decision(exchange) + note)
     }
 }
 
@@ -321,28 +349,6 @@ impl Authorize {
         let named = methods.iter().flatten().filter_map(|method| str::from_utf8(method).ok());
         // Targets usually handle HEAD with their GET handler (RFC 9110, section 9.3.2).
         Ok(named.chain((sent == "HEAD").then_some("GET")).find_map(find))
-    }
-
-    /// Returns why the rules refuse the request with this method, and the scopes that it lacks.
-    fn find_refusal_reason(&self, exchange: &Exchange<'_>, method: &str) -> Option<(Reason, &[Box<str>])> {
-        if self.deny.iter().any(|rule| rule.denies(exchange, method)) {
-            return Some((Reason::RuleDenied, &[][..]));
-        }
-        // The scopes of the first rule that matches in all other fields.
-        let mut missing: Option<&[Box<str>]> = None;
-        for rule in self.allow.as_ref()? {
-            let has_scopes = rule.matches_scopes(exchange);
-            if (has_scopes || missing.is_none())
-                && rule.mismatch(exchange, method, IfUndecidable::Differs).is_none()
-            {
-                if has_scopes {
-                    return None;
-                }
-                missing = Some(&rule.scopes);
-            }
-        }
-        let reason = if missing.is_some() { Reason::ScopeMissing } else { Reason::RuleDenied };
-        Some((reason, missing.unwrap_or_default()))
     }
 
     /// Refuses a request, unless the policy is in shadow mode.

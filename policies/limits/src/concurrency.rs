@@ -10,7 +10,7 @@ use http::{HeaderValue, header};
 use limits::{Acquired, Bounds, ConcurrencyLimit};
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
     refused::{self, CustomRefusal, RefusalSpec},
     stats::PolicyStats,
@@ -183,6 +183,11 @@ impl Policy for Concurrency {
                 if let Some(refusal) = on_partition.refusal(exchange) {
                     return self.refuse(exchange, || refusal);
                 }
+                match exchange.load_body(partition::body_use(by)) {
+                    Ok(None) => {}
+                    Ok(Some(wait)) => return Ok(wait),
+                    Err(refusal) => return self.refuse(exchange, || refusal),
+                }
                 let key = match Partition::new(&self.name, group.as_ref(), by, exchange) {
                     Ok(partition) => partition.key(IN_FLIGHT),
                     Err(ambiguous) => return self.refuse(exchange, || ambiguous.refusal()),
@@ -208,7 +213,8 @@ impl Policy for Concurrency {
     }
 
     fn is_early_limit(&self) -> bool {
-        matches!(&self.limit, Limit::Fixed { by, .. } if partition::is_by_address(by))
+        let Limit::Fixed { by, .. } = &self.limit else { return false };
+        partition::is_by_address(by) && partition::body_use(by) == BodyUse::None
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {

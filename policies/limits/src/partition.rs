@@ -8,9 +8,9 @@ use gateway_core::message::reading::{Ambiguous, Reading};
 use http::HeaderName;
 use model::Name;
 use policy::{
-    OneOrList, Violations,
+    BodyUse, OneOrList, Violations,
     exchange::Exchange,
-    facts::{self, head_scope},
+    facts::{self, body_scope},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -125,7 +125,7 @@ pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[P
                 );
                 continue;
             }
-            Word::Expression(text) => match Program::compile(&text, head_scope()) {
+            Word::Expression(text) => match Program::compile(&text, body_scope()) {
                 Ok(program) => Property::Expression(Computed { text: text.into(), program }),
                 Err(problems) => {
                     violations.add_problems(path, &problems);
@@ -295,6 +295,15 @@ impl Partition {
 pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> Option<Name> {
     let has_own_counters = by.iter().any(|part| matches!(part, Property::Consumer | Property::Key));
     group.filter(|_| !has_own_counters).cloned()
+}
+
+/// Returns the form in which the properties need the request body.
+pub(super) fn body_use(by: &[Property]) -> BodyUse {
+    let uses = by.iter().map(|property| match property {
+        Property::Expression(computed) => BodyUse::of(computed.program.names()),
+        _ => BodyUse::None,
+    });
+    uses.max().unwrap_or_default()
 }
 
 /// True if each client address has its own counters, regardless of authentication. An

@@ -17,7 +17,7 @@ use http::HeaderValue;
 use limits::{Decision, Rule};
 use model::{Code, Name, usage::period_key};
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
+    BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,
     refused::{self, CustomRefusal},
@@ -55,6 +55,8 @@ pub(crate) struct RateLimit {
     /// limit that lasts longest.
     limits: Box<[Limit]>,
     cost: Cost,
+    /// The form in which `by` and `cost` need the request body.
+    body: BodyUse,
     on_partition: OnPartition,
     shadow: bool,
     /// Creates the `RateLimit-Policy` header. `None` if responses have no such headers.
@@ -204,11 +206,17 @@ impl Policy for RateLimit {
         if let Some(refusal) = self.on_partition.refusal(exchange) {
             return self.refuse(exchange, || refusal);
         }
-        let partition = match Partition::new(&self.name, self.group.as_ref(), &self.by, exchange) {
-            Ok(partition) => partition,
+        match exchange.load_body(self.body) {
+            Ok(None) => {}
+            Ok(Some(wait)) => return Ok(wait),
+            Err(refusal) => return self.refuse(exchange, || refusal),
+        }
+        let partition = Partition::new(&self.name, self.group.as_ref(), &self.by, exchange);
+        let measured = partition.and_then(|partition| Ok((partition, self.cost.of_request(exchange)?)));
+        let (partition, cost) = match measured {
+            Ok(measured) => measured,
             Err(ambiguous) => return self.refuse(exchange, || ambiguous.refusal()),
         };
-        let cost = self.cost.of_request(exchange);
         let mut counted =
             Charges { charges: SmallVec::new(), at_us: exchange.now_us, header: self.cost.response_header() };
         let mut limit_header = fields::LimitHeader::new(self.policy_header.is_some() && !self.shadow);
@@ -252,7 +260,8 @@ impl Policy for RateLimit {
     }
 
     fn is_early_limit(&self) -> bool {
-        partition::is_by_address(&self.by) && !self.cost.needs_authentication()
+        // Unauthenticated clients must not make the gateway read bodies.
+        self.body == BodyUse::None && partition::is_by_address(&self.by) && !self.cost.needs_authentication()
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {

@@ -105,10 +105,12 @@ impl Exchange<'_> {
     /// True if expressions can use the body in this form, without [`load_body`](Self::load_body).
     pub fn is_body_loaded(&self, form: BodyUse) -> bool {
         let fits = || matches!(self.body_content(self.body_bytes_max()), Content::Whole(_));
+        // A policy may have changed the headers since the body was parsed.
+        let is_plain = |bytes: Bytes| bytes.is_empty() || check_encoding(self.headers, &bytes).is_ok();
         match form {
             BodyUse::None => true,
             BodyUse::Raw => fits(),
-            BodyUse::Json => fits() && self.json_body().is_some(),
+            BodyUse::Json => fits() && self.json_body().is_some() && self.raw_body().is_some_and(is_plain),
         }
     }
 

@@ -15,7 +15,7 @@ const RULES_MAX: usize = 10;
 impl Authorize {
     /// Explains which rule decides the request, or why none does.
     pub(super) fn explain_decision(&self, exchange: &Exchange<'_>) -> String {
-        let refused = |method: &str| self.find_refusal_reason(exchange, method).map(|_| method.to_owned());
+        let refused = |method: &str| self.check(exchange, method).err().map(|_| method.to_owned());
         match self.find_for_methods(exchange, refused) {
             Ok(Some(method)) if method != exchange.method.as_str() => {
                 let rule = self.explain_decision_for(exchange, &method);
@@ -77,6 +77,8 @@ impl Rule {
                 Some(client) => format!("the client's address is {client}"),
                 None => "the client's address can't be read".to_owned(),
             },
+            Mismatch::UnreadBody => "`when` needs the body".to_owned(),
+            Mismatch::AmbiguousBody(ambiguous) => ambiguous.to_string(),
             Mismatch::When => {
                 let method = self.effective_method(exchange, method);
                 match self.when.as_ref().map(|program| exchange.condition(program, method)) {

@@ -3,15 +3,15 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use expression::Program;
-use gateway_core::message::reading;
+use gateway_core::message::reading::{self, Ambiguous};
 use http::HeaderName;
 use jiff::tz::TimeZone;
 use limits::{Rule, Scope};
 use model::Name;
 use policy::{
-    BuildContext, Violations,
+    BodyUse, BuildContext, Violations,
     exchange::Exchange,
-    facts::{self, head_scope},
+    facts::{self, body_scope},
     parse_part,
     refused::RefusalSpec,
 };
@@ -201,20 +201,28 @@ pub(super) enum Cost {
 
 impl Cost {
     /// Returns the cost to charge when the request arrives. If it is ambiguous, charges the
-    /// maximum.
-    pub(super) fn of_request(&self, exchange: &Exchange<'_>) -> u32 {
-        match self {
+    /// maximum, unless the body is at fault.
+    pub(super) fn of_request(&self, exchange: &Exchange<'_>) -> Result<u32, Ambiguous> {
+        Ok(match self {
             Self::Fixed(cost) => *cost,
             Self::Request(header) if reading::header(exchange.headers, header.name.as_str()).len() > 1 => {
                 header.max
             }
             Self::Request(header) => header.read(exchange.headers),
             Self::Expression { value, default, max } => {
-                let Ok(cost) = exchange.measure(value, |cost| cost.as_int()) else { return *max };
+                let cost = match exchange.measure(value, |cost| cost.as_int()) {
+                    Err(ambiguous) if !ambiguous.is_in_body() => return Ok(*max),
+                    cost => cost?,
+                };
                 cost.map_or(*default, |cost| u32::try_from(cost.max(0)).unwrap_or(u32::MAX)).min(*max)
             }
             Self::Response(header) => header.default.min(header.max),
-        }
+        })
+    }
+
+    /// Returns the form in which the cost needs the request body.
+    fn body_use(&self) -> BodyUse {
+        if let Self::Expression { value, .. } = self { BodyUse::of(value.names()) } else { BodyUse::None }
     }
 
     /// True if authentication can change the cost.
@@ -299,6 +307,7 @@ impl<A> Spec<A> {
             name: name.clone(),
             group: group_with_own_counters(&by, context.group),
             policy_header: self.headers.then(|| fields::PolicyHeader::new(&limits, !by.is_empty())),
+            body: partition::body_use(&by).max(cost.body_use()),
             by,
             limits: limits.into(),
             cost,
@@ -364,7 +373,7 @@ impl CostSpec {
                 header(from, violations).map(|header| Cost::Response(header.into()))
             }
             Self::Header(CostSource::Expression(CostComputed { value, default, max })) => {
-                let value = Program::compile(&value, head_scope()).map_err(|problems| {
+                let value = Program::compile(&value, body_scope()).map_err(|problems| {
                     violations.add_problems(path, &problems);
                 });
                 value.ok().map(|value| Cost::Expression { value, default, max })
