@@ -22,6 +22,8 @@ pub struct Scenario {
     origins: BTreeMap<String, Behaviour>,
     #[serde(default)]
     keys: BTreeMap<String, String>,
+    #[serde(default)]
+    secrets: BTreeMap<String, String>,
     config: Value,
     steps: Vec<Step>,
     #[serde(skip)]

@@ -36,6 +36,9 @@ impl ScenarioRunner {
         });
         let mut values: Vec<(String, String)> = origins.collect();
         let secret: Vec<String> = values.iter().map(|(_, address)| address.clone()).collect();
+        for (name, value) in &scenario.secrets {
+            self.cluster.admin(0).must("PUT", &format!("/v1/secrets/{name}"), &json!({"value": value}));
+        }
         self.apply(&scenario.with_values(&values)?.config, true)?;
         for (name, consumer) in &scenario.keys {
             let key = self.cluster.admin(0).must("POST", "/v1/keys?wait=all", &json!({"consumer": consumer}));
