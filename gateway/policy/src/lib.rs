@@ -105,7 +105,7 @@ pub use gateway_core::{
         access::{LogField, PolicyFields},
         metrics::Registry,
     },
-    support::{DIAGNOSTIC, guard::Guard, memory::Memory, violations::Violations},
+    support::{DIAGNOSTIC, guard::Guard, helper, memory::Memory, violations::Violations},
 };
 
 pub use self::{
