@@ -7,6 +7,7 @@ pub fn standard() -> Catalog {
     // Within a stage, types run in this order.
     let families = [
         policies_auth::register,
+        policies_signature::register,
         policies_limits::register,
         policies_cache::register,
         policies_waf::register,
@@ -41,7 +42,8 @@ mod tests {
         assert_eq!(
             catalog.iter().map(|one| one.name).collect::<Vec<_>>().join(" "),
             "cors request-id grpc-web compress error-pages ip client-certificate api-key token-issuer basic \
-             jwt introspect login any-of forward-auth authorize body-limit rate-limit quota added cache waf \
+             jwt introspect login any-of forward-auth signature \
+             authorize body-limit rate-limit quota added cache waf \
              body-digest validate transform soap transcode concurrency fault"
         );
     }
@@ -60,6 +62,7 @@ mod tests {
             ("jwt", r#""issuer":"i","audience":["a"],"keys":{"secret":"s"}"#, &["keys.secret: secret s"]),
             ("introspect", client, &["client.secret: secret s"]),
             ("login", client, &["client.secret: secret s"]),
+            ("signature", r#""format":"github","secrets":["s"]"#, &["secrets[0]: secret s"]),
             ("transcode", r#""schema":"s""#, &["schema: schema s"]),
             ("validate", r#""schema":"s""#, &["schema: schema s"]),
             ("waf", r#""rules":"r","shadow":false"#, &["rules: rule_set r"]),

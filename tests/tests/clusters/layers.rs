@@ -55,6 +55,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("policies-cache", &["base", "expression", "gateway-core", "model", "panics", "policy", "cache"]),
     ("policies-http", &["base", "expression", "gateway-core", "model", "panics", "policy"]),
     ("policies-limits", &["base", "expression", "gateway-core", "model", "panics", "policy", "limits"]),
+    // Only the public interface, like a policy of a user.
+    ("policies-signature", &["model", "policy"]),
     (
         "policies-transform",
         &[
@@ -77,6 +79,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "policies-cache",
             "policies-http",
             "policies-limits",
+            "policies-signature",
             "policies-transform",
             "policies-waf",
             "policy",

@@ -120,6 +120,8 @@ examples:
     - {type: any-of, policies: [a1]}
     - {type: forward-auth, upstream: a1}
     - {type: forward-auth, upstream: a1, send: [a1], cache: {by: [a1], ttl: 1m}}
+    - {type: signature, format: stripe, secrets: [a1]}
+    - {type: signature, format: github, secrets: [a1]}
     - {type: authorize, allow: [{methods: [GET]}], deny: [{methods: [PUT]}]}
     - {type: body-limit, max: 1MiB}
     - {type: rate-limit, limit: {requests: 2, per: 1s}, refusal: {body: a1, content_type: text/plain}}

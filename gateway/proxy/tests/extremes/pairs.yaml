@@ -31,6 +31,7 @@ policies:
   - {type: jwt, issuer: a1, audience: [a1], keys: {secret: a1}, consumer: claims.azp, headers: {x-user: "{claims.sub}"}}
   - {type: jwt, issuer: a1, audience: [a1], keys: {secret: a1}, consumer: claims.azp, hide: false}
   - {type: forward-auth, upstream: a1, path: /auth, take: [x-user], client_headers: [set-cookie]}
+  - {type: signature, format: github, secrets: [a1], shadow: true}
   - {type: authorize, deny: [{methods: [DELETE]}]}
   - {type: rate-limit, by: {header: authorization}, limit: {requests: 100000, per: 1s}}
   - {type: quota, limit: {requests: 100000, per: day}}

@@ -1,0 +1,216 @@
+//! Policy `signature`: refuses webhooks that were not signed with a shared secret.
+
+#![warn(clippy::too_many_lines)]
+
+mod format;
+
+use std::{sync::Arc, time::Duration};
+
+use aws_lc_rs::hmac;
+use model::{Code, Kind, Name, policy::Reference};
+use policy::{
+    BodyUse, BuildContext, BuildResult, Catalog, Declaration, Error, Explain, Policy, PolicyType, Reason,
+    Refusal, Stage, StartContext, Violations,
+    credential_source::CredentialSource,
+    exchange::{Exchange, Verdict},
+    helper, refused,
+    stats::PolicyStats,
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::format::{Failure, Format, Signatures};
+
+/// The maximum number of secrets of a policy. A forged request is hashed once for each secret.
+const SECRETS_MAX: usize = 8;
+/// The default of the libraries of Stripe and Standard Webhooks.
+const DEFAULT_TOLERANCE: Duration = Duration::from_secs(300);
+
+/// Adds the policy type of this crate to a catalog.
+pub fn register(catalog: Catalog) -> Catalog {
+    catalog.with::<Signature>()
+}
+
+/// Accepts only webhooks with a valid signature: GitHub, Stripe or Standard Webhooks.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(extend("x-level" = 2))]
+struct Spec {
+    /// How the sender signs its requests.
+    format: Format,
+    /// The names of stored secrets. A valid signature with any of them is enough.
+    #[schemars(length(min = 1, max = SECRETS_MAX))]
+    secrets: Vec<Name>,
+    /// How far the signed timestamp may be from the node's clock. By default, 5m. Not for `github`.
+    #[serde(default, with = "model::duration::OptionalText")]
+    tolerance: Option<Duration>,
+    /// Only count the requests that would be refused.
+    #[serde(default)]
+    shadow: bool,
+}
+
+/// A compiled `signature` policy. It is cheap to clone, for requests that wait for a helper thread.
+#[derive(Debug, Clone)]
+struct Signature {
+    name: Name,
+    format: Format,
+    keys: Arc<[hmac::Key]>,
+    tolerance: Duration,
+    is_shadow: bool,
+    stats: Arc<PolicyStats>,
+}
+
+impl PolicyType for Signature {
+    const NAME: &'static str = "signature";
+    const EXAMPLE: &'static str = "{format: github, secrets: [hook]}";
+    const STAGE: Stage = Stage::Authenticate;
+    const EXPLAIN: Explain = Explain::Unable("it needs the body of the request");
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let Spec { format, secrets, tolerance, shadow } = spec;
+        let mut violations = Violations::default();
+        let mut error =
+            |field: &str, message: String| violations.add(format!("policies.{name}.{field}"), message);
+        if !(1..=SECRETS_MAX).contains(&secrets.len()) {
+            error("secrets", format!("needs 1 to {SECRETS_MAX} secrets"));
+        }
+        if format == Format::Github && tolerance.is_some() {
+            error("tolerance", "has no effect, because GitHub signs no timestamp: remove it".to_owned());
+        } else if tolerance.is_some_and(|tolerance| tolerance.as_secs() == 0) {
+            error("tolerance", "must be at least 1s".to_owned());
+        }
+        let mut keys = Vec::new();
+        for (at, secret) in secrets.iter().enumerate().take(SECRETS_MAX) {
+            match load_key(format, secret, context) {
+                Ok(key) => keys.push(key),
+                Err(message) => error(&format!("secrets[{at}]"), message),
+            }
+        }
+        violations.into_result()?;
+        Ok(Arc::new(Self {
+            name: name.clone(),
+            format,
+            keys: keys.into(),
+            tolerance: tolerance.unwrap_or(DEFAULT_TOLERANCE),
+            is_shadow: shadow,
+            stats: context.stats(),
+        }))
+    }
+
+    fn references(spec: &Spec) -> Vec<Reference> {
+        Reference::list("secrets", Kind::Secret, &spec.secrets)
+    }
+
+    fn start(_: &mut StartContext<'_>) -> Result<(), Error> {
+        // The reasons must exist before the workers start.
+        for failure in [Failure::Missing, Failure::Malformed, Failure::Expired, Failure::Wrong] {
+            reason(failure);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the key in a stored secret. An error never contains a part of the secret.
+fn load_key(format: Format, name: &Name, context: BuildContext<'_>) -> Result<hmac::Key, String> {
+    let Some(secret) = context.config.and_then(|config| config.secrets.get(name)) else {
+        return Err(format!("there is no secret {name}: store it with `gwctl secret set {name}`"));
+    };
+    format.key(&secret.spec.value.0).ok_or_else(|| match format {
+        Format::Github | Format::Stripe => format!("the secret {name} is empty"),
+        Format::StandardWebhooks => {
+            format!("the secret {name} must be `whsec_` and a key in base64: store it as the sender shows it")
+        }
+    })
+}
+
+/// Returns the reason in logs and metrics. Clients see only the code.
+fn reason(failure: Failure) -> Reason {
+    let name = match failure {
+        Failure::Missing => "signature_missing",
+        Failure::Malformed => "signature_malformed",
+        Failure::Expired => "signature_expired",
+        Failure::Wrong => "signature_wrong",
+    };
+    Reason::add(name, "unauthenticated")
+}
+
+impl Policy for Signature {
+    fn name(&self) -> &Name {
+        &self.name
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        // The headers come first, so that no body is buffered for a request that can't pass.
+        let signatures = match self.read_signatures(exchange) {
+            Ok(signatures) => signatures,
+            Err(failure) => return self.fail(failure),
+        };
+        match exchange.load_body(BodyUse::Raw) {
+            Ok(None) => {}
+            Ok(Some(wait)) => return Ok(wait),
+            Err(refusal) => return self.refuse(refusal),
+        }
+        let Some(body) = exchange.raw_body() else { return self.fail(Failure::Wrong) };
+        if body.len() * self.keys.len() <= helper::DOCUMENT_BYTES_MAX {
+            return self.decide(signatures.is_valid(&self.keys, &body));
+        }
+        let (policy, keys) = (self.clone(), self.keys.clone());
+        Ok(Verdict::wait(async move {
+            let is_valid = helper::run(move || signatures.is_valid(&keys, &body)).await;
+            move |_: &mut Exchange<'_>| match is_valid {
+                Some(is_valid) => policy.decide(is_valid),
+                None => Err(Refusal::new(Code::Unavailable, Reason::Internal, "The node is stopping.")),
+            }
+        }))
+    }
+
+    fn declare(&self) -> Declaration {
+        Declaration {
+            reads: self.format.signed_headers(),
+            credentials: vec![CredentialSource::Header(self.format.signature_header())],
+            requires_credential: !self.is_shadow,
+            ..Declaration::default()
+        }
+    }
+
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
+    }
+}
+
+impl Signature {
+    /// Reads the signatures in the headers, and checks their timestamp.
+    fn read_signatures(&self, exchange: &Exchange<'_>) -> Result<Signatures, Failure> {
+        let signatures = self.format.parse(exchange.headers)?;
+        match signatures.timestamp {
+            Some(time) if time.abs_diff(exchange.now_s()) > self.tolerance.as_secs() => Err(Failure::Expired),
+            _ => Ok(signatures),
+        }
+    }
+
+    fn decide(&self, is_valid: bool) -> Result<Verdict, Refusal> {
+        if !is_valid {
+            return self.fail(Failure::Wrong);
+        }
+        self.stats.admit();
+        Ok(Verdict::Pass)
+    }
+
+    fn fail(&self, failure: Failure) -> Result<Verdict, Refusal> {
+        self.refuse(Refusal::new(
+            Code::Unauthenticated,
+            reason(failure),
+            "The request has no valid signature.",
+        ))
+    }
+
+    /// Refuses a request, unless the policy is in shadow mode.
+    fn refuse(&self, refusal: Refusal) -> Result<Verdict, Refusal> {
+        self.stats.count_reason(refusal.reason);
+        refused::refuse(&self.stats, self.is_shadow, || refusal)
+    }
+}
+
+#[cfg(test)]
+mod tests;
