@@ -91,9 +91,12 @@ pub mod stats;
 
 pub use base::budget::Permit;
 pub use gateway_core::{
-    client::upload::{Content, Upload},
+    client::{
+        filter::{BodyEnd, BodyFilter},
+        upload::{Content, Upload},
+    },
     message::{
-        body::ResponseBody,
+        body::{BodyError, ResponseBody},
         buffered::Missing,
         changes::Dependence,
         error::{Error, ErrorResponse},

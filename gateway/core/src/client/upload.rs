@@ -270,9 +270,13 @@ impl Upload {
     }
 
     /// Lets a filter check or change the body that the target gets.
-    pub fn filter(&mut self, filter: impl BodyFilter + 'static) {
+    pub fn filter<F: BodyFilter + 'static>(&mut self, filter: F) {
         if let Some(source) = self.body.take() {
-            self.body = Some(RequestBody::Changed(Box::new(FilteredBody { source, filter })));
+            self.body = Some(RequestBody::Changed(Box::new(FilteredBody::new(source, filter))));
+        }
+        if !F::KEEPS_LENGTH {
+            // Later policies must read the changed body.
+            (self.content, self.beginning) = (Content::Unread, Bytes::new());
         }
     }
 
