@@ -51,6 +51,11 @@ pub fn admit(client: &Client, upstream: &CompiledUpstream) -> Result<Option<InFl
     })
 }
 
+/// Marks a request of the gateway whose body is sent while its response arrives. It has no total timeout,
+/// and is not sent again once a target may have processed it.
+#[derive(Debug, Clone, Copy)]
+pub struct Duplex;
+
 impl Client {
     /// Sends a request of the gateway itself to an upstream, with the timeouts, retries and TLS
     /// settings of that upstream.
@@ -59,7 +64,10 @@ impl Client {
         upstream: &Arc<CompiledUpstream>,
         request: Request<RequestBody>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let times = Timeouts::new(upstream, &RouteTimeout::default());
+        let times = match request.extensions().get::<Duplex>() {
+            Some(_) => Timeouts::default(),
+            None => Timeouts::new(upstream, &RouteTimeout::default()),
+        };
         let caller = Caller::gateway(&self.own_connection);
         let response =
             self.request(upstream, times, &caller, Box::new(request), &mut ExchangeRecord::default()).await?;

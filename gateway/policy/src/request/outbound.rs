@@ -3,7 +3,10 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
-use gateway_core::message::{body::ResponseBody, reason::Reason};
+use gateway_core::{
+    client::upload::RequestBody,
+    message::{body::ResponseBody, reason::Reason},
+};
 use http::{Request, Response};
 use model::Name;
 
@@ -22,4 +25,13 @@ pub trait Outbound {
     /// In `route explain`, nothing is sent, and the outcome is [`Reason::NoTarget`]. So a type that
     /// sends requests should declare [`Explain::Unable`](crate::Explain::Unable).
     fn send(&self, upstream: &Name, request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>>;
+
+    /// Sends the request of a [`DuplexStream`](crate::duplex::DuplexStream). Policies use that type.
+    fn send_duplex(
+        &self,
+        _upstream: &Name,
+        _request: Request<RequestBody>,
+    ) -> Pin<Box<dyn Future<Output = Outcome>>> {
+        Box::pin(async { Err(Reason::NoTarget) })
+    }
 }

@@ -10,11 +10,35 @@ use policy::{
     directory::Directory,
     outbound::{Outbound, Outcome},
 };
+use upstream::forward::Duplex;
 
 use super::services::Services;
 
 impl Outbound for Services {
-    fn send(&self, upstream: &Name, mut request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>> {
+    fn send(&self, upstream: &Name, request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>> {
+        let request = request.map(|bytes| match bytes.is_empty() {
+            true => RequestBody::Empty,
+            false => RequestBody::Full(Some(bytes)),
+        });
+        self.send_own_request(upstream, request)
+    }
+
+    fn send_duplex(
+        &self,
+        upstream: &Name,
+        mut request: Request<RequestBody>,
+    ) -> Pin<Box<dyn Future<Output = Outcome>>> {
+        request.extensions_mut().insert(Duplex);
+        self.send_own_request(upstream, request)
+    }
+}
+
+impl Services {
+    fn send_own_request(
+        &self,
+        upstream: &Name,
+        mut request: Request<RequestBody>,
+    ) -> Pin<Box<dyn Future<Output = Outcome>>> {
         // Policies may forward client headers, which can contain private cookies.
         self.plan().remove_private_cookies(request.headers_mut());
         let (services, upstream) = (self.this.upgrade(), upstream.clone());
@@ -22,10 +46,6 @@ impl Outbound for Services {
             let services = services.ok_or(Reason::NoTarget)?;
             let found = services.plan().upstream(&upstream).cloned().ok_or(Reason::NoTarget)?;
             let found = if found.is_resolving { services.resolved(found).await } else { found };
-            let request = request.map(|bytes| match bytes.is_empty() {
-                true => RequestBody::Empty,
-                false => RequestBody::Full(Some(bytes)),
-            });
             services.client.send(&found, request).await.map_err(|error| error.reason)
         })
     }

@@ -4,6 +4,7 @@ use gateway_core::client::{replay::Replay, upload::RequestBody};
 use http::{Request, StatusCode};
 use http_body::Body;
 
+use super::Duplex;
 use crate::{
     attempt::SAVED_BYTES_MAX,
     client::Client,
@@ -39,7 +40,9 @@ pub(super) fn prepare(
     let retry = &upstream.spec.retry;
     let method = request.extensions().get::<ClientMethod>().map_or(request.method(), |method| &method.0);
     let repeat = match () {
-        () if retry.attempts == 0 => return (Repeat::Never, None),
+        () if retry.attempts == 0 || request.extensions().get::<Duplex>().is_some() => {
+            return (Repeat::Never, None);
+        }
         () if upstream.retry.allows_method(method) => Repeat::Always,
         () if is_grpc_client && upstream.retry.allows_unavailable_calls() => Repeat::IfUnavailable,
         () => return (Repeat::Never, None),
