@@ -101,6 +101,7 @@ pub use gateway_core::{
         changes::Dependence,
         error::{Error, ErrorResponse},
         oauth::ProviderOutage,
+        path::normalise as normalise_path,
         reason::{AddedReason, Reason},
         refusal::{Form, Refusal},
     },

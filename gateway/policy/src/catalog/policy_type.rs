@@ -153,6 +153,8 @@ pub enum Stage {
     Authorize,
     /// Limits the size and the number of requests.
     Limit,
+    /// Lets other services check and change admitted requests, and all their responses.
+    Process,
     /// Answers requests from stored responses. Later stages don't see these requests.
     Cache,
     /// Checks the content of messages.

@@ -44,6 +44,7 @@ pub struct Hooks {
     pub secrets: AddedSecrets,
     guards: Vec<Box<dyn Guard>>,
     is_compressed: bool,
+    pub(crate) had_credentials: bool,
     origin_access: OriginAccess,
 }
 
@@ -167,6 +168,11 @@ impl Hooks {
     /// True if the response may be compressed.
     pub fn is_compressed(&self) -> bool {
         self.is_compressed
+    }
+
+    /// True if [`record_credentials`](crate::exchange::Exchange::record_credentials) has found any.
+    pub fn had_credentials(&self) -> bool {
+        self.had_credentials
     }
 
     /// Records that the route gives the origin of the request this access.

@@ -56,7 +56,9 @@ impl Cache {
         if effect.dependence > self.settings.dependence() {
             return Err(Unstorable::Personal);
         }
+        // Neither the key nor a background request has a path that an earlier policy has set.
         if exchange.body.is_some()
+            || exchange.new_path.is_some()
             || exchange.headers.contains_key(header::UPGRADE)
             || overrides_method(exchange)
             || condition::has_write_precondition(exchange.headers)
@@ -120,7 +122,9 @@ impl Cache {
             None => {
                 let declared = key::declared_headers(exchange);
                 let identifies = |name| headers::identifies_client(name) || declared.contains(name);
-                exchange.certificate.is_some() || exchange.headers.keys().any(identifies)
+                exchange.certificate.is_some()
+                    || exchange.hooks.had_credentials()
+                    || exchange.headers.keys().any(identifies)
             }
         }
     }
