@@ -6,6 +6,7 @@ mod compressed;
 mod convert;
 mod document;
 mod expression;
+mod ext_proc;
 mod floating_ips;
 mod framing;
 mod gossip;
@@ -36,7 +37,7 @@ mod waf;
 macro_rules! with_target_names {
     ($callback:ident) => {
         $callback! {
-            admin chitchat compressed convert document expression floating_ips framing gossip headers
+            admin chitchat compressed convert document expression ext_proc floating_ips framing gossip headers
             hello imports journal jwt login path peer_certificate proto proto_files proxy_header records
             request responses signing_request sinks summaries tokens transcode validate waf
         }

@@ -9,6 +9,7 @@ pub fn standard() -> Catalog {
         policies_auth::register,
         policies_signature::register,
         policies_limits::register,
+        policies_ext_proc::register,
         policies_cache::register,
         policies_waf::register,
         policies_http::register,
@@ -43,7 +44,7 @@ mod tests {
             catalog.iter().map(|one| one.name).collect::<Vec<_>>().join(" "),
             "cors request-id grpc-web compress error-pages ip client-certificate api-key token-issuer basic \
              jwt introspect login any-of forward-auth signature \
-             authorize body-limit rate-limit quota added cache waf \
+             authorize body-limit rate-limit quota added ext-proc cache waf \
              body-digest validate transform soap transcode concurrency fault"
         );
     }

@@ -53,6 +53,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("testkit", &["base", "gateway", "gateway-core", "model", "policy"]),
     ("policies-auth", &["base", "expression", "gateway-core", "model", "panics", "policy", "upstream"]),
     ("policies-cache", &["base", "expression", "gateway-core", "model", "panics", "policy", "cache"]),
+    ("policies-ext-proc", &["model", "policy"]),
     ("policies-http", &["base", "expression", "gateway-core", "model", "panics", "policy"]),
     ("policies-limits", &["base", "expression", "gateway-core", "model", "panics", "policy", "limits"]),
     // Only the public interface, like a policy of a user.
@@ -77,6 +78,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "policies-auth",
             "policies-cache",
+            "policies-ext-proc",
             "policies-http",
             "policies-limits",
             "policies-signature",
@@ -136,6 +138,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "node",
             "policies",
             "policies-auth",
+            "policies-ext-proc",
             "raft",
             "traffic",
             "transcode",
@@ -171,7 +174,7 @@ const OWNED: [(&str, &[&str]); 8] = [
     ("bincode", &["raft"]),
     ("chitchat", &["fuzz", "node"]),
     ("tonic", &["cluster-proto", "node", "raft"]),
-    ("prost", &["cluster-proto", "fuzz", "journal", "raft", "traffic"]),
+    ("prost", &["cluster-proto", "fuzz", "journal", "policies-ext-proc", "raft", "traffic"]),
     // `waf` only implements the traits with which quick-xml reads. A test below checks that.
     (
         "tokio",
@@ -186,6 +189,7 @@ const OWNED: [(&str, &[&str]); 8] = [
             "panics",
             "policies-auth",
             "policies-cache",
+            "policies-ext-proc",
             "policies-http",
             "policies-waf",
             "policy",

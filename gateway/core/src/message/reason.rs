@@ -122,6 +122,7 @@ reasons! {
     CutOff "cut_off" "unavailable",
     Fault "fault" "fault",
     PolicyTimeout "policy_timeout" "timeout",
+    ProcessorFailed "processor_failed" "unavailable",
     // Problems with the upstream.
     NoTarget "no_target" "unavailable",
     Overflow "overflow" "overflow",

@@ -100,7 +100,8 @@ fn policies(plan: &Plan) -> Vec<Family> {
         &["policy", "reason"],
         "Requests that a policy for API keys, tokens, logins or rules has refused. With \
          `shadow: true`, the requests that it would refuse. Refusals by the service of \
-         `forward-auth` count as `rule_denied`.",
+         `forward-auth` count as `rule_denied`. Failures of an `ext-proc` processor count as \
+         `processor_failed`, also with `on_failure: open`.",
     );
     let mut revocations = Family::gauge(
         "phalanx_revocations",

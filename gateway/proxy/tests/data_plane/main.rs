@@ -20,6 +20,7 @@ mod compose;
 mod compress;
 mod edges;
 mod explain;
+mod ext_proc;
 mod formats;
 mod forwarding;
 mod framing;

@@ -7,6 +7,7 @@ shared:
   upstreams:
     a1: {targets: [{address: "$ORIGIN"}]}
     next: {targets: [{address: "$ORIGIN"}]}
+    processor: {protocol: http2, targets: [{address: "127.0.0.1:1"}]}
   policies:
     a1: {type: api-key}
     cached: {type: cache}
@@ -139,6 +140,7 @@ examples:
     - {type: concurrency, limit: 2, refusal: {body: a1, content_type: text/plain}}
     - {type: concurrency, limit: 2}
     - {type: concurrency, adaptive: {}}
+    - {type: ext-proc, upstream: processor, timeout: 10ms, on_failure: open}
     - {type: cache, public: true, ttl: {"200": 1m}}
     - {type: cache, public: true, heuristic: 0.1}
     - {type: waf, shadow: false, rules: a1, except: [{rules: [1], target: "ARGS:a1"}]}

@@ -1,0 +1,220 @@
+//! The policy `ext-proc` with a real processor.
+
+mod processor;
+
+use model::{Config, Kind, document::Document};
+use serde_json::{Value, json};
+
+use self::processor::{
+    Call, Processor, REQUEST_BODY, REQUEST_HEADERS, RESPONSE_BODY, RESPONSE_HEADERS, answer, field, set_body,
+    set_headers,
+};
+use crate::support::{Client, Origin, TestGateway, header, settings, start, unused_address};
+
+const GET: &str = "GET /a?b HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
+const POST: &str = "POST /a HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: 4\r\n\r\nping";
+const FAILURES: &str = r#"phalanx_auth_refusals_total{policy="p",reason="processor_failed"}"#;
+
+struct Rig {
+    gateway: TestGateway,
+    origin: Origin,
+    processor: Processor,
+}
+
+impl Rig {
+    /// Starts a gateway whose policy has these fields. Its target responds with `pong`.
+    async fn start(fields: Value) -> Self {
+        let (origin, processor) = (Origin::with_body("pong").await, Processor::start().await);
+        let mut policy = json!({"type": "ext-proc", "upstream": "processor", "timeout": "50s"});
+        policy.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        let http2 = |address: String| json!({"protocol": "http2", "targets": [{"address": address}]});
+        let objects = [
+            (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+            (Kind::Upstream, "processor", http2(processor.address.to_string())),
+            (Kind::Upstream, "dead", http2(unused_address().to_string())),
+            (Kind::Policy, "p", policy),
+            (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+        ];
+        Self { gateway: start(settings(), &objects), origin, processor }
+    }
+
+    async fn send(&mut self, request: &str) -> (Client, Call) {
+        let mut client = self.gateway.client().await;
+        client.write(request).await;
+        (client, self.processor.call().await)
+    }
+}
+
+/// An `immediate_response` with 403.
+fn denial() -> Vec<u8> {
+    field(7, [field(1, [8_u8, 0x93, 3]), set_headers(&[("x-why", "rule")]), field(3, "no")].concat())
+}
+
+#[tokio::test]
+async fn a_processor_changes_headers_but_not_framing_or_identity() {
+    let mut rig = Rig::start(json!({})).await;
+    let (mut client, mut call) = rig.send(POST).await;
+    let lines = [
+        (":path", "/x/../y?z"),
+        ("x-a", "1"),
+        ("host", "evil"),
+        ("content-length", "1"),
+        ("x-consumer", "eve"),
+    ];
+    let message = call.reply(REQUEST_HEADERS, &set_headers(&lines)).await;
+    assert!(
+        message.contains(":authority\x1a\x01h") && message.contains(":method\x1a\x04POST"),
+        "{message:?}"
+    );
+    call.reply(RESPONSE_HEADERS, &set_headers(&[(":status", "201"), ("x-b", "2")])).await;
+    let response = client.response().await;
+    assert_eq!((response.status, header(&response.head, "x-b"), &*response.body), (201, Some("2"), "pong"));
+    let seen = rig.origin.last();
+    assert!(seen.head.starts_with("POST /y?z ") && seen.body == "ping", "{seen:?}");
+    let values = ["x-a", "host", "x-consumer"].map(|name| header(&seen.head, name));
+    assert_eq!(values, [Some("1"), Some("h"), None]);
+    assert!(!call.is_cancelled().await);
+}
+
+#[tokio::test]
+async fn buffered_bodies_are_replaced_with_their_length() {
+    let mut rig = Rig::start(json!({"request": "buffered", "response": "buffered"})).await;
+    let (mut client, mut call) = rig.send(POST).await;
+    call.reply(REQUEST_HEADERS, &[]).await;
+    assert!(call.reply(REQUEST_BODY, &set_body("longer request")).await.ends_with("ping\x10\x01"));
+    call.reply(RESPONSE_HEADERS, &[]).await;
+    assert!(call.reply(RESPONSE_BODY, &set_body("longer response")).await.ends_with("pong\x10\x01"));
+    assert_eq!(client.response().await.body, "longer response");
+    assert_eq!(rig.origin.last().body, "longer request");
+}
+
+#[tokio::test]
+async fn streamed_bodies_are_changed_part_by_part() {
+    let mut rig = Rig::start(json!({"request": "streamed", "response": "streamed"})).await;
+    let (mut client, mut call) = rig.send(&POST.replace("ping", "p")).await;
+    call.reply(REQUEST_HEADERS, &[]).await;
+    assert!(call.expect(REQUEST_BODY).await.ends_with("\x01p"));
+    // The next part does not wait for the answer.
+    client.write("ing").await;
+    assert!(call.expect(REQUEST_BODY).await.ends_with("ing\x10\x01"));
+    call.send(&answer(REQUEST_BODY, &set_body("rr")));
+    call.send(&answer(REQUEST_BODY, &[]));
+    call.reply(RESPONSE_HEADERS, &[]).await;
+    call.reply(RESPONSE_BODY, &set_body("other")).await;
+    assert!(client.rest().await.ends_with("\r\nother\r\n0\r\n\r\n"));
+    assert_eq!(rig.origin.last().body, "2\r\nrr\r\n3\r\ning\r\n0\r\n\r\n");
+}
+
+#[tokio::test]
+async fn a_processor_overrides_the_modes_and_replaces_a_body_that_it_has_not_seen() {
+    let mut rig = Rig::start(json!({"response": "none"})).await;
+    let (mut client, mut call) = rig.send(POST).await;
+    call.expect(REQUEST_HEADERS).await;
+    // `response_header_mode: SEND` and `request_body_mode: BUFFERED`.
+    call.send(&[answer(REQUEST_HEADERS, &[]), field(9, [16_u8, 1, 24, 2])].concat());
+    call.reply(REQUEST_BODY, &[]).await;
+    // `status: CONTINUE_AND_REPLACE`.
+    call.reply(RESPONSE_HEADERS, &[vec![8, 1], set_body("new")].concat()).await;
+    assert_eq!(client.response().await.body, "new");
+}
+
+#[tokio::test]
+async fn an_immediate_response_answers_the_client_in_each_phase() {
+    for (mode, earlier, last) in [
+        ("headers", None, REQUEST_HEADERS),
+        ("buffered", Some(REQUEST_HEADERS), REQUEST_BODY),
+        ("streamed", Some(REQUEST_HEADERS), REQUEST_BODY),
+        ("none", None, RESPONSE_HEADERS),
+    ] {
+        let mut rig = Rig::start(json!({"request": mode})).await;
+        let (mut client, mut call) = rig.send(POST).await;
+        if let Some(kind) = earlier {
+            call.reply(kind, &[]).await;
+        }
+        call.expect(last).await;
+        call.send(&denial());
+        let response = client.response().await;
+        let got = (response.status, header(&response.head, "x-why"), &*response.body);
+        assert_eq!(got, (403, Some("rule"), "no"), "{mode}");
+        assert_eq!(rig.origin.count(), usize::from(mode == "none"), "{mode}");
+    }
+}
+
+#[tokio::test]
+async fn a_failure_is_counted_and_refuses_the_request_unless_the_policy_is_open() {
+    let failures: [fn(&mut Call); 4] = [
+        |call| call.end(13),
+        |call| call.send(&answer(REQUEST_BODY, &[])),
+        |call| call.send(&answer(REQUEST_HEADERS, &set_headers(&[("a b", "1")]))),
+        // `request_body_mode: FULL_DUPLEX_STREAMED`.
+        |call| call.send(&[answer(REQUEST_HEADERS, &[]), field(9, [24_u8, 4])].concat()),
+    ];
+    for (on_failure, status) in [("closed", 503), ("open", 200)] {
+        let mut rig = Rig::start(json!({"on_failure": on_failure})).await;
+        for fail in failures {
+            let (mut client, mut call) = rig.send(GET).await;
+            call.expect(REQUEST_HEADERS).await;
+            fail(&mut call);
+            assert_eq!(client.response().await.status, status);
+        }
+        assert_eq!(rig.gateway.metric(FAILURES), Some(4.0));
+    }
+}
+
+#[tokio::test]
+async fn a_silent_or_unreachable_processor_has_failed() {
+    for fields in [json!({"timeout": "20ms"}), json!({"upstream": "dead"})] {
+        let rig = Rig::start(fields).await;
+        assert!(rig.gateway.send(GET).await.starts_with("HTTP/1.1 503 "));
+        assert_eq!((rig.gateway.metric(FAILURES), rig.origin.count()), (Some(1.0), 0));
+    }
+}
+
+#[tokio::test]
+async fn a_streamed_response_breaks_off_after_a_failure_but_continues_after_ok() {
+    for (on_failure, status, is_complete) in [("closed", 13, false), ("open", 13, true), ("closed", 0, true)]
+    {
+        let mut rig =
+            Rig::start(json!({"request": "none", "response": "streamed", "on_failure": on_failure})).await;
+        let (mut client, mut call) = rig.send(GET).await;
+        call.reply(RESPONSE_HEADERS, &[]).await;
+        call.expect(RESPONSE_BODY).await;
+        call.end(status);
+        let response = client.rest().await;
+        let got = (response.contains("pong"), response.ends_with("\r\n0\r\n\r\n"));
+        assert_eq!(got, (is_complete, is_complete), "{on_failure} {status}: {response}");
+    }
+}
+
+#[tokio::test]
+async fn a_body_above_max_is_refused_even_if_the_policy_is_open() {
+    for (request, kind, status) in [("buffered", REQUEST_HEADERS, 413), ("none", RESPONSE_HEADERS, 502)] {
+        let fields = json!({"request": request, "response": "buffered", "max": "3B", "on_failure": "open"});
+        let mut rig = Rig::start(fields).await;
+        let (mut client, mut call) = rig.send(POST).await;
+        call.reply(kind, &[]).await;
+        assert_eq!(client.response().await.status, status);
+    }
+}
+
+#[tokio::test]
+async fn the_stream_is_cancelled_if_the_client_leaves() {
+    let mut rig = Rig::start(json!({"request": "buffered"})).await;
+    let (client, mut call) = rig.send(&POST.replace("ping", "p")).await;
+    call.reply(REQUEST_HEADERS, &[]).await;
+    drop(client);
+    assert!(call.is_cancelled().await);
+}
+
+#[test]
+fn the_upstream_of_a_processor_needs_http2() {
+    let document = json!({
+        "version": 1,
+        "upstreams": {"u": {"targets": [{"address": "127.0.0.1:1"}]}},
+        "policies": {"p": {"type": "ext-proc", "upstream": "u"}},
+    });
+    let change = Document::read(&document.to_string()).unwrap().change(&Config::default(), false);
+    let violations = gateway::check(&policies::standard(), &Config::default(), &change);
+    let paths: Vec<&str> = violations.iter().map(|violation| violation.path.as_str()).collect();
+    assert_eq!(paths, ["policies.p.upstream", "upstreams.u.protocol"]);
+}

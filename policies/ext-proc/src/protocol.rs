@@ -1,0 +1,178 @@
+//! The protocol `envoy.service.ext_proc.v3.ExternalProcessor`, without IO.
+
+pub(crate) mod changes;
+pub(crate) mod framing;
+mod messages;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use prost::Message;
+
+use self::{
+    changes::{Changes, Immediate},
+    messages::{
+        HeaderMap, HeaderValue, HttpBody, HttpHeaders, ProcessingMode, ProcessingRequest, ProcessingResponse,
+        ProtocolConfiguration,
+    },
+};
+use crate::spec::Mode;
+
+/// The path of the gRPC method.
+pub(crate) const METHOD_PATH: &str = "/envoy.service.ext_proc.v3.ExternalProcessor/Process";
+
+/// The message of the exchange that is processed. The value is an index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Request,
+    Response,
+}
+
+/// The content of a message to the processor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Headers,
+    Body,
+}
+
+/// Why a stream can't continue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// The processor has failed. The text is for the log.
+    Processor(&'static str),
+    /// The memory budget for bodies is used up.
+    NoMemory,
+}
+
+const UNSUPPORTED_MODE: Fault = Fault::Processor("the mode is not supported");
+const WRONG_ANSWER: Fault = Fault::Processor("the answer does not fit the message");
+
+/// Creates the messages of one stream, and matches the answers with them. Each direction has its own
+/// order, because a response can begin while the request is still streamed.
+#[derive(Debug)]
+pub(crate) struct Conversation {
+    modes: [Mode; 2],
+    has_begun: bool,
+    unanswered: [VecDeque<Phase>; 2],
+    answers: [VecDeque<Changes>; 2],
+}
+
+impl Conversation {
+    pub(crate) fn new(modes: [Mode; 2]) -> Self {
+        Self { modes, has_begun: false, unanswered: Default::default(), answers: Default::default() }
+    }
+
+    /// Returns the mode, which the processor may have overridden.
+    pub(crate) fn mode(&self, direction: Direction) -> Mode {
+        self.modes[direction as usize]
+    }
+
+    /// Returns the framed message for these header lines.
+    pub(crate) fn headers<'l>(
+        &mut self,
+        direction: Direction,
+        lines: impl Iterator<Item = (&'l str, &'l [u8])>,
+        end_of_stream: bool,
+    ) -> Bytes {
+        let line = |(name, value): (&str, &[u8])| HeaderValue {
+            key: name.into(),
+            value: Vec::new(),
+            raw_value: value.into(),
+        };
+        let headers = Some(HeaderMap { headers: lines.map(line).collect() });
+        let headers = Some(HttpHeaders { headers, end_of_stream });
+        let message = match direction {
+            Direction::Request => ProcessingRequest { request_headers: headers, ..Default::default() },
+            Direction::Response => ProcessingRequest { response_headers: headers, ..Default::default() },
+        };
+        self.frame(direction, Phase::Headers, message)
+    }
+
+    /// Returns the framed message for a body, or for a part of it.
+    pub(crate) fn body(&mut self, direction: Direction, body: Bytes, end_of_stream: bool) -> Bytes {
+        let body = Some(HttpBody { body, end_of_stream });
+        let message = match direction {
+            Direction::Request => ProcessingRequest { request_body: body, ..Default::default() },
+            Direction::Response => ProcessingRequest { response_body: body, ..Default::default() },
+        };
+        self.frame(direction, Phase::Body, message)
+    }
+
+    fn frame(&mut self, direction: Direction, phase: Phase, mut message: ProcessingRequest) -> Bytes {
+        self.unanswered[direction as usize].push_back(phase);
+        if !std::mem::replace(&mut self.has_begun, true) {
+            let [request_body_mode, response_body_mode] = self.modes.map(|mode| match mode {
+                Mode::None | Mode::Headers => messages::BODY_NONE,
+                Mode::Streamed => messages::BODY_STREAMED,
+                Mode::Buffered => messages::BODY_BUFFERED,
+            });
+            message.protocol_config = Some(ProtocolConfiguration { request_body_mode, response_body_mode });
+        }
+        framing::encode(&message)
+    }
+
+    /// Reads a message of the processor. Returns the response if the processor answers the client itself.
+    pub(crate) fn receive(&mut self, message: Bytes) -> Result<Option<Immediate>, Fault> {
+        let message =
+            ProcessingResponse::decode(message).map_err(|_| Fault::Processor("the answer is not valid"))?;
+        if let Some(immediate) = message.immediate_response {
+            return Immediate::read(immediate).map(Some);
+        }
+        let answers = [
+            (Direction::Request, Phase::Headers, message.request_headers),
+            (Direction::Response, Phase::Headers, message.response_headers),
+            (Direction::Request, Phase::Body, message.request_body),
+            (Direction::Response, Phase::Body, message.response_body),
+        ];
+        let answer =
+            answers.into_iter().find_map(|(direction, phase, answer)| Some((direction, phase, answer?)));
+        let Some((direction, phase, answer)) = answer else {
+            // Envoy also ignores a new timeout unless its config allows one.
+            return message.override_message_timeout.map(|_| None).ok_or(WRONG_ANSWER);
+        };
+        if self.unanswered[direction as usize].pop_front() != Some(phase) {
+            return Err(WRONG_ANSWER);
+        }
+        let changes = Changes::read(answer.response.unwrap_or_default(), phase)?;
+        if let (Phase::Headers, Some(modes)) = (phase, message.mode_override) {
+            self.override_modes(direction, &modes)?;
+        }
+        self.answers[direction as usize].push_back(changes);
+        Ok(None)
+    }
+
+    /// Takes the oldest answer for this direction.
+    pub(crate) fn take_answer(&mut self, direction: Direction) -> Option<Changes> {
+        self.answers[direction as usize].pop_front()
+    }
+
+    /// Applies the `mode_override` of the answer to the headers of this direction.
+    fn override_modes(&mut self, direction: Direction, new: &ProcessingMode) -> Result<(), Fault> {
+        let with_body = |body: i32| match body {
+            messages::BODY_NONE => Ok(Mode::Headers),
+            messages::BODY_STREAMED => Ok(Mode::Streamed),
+            messages::BODY_BUFFERED => Ok(Mode::Buffered),
+            _ => Err(UNSUPPORTED_MODE),
+        };
+        if [new.request_trailer_mode, new.response_trailer_mode].contains(&messages::HEADERS_SEND) {
+            return Err(UNSUPPORTED_MODE);
+        }
+        let (request, response) = (with_body(new.request_body_mode)?, with_body(new.response_body_mode)?);
+        if direction == Direction::Response {
+            self.modes[Direction::Response as usize] = response;
+            return Ok(());
+        }
+        let was_skipped = self.mode(Direction::Response) == Mode::None;
+        let response = match (new.response_header_mode, response) {
+            (messages::HEADERS_SKIP, Mode::Headers) => Mode::None,
+            (messages::HEADERS_DEFAULT, Mode::Headers) if was_skipped => Mode::None,
+            (messages::HEADERS_DEFAULT | messages::HEADERS_SEND, mode) => mode,
+            _ => return Err(UNSUPPORTED_MODE),
+        };
+        self.modes = [request, response];
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,177 @@
+//! The changes that a processor asks for. An answer is checked completely before any of it applies.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, uri::PathAndQuery};
+use policy::{ResponseBody, normalise_path};
+use prost::Message;
+
+use super::{
+    Fault, Phase, UNSUPPORTED_MODE,
+    messages::{CONTINUE_AND_REPLACE, CommonResponse, HeaderMutation, ImmediateResponse},
+};
+
+/// The maximum size of the header changes in one answer.
+const MUTATION_BYTES_MAX: usize = 128 * 1024;
+/// The maximum number of headers that one answer sets. A `HeaderMap` has a limited capacity.
+const SET_MAX: usize = 64;
+/// Headers for routing, framing and the connection. Their changes are ignored.
+const IGNORED: [&str; 10] = [
+    "connection",
+    "content-length",
+    "expect",
+    "host",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
+const INVALID_HEADER: Fault = Fault::Processor("a header is not valid");
+const INVALID_STATUS: Fault = Fault::Processor("the status is not 200 to 599");
+
+/// The changes in one answer.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// The normalised path, and the query.
+    pub(crate) target: Option<(String, Option<String>)>,
+    pub(crate) status: Option<StatusCode>,
+    pub(crate) removed: Vec<HeaderName>,
+    pub(crate) set: Vec<SetHeader>,
+    pub(crate) body: Option<Bytes>,
+    /// True if the processor wants no more messages in this direction.
+    pub(crate) is_final: bool,
+}
+
+/// A header line from the processor.
+#[derive(Debug)]
+pub(crate) struct SetHeader {
+    pub(crate) name: HeaderName,
+    pub(crate) value: HeaderValue,
+    /// True if other lines with this name stay.
+    pub(crate) is_appended: bool,
+}
+
+/// A response with which the processor answers the client itself.
+#[derive(Debug, Clone)]
+pub(crate) struct Immediate {
+    pub(crate) status: StatusCode,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+/// Returns a name as servers read it that treat all punctuation like `-` (RFC 3875, section 4.1.18).
+pub(crate) fn plain_spelling(name: &HeaderName) -> String {
+    name.as_str().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-")
+}
+
+/// True if a response with this status can have a body (RFC 9110, section 6.4.1).
+pub(crate) fn allows_body(status: StatusCode) -> bool {
+    !status.is_informational() && !matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+}
+
+impl Changes {
+    /// Checks the answer to a message of this phase.
+    pub(super) fn read(answer: CommonResponse, phase: Phase) -> Result<Self, Fault> {
+        let mut changes = Self::read_headers(answer.header_mutation)?;
+        changes.is_final = answer.status == CONTINUE_AND_REPLACE;
+        if let Some(mutation) = answer.body_mutation.filter(|_| changes.is_final || phase == Phase::Body) {
+            if mutation.streamed_response.is_some() {
+                return Err(UNSUPPORTED_MODE);
+            }
+            changes.body = if mutation.clear_body { Some(Bytes::new()) } else { mutation.body };
+        }
+        Ok(changes)
+    }
+
+    fn read_headers(mutation: Bytes) -> Result<Self, Fault> {
+        let too_many = Fault::Processor("the answer has too many or too large headers");
+        if mutation.len() > MUTATION_BYTES_MAX {
+            return Err(too_many);
+        }
+        let mutation = HeaderMutation::decode(mutation).map_err(|_| INVALID_HEADER)?;
+        if mutation.set_headers.len() > SET_MAX {
+            return Err(too_many);
+        }
+        let mut changes = Self::default();
+        for name in &mutation.remove_headers {
+            changes.removed.extend(read_name(name.as_bytes())?);
+        }
+        for option in mutation.set_headers {
+            let Some(line) = option.header else { continue };
+            let value = if line.raw_value.is_empty() { line.value } else { line.raw_value };
+            match line.key.as_slice() {
+                b":path" => {
+                    changes.target =
+                        Some(read_target(&value).ok_or(Fault::Processor("the path is not safe"))?)
+                }
+                b":status" => changes.status = Some(check_status(StatusCode::from_bytes(&value).ok())?),
+                name => {
+                    let Some(name) = read_name(name)? else { continue };
+                    let value = HeaderValue::from_bytes(value.trim_ascii()).map_err(|_| INVALID_HEADER)?;
+                    let is_appended = option.append.is_some_and(|append| append.value);
+                    changes.set.push(SetHeader { name, value, is_appended });
+                }
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Removes headers, and then sets headers.
+    pub(crate) fn apply_to_headers(self, headers: &mut HeaderMap) {
+        for name in self.removed {
+            headers.remove(name);
+        }
+        for SetHeader { name, value, is_appended } in self.set {
+            if !is_appended {
+                headers.remove(&name);
+            }
+            // `SET_MAX` keeps the map below its capacity.
+            let _ = headers.try_append(name, value);
+        }
+    }
+}
+
+/// Parses the name of a header. Returns `None` if the processor can't change this header.
+fn read_name(name: &[u8]) -> Result<Option<HeaderName>, Fault> {
+    if name.starts_with(b":") {
+        return Ok(None);
+    }
+    let name = HeaderName::from_bytes(name).map_err(|_| INVALID_HEADER)?;
+    let is_ignored = IGNORED.contains(&plain_spelling(&name).as_str());
+    Ok((!is_ignored).then_some(name))
+}
+
+/// Parses `:path` by the rules for the requests of clients.
+fn read_target(value: &[u8]) -> Option<(String, Option<String>)> {
+    let text = std::str::from_utf8(value).ok().filter(|text| text.is_ascii() && !text.contains('#'))?;
+    let (path, query) = text.split_once('?').unwrap_or((text, ""));
+    PathAndQuery::try_from(format!("/?{query}")).ok()?;
+    Some((normalise_path(path).ok()?.into_owned(), (!query.is_empty()).then(|| query.to_owned())))
+}
+
+fn check_status(status: Option<StatusCode>) -> Result<StatusCode, Fault> {
+    status.filter(|status| (200..600).contains(&status.as_u16())).ok_or(INVALID_STATUS)
+}
+
+impl Immediate {
+    pub(super) fn read(response: ImmediateResponse) -> Result<Self, Fault> {
+        let status = match response.status.map_or(0, |status| status.code) {
+            0 => StatusCode::OK,
+            code => check_status(u16::try_from(code).ok().and_then(|code| StatusCode::from_u16(code).ok()))?,
+        };
+        let body = if allows_body(status) { response.body } else { Bytes::new() };
+        let mut headers = HeaderMap::new();
+        Changes::read_headers(response.headers)?.apply_to_headers(&mut headers);
+        if !body.is_empty() {
+            headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("text/plain"));
+        }
+        Ok(Self { status, headers, body })
+    }
+
+    pub(crate) fn into_response(self) -> Response<ResponseBody> {
+        let mut response = Response::new(ResponseBody::full(self.body));
+        (*response.status_mut(), *response.headers_mut()) = (self.status, self.headers);
+        response
+    }
+}

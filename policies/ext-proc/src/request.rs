@@ -1,0 +1,204 @@
+//! Sends a request to the processor, and applies the answers.
+
+use std::{borrow::Cow, sync::Arc};
+
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, header};
+use model::Code;
+use policy::{
+    Content, Declaration, Reason, Refusal, Upload,
+    exchange::{Exchange, Verdict},
+};
+
+use crate::{
+    parts::PartFilter,
+    protocol::{
+        Direction,
+        changes::{Changes, plain_spelling},
+    },
+    response,
+    session::{Session, Stop},
+    spec::{Mode, Processor},
+};
+
+/// The name prefixes of the headers in which the gateway describes the client to targets.
+const PROTECTED_PREFIXES: [&str; 5] =
+    ["client-cert", "x-client-cert", "x-consumer", "x-forwarded", "x-phalanx-"];
+/// Other headers that describe the client, or the way of its request.
+const PROTECTED: [&str; 4] = ["forwarded", "via", "x-real-ip", "x-request-id"];
+
+type Decision = Result<Verdict, Refusal>;
+
+/// Sends the headers to the processor, unless it gets only the response.
+pub(crate) fn begin(processor: &Arc<Processor>, exchange: &mut Exchange<'_>) -> Verdict {
+    let session = Session::new(processor, exchange);
+    if session.mode(Direction::Request) == Mode::None {
+        return pass(&session, exchange, false);
+    }
+    exchange.directory.remove_private_cookies(exchange.headers);
+    exchange.record_credentials();
+    send_headers(&session, exchange);
+    Verdict::wait(async move {
+        let answer = session.answer(Direction::Request).await;
+        move |exchange: &mut Exchange<'_>| match answer {
+            Ok(changes) => after_headers(session, exchange, changes),
+            Err(stop) => end(&session, stop),
+        }
+    })
+}
+
+fn send_headers(session: &Session, exchange: &Exchange<'_>) {
+    let path = exchange.new_path.as_deref().unwrap_or(exchange.path);
+    let target = exchange.query.as_deref().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+    let scheme = exchange.arrival.scheme(exchange.headers).as_str();
+    let address = exchange.client.exact().map(|address| address.to_string());
+    let own = [
+        (":authority", Some(exchange.headers.get(header::HOST).map_or(&[][..], HeaderValue::as_bytes))),
+        (":path", Some(target.as_bytes())),
+        (":method", Some(exchange.method.as_str().as_bytes())),
+        (":scheme", Some(scheme.as_bytes())),
+        ("x-forwarded-for", address.as_deref().map(str::as_bytes)),
+        ("x-forwarded-proto", Some(scheme.as_bytes())),
+        ("x-request-id", Some(exchange.id.as_bytes())),
+    ];
+    let others = exchange.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    let others = others.filter(|(name, _)| *name != "host" && own.iter().all(|(known, _)| known != name));
+    let lines = own.into_iter().filter_map(|(name, value)| Some((name, value?))).chain(others);
+    session.send_headers(Direction::Request, lines, exchange.body.is_none());
+}
+
+fn after_headers(session: Session, exchange: &mut Exchange<'_>, mut changes: Changes) -> Decision {
+    let mode = if changes.is_final { Mode::None } else { session.mode(Direction::Request) };
+    let new_body = changes.body.take();
+    change_head(exchange, changes);
+    if let Some(body) = new_body {
+        // The client's body is read first, so that its connection stays usable.
+        return with_body(session, exchange, move |session, exchange, _| {
+            replace_body(exchange, body)?;
+            Ok(pass(&session, exchange, false))
+        });
+    }
+    match (mode, exchange.body.as_mut()) {
+        (Mode::Buffered, Some(_)) => {
+            with_body(session, exchange, |session, _, body| Ok(send_body(session, body)))
+        }
+        (Mode::Streamed, Some(body)) => {
+            body.filter(PartFilter::new(session.clone(), Direction::Request));
+            exchange.headers.remove(header::CONTENT_LENGTH);
+            Ok(pass(&session, exchange, true))
+        }
+        _ => Ok(pass(&session, exchange, false)),
+    }
+}
+
+/// Reads the body into memory, and then calls `next` with it.
+fn with_body<F>(session: Session, exchange: &mut Exchange<'_>, next: F) -> Decision
+where
+    F: FnOnce(Session, &mut Exchange<'_>, Bytes) -> Decision + 'static,
+{
+    let bytes_max = session.processor.bytes_max;
+    match exchange.body_content(bytes_max) {
+        Content::Whole(body) => next(session, exchange, body),
+        Content::Unread => {
+            Ok(Verdict::read_body(bytes_max, move |exchange| with_body(session, exchange, next)))
+        }
+        Content::TooLarge(_) => {
+            session.processor.stats.refuse();
+            Err(Refusal::body_too_large(bytes_max as u64))
+        }
+    }
+}
+
+fn send_body(session: Session, body: Bytes) -> Verdict {
+    let permit = session.send_body(Direction::Request, body, true);
+    Verdict::wait(async move {
+        let answer = session.answer(Direction::Request).await;
+        drop(permit);
+        move |exchange: &mut Exchange<'_>| match answer {
+            Ok(changes) => after_body(&session, exchange, changes),
+            Err(stop) => end(&session, stop),
+        }
+    })
+}
+
+fn after_body(session: &Session, exchange: &mut Exchange<'_>, mut changes: Changes) -> Decision {
+    if let Some(body) = changes.body.take() {
+        replace_body(exchange, body)?;
+    }
+    change_head(exchange, changes);
+    Ok(pass(session, exchange, false))
+}
+
+/// Applies the changes of the path and of the headers, except those of protected headers.
+fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
+    if let Some((path, query)) = changes.target.take() {
+        // The route's rewrite still applies if only the query changes.
+        exchange.new_path = (path != exchange.path).then_some(path);
+        exchange.query = query.map(Cow::Owned);
+    }
+    if changes.set.is_empty() && changes.removed.is_empty() {
+        return;
+    }
+    let mut identity_headers: Vec<String> = Vec::new();
+    exchange.remaining.for_each_declaration(&mut |declaration: &Declaration| {
+        identity_headers.extend(declaration.identity_headers.iter().map(plain_spelling));
+    });
+    let is_allowed = |name: &HeaderName| {
+        let name = plain_spelling(name);
+        !(PROTECTED.contains(&name.as_str())
+            || PROTECTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+            || identity_headers.contains(&name))
+    };
+    changes.removed.retain(is_allowed);
+    changes.set.retain(|line| is_allowed(&line.name));
+    // The client may have sent these headers in another spelling, or as trailers.
+    let replaced = changes.set.iter().filter(|line| !line.is_appended).map(|line| &line.name);
+    let names: Vec<HeaderName> = replaced.chain(&changes.removed).cloned().collect();
+    exchange.remove_headers(&names);
+    changes.apply_to_headers(exchange.headers);
+}
+
+fn replace_body(exchange: &mut Exchange<'_>, body: Bytes) -> Result<(), Refusal> {
+    let length = body.len();
+    match exchange.body.as_mut() {
+        Some(upload) => upload.replace(body).map_err(|_| {
+            let text = "The gateway has no memory left for the request's body. Try again later.";
+            Refusal::new(Code::Unavailable, Reason::Overloaded, text)
+        })?,
+        None if body.is_empty() => return Ok(()),
+        None => *exchange.body = Some(Upload::from_bytes(body)),
+    }
+    exchange.headers.remove(header::TRAILER);
+    exchange.headers.insert(header::CONTENT_LENGTH, length.into());
+    Ok(())
+}
+
+/// Lets the request continue. `is_streamed` is true if a filter still sends its body to the processor.
+fn pass(session: &Session, exchange: &mut Exchange<'_>, is_streamed: bool) -> Verdict {
+    session.processor.stats.admit();
+    let gets_response = session.mode(Direction::Response) != Mode::None;
+    // The hooks also replace the error that follows if the filter stops the request.
+    if gets_response || is_streamed {
+        response::add_hooks(session, exchange);
+    }
+    if !gets_response {
+        session.finish(Direction::Response);
+    }
+    if !is_streamed {
+        session.finish(Direction::Request);
+    }
+    Verdict::Pass
+}
+
+/// Refuses the request, or answers it with the processor's response.
+fn end(session: &Session, stop: Stop) -> Decision {
+    let stats = &session.processor.stats;
+    match &stop {
+        Stop::Respond(immediate) if immediate.status.as_u16() < 400 => stats.admit(),
+        _ => stats.refuse(),
+    }
+    match stop {
+        Stop::Refuse(refusal) => Err(*refusal),
+        Stop::Respond(immediate) => Ok(Verdict::respond(immediate.into_response())),
+    }
+}

@@ -1,0 +1,216 @@
+//! Sends a response to the processor, and applies the answers.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, Response, StatusCode, header};
+use http_body::Body;
+use model::Code;
+use policy::{
+    BodyError, BodyFilter, ErrorResponse, Missing, Reason, Refusal, ResponseBody,
+    exchange::Exchange,
+    hooks::{ResponseFacts, ResponseHook},
+};
+
+use crate::{
+    parts::PartFilter,
+    protocol::{
+        Direction, Phase,
+        changes::{Changes, allows_body},
+    },
+    session::{Session, Stop},
+    spec::Mode,
+};
+
+/// The headers that are wrong after a change of the body.
+const OF_OLD_BODY: [&str; 5] = ["content-length", "content-digest", "repr-digest", "digest", "content-md5"];
+
+/// Handles one phase of the response. A buffered body has its own hook, because the answer to the headers
+/// decides whether the body is read.
+#[derive(Debug)]
+struct ProcessResponse {
+    session: Session,
+    phase: Phase,
+    is_head: bool,
+    is_upgrade: bool,
+    /// `None` if the processor was not asked.
+    changes: Option<Changes>,
+    stop: Option<Stop>,
+}
+
+pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
+    let (is_head, is_upgrade) =
+        (*exchange.method == Method::HEAD, exchange.headers.contains_key(header::UPGRADE));
+    // Hooks run in reverse order.
+    for phase in [Phase::Body, Phase::Headers] {
+        let session = session.clone();
+        exchange.hooks.on_response(ProcessResponse {
+            session,
+            phase,
+            is_head,
+            is_upgrade,
+            changes: None,
+            stop: None,
+        });
+    }
+}
+
+impl ProcessResponse {
+    fn has_body(&self, response: &Response<ResponseBody>) -> bool {
+        !self.is_head && allows_body(response.status()) && !response.body().is_end_stream()
+    }
+
+    /// True if the response opens a tunnel. A client with HTTP/2 gets 200 for that.
+    fn is_tunnel(&self, response: &Response<ResponseBody>) -> bool {
+        response.status().is_informational()
+            || (self.is_upgrade && response.status().is_success() && response.body().is_end_stream())
+    }
+
+    fn send_headers(&self, response: &Response<ResponseBody>) {
+        let status = response.status();
+        let others = response.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+        let lines = std::iter::once((":status", status.as_str().as_bytes())).chain(others);
+        self.session.send_headers(Direction::Response, lines, !self.has_body(response));
+    }
+
+    fn apply(&self, mut changes: Changes, response: &mut Response<ResponseBody>) {
+        if !self.is_tunnel(response) {
+            if let Some(status) = changes.status {
+                set_status(response, status);
+            }
+            if let Some(body) = changes.body.take().filter(|_| allows_body(response.status())) {
+                replace_body(response, body);
+            }
+        }
+        let is_body_next = self.phase == Phase::Headers && !changes.is_final && self.has_body(response);
+        changes.apply_to_headers(response.headers_mut());
+        match self.session.mode(Direction::Response) {
+            Mode::Buffered if is_body_next => {}
+            Mode::Streamed if is_body_next => {
+                forget_old_body(response.headers_mut());
+                response.body_mut().filter(PartFilter::new(self.session.clone(), Direction::Response));
+            }
+            _ => self.session.finish(Direction::Response),
+        }
+    }
+}
+
+impl ResponseHook for ProcessResponse {
+    fn reads_body(&self, _: &Response<ResponseBody>) -> Option<usize> {
+        let is_buffered =
+            self.phase == Phase::Body && self.session.mode(Direction::Response) == Mode::Buffered;
+        is_buffered.then_some(self.session.processor.bytes_max)
+    }
+
+    /// Otherwise a client could fetch a body in ranges that the processor does not recognize.
+    fn needs_whole_body(&self, _: Option<&HeaderMap>) -> bool {
+        matches!(self.session.mode(Direction::Response), Mode::Buffered | Mode::Streamed)
+    }
+
+    fn prepare<'h>(
+        &'h mut self,
+        response: &Response<ResponseBody>,
+        _: &ResponseFacts<'_>,
+    ) -> Option<Pin<Box<dyn Future<Output = ()> + 'h>>> {
+        let permit = match (self.phase, self.session.mode(Direction::Response)) {
+            (Phase::Body, Mode::Buffered) => {
+                match buffered_body(response, self.session.processor.bytes_max) {
+                    Ok(body) => self.session.send_body(Direction::Response, body, true),
+                    Err(stop) => {
+                        self.stop = Some(stop);
+                        return None;
+                    }
+                }
+            }
+            (Phase::Body, _) | (_, Mode::None) => {
+                self.stop = self.session.take_stop();
+                return None;
+            }
+            (Phase::Headers, _) => {
+                self.send_headers(response);
+                None
+            }
+        };
+        Some(Box::pin(async move {
+            self.changes = self.session.answer(Direction::Response).await.ok();
+            self.stop = self.session.take_stop();
+            drop(permit);
+        }))
+    }
+
+    fn failure(&self) -> Option<ErrorResponse> {
+        self.stop.clone().filter(|stop| matches!(stop, Stop::Refuse(_))).map(Stop::into_error)
+    }
+
+    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+        if let Some(Stop::Respond(immediate)) = self.stop.take() {
+            *response = immediate.into_response();
+            facts.has_recovered.set(facts.problem.is_some());
+        } else if let Some(changes) = self.changes.take() {
+            self.apply(changes, response);
+        }
+    }
+}
+
+/// Returns the whole body, or the error for the client.
+fn buffered_body(response: &Response<ResponseBody>, bytes_max: usize) -> Result<Bytes, Stop> {
+    let (reason, text) = match response.body().content() {
+        Ok(body) if body.len() <= bytes_max => return Ok(body.clone()),
+        Ok(_) | Err(Missing::Larger) => {
+            (Reason::InvalidResponse, "The response is too large to be processed.")
+        }
+        Err(Missing::Broken) => (Reason::ResponseIncomplete, "The response of the upstream is incomplete."),
+        Err(Missing::NoMemory) => return Err(Stop::unavailable(Reason::Overloaded)),
+    };
+    Err(Stop::Refuse(Box::new(
+        Refusal::new(Code::Unavailable, reason, text).with_status(StatusCode::BAD_GATEWAY),
+    )))
+}
+
+fn set_status(response: &mut Response<ResponseBody>, status: StatusCode) {
+    if allows_body(status) != allows_body(response.status()) {
+        forget_old_body(response.headers_mut());
+        *response.body_mut() = ResponseBody::empty();
+    }
+    *response.status_mut() = status;
+}
+
+fn replace_body(response: &mut Response<ResponseBody>, body: Bytes) {
+    forget_old_body(response.headers_mut());
+    if response.body().trailers().is_some() {
+        response.body_mut().filter(Replacement(Some(body)));
+    } else {
+        response.headers_mut().remove(header::TRAILER);
+        response.headers_mut().insert(header::CONTENT_LENGTH, body.len().into());
+        response.body_mut().replace(body);
+    }
+}
+
+fn forget_old_body(headers: &mut HeaderMap) {
+    for name in OF_OLD_BODY {
+        headers.remove(name);
+    }
+}
+
+/// Replaces a body and keeps its trailers, which have the status of a gRPC call.
+#[derive(Debug)]
+struct Replacement(Option<Bytes>);
+
+impl BodyFilter for Replacement {
+    const KEEPS_LENGTH: bool = false;
+
+    fn data(&mut self, _: Bytes) -> Result<Bytes, BodyError> {
+        Ok(Bytes::new())
+    }
+
+    fn poll_output(&mut self, _: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BodyError>> {
+        Poll::Ready(Ok(self.0.take()))
+    }
+
+    fn has_output(&self) -> bool {
+        self.0.is_some()
+    }
+}

@@ -1,0 +1,271 @@
+//! The stream to the processor for one exchange, with its timeouts and failures.
+
+use std::{
+    cell::RefCell,
+    fmt,
+    pin::Pin,
+    rc::Rc,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker, ready},
+};
+
+use bytes::Bytes;
+use futures::task::AtomicWaker;
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use model::Code;
+use policy::{
+    DIAGNOSTIC, ErrorResponse, Permit, Reason, Refusal,
+    duplex::{DuplexStream, Received},
+    exchange::Exchange,
+};
+use tokio::time::Sleep;
+
+use crate::{
+    protocol::{
+        Conversation, Direction, Fault, METHOD_PATH,
+        changes::{Changes, Immediate},
+        framing::{Budget, Decoder},
+    },
+    spec::{Mode, OnFailure, Processor},
+};
+
+/// How much larger than the policy's `max` an answer may be.
+const ANSWER_EXTRA_BYTES: usize = 1024 * 1024;
+/// The memory that a message about a body needs besides the body.
+pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 256;
+const GRPC_STATUS: &str = "grpc-status";
+
+/// Why an exchange must not continue.
+#[derive(Debug, Clone)]
+pub(crate) enum Stop {
+    Refuse(Box<Refusal>),
+    Respond(Box<Immediate>),
+}
+
+impl Stop {
+    /// Returns a refusal with 503.
+    pub(crate) fn unavailable(reason: Reason) -> Self {
+        let text = "The request can't be processed now. Try again later.";
+        Self::Refuse(Box::new(Refusal::new(Code::Unavailable, reason, text)))
+    }
+
+    /// Returns the error for a place where the processor's own response can't be sent.
+    pub(crate) fn into_error(self) -> ErrorResponse {
+        match self {
+            Self::Refuse(refusal) => {
+                let Refusal { code, reason, detail, form, .. } = *refusal;
+                ErrorResponse::refusal(code, reason, detail, form)
+            }
+            Self::Respond(_) => ErrorResponse::refusal(Code::Denied, Reason::RuleDenied, "", None),
+        }
+    }
+}
+
+/// A handle to the stream, which both directions share. Dropping the last handle cancels the stream.
+#[derive(Clone)]
+pub(crate) struct Session {
+    pub(crate) processor: Arc<Processor>,
+    state: Rc<RefCell<State>>,
+}
+
+/// The arrays have an element for each [`Direction`].
+struct State {
+    conversation: Conversation,
+    decoder: Decoder,
+    budget: Budget,
+    /// `None` once the processor gets no more messages.
+    stream: Option<DuplexStream>,
+    stop: Option<Stop>,
+    is_stop_taken: bool,
+    is_finished: [bool; 2],
+    timers: [Option<Pin<Box<Sleep>>>; 2],
+    wakers: Arc<Wakers>,
+}
+
+/// Wakes both directions. They can run in different tasks, but the stream keeps only one waker.
+#[derive(Default)]
+struct Wakers([AtomicWaker; 2]);
+
+impl Wake for Wakers {
+    fn wake(self: Arc<Self>) {
+        self.0.iter().for_each(AtomicWaker::wake);
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("Session").field(&self.processor.name).finish()
+    }
+}
+
+impl Session {
+    /// Prepares the stream. It opens with the first wait for an answer.
+    pub(crate) fn new(processor: &Arc<Processor>, exchange: &Exchange<'_>) -> Self {
+        let mut head = Request::new(());
+        *head.method_mut() = Method::POST;
+        *head.uri_mut() = Uri::from_static(METHOD_PATH);
+        head.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        head.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
+        let state = State {
+            conversation: Conversation::new(processor.modes),
+            decoder: Decoder::new(processor.bytes_max + ANSWER_EXTRA_BYTES),
+            budget: Budget { memory: exchange.memory.clone(), client: exchange.client.single() },
+            stream: Some(DuplexStream::new(exchange.outbound, &processor.upstream, head)),
+            stop: None,
+            is_stop_taken: false,
+            is_finished: [false; 2],
+            timers: [None, None],
+            wakers: Arc::default(),
+        };
+        Self { processor: processor.clone(), state: Rc::new(RefCell::new(state)) }
+    }
+
+    /// Returns what the processor still gets in this direction.
+    pub(crate) fn mode(&self, direction: Direction) -> Mode {
+        let state = self.state.borrow();
+        let is_over = state.stream.is_none() || state.is_finished[direction as usize];
+        if is_over { Mode::None } else { state.conversation.mode(direction) }
+    }
+
+    pub(crate) fn send_headers<'l>(
+        &self,
+        direction: Direction,
+        lines: impl Iterator<Item = (&'l str, &'l [u8])>,
+        is_last: bool,
+    ) {
+        let state = &mut *self.state.borrow_mut();
+        if let Some(stream) = &state.stream {
+            stream.send(state.conversation.headers(direction, lines, is_last));
+        }
+    }
+
+    /// Sends a body or a part of it. The caller holds the permit until it has the answer.
+    pub(crate) fn send_body(&self, direction: Direction, body: Bytes, is_last: bool) -> Option<Permit> {
+        let state = &mut *self.state.borrow_mut();
+        let stream = state.stream.as_ref()?;
+        match state.budget.charge(body.len() + MESSAGE_OVERHEAD_BYTES) {
+            Ok(permit) => {
+                stream.send(state.conversation.body(direction, body, is_last));
+                Some(permit)
+            }
+            Err(fault) => {
+                state.fail(&self.processor, fault);
+                None
+            }
+        }
+    }
+
+    /// Waits for the next answer in this direction.
+    pub(crate) async fn answer(&self, direction: Direction) -> Result<Changes, Stop> {
+        std::future::poll_fn(|cx| self.poll_answer(direction, cx)).await
+    }
+
+    /// Returns the next answer in this direction. If the exchange continues without the processor, the
+    /// answer has no changes.
+    pub(crate) fn poll_answer(
+        &self,
+        direction: Direction,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Changes, Stop>> {
+        let state = &mut *self.state.borrow_mut();
+        let index = direction as usize;
+        state.wakers.0[index].register(cx.waker());
+        loop {
+            if let Some(stop) = &state.stop {
+                return Poll::Ready(Err(stop.clone()));
+            }
+            let answer = state.conversation.take_answer(direction);
+            if answer.is_some() || state.stream.is_none() {
+                state.timers[index] = None;
+                return Poll::Ready(Ok(answer.unwrap_or_default()));
+            }
+            match state.poll_stream(&self.processor) {
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(fault)) => state.fail(&self.processor, fault),
+                Poll::Pending => {
+                    let start = || Box::pin(tokio::time::sleep(self.processor.timeout));
+                    ready!(state.timers[index].get_or_insert_with(start).as_mut().poll(cx));
+                    state.fail(&self.processor, Fault::Processor("no answer before the timeout"));
+                }
+            }
+        }
+    }
+
+    /// Returns the reason to stop the exchange, but only once. Later waits still fail with it.
+    pub(crate) fn take_stop(&self) -> Option<Stop> {
+        let state = &mut *self.state.borrow_mut();
+        let stop = state.stop.clone()?;
+        (!std::mem::replace(&mut state.is_stop_taken, true)).then_some(stop)
+    }
+
+    /// Records that this direction has no more messages. The stream ends after both directions.
+    pub(crate) fn finish(&self, direction: Direction) {
+        let state = &mut *self.state.borrow_mut();
+        state.is_finished[direction as usize] = true;
+        if state.is_finished == [true; 2] {
+            state.close();
+        }
+    }
+}
+
+impl State {
+    /// Reads the next message, or else the next part of the processor's response.
+    fn poll_stream(&mut self, processor: &Processor) -> Poll<Result<(), Fault>> {
+        if let Some(message) = self.decoder.next_message(&self.budget)? {
+            if let Some(immediate) = self.conversation.receive(message)? {
+                if immediate.status.as_u16() >= 400 {
+                    processor.stats.count_reason(Reason::RuleDenied);
+                }
+                self.stop = Some(Stop::Respond(Box::new(immediate)));
+                self.close();
+            }
+            return Poll::Ready(Ok(()));
+        }
+        let Some(stream) = &mut self.stream else { return Poll::Ready(Ok(())) };
+        let waker = Waker::from(self.wakers.clone());
+        let received = ready!(stream.poll_receive(&mut Context::from_waker(&waker)));
+        match received.map_err(|reason| Fault::Processor(reason.as_str()))? {
+            Received::Head(StatusCode::OK, headers) if headers.contains_key(GRPC_STATUS) => {
+                self.end(&headers)?
+            }
+            Received::Head(StatusCode::OK, _) => {}
+            Received::Head(..) => return Poll::Ready(Err(Fault::Processor("the HTTP status is not 200"))),
+            Received::Data(chunk) => self.decoder.push(chunk),
+            Received::End(trailers) => self.end(&trailers)?,
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Handles the end of the processor's response. After the status OK, the exchange continues.
+    fn end(&mut self, trailers: &HeaderMap) -> Result<(), Fault> {
+        if self.decoder.is_in_message() || trailers.get(GRPC_STATUS).is_none_or(|status| status != "0") {
+            return Err(Fault::Processor("the stream has ended with an error"));
+        }
+        self.close();
+        Ok(())
+    }
+
+    /// Ends the stream without an error.
+    fn close(&mut self) {
+        if let Some(stream) = self.stream.take() {
+            stream.finish();
+        }
+        self.wakers.wake_by_ref();
+    }
+
+    /// Cancels the stream.
+    fn fail(&mut self, processor: &Processor, fault: Fault) {
+        self.stream = None;
+        self.stop = match fault {
+            // Also with `open`. Otherwise clients could bypass the processor by using up the memory.
+            Fault::NoMemory => Some(Stop::unavailable(Reason::Overloaded)),
+            Fault::Processor(cause) => {
+                tracing::debug!(target: DIAGNOSTIC, policy = %processor.name, error = cause, "an external processor has failed");
+                processor.stats.count_reason(Reason::ProcessorFailed);
+                (processor.on_failure == OnFailure::Closed)
+                    .then(|| Stop::unavailable(Reason::ProcessorFailed))
+            }
+        };
+        self.wakers.wake_by_ref();
+    }
+}

@@ -1,0 +1,111 @@
+//! The config of `ext-proc` policies.
+
+use std::{sync::Arc, time::Duration};
+
+use model::{Name, Violation};
+use policy::{Violations, stats::PolicyStats};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// The upper bound for `max`.
+const BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Lets your own gRPC service check and change requests and responses (Envoy's `ext_proc`).
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(extend("x-level" = 2))]
+pub(crate) struct Spec {
+    /// Name of the upstream with the processor. It needs `protocol: http2`.
+    pub(crate) upstream: Name,
+    /// The parts of a request that the processor gets. By default, `headers`.
+    #[serde(default)]
+    request: Mode,
+    /// The parts of a response that the processor gets. By default, `headers`.
+    #[serde(default)]
+    response: Mode,
+    /// How long to wait for each answer, at most 1m.
+    #[serde(default = "timeout_default", with = "model::duration::Text")]
+    timeout: Duration,
+    /// The maximum size of a `buffered` body, at most 16MiB. Larger bodies are refused.
+    #[serde(default = "max_default", with = "model::size::Text")]
+    max: u64,
+    /// What happens if the processor fails. By default, `closed`.
+    #[serde(default)]
+    on_failure: OnFailure,
+}
+
+/// The parts of a message that the processor gets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(inline)]
+pub(crate) enum Mode {
+    /// Nothing.
+    None,
+    /// The headers.
+    #[default]
+    Headers,
+    /// The headers, and then the whole body in one message.
+    Buffered,
+    /// The headers, and then the body in parts, as they arrive.
+    Streamed,
+}
+
+/// What happens if the processor fails.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(inline)]
+pub(crate) enum OnFailure {
+    /// The client gets 503, or a response that has begun breaks off.
+    #[default]
+    Closed,
+    /// The rest of the exchange continues unchanged.
+    Open,
+}
+
+fn timeout_default() -> Duration {
+    Duration::from_secs(2)
+}
+
+fn max_default() -> u64 {
+    1024 * 1024
+}
+
+/// A compiled policy.
+#[derive(Debug)]
+pub(crate) struct Processor {
+    pub(crate) name: Name,
+    pub(crate) stats: Arc<PolicyStats>,
+    pub(crate) upstream: Name,
+    /// The modes for the request and for the response.
+    pub(crate) modes: [Mode; 2],
+    pub(crate) timeout: Duration,
+    pub(crate) bytes_max: usize,
+    pub(crate) on_failure: OnFailure,
+}
+
+impl Spec {
+    /// Compiles the config of the policy with this name.
+    pub(crate) fn compile(self, name: &Name, stats: Arc<PolicyStats>) -> Result<Processor, Vec<Violation>> {
+        let Self { upstream, request, response, timeout, max, on_failure } = self;
+        let mut violations = Violations::default();
+        let mut error =
+            |field: &str, text: &str| violations.add(format!("policies.{name}.{field}"), text.to_owned());
+        if timeout.is_zero() || timeout > TIMEOUT_MAX {
+            error("timeout", "must be 1ms to 1m");
+        }
+        let bytes_max = usize::try_from(max).unwrap_or(usize::MAX);
+        if bytes_max > BYTES_MAX {
+            error("max", "may be at most 16MiB: use the mode `streamed` for larger bodies");
+        }
+        let modes = [request, response];
+        if modes == [Mode::None; 2] {
+            error(
+                "response",
+                "can't be `none` if `request` is `none`, because the processor would get nothing",
+            );
+        }
+        violations.into_result()?;
+        Ok(Processor { name: name.clone(), stats, upstream, modes, timeout, bytes_max, on_failure })
+    }
+}
