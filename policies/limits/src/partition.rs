@@ -363,7 +363,7 @@ mod tests {
     #[test]
     fn a_header_value_can_t_imitate_another_property() {
         let text = "request.headers['x-team']";
-        let program = Program::compile(text, head_scope()).unwrap();
+        let program = Program::compile(text, policy::facts::head_scope()).unwrap();
         let by = [
             Property::Header(HeaderName::from_static("x-team")),
             Property::Route,
