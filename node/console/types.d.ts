@@ -781,6 +781,7 @@ export type SplitUpstream = {
   response?: ResponseChanges;
   upstream: string;
   weight?: number;
+  when?: string;
 };
 
 export type Status = number | string;
