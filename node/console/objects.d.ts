@@ -45,6 +45,7 @@ export interface Specs {
   tcp_routes: object;
   sinks: object;
   requirements: object;
+  floating_ips: object;
   certificates: ShownCertificate;
   secrets: object;
   schemas: ShownFiles;
