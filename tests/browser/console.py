@@ -428,6 +428,9 @@ def guards_a_change_and_confirms_it(ana, key):
 def sees_the_cluster_revert_a_change(ana, key):
     apply(pay(upstream="shop"), "a new route")
     assert [status("/pay", key) for _ in range(200)] == [200] * 200
+    # Workers report their counts each second. A guard without any known request ends at once.
+    while json.loads(shell("gwctl traffic --route pay -o json"))["total"]["requests"] < 200:
+        assert status("/pay", key) == 200
     broken = {"version": 1, **pay(respond={"status": 500})}
     revision = json.loads(shell("gwctl apply -f - --guard 15m --detach -o json", json.dumps(broken)))["revision"]
     ana.refresh()
