@@ -1,6 +1,7 @@
 //! Evaluates the conditions (`when`) of a route's upstreams, after its policies.
 
-use gateway_core::message::{error::ErrorResponse, refusal::Refusal};
+use expression::Reason;
+use gateway_core::message::{error::ErrorResponse, reading::Ambiguous, refusal::Refusal};
 use model::Name;
 use policy::{
     BodyUse, Policy,
@@ -42,9 +43,16 @@ impl Services {
         if let Some(wait) = exchange.load_body(loader.form).map_err(Rejection::Refusal)? {
             self.decide(&loader, exchange, wait).await.map_err(Rejection::Refusal)?;
         }
-        let selected = conditions.select(|program| {
-            exchange.condition(program, exchange.method.as_str()).map(|result| result.unwrap_or(false))
-        });
+        let selected =
+            conditions.select(|program| match exchange.condition(program, exchange.method.as_str())? {
+                // Otherwise a client could choose the fallback by padding its body.
+                Err(failure)
+                    if failure.reason() == Reason::Cost && BodyUse::of(program.names()) != BodyUse::None =>
+                {
+                    Err(Ambiguous::in_body("the body has too many parts to choose an upstream"))
+                }
+                result => Ok(result.unwrap_or(false)),
+            });
         let selected = selected.map_err(|ambiguous| Rejection::Refusal(ambiguous.refusal()))?;
         selected.ok_or(Rejection::Error(ErrorResponse::NO_ROUTE))
     }
