@@ -33,6 +33,9 @@ config:
       match: [{path: {prefix: /changed-header}}]
       policies: [mark]
       upstreams: [{upstream: large, when: "request.headers['x-size'] == 'large'"}, {upstream: small}]
+    costly:
+      match: [{path: {prefix: /costly}}]
+      upstreams: [{upstream: large, when: "body.all(a, body.all(b, body.all(c, a + b + c == 0)))"}, {upstream: small}]
     cached:
       match: [{path: {prefix: /cached}}]
       policies: [pages]
@@ -54,6 +57,9 @@ steps:
   - {send: "GET /shared?to=both", times: 20, expect: {status: 200, shares: {large: [12, 18], small: [2, 8], other: 0}}}
   - {send: "GET /shared?to=small", expect: {seen: [{origin: small, headers: {x-entry: alone}}]}}
   - {send: "GET /shared?to=idle", expect: {status: 200, body: other}}
+  # A large body does not lead to the fallback.
+  - {send: POST /costly, body: '[0]', expect: {status: 200, body: large}}
+  - {send: POST /costly, body: '[0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,0]', expect: {status: 400, seen: []}}
   # No condition of this route reads the body.
   - {send: POST /shared, body: 'no JSON', expect: {status: 200, body: other}}
   - send: POST /changed-body
