@@ -39,7 +39,7 @@ x-settings: &settings
 x-announcer: &announcer
   image: "${PHALANX_IMAGE:-phalanx:dev}"
   command: ["announcer", "--socket", "/announcer/socket", "--allow", "${CLIENTS_NET:-10.214.0}.192/26"]
-  # Docker gives capabilities only to root. The group is that of the node, which may then use the socket.
+  # Docker gives capabilities only to root. The node is in this group, so it can use the socket.
   user: "0:65532"
   # A restarted node has a new network namespace. The announcer then exits, and Docker restarts it there.
   restart: unless-stopped

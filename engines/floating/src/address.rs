@@ -307,8 +307,8 @@ impl Address {
         })
     }
 
-    /// True if the address may get a holder soon, or has one that this node does not hear. The
-    /// numbers of the nodes' addresses are unreliable then.
+    /// True if the address may get a holder soon, or if this node does not hear its holder. The
+    /// counts of addresses for each node are unreliable then.
     pub(crate) fn is_unsettled(&self, context: &Context<'_>) -> bool {
         match self.state {
             State::Free { since, .. } => context.now < since + LINGER_MS,
@@ -316,7 +316,7 @@ impl Address {
         }
     }
 
-    /// Returns what must happen to this node's connections to the address.
+    /// Returns the handover step for this node's connections to the address.
     pub(crate) fn step(&self, now: u64) -> Option<HandoverStep> {
         match &self.state {
             State::Held(hold) => hold.step(now),

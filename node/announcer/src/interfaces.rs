@@ -10,7 +10,7 @@ use nix::{
 
 use crate::packet::Mac;
 
-/// The hardware type of Ethernet (`ARPHRD_ETHER`). Bridges, bonds, VLANs and veth pairs have it too.
+/// The hardware type of Ethernet, bridges, bonds, VLANs and veth pairs (`ARPHRD_ETHER`).
 const ETHERNET: u16 = 1;
 
 /// An Ethernet interface with a carrier.

@@ -129,7 +129,7 @@ fn after_body(session: &Session, exchange: &mut Exchange<'_>, mut changes: Chang
     Ok(pass(session, exchange, false))
 }
 
-/// Applies the changes of the path and of the headers, except those of protected headers.
+/// Applies the changes of the path and the headers. Protected headers stay unchanged.
 fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
     if let Some((path, query)) = changes.target.take() {
         // The route's rewrite still applies if only the query changes.

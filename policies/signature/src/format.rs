@@ -147,7 +147,7 @@ fn parse_time(text: &str) -> Result<u64, Failure> {
     text.parse().ok().filter(|_| is_digits).ok_or(Failure::Malformed)
 }
 
-/// Decodes the signatures, and skips those that can't be an HMAC-SHA256. At least one must remain.
+/// Decodes the signatures, and skips any value that can't be an HMAC-SHA256. At least one must remain.
 fn decode_tags<'t>(
     texts: impl Iterator<Item = &'t str>,
     encoding: &Encoding,

@@ -18,7 +18,7 @@ pub(super) const FUNCTIONS: [Function; 7] = [
 
 /// The cost of starting and finishing a hash.
 const TICKS_PER_HASH: u64 = 16;
-/// The speed of hashing, between that of CPUs with and without SHA instructions.
+/// The speed of hashing. CPUs with SHA instructions are faster, and other CPUs are slower.
 const BYTES_PER_TICK: u64 = 16;
 
 fn charge(hashes: u64, bytes: usize, cost: &mut Cost<'_>) -> Result<(), Failure> {
