@@ -8,7 +8,7 @@ use model::{
     event::Action,
     feature::{FeatureLevel, TooOld},
     rollout::Guard,
-    usage::{NodeProcess, QuotaUsage},
+    usage::{Count, NodeProcess, QuotaUsage},
 };
 
 use crate::command;
@@ -155,7 +155,8 @@ impl From<&QuotaUsage> for command::QuotaUsage {
         let counts = used.counts.iter().map(|(process, count)| command::UsageCount {
             node: process.node.0,
             at_ms: process.at_ms,
-            count: *count,
+            count: count.used,
+            refunds: count.refunds,
         });
         Self {
             key: used.key,
@@ -173,10 +174,12 @@ impl From<&QuotaUsage> for command::QuotaUsage {
 
 impl From<command::QuotaUsage> for QuotaUsage {
     fn from(used: command::QuotaUsage) -> Self {
-        let counts = used
-            .counts
-            .iter()
-            .map(|count| (NodeProcess { node: NodeId(count.node), at_ms: count.at_ms }, count.count));
+        let counts = used.counts.iter().map(|count| {
+            (
+                NodeProcess { node: NodeId(count.node), at_ms: count.at_ms },
+                Count { refunds: count.refunds, used: count.count },
+            )
+        });
         Self {
             key: used.key,
             period: used.period,

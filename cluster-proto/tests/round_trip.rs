@@ -15,7 +15,7 @@ use model::{
         AdminToken, ClusterChange, ClusterOutcome, Founding, GossipKey, JoinToken, MemberSecrets, Node, Role,
         Secret,
     },
-    usage::{NodeProcess, QuotaUsage},
+    usage::{Count, NodeProcess, QuotaUsage},
 };
 use proptest::{
     collection::{btree_map, btree_set, vec},
@@ -110,7 +110,8 @@ fn cluster_change() -> impl Strategy<Value = ClusterChange> {
 fn used() -> impl Strategy<Value = QuotaUsage> {
     let start =
         (any::<u64>(), any::<u64>()).prop_map(|(node, at_ms)| NodeProcess { node: NodeId(node), at_ms });
-    let counts = btree_map(start, any::<u64>(), 0..6);
+    let count = any::<(u32, u64)>().prop_map(|(refunds, used)| Count { refunds, used });
+    let counts = btree_map(start, count, 0..6);
     (any::<[u64; 3]>(), any::<[u32; 2]>(), any::<[String; 3]>(), counts).prop_map(
         |(numbers, [period, resets], text, counts)| {
             let ([key, ends_at_s, limit], [policy, limit_name, by]) = (numbers, text);

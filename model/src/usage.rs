@@ -1,9 +1,9 @@
 //! The replicated usage of quotas. Each period of a quota has its own key, so no clock can replace
 //! the usage of one period with another. A key has one count for each process of each node.
 //!
-//! Counts only grow, and two reports are merged by taking the maximum. So a report may be repeated,
-//! delayed or forwarded by another node (a grow-only counter: Shapiro, Preguiça, Baquero and
-//! Zawirski, "A comprehensive study of convergent and commutative replicated data types", 2011).
+//! A [`Count`] only grows in its order, and two reports are merged by taking the maximum. So a report may
+//! be repeated, delayed or forwarded by another node (a state-based CRDT: Shapiro, Preguiça, Baquero
+//! and Zawirski, "A comprehensive study of convergent and commutative replicated data types", 2011).
 //! A reset raises the number of resets, and reports with a lower number are ignored.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -34,6 +34,16 @@ pub struct NodeProcess {
     /// When the process started, in milliseconds since the Unix epoch. 0 stands for all older
     /// processes whose counts were added up.
     pub at_ms: u64,
+}
+
+/// The usage of a key by one process. Only a refund lowers it, so the greater of two counts is the later
+/// one (docs/adr/0123).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Count {
+    /// How often the process has refunded a cost of the key.
+    pub refunds: u32,
+    /// The sum of the costs, without those that were refunded.
+    pub used: u64,
 }
 
 /// Returns the key under which `counter` is counted in one period. Applied to that key, it returns
@@ -77,13 +87,13 @@ pub struct QuotaUsage {
     pub resets: u32,
     /// The number of requests that each process counted since the last reset. Not in JSON.
     #[serde(skip)]
-    pub counts: BTreeMap<NodeProcess, u64>,
+    pub counts: BTreeMap<NodeProcess, Count>,
 }
 
 impl QuotaUsage {
     /// Returns the total of all nodes.
     pub fn total(&self) -> u64 {
-        self.counts.values().fold(0, |sum, count| sum.saturating_add(*count))
+        self.counts.values().fold(0, |sum, count| sum.saturating_add(count.used))
     }
 
     /// False for a rate limit.
@@ -149,7 +159,7 @@ impl QuotaUsage {
                 };
                 self.counts.remove(&start);
                 let sum = self.counts.entry(NodeProcess { node, at_ms: 0 }).or_default();
-                *sum = sum.saturating_add(count);
+                sum.used = sum.used.saturating_add(count.used);
             }
         }
     }
@@ -247,7 +257,10 @@ mod tests {
             by: String::new(),
             limit: 10,
             resets: 0,
-            counts: counts.iter().map(|(node, at_ms, count)| (start(*node, *at_ms), *count)).collect(),
+            counts: counts
+                .iter()
+                .map(|(node, at_ms, used)| (start(*node, *at_ms), Count { refunds: 0, used: *used }))
+                .collect(),
         }
     }
 
@@ -262,6 +275,19 @@ mod tests {
         let after = QuotaUsage { resets: 1, ..used(1, 24, &[(2, 5, 1)]) };
         usage.apply(&[reset.clone(), after, used(1, 24, &[(1, 5, 99)]), reset]);
         assert_eq!(usage.get(1).unwrap().total(), 1, "late reports and a repeated reset change nothing");
+    }
+
+    #[test]
+    fn a_refund_lowers_a_count_in_any_order_of_reports() {
+        let report = |(refunds, used): (u32, u64)| QuotaUsage {
+            counts: [(start(1, 5), Count { refunds, used })].into(),
+            ..self::used(1, 24, &[])
+        };
+        for order in [[(0, 400), (1, 10), (1, 15)], [(1, 15), (1, 10), (0, 400)]] {
+            let mut usage = Usage::default();
+            usage.apply(&order.map(report));
+            assert_eq!(usage.get(1).unwrap().total(), 15);
+        }
     }
 
     #[test]

@@ -22,7 +22,7 @@ use crate::{
     rule::{Rule, Scope},
     share::{KeyState, PUSH_DIVISOR, Share},
     sketch::{Sketch, mix_bits},
-    slot::{CLOCK_LAG_US_MAX, EPOCH_STALE, PUSH_PENDING, Slot, UNSHARED},
+    slot::{CLOCK_LAG_US_MAX, EPOCH_STALE, PUSH_PENDING, Slot, TRACKED, UNSHARED},
     sync_block::SyncBlocks,
     table::Table,
     time::Tick,
@@ -257,13 +257,26 @@ impl Limiter {
         *wake_pusher |= self.queue_push_if_due(index, slot, before.admitted.saturating_add(cost));
     }
 
-    /// Takes back `cost` of a request. `acquired_us` is the time that [`Self::acquire`] got.
-    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, acquired_us: u64) {
+    /// Takes back `cost` of a request, from the window or period in which it was counted.
+    /// `acquired_us` is the time that [`Self::acquire`] got.
+    ///
+    /// Sets `wake_pusher` to true if the [`Pusher`] must be polled now.
+    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, acquired_us: u64, wake_pusher: &mut bool) {
         let table = &self.counters().table;
         let Some(index) = table.find(key) else { return };
-        table.slot(index).refund(rule.window(acquired_us).0, cost);
+        let slot = table.slot(index);
         if rule.is_small() {
             table.log(index).remove(cost, acquired_us);
+        }
+        if !slot.refund(rule.window(acquired_us).0, cost) {
+            return;
+        }
+        if rule.scope() == Scope::Node {
+            return;
+        }
+        table.update_refunds(index, |refunds| refunds + 1);
+        if slot.has_flag(TRACKED) || slot.pushed.load(Relaxed) > slot.count().admitted {
+            *wake_pusher |= self.queue_push(index, slot);
         }
     }
 
@@ -304,7 +317,12 @@ impl Limiter {
     pub(crate) fn queue_push_if_due(&self, index: u32, slot: &Slot, admitted: u32) -> bool {
         admitted >= slot.push_threshold.load(Relaxed)
             && admitted > slot.pushed.load(Relaxed)
-            && !slot.has_flag(PUSH_PENDING)
+            && self.queue_push(index, slot)
+    }
+
+    /// Queues the slot for a push. Returns true if the pusher must be woken.
+    fn queue_push(&self, index: u32, slot: &Slot) -> bool {
+        !slot.has_flag(PUSH_PENDING)
             && slot.set_flag(PUSH_PENDING)
             && self.counters().push_queue.push(index).inspect_err(|_| slot.clear_flag(PUSH_PENDING)).is_ok()
     }

@@ -4,9 +4,12 @@
 //! Threads always replace the oldest entry, with a compare-and-swap. So two threads that want the
 //! last free request of a limit compete for the same entry, and only one thread gets it.
 
-use std::sync::atomic::{
-    AtomicU64,
-    Ordering::{AcqRel, Acquire, Relaxed},
+use std::{
+    ops::Range,
+    sync::atomic::{
+        AtomicU64,
+        Ordering::{AcqRel, Acquire, Relaxed},
+    },
 };
 
 use crate::{Rule, slot::CLOCK_LAG_US_MAX};
@@ -84,6 +87,14 @@ impl Log {
                 left -= 1;
             }
         }
+    }
+
+    /// Removes the `cost` entries that are nearest to `at_us`, of those within `span_us`.
+    pub(crate) fn remove_nearest(&self, cost: u32, at_us: u64, span_us: &Range<u64>, now_us: u64) {
+        let mut entries = self.read(now_us).0.map(|(time_us, _)| time_us);
+        entries.sort_unstable_by_key(|time_us| time_us.abs_diff(at_us));
+        let within = entries.into_iter().filter(|time_us| span_us.contains(time_us));
+        within.take(cost as usize).for_each(|time_us| self.remove(1, time_us));
     }
 
     /// Removes all entries.

@@ -30,9 +30,15 @@ pub struct Record {
     pub rule: Option<Rule>,
     /// How often the key was reset before these requests were counted.
     pub resets: u32,
+    /// How often the sender has refunded a cost of the key. Of two records of one window, the one with
+    /// more refunds is the later one. With equally many, it is the one with the larger count.
+    pub refunds: u32,
 }
 
 impl Record {
+    /// The maximum of [`Self::refunds`]. After that many refunds, peers keep the largest count.
+    pub const REFUNDS_MAX: u32 = u32::MAX >> 1;
+
     /// Returns the record of a node that has counted `current` requests, and is idle now.
     pub fn new(key: NonZeroU64, window: u32, current: u32) -> Self {
         Self {
@@ -46,6 +52,7 @@ impl Record {
             last_count: 1,
             rule: None,
             resets: 0,
+            refunds: 0,
         }
     }
 }

@@ -124,12 +124,19 @@ impl Slot {
         Count::from_state(self.state.fetch_update(AcqRel, Relaxed, add).unwrap_or_default())
     }
 
-    /// Subtracts `cost` if the slot is still in this window.
-    pub(crate) fn refund(&self, window: u32, cost: u32) {
-        let _ = self.state.fetch_update(AcqRel, Relaxed, |state| {
+    /// Subtracts `cost` from the count of this window. Returns false if the slot no longer has that
+    /// count, or if it is too small.
+    pub(crate) fn refund(&self, window: u32, cost: u32) -> bool {
+        let refunded = self.state.fetch_update(AcqRel, Relaxed, |state| {
             let count = Count::from_state(state);
             (count.window == window && count.admitted >= cost).then(|| state - u64::from(cost))
         });
+        match refunded {
+            Err(state) if Count::from_state(state).window == window.wrapping_add(1) => {
+                self.previous.fetch_update(AcqRel, Relaxed, |previous| previous.checked_sub(cost)).is_ok()
+            }
+            refunded => refunded.is_ok(),
+        }
     }
 
     /// Raises the count to `admitted` if the slot is in this window. These requests are not pushed

@@ -1,7 +1,13 @@
 //! Sync blocks: the additional state of each key that nodes share. A block contains this node's
 //! request rates and the last report of each peer.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::{
+    cmp::Ordering,
+    sync::atomic::{
+        AtomicU32, AtomicU64,
+        Ordering::{Acquire, Relaxed, Release},
+    },
+};
 
 use crossbeam_queue::ArrayQueue;
 
@@ -18,6 +24,8 @@ use crate::{
 const AGE_US_MAX: u64 = 60_000_000;
 /// The highest rate that is accepted from a peer, in requests per second.
 const RATE_MAX: f32 = 1e9;
+/// Flag: the count of a calendar period is replicated.
+const REPLICATED: u32 = !Record::REFUNDS_MAX;
 
 /// This node's part of a block.
 #[derive(Debug, Default)]
@@ -36,6 +44,8 @@ pub(crate) struct LocalState {
     pub(crate) last_completed_window: AtomicU32,
     /// When the key was last pushed.
     pub(crate) pushed_at: AtomicU32,
+    /// The number of refunds in that push.
+    pub(crate) pushed_refunds: AtomicU32,
     /// How often the interval between resends was doubled because the count did not change.
     pub(crate) doublings: AtomicU32,
     /// The theoretical time of the next push, for the rate limit on pushes (see
@@ -72,8 +82,8 @@ pub(crate) struct StoredReport {
     received_at: AtomicU32,
     /// The value of [`Record::last_at`] for the count.
     pub(crate) last_at: AtomicU32,
-    /// How much of the count of a calendar period is already replicated.
-    replicated: AtomicU32,
+    /// The value of [`Record::refunds`] for the count, and the flag [`REPLICATED`].
+    refunds: AtomicU32,
 }
 
 /// A fixed number of blocks, each with a slot for every peer.
@@ -121,6 +131,7 @@ impl SyncBlocks {
         local.key.store(0, Relaxed);
         local.set_rates(0.0, 0.0);
         local.doublings.store(0, Relaxed);
+        local.pushed_refunds.store(0, Relaxed);
         self.reports(block).iter().for_each(StoredReport::clear);
         // The queue has room for all blocks.
         let _ = self.free.push(block);
@@ -203,15 +214,19 @@ impl StoredReport {
     pub(crate) fn clear(&self) {
         self.received_at.store(0, Relaxed);
         self.count.store(0, Relaxed);
-        for word in [&self.previous, &self.admitted_rate, &self.request_rate, &self.last_at, &self.replicated]
-        {
+        for word in [&self.previous, &self.admitted_rate, &self.request_rate, &self.last_at, &self.refunds] {
             word.store(0, Relaxed);
         }
     }
 
-    /// Takes over the counts of another report, and clears that one.
+    /// Takes over the counts of the node's former process, and clears that report unless it is this one.
+    /// The new process counts its refunds from 0.
     pub(crate) fn take_from(&self, other: &Self) {
-        if other.received_at.load(Relaxed) != 0 {
+        if other.received_at.load(Relaxed) == 0 {
+            return;
+        }
+        self.refunds.store(0, Relaxed);
+        if !std::ptr::eq(self, other) {
             self.count.fetch_max(other.count.load(Relaxed), Relaxed);
             self.previous.store(other.previous.load(Relaxed), Relaxed);
             self.received_at.store(other.received_at.load(Relaxed), Relaxed);
@@ -220,45 +235,55 @@ impl StoredReport {
         }
     }
 
-    /// Stores the replicated usage of a calendar period.
-    pub(crate) fn store_replicated(&self, period: u32, admitted: u32, now: Tick) {
+    /// Returns the number of refunds. Read it before the counts.
+    pub(crate) fn refunds(&self) -> u32 {
+        self.refunds.load(Acquire) & !REPLICATED
+    }
+
+    /// Stores the replicated usage of a calendar period, unless the report is later.
+    pub(crate) fn store_replicated(&self, period: u32, admitted: u32, refunds: u32, now: Tick) {
         let count = Count { window: period, admitted }.state();
         if self.received_at.load(Relaxed) == 0 {
             self.clear();
             self.received_at.store(now.0.max(1), Relaxed);
         }
-        // The larger count is the later one.
-        self.count.fetch_max(count, Relaxed);
-        self.replicated.store(admitted, Relaxed);
+        if (refunds, count) >= (self.refunds(), self.count.load(Relaxed)) {
+            self.count.store(count, Relaxed);
+            self.refunds.store(refunds | REPLICATED, Release);
+        }
     }
 
-    /// True if the reported usage of this period is replicated.
+    /// True if the reported usage of this period is replicated. A count of 0 need not be.
     fn is_replicated(&self, period: u32) -> bool {
         let Count { window: reported_window, admitted } = Count::from_state(self.count.load(Relaxed));
-        reported_window != period || admitted <= self.replicated.load(Relaxed)
+        reported_window != period || admitted == 0 || self.refunds.load(Relaxed) & REPLICATED != 0
     }
 
     /// Stores a record, and returns false if it is older than the current report.
     pub(crate) fn update(&self, record: &Record, now: Tick) -> bool {
         let count = Count { window: record.window, admitted: record.current }.state();
-        let before = self.count.load(Relaxed);
+        let (refunds_before, before) = (self.refunds(), self.count.load(Relaxed));
+        let refunds = record.refunds.min(Record::REFUNDS_MAX);
         let windows_ahead = record.window.wrapping_sub(Count::from_state(before).window).cast_signed();
         let is_first = self.received_at.load(Relaxed) == 0;
         let is_recent = now.since_us(Tick(self.received_at.load(Relaxed))) < CLOCK_LAG_US_MAX;
-        match windows_ahead {
-            // Within one window, the larger count is the later one. So delayed and repeated records
-            // do no harm.
-            0 if !is_first => {
+        match (windows_ahead, refunds.cmp(&refunds_before)) {
+            // The record is delayed or repeated.
+            (-2..0, _) | (0, Ordering::Less) if !is_first && is_recent => return false,
+            // Between two refunds, the larger count is the later one. So delayed and repeated records do
+            // no harm. With fewer refunds, the peer has dropped the key and counts them from 0 again.
+            (0, Ordering::Equal | Ordering::Less) if !is_first => {
                 self.count.store(before.max(count), Relaxed);
                 self.previous.fetch_max(record.previous, Relaxed);
             }
-            // The record is delayed or repeated.
-            -2..0 if !is_first && is_recent => return false,
-            // The next window has begun, or the peer's clock was changed.
+            // The peer has refunded a cost, the next window has begun, or its clock was changed.
             _ => {
                 self.count.store(count, Relaxed);
                 self.previous.store(record.previous, Relaxed);
             }
+        }
+        if (refunds, self.count.load(Relaxed)) != (refunds_before, before) {
+            self.refunds.store(refunds, Release);
         }
         if self.count.load(Relaxed) != before {
             self.last_at.store(record.last_at, Relaxed);

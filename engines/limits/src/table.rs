@@ -8,11 +8,15 @@ use std::{
     num::NonZeroU64,
     sync::{
         OnceLock,
-        atomic::Ordering::{AcqRel, Acquire, Relaxed, Release},
+        atomic::{
+            AtomicU32,
+            Ordering::{AcqRel, Acquire, Relaxed, Release},
+        },
     },
 };
 
 use crate::{
+    Record,
     log::Log,
     slot::{CLAIMED, Slot},
     time::Tick,
@@ -44,6 +48,8 @@ pub(crate) struct Table {
     slots: Box<[Slot]>,
     /// The logs of each bucket. They are allocated when the bucket gets its first small limit.
     logs: Box<[OnceLock<BucketLogs>]>,
+    /// The number of refunds of each slot. Allocated for the first refund.
+    refunds: OnceLock<Box<[AtomicU32]>>,
 }
 
 impl Table {
@@ -53,6 +59,7 @@ impl Table {
         Self {
             slots: (0..buckets * BUCKET_SLOTS).map(|_| Slot::default()).collect(),
             logs: (0..buckets).map(|_| OnceLock::new()).collect(),
+            refunds: OnceLock::new(),
         }
     }
 
@@ -76,6 +83,19 @@ impl Table {
         if let Some(logs) = self.logs[index / BUCKET_SLOTS].get() {
             logs[index % BUCKET_SLOTS].clear();
         }
+    }
+
+    /// Returns the [number of refunds](Record::refunds) of the slot with this index. Read it before the
+    /// counts, so that a count from before a refund never gets the new number.
+    pub(crate) fn refunds(&self, index: u32) -> u32 {
+        self.refunds.get().map_or(0, |refunds| refunds[index as usize].load(Acquire))
+    }
+
+    /// Changes the number of refunds of the slot with this index. Call it after the count has changed.
+    pub(crate) fn update_refunds(&self, index: u32, update: impl Fn(u32) -> u32) {
+        let refunds = self.refunds.get_or_init(|| self.slots.iter().map(|_| AtomicU32::new(0)).collect());
+        let update = |before| Some(update(before).min(Record::REFUNDS_MAX));
+        let _ = refunds[index as usize].fetch_update(AcqRel, Relaxed, update);
     }
 
     /// Returns the index of the slot that belongs to `key`.
@@ -131,6 +151,9 @@ impl Table {
         // Reset the slot before other threads can count in it.
         slot.reset(now);
         self.clear_log(index);
+        if let Some(refunds) = self.refunds.get() {
+            refunds[index].store(0, Relaxed);
+        }
         let existing = [first, second].into_iter().find_map(|bucket| self.find_in(bucket, key));
         slot.key.store(if existing.is_some() { 0 } else { key }, Release);
         existing.or(u32::try_from(index).ok()).map_or(ClaimResult::Full, ClaimResult::Claimed)

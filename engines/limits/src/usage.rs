@@ -28,6 +28,8 @@ pub struct PeerCount {
     pub number: usize,
     /// Requests that the peer admitted in this window or period.
     pub admitted: u32,
+    /// The [number of refunds](Record::refunds) before that count.
+    pub refunds: u32,
 }
 
 impl Usage {
@@ -53,6 +55,8 @@ pub struct PeriodUsage {
     pub limit: Option<u32>,
     /// Requests that this node admitted since it started.
     pub admitted: u32,
+    /// The [number of refunds](Record::refunds) before that count.
+    pub refunds: u32,
     /// Requests that each peer reported.
     pub peers: Vec<PeerCount>,
     /// Requests that were counted by former processes without a peer number.
@@ -81,24 +85,21 @@ impl PeriodUsage {
 impl Limiter {
     /// Returns the usage of all calendar periods, in no particular order. Reads the whole table,
     /// but does not block other threads.
-    pub fn periods(&self, now_us: u64) -> impl Iterator<Item = PeriodUsage> + '_ {
+    pub fn periods(&self) -> impl Iterator<Item = PeriodUsage> + '_ {
         let slots = self.counters_if_any().map(|counters| counters.table.slots()).unwrap_or_default();
         // Read these first, so that counts from before a reset never get the new number.
         let resets = self.all_resets().clone();
-        slots.iter().filter_map(move |slot| {
+        (0..).zip(slots).filter_map(move |(index, slot)| {
             let (key, period) = (slot.current_key()?, slot.period()?);
-            let count = slot.count();
-            let blocks = &self.counters_if_any()?.blocks;
-            let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
-            let reports = blocks.numbered_peer_reports(block, period, Tick::at(now_us));
-            #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the counts are u32")]
-            let peers = reports.map(|(number, report)| PeerCount { number, admitted: report.current as u32 });
+            let (refunds, count) = (self.counters().table.refunds(index), slot.count());
+            let peers = self.peer_counts(key, slot, period);
             Some(PeriodUsage {
                 key,
                 period,
                 limit: slot.rule().map(Rule::limit).filter(|limit| *limit != Rule::LIMIT_MAX),
                 admitted: if count.window == period { count.admitted } else { 0 },
-                peers: peers.filter(|peer| peer.admitted > 0).collect(),
+                refunds,
+                peers,
                 base: slot.previous.load(Relaxed),
                 resets: resets.get(&key).copied().unwrap_or_default(),
             })
@@ -143,6 +144,35 @@ impl Limiter {
         })
     }
 
+    /// Returns this node's counts of the slot with this index, without rates.
+    pub(crate) fn own_record(&self, index: u32, key: NonZeroU64, rule: Rule, now_us: u64) -> Record {
+        let table = &self.counters().table;
+        let slot = table.slot(index);
+        slot.advance_window(rule, now_us);
+        let (refunds, count) = (table.refunds(index), slot.count());
+        let unpushed = count.admitted.saturating_sub(slot.pushed.load(Relaxed));
+        Record {
+            previous: if rule.period().is_some() { 0 } else { slot.previous.load(Relaxed) },
+            last_at: slot.last_at(rule),
+            last_count: if rule.is_small() { unpushed.clamp(1, Rule::SMALL_LIMIT_MAX) } else { 1 },
+            rule: rule.is_in_records().then_some(rule),
+            resets: self.resets(key),
+            refunds,
+            ..Record::new(key, count.window, count.admitted)
+        }
+    }
+
+    /// Returns the counts of the peers that have reported about this window or period.
+    fn peer_counts(&self, key: NonZeroU64, slot: &Slot, window: u32) -> Vec<PeerCount> {
+        let blocks = &self.counters().blocks;
+        let reports = blocks.reports(blocks.owned_by(key.get(), slot.block.load(Relaxed)));
+        let counts = reports.iter().enumerate().map(|(number, report)| {
+            let refunds = report.refunds();
+            PeerCount { number, admitted: report.counts(window).0, refunds }
+        });
+        counts.filter(|peer| peer.admitted > 0 || peer.refunds > 0).collect()
+    }
+
     fn usage_of(&self, index: u32, slot: &Slot, now_us: u64) -> Option<Usage> {
         let (key, rule) = (slot.current_key()?, slot.rule()?);
         if rule.period().is_some() {
@@ -159,7 +189,8 @@ impl Limiter {
             current_total += report.current;
             previous_total += report.previous;
             #[expect(clippy::cast_possible_truncation, reason = "the counts are u32")]
-            peers.push(PeerCount { number, admitted: report.current as u32 });
+            let admitted = report.current as u32;
+            peers.push(PeerCount { number, admitted, refunds: blocks.reports(block)[number].refunds() });
         }
         let used = if rule.is_small() {
             let entries = self.counters().table.log(index).read(now_us);

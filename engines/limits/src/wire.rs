@@ -28,12 +28,16 @@
 //!
 //! Small limits need no rates. In these 4 bytes, their counters have the upper 28 bits of
 //! [`Record::last_at`], and [`Record::last_count`] minus 1.
+//!
+//! A counter with refunds is followed by an extension: another entry of type 3 with the same key, with
+//! [`Record::refunds`] in the place of the count, and with all bits set in the number of resets. Version
+//! 0.1.0 ignores such an entry, as it ignores every entry with an unknown number of resets.
 
 use std::num::NonZeroU64;
 
 use crate::{GaugeRecord, Record, Rule};
 
-/// The maximum number of counters in a datagram. With encryption and UDP headers, the datagram fits
+/// The maximum number of counters and extensions in a datagram. With encryption and UDP headers, the datagram fits
 /// into 1,280 bytes, which every IPv6 path delivers without fragmentation (RFC 8200, section 5).
 pub const RECORDS_MAX: usize = 32;
 /// The maximum number of [`GaugeRecord`]s in a datagram.
@@ -45,6 +49,8 @@ const RECORD_BYTES: usize = 24;
 const FULL_RECORD_BYTES: usize = 36;
 const GAUGE_BYTES: usize = 12;
 const LAST_COUNT_BITS: u32 = 0xF;
+/// The number of resets that marks an extension.
+const EXTENSION: u32 = u32::MAX;
 const NEEDS_MORE_BIT: u32 = 1 << 31;
 
 /// The content of a datagram.
@@ -63,24 +69,45 @@ pub enum Malformed {
     Kind,
     /// The last record is incomplete, or there are too many records.
     Length,
-    /// The key of a record is 0.
+    /// The key of a record is 0, or an extension does not follow a record with its key.
     Key,
 }
 
-/// Encodes counters. Omits records after the first [`RECORDS_MAX`].
+/// Splits counters into the lists that fit into a datagram each.
+pub fn batches(mut records: &[Record]) -> impl Iterator<Item = &[Record]> {
+    std::iter::from_fn(move || {
+        let mut entries = 0;
+        let fitting = records.iter().take_while(|record| {
+            entries += 1 + usize::from(record.refunds > 0);
+            entries <= RECORDS_MAX
+        });
+        let batch;
+        (batch, records) = records.split_at(fitting.count());
+        (!batch.is_empty()).then_some(batch)
+    })
+}
+
+/// Encodes the first of the [`batches`] of counters.
 pub fn encode(records: &[Record]) -> Vec<u8> {
-    let records = &records[..records.len().min(RECORDS_MAX)];
-    let is_full = records.iter().any(|record| record.rule.is_some() || record.resets > 0);
+    let records = batches(records).next().unwrap_or_default();
+    let is_full =
+        records.iter().any(|record| record.rule.is_some() || record.resets > 0 || record.refunds > 0);
     let (kind, length) =
         if is_full { (FULL_RECORD_TYPE, FULL_RECORD_BYTES) } else { (RECORD_TYPE, RECORD_BYTES) };
     let mut bytes = Vec::with_capacity(1 + records.len() * length);
     bytes.push(kind);
-    records.iter().for_each(|record| write_record(record, is_full, &mut bytes));
+    for record in records {
+        write_record(record, is_full, &mut bytes);
+        if record.refunds > 0 {
+            let extension = Record { resets: EXTENSION, ..Record::new(record.key, 0, record.refunds) };
+            write_record(&extension, true, &mut bytes);
+        }
+    }
     bytes
 }
 
-/// Encodes any number of counters as in type 3, without the byte for the type. This is for files
-/// and streams.
+/// Encodes any number of counters as in type 3, without the byte for the type and without
+/// extensions. This is for files and streams.
 pub fn encode_list(records: impl IntoIterator<Item = Record>) -> Vec<u8> {
     let mut bytes = Vec::new();
     records.into_iter().for_each(|record| write_record(&record, true, &mut bytes));
@@ -96,7 +123,16 @@ pub fn decode_list(bytes: &[u8]) -> Result<Vec<Record>, Malformed> {
     if !left.is_empty() {
         return Err(Malformed::Length);
     }
-    records.iter().map(decode_full_record).collect()
+    let mut list = Vec::<Record>::with_capacity(records.len());
+    for bytes in records {
+        let entry = decode_full_record(bytes)?;
+        if entry.resets != EXTENSION {
+            list.push(entry);
+            continue;
+        }
+        list.last_mut().filter(|last| last.key == entry.key).ok_or(Malformed::Key)?.refunds = entry.current;
+    }
+    Ok(list)
 }
 
 fn write_record(record: &Record, is_full: bool, bytes: &mut Vec<u8>) {
@@ -174,16 +210,10 @@ fn decode_record(bytes: &[u8; RECORD_BYTES]) -> Result<Record, Malformed> {
     let number = |at: usize| u32::from_be_bytes([rest[at], rest[at + 1], rest[at + 2], rest[at + 3]]);
     let rate = |at: usize| f32::from_be_bytes([rest[at], rest[at + 1], 0, 0]);
     Ok(Record {
-        key,
-        window: number(0),
-        current: number(4),
         previous: number(8),
         admitted_rate: rate(12),
         request_rate: rate(14),
-        last_at: 0,
-        last_count: 1,
-        rule: None,
-        resets: 0,
+        ..Record::new(key, number(0), number(4))
     })
 }
 
@@ -219,16 +249,10 @@ mod tests {
         let rate = || 0.0_f32..1e8;
         (1_u64.., any::<u32>(), any::<u32>(), any::<u32>(), rate(), rate()).prop_map(
             |(key, window, current, previous, admitted_rate, request_rate)| Record {
-                key: NonZeroU64::new(key).unwrap(),
-                window,
-                current,
                 previous,
                 admitted_rate,
                 request_rate,
-                last_at: 0,
-                last_count: 1,
-                rule: None,
-                resets: 0,
+                ..Record::new(NonZeroU64::new(key).unwrap(), window, current)
             },
         )
     }
@@ -275,18 +299,21 @@ mod tests {
     }
 
     #[test]
+    fn refunds_take_a_second_entry() {
+        let records = [Record { refunds: 7, ..Record::new(NonZeroU64::MIN, 1, 2) }; 20];
+        assert_eq!(batches(&records).map(<[Record]>::len).collect::<Vec<_>>(), [16, 4]);
+        let bytes = encode(&records);
+        assert_eq!(decode(&bytes), Ok(Body::Records(records[..16].to_vec())));
+        assert_eq!(decode_list(&bytes[1 + FULL_RECORD_BYTES..]), Err(Malformed::Key));
+    }
+
+    #[test]
     fn errors_name_the_problem() {
         let record = Record {
-            key: NonZeroU64::MIN,
-            window: 1,
-            current: 2,
             previous: 3,
             admitted_rate: 4.0,
             request_rate: 5.0,
-            last_at: 0,
-            last_count: 1,
-            rule: None,
-            resets: 0,
+            ..Record::new(NonZeroU64::MIN, 1, 2)
         };
         let bytes = encode(&[record]);
         assert_eq!(decode(&bytes), Ok(Body::Records(vec![record])));

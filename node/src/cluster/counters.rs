@@ -281,7 +281,7 @@ impl Counters {
         self.poll_at = next_us.map(|next_us| now + Duration::from_micros(next_us.saturating_sub(now_us)));
         let totals = self.pushers.counts.window_totals();
         self.metrics.set_totals(totals.admitted, totals.excess);
-        let records = records.chunks(wire::RECORDS_MAX).map(|chunk| (wire::encode(chunk), chunk.len()));
+        let records = wire::batches(&records).map(|chunk| (wire::encode(chunk), chunk.len()));
         let gauges = gauges.chunks(wire::GAUGES_MAX).map(|chunk| (wire::encode_gauges(chunk), chunk.len()));
         records.chain(gauges).collect()
     }

@@ -186,7 +186,11 @@ fn usage(index: u64, key: u64, count: u64) -> Entry {
         by: "consumer acme".into(),
         limit: 100,
         resets: 0,
-        counts: [(NodeProcess { node: NodeId(1), at_ms: 7 }, count)].into(),
+        counts: [(
+            NodeProcess { node: NodeId(1), at_ms: 7 },
+            model::usage::Count { refunds: 0, used: count },
+        )]
+        .into(),
     };
     entry(index, None, Command::Usage(vec![used]))
 }

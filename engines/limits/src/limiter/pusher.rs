@@ -69,6 +69,8 @@ pub struct ReplicatedUsage {
     pub peer: Option<usize>,
     /// The number of requests.
     pub used: u32,
+    /// The [number of refunds](Record::refunds) before that count.
+    pub refunds: u32,
 }
 
 /// The total of all completed windows, as far as this node knows.
@@ -131,7 +133,9 @@ impl Pusher {
         let known_rule = slot.rule();
         let Some(rule) = known_rule.or(record.rule) else { return };
         if rule.is_small() && rule.scope() != Scope::Node {
-            log_record(counters.table.log(index), rule, record, known_counts, now_us);
+            let (current, previous) = report.counts(record.window);
+            let merged = Record { current, previous, ..*record };
+            log_record(counters.table.log(index), rule, &merged, known_counts, now_us);
         }
         if known_rule.is_none() {
             slot.set_rule(rule);
@@ -178,7 +182,7 @@ impl Pusher {
         let mut base = 0_u32;
         for entry in usage {
             match entry.peer.and_then(|peer| reports.get(peer)) {
-                Some(report) => report.store_replicated(period, entry.used, now),
+                Some(report) => report.store_replicated(period, entry.used, entry.refunds, now),
                 None => base = base.saturating_add(entry.used),
             }
         }
@@ -297,7 +301,7 @@ impl Pusher {
             let mut delay_us = push_delay_us(self);
             if delay_us == 0 {
                 slot.clear_flag(PUSH_PENDING);
-                self.push_slot(slot, now_us, send);
+                self.push_slot(*index, now_us, send);
                 // More requests may have arrived in the meantime.
                 let is_due = slot.count().admitted >= slot.push_threshold.load(Relaxed);
                 if !is_due || !slot.set_flag(PUSH_PENDING) {
@@ -314,15 +318,15 @@ impl Pusher {
     }
 
     /// Sends this node's counters for a key, and starts a new epoch.
-    fn push_slot(&self, slot: &Slot, now_us: u64, send: &mut impl FnMut(Record)) {
+    fn push_slot(&self, index: u32, now_us: u64, send: &mut impl FnMut(Record)) {
+        let slot = self.counters().table.slot(index);
         let (Some(key), Some(rule)) = (NonZeroU64::new(slot.key.load(Relaxed)), slot.rule()) else { return };
         let (now, local) = (Tick::at(now_us), self.local(slot));
         if local.key.load(Relaxed) != key.get() {
             return;
         }
-        slot.advance_window(rule, now_us);
-        let count = slot.count();
-        let unpushed = count.admitted.saturating_sub(slot.pushed.load(Relaxed));
+        let record = self.limiter.own_record(index, key, rule, now_us);
+        let unpushed = record.current.saturating_sub(slot.pushed.load(Relaxed));
         if unpushed >= RATE_REQUESTS_MIN {
             let elapsed_us = now.since_us(Tick(slot.admitted_at.load(Relaxed))).max(RATE_TIME_MIN_US);
             let rate = f64::from(unpushed) * 1e6 / elapsed_us as f64;
@@ -330,24 +334,14 @@ impl Pusher {
             let request_rate = local.request_rate().max(rate as f32);
             local.set_rates(local.admitted_rate().max(request_rate), request_rate);
         }
-        let doublings = if unpushed == 0 { local.doublings.load(Relaxed) + 1 } else { 0 };
+        let is_same = local.pushed_refunds.swap(record.refunds, Relaxed) == record.refunds && unpushed == 0;
+        let doublings = if is_same { local.doublings.load(Relaxed) + 1 } else { 0 };
         local.doublings.store(doublings.min(DOUBLINGS_MAX), Relaxed);
-        slot.pushed.store(count.admitted, Relaxed);
+        slot.pushed.store(record.current, Relaxed);
         local.pushed_at.store(now.0, Relaxed);
         let theoretical_push_us = now_us + self.push_backlog_us(slot, now) + PUSH_INTERVAL_US;
         local.theoretical_push_at.store(Tick::at(theoretical_push_us).0, Relaxed);
-        send(Record {
-            key,
-            window: count.window,
-            current: count.admitted,
-            previous: if rule.period().is_some() { 0 } else { slot.previous.load(Relaxed) },
-            admitted_rate: local.admitted_rate(),
-            request_rate: local.request_rate(),
-            last_at: slot.last_at(rule),
-            last_count: if rule.is_small() { unpushed.clamp(1, Rule::SMALL_LIMIT_MAX) } else { 1 },
-            rule: rule.is_in_records().then_some(rule),
-            resets: self.limiter.resets(key),
-        });
+        send(Record { admitted_rate: local.admitted_rate(), request_rate: local.request_rate(), ..record });
         self.limiter.begin_epoch(slot, rule, now_us);
     }
 
@@ -445,8 +439,12 @@ impl Pusher {
                 Some(_) => slot.count().admitted,
                 None => slot.count().admitted.saturating_add(slot.previous.load(Relaxed)),
             };
-            let is_important = f64::from(used)
-                >= f64::from(rule.limit()) / (2.0 * PUSH_DIVISOR * f64::from(self.limiter.nodes()));
+            // Peers that have missed a refund would refuse too much.
+            let has_refund =
+                local.pushed_refunds.load(Relaxed) > 0 && local.doublings.load(Relaxed) < DOUBLINGS_MAX;
+            let is_important = has_refund
+                || f64::from(used)
+                    >= f64::from(rule.limit()) / (2.0 * PUSH_DIVISOR * f64::from(self.limiter.nodes()));
             let since_push_us = Tick::at(now_us).after_us(Tick(local.pushed_at.load(Relaxed))).unsigned_abs();
             let resend_interval_us =
                 PUSH_INTERVAL_US.max((RESEND_INTERVAL_US << local.doublings.load(Relaxed)) / 2);
@@ -454,7 +452,7 @@ impl Pusher {
             if is_important
                 && since_push_us >= if has_unpushed { PUSH_INTERVAL_US } else { resend_interval_us }
             {
-                self.push_slot(slot, now_us, send);
+                self.push_slot(entry.index, now_us, send);
             }
         }
     }

@@ -83,7 +83,7 @@ impl Limiter {
 }
 
 /// Adds the requests of a record to the log. `known` are the counts of its window and of the
-/// previous window that the log already has.
+/// previous window that the log already has. If they are larger, the difference was refunded.
 ///
 /// A record has only the time of its last requests. After a lost datagram or a restart, the log
 /// also lacks earlier ones. They are spread evenly from the start of their window, because a time
@@ -95,7 +95,11 @@ pub(super) fn log_record(log: &Log, rule: Rule, record: &Record, known: (u32, u3
     for (ahead, known, count) in [(ahead - 1, known.1, record.previous), (ahead, known.0, record.current)] {
         let start_us = (now_us - now_us % window_us)
             .saturating_add_signed(ahead.saturating_mul(window_us.cast_signed()));
-        let has_last = last_us < start_us.saturating_add(window_us);
+        let end_us = start_us.saturating_add(window_us);
+        if count < known {
+            log.remove_nearest(known - count, last_us, &(start_us..end_us), now_us);
+        }
+        let has_last = last_us < end_us;
         for number in known.max(count.saturating_sub(Rule::SMALL_LIMIT_MAX))..count {
             let spread = |span_us: u64, steps: u32| {
                 start_us.saturating_add(span_us / u64::from(steps) * u64::from(number - known))

@@ -61,7 +61,7 @@ fn a_request_counts_with_its_cost_until_it_is_refunded() {
     let acquire = |cost| limiter.acquire(KEY, rule, cost, NOW_US, &mut false);
     assert_eq!(acquire(60), Decision::Admit { remaining: 40, refill_us: None, is_first: true });
     assert!(matches!(acquire(41), Decision::Refuse { .. }));
-    limiter.refund(KEY, rule, 60, NOW_US);
+    limiter.refund(KEY, rule, 60, NOW_US, &mut false);
     assert_eq!(acquire(100), Decision::Admit { remaining: 0, refill_us: None, is_first: true });
 }
 
@@ -122,7 +122,7 @@ fn usage_shows_each_peer_and_the_requests_above_the_limit() {
     assert_eq!(usage.len(), 1);
     assert_eq!((usage[0].key, usage[0].rule, usage[0].remaining), (KEY, rule, 0));
     assert_eq!((usage[0].admitted, usage[0].refused, usage[0].admitted_by_cluster()), (10, 2, 13));
-    assert_eq!(usage[0].peers, [PeerCount { number: 1, admitted: 3 }]);
+    assert_eq!(usage[0].peers, [PeerCount { number: 1, admitted: 3, refunds: 0 }]);
     assert_eq!(usage[0].used_fraction(), 1.0);
     pusher.poll(NOW_US + 1_050_000, |_| ());
     assert_eq!(

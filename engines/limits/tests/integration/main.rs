@@ -3,5 +3,6 @@
 mod gauges;
 mod limiter;
 mod periods;
+mod refunds;
 mod restarts;
 mod small;

@@ -39,14 +39,14 @@ fn a_period_does_not_slide_and_a_higher_limit_continues_with_its_count() {
 fn a_reset_clears_all_counts_and_late_records_do_not_bring_them_back() {
     let (limiter, mut pusher) = limiter();
     pusher.receive(1, &report(PERIOD, 4), NOW_US);
-    pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 3 }], &[], NOW_US);
+    pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 3, refunds: 0 }], &[], NOW_US);
     assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US, 20), 3);
     pusher.set_resets(KEY, 1, NOW_US + 1_000);
     pusher.receive(1, &report(PERIOD, 5), NOW_US + 2_000);
     pusher.receive(1, &Record { resets: 1, ..report(PERIOD, 2) }, NOW_US + 3_000);
     assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US + 10_000, 20), 8);
     pusher.set_resets(KEY, 1, NOW_US + 11_000);
-    let known = limiter.periods(NOW_US).next().expect("the key is known");
+    let known = limiter.periods().next().expect("the key is known");
     assert_eq!((known.total(), known.resets), (10, 1), "the same number clears nothing");
 }
 
@@ -56,7 +56,7 @@ fn a_period_that_was_ended_too_early_gets_its_own_count_back() {
     assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US, 6), 6);
     limiter.end_periods(|_, _| true);
     pusher.seed(KEY, PERIOD, &[], &[], NOW_US);
-    pusher.restore_period(KEY, 6, NOW_US);
+    pusher.restore_period(KEY, 6, 0, NOW_US);
     assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US, 20), 4);
 }
 
@@ -66,15 +66,18 @@ fn usage_before_a_restart_counts() {
     pusher.seed(
         KEY,
         PERIOD,
-        &[ReplicatedUsage { peer: None, used: 6 }, ReplicatedUsage { peer: Some(1), used: 1 }],
+        &[
+            ReplicatedUsage { peer: None, used: 6, refunds: 0 },
+            ReplicatedUsage { peer: Some(1), used: 1, refunds: 0 },
+        ],
         &[],
         NOW_US,
     );
     assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US, 20), 3);
-    let known: Vec<_> = limiter.periods(NOW_US).collect();
+    let known: Vec<_> = limiter.periods().collect();
     assert_eq!((known[0].limit, known[0].admitted, known[0].base, known[0].total()), (Some(10), 3, 7, 10));
     // The new usage replaces the old one.
-    pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 5 }], &[], NOW_US);
+    pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 5, refunds: 0 }], &[], NOW_US);
     assert_eq!(admitted(&limiter, rule(10, PERIOD), NOW_US + 10_000, 20), 2);
 }
 
@@ -84,13 +87,16 @@ fn replicated_usage_and_the_report_of_the_same_peer_count_once() {
     assert_eq!(admitted(&limiter, rule(20, PERIOD), NOW_US, 2), 2);
     pusher.receive(1, &report(PERIOD, 4), NOW_US);
     assert_eq!(pusher.take_keys_to_seed(), [KEY], "the key was given a sync block");
-    let sum = || limiter.periods(NOW_US).next().map(|known| known.total());
+    let sum = || limiter.periods().next().map(|known| known.total());
     assert_eq!(sum(), Some(6));
     // First the replicated usage is older than the peer's report, then it is newer.
     pusher.seed(
         KEY,
         PERIOD,
-        &[ReplicatedUsage { peer: Some(1), used: 3 }, ReplicatedUsage { peer: None, used: 5 }],
+        &[
+            ReplicatedUsage { peer: Some(1), used: 3, refunds: 0 },
+            ReplicatedUsage { peer: None, used: 5, refunds: 0 },
+        ],
         &[],
         NOW_US,
     );
@@ -98,7 +104,10 @@ fn replicated_usage_and_the_report_of_the_same_peer_count_once() {
     pusher.seed(
         KEY,
         PERIOD,
-        &[ReplicatedUsage { peer: Some(1), used: 9 }, ReplicatedUsage { peer: None, used: 5 }],
+        &[
+            ReplicatedUsage { peer: Some(1), used: 9, refunds: 0 },
+            ReplicatedUsage { peer: None, used: 5, refunds: 0 },
+        ],
         &[],
         NOW_US,
     );
@@ -112,7 +121,10 @@ fn replicated_usage_and_the_report_of_the_same_peer_count_once() {
     pusher.seed(
         KEY,
         PERIOD,
-        &[ReplicatedUsage { peer: Some(1), used: 9 }, ReplicatedUsage { peer: None, used: 5 }],
+        &[
+            ReplicatedUsage { peer: Some(1), used: 9, refunds: 0 },
+            ReplicatedUsage { peer: None, used: 5, refunds: 0 },
+        ],
         &[],
         NOW_US,
     );
@@ -129,13 +141,13 @@ fn keys_of_a_period_are_kept_until_it_ends() {
     for number in 1..=200 {
         limiter.acquire(key(number), rule(5, PERIOD), 1, NOW_US, &mut false);
     }
-    let kept = limiter.periods(NOW_US).count();
+    let kept = limiter.periods().count();
     // Periods can use half of the table, so that other keys have room.
     assert_eq!(kept, 12);
     limiter.end_periods(|_, period| period < PERIOD);
-    assert_eq!(limiter.periods(NOW_US).count(), kept);
+    assert_eq!(limiter.periods().count(), kept);
     limiter.end_periods(|_, period| period == PERIOD);
-    assert_eq!(limiter.periods(NOW_US).count(), 0);
+    assert_eq!(limiter.periods().count(), 0);
 }
 
 #[test]
@@ -151,20 +163,32 @@ fn a_key_keeps_its_sync_block_until_its_usage_is_replicated() {
     };
     poll(&mut pusher, 0..40);
     assert_eq!(pusher.take_keys_to_seed(), [], "the peer's usage is not replicated yet");
-    pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: Some(1), used: 4 }], &[], NOW_US + 40_000_000);
+    pusher.seed(
+        KEY,
+        PERIOD,
+        &[ReplicatedUsage { peer: Some(1), used: 4, refunds: 0 }],
+        &[],
+        NOW_US + 40_000_000,
+    );
     poll(&mut pusher, 40..45);
     assert_eq!(pusher.take_keys_to_seed(), [KEY], "the usage is replicated");
     // A former process without a number of its own is part of the total. Its report must not count
     // twice.
     pusher.receive(1, &report(PERIOD, 4), NOW_US + 46_000_000);
-    pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 4 }], &[1], NOW_US + 46_000_000);
-    assert_eq!(limiter.periods(NOW_US).next().map(|known| known.total()), Some(5));
+    pusher.seed(
+        KEY,
+        PERIOD,
+        &[ReplicatedUsage { peer: None, used: 4, refunds: 0 }],
+        &[1],
+        NOW_US + 46_000_000,
+    );
+    assert_eq!(limiter.periods().next().map(|known| known.total()), Some(5));
 }
 
 #[test]
 fn an_isolated_node_gets_a_fraction_of_the_remaining_period() {
     let (limiter, mut pusher) = limiter();
-    pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 60 }], &[], NOW_US);
+    pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 60, refunds: 0 }], &[], NOW_US);
     limiter.set_nodes(1, 0.5);
     assert_eq!(admitted(&limiter, rule(100, PERIOD), NOW_US, 100), 20);
 }

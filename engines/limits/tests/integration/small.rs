@@ -44,7 +44,7 @@ proptest! {
                     prop_assert!(needed > limit as usize);
                     prop_assert_eq!(now_us + retry_after_us, expiries[needed - limit as usize - 1]);
                 }
-                Decision::Admit { .. } if luck == 0 => limiter.refund(KEY, rule, cost, now_us),
+                Decision::Admit { .. } if luck == 0 => limiter.refund(KEY, rule, cost, now_us, &mut false),
                 Decision::Admit { remaining, refill_us, .. } => {
                     expiries.resize(needed, now_us + window_us);
                     prop_assert_eq!(needed + remaining as usize, limit as usize);

@@ -130,7 +130,7 @@ impl RateLimits {
 
     /// Refunds a cost. `acquired_us` is the time that [`Self::acquire`] got.
     pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, acquired_us: u64) {
-        self.limiter.refund(key, rule, cost, acquired_us);
+        self.notify_if_due(|is_due| self.limiter.refund(key, rule, cost, acquired_us, is_due));
     }
 
     /// Runs `count`, and wakes the task that owns the [`Pushers`] if `count` sets the flag.

@@ -30,8 +30,10 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let here = member.limits.period_usage();
     let now_s = clock::unix_s();
     let items = latest_periods(&agreed, &selection, now_s).into_iter().map(|(used, previous)| {
-        let known = here.get(&used.key).filter(|(resets, _)| *resets == used.resets);
-        to_quota_item(used, known.map_or(0, |(_, sum)| *sum), previous, now_s)
+        // The limiter also has the counts and refunds of the last seconds, but only of current periods.
+        let known =
+            here.get(&used.key).filter(|(resets, _)| *resets == used.resets && used.ends_at_s > now_s);
+        to_quota_item(used, known.map(|(_, sum)| *sum), previous, now_s)
     });
     let mut items: Vec<QuotaReportItem> = items.collect();
     let part = |item: &QuotaReportItem| item.used as f64 / item.requests.max(1) as f64;
@@ -70,10 +72,15 @@ fn latest_periods<'u>(
     latest.collect()
 }
 
-fn to_quota_item(used: &QuotaUsage, known: u64, previous: Option<u64>, now_s: u64) -> QuotaReportItem {
+fn to_quota_item(
+    used: &QuotaUsage,
+    known: Option<u64>,
+    previous: Option<u64>,
+    now_s: u64,
+) -> QuotaReportItem {
     let mut nodes = BTreeMap::<NodeId, u64>::new();
     for (start, count) in &used.counts {
-        *nodes.entry(start.node).or_default() += count;
+        *nodes.entry(start.node).or_default() += count.used;
     }
     let replicated = used.total();
     QuotaReportItem {
@@ -82,7 +89,7 @@ fn to_quota_item(used: &QuotaUsage, known: u64, previous: Option<u64>, now_s: u6
         limit: used.limit_name.clone(),
         by: used.by.clone(),
         requests: used.limit,
-        used: replicated.max(known),
+        used: known.unwrap_or(replicated),
         replicated,
         ends_at_s: used.ends_at_s,
         over: used.ends_at_s <= now_s,

@@ -4,7 +4,7 @@ use std::{num::NonZeroU64, sync::Arc};
 
 use base::clock;
 use limits::ReplicatedUsage;
-use model::usage::QuotaUsage;
+use model::usage::{Count, QuotaUsage};
 
 use super::Counters;
 
@@ -46,17 +46,21 @@ impl Counters {
     /// which the limiter has unless it has dropped the key.
     fn seed_key(&mut self, key: NonZeroU64, used: &QuotaUsage, with_own: bool, now_us: u64) {
         let me = self.view.start();
-        let narrow = |count: &u64| u32::try_from(*count).unwrap_or(u32::MAX);
+        let narrow = |count: &Count| u32::try_from(count.used).unwrap_or(u32::MAX);
         let others = used.counts.iter().filter(|(start, _)| **start != me);
         let settled: Vec<ReplicatedUsage> = others
-            .map(|(start, count)| ReplicatedUsage { peer: self.numbers.find(*start), used: narrow(count) })
+            .map(|(start, count)| ReplicatedUsage {
+                peer: self.numbers.find(*start),
+                used: narrow(count),
+                refunds: count.refunds,
+            })
             .collect();
         let in_old_total =
             self.numbers.starts(None).enumerate().filter(|(_, (start, _))| used.is_in_old_total(*start));
         let forgotten: Vec<usize> = in_old_total.map(|(number, _)| number).collect();
         self.pushers.counts.seed(key, used.period, &settled, &forgotten, now_us);
         if let Some(own) = used.counts.get(&me).filter(|_| with_own) {
-            self.pushers.counts.restore_period(key, narrow(own), now_us);
+            self.pushers.counts.restore_period(key, narrow(own), own.refunds, now_us);
         }
     }
 }

@@ -16,7 +16,7 @@ use limits::{GaugeUsage, PeriodUsage, Usage};
 use model::{
     NodeId, Usage as CommittedUsage,
     api::KeySelection,
-    usage::{NodeProcess, QuotaUsage},
+    usage::{Count, NodeProcess, QuotaUsage},
 };
 use tokio::sync::{Semaphore, watch};
 
@@ -133,7 +133,7 @@ impl View {
             let limiter = self.rates.limiter();
             let counted = limiter.usage(clock::unix_us()).map(|usage| usage.key);
             let in_flight = self.rates.gauges().usage().map(|usage| usage.key);
-            let periods = limiter.periods(clock::unix_us()).map(|known| known.key);
+            let periods = limiter.periods().map(|known| known.key);
             let used: HashSet<_> = counted.chain(in_flight).chain(periods).collect();
             seen.names.retain(|key, _| used.contains(key));
             // Evict in a batch, so that the next new name doesn't trigger another eviction.
@@ -235,7 +235,7 @@ impl View {
     /// received from nodes that can't report them now.
     pub(crate) fn unreported(&self, agreed: &CommittedUsage) -> Vec<QuotaUsage> {
         // This scans the whole table, so do it before taking the lock that the gossip task needs.
-        let known: Vec<PeriodUsage> = self.rates.limiter().periods(clock::unix_us()).collect();
+        let known: Vec<PeriodUsage> = self.rates.limiter().periods().collect();
         let mut seen = self.seen();
         self.take_names(&mut seen);
         // Once the replicated usage is full, skip new keys. The log would reject them, and they
@@ -255,21 +255,18 @@ impl View {
         if agreed.map_or(0, |agreed| agreed.resets) != known.resets {
             return None;
         }
-        let own = (self.start(), known.admitted);
+        let own = (self.start(), Count { refunds: known.refunds, used: known.admitted.into() });
         let heard = known.peers.iter().filter_map(|peer| {
             let (start, is_there) = seen.starts.get(peer.number)?;
-            (!is_there).then_some((*start, peer.admitted))
+            (!is_there).then_some((*start, Count { refunds: peer.refunds, used: peer.admitted.into() }))
         });
-        let before =
-            |start: &NodeProcess| agreed.and_then(|agreed| agreed.counts.get(start).copied()).unwrap_or(0);
-        let is_in_old_total =
-            |start: &NodeProcess| agreed.is_some_and(|agreed| agreed.is_in_old_total(*start));
-        let counts: BTreeMap<NodeProcess, u64> = [own]
-            .into_iter()
-            .chain(heard)
-            .map(|(start, count)| (start, u64::from(count)))
-            .filter(|(start, count)| *count > before(start) && !is_in_old_total(start))
-            .collect();
+        let is_new = |(start, count): &(NodeProcess, Count)| {
+            // Requests that were refunded at once must not fill the log.
+            let before = agreed.and_then(|agreed| agreed.counts.get(start));
+            before.map_or(count.used > 0, |before| count > before)
+                && !agreed.is_some_and(|agreed| agreed.is_in_old_total(*start))
+        };
+        let counts: BTreeMap<NodeProcess, Count> = [own].into_iter().chain(heard).filter(is_new).collect();
         if counts.is_empty() {
             return None;
         }
@@ -298,7 +295,7 @@ impl View {
 
     /// The number of resets and the usage of each quota key, as far as this node knows.
     pub(crate) fn period_usage(&self) -> HashMap<u64, (u32, u64)> {
-        let known = self.rates.limiter().periods(clock::unix_us());
+        let known = self.rates.limiter().periods();
         known.map(|known| (known.key.get(), (known.resets, known.total()))).collect()
     }
 }

@@ -469,7 +469,7 @@ fn a_quota_counts_by_calendar_period() {
     // The next day starts with an unused quota. The month continues.
     node.now_us += 86_400_000_000;
     assert_eq!(node.admits(&*built, 5, |_| ()), 1);
-    let known: Vec<_> = node.rates().limiter().periods(node.now_us).map(|known| known.admitted).collect();
+    let known: Vec<_> = node.rates().limiter().periods().map(|known| known.admitted).collect();
     assert_eq!(known.iter().sum::<u32>(), 6, "three of the month, and three of both days");
 }
 

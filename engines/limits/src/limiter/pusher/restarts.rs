@@ -39,7 +39,9 @@ impl Pusher {
         slot.set_rule(rule);
         slot.advance_window(rule, now_us);
         if rule.is_small() {
-            let (restored, known) = (Record { window, current, previous, ..*record }, slot.counts(window));
+            let known = slot.counts(window);
+            let restored =
+                Record { window, current: current.max(known.0), previous: previous.max(known.1), ..*record };
             log_record(limiter.counters().table.log(index), rule, &restored, known, now_us);
             if current > known.0 || known == (0, 0) {
                 slot.admitted_at.store(record.last_at, Relaxed);
@@ -69,13 +71,18 @@ impl Pusher {
         limiter.begin_epoch(slot, rule, now_us);
     }
 
-    /// Raises this process's count of a calendar period to `admitted`. This is needed if the period
-    /// seemed to be over, and [`Self::seed`] has brought it back.
-    pub fn restore_period(&mut self, key: NonZeroU64, admitted: u32, now_us: u64) {
+    /// Raises this process's count of a calendar period to its replicated usage, unless that is from
+    /// before a refund. This is needed if the period seemed to be over, and [`Self::seed`] has brought it
+    /// back.
+    pub fn restore_period(&mut self, key: NonZeroU64, admitted: u32, refunds: u32, now_us: u64) {
         let table = &self.counters().table;
-        let Some(slot) = table.find(key).map(|index| table.slot(index)) else { return };
+        let Some(index) = table.find(key).filter(|index| table.refunds(*index) <= refunds) else { return };
+        let slot = table.slot(index);
         if let Some((rule, period)) = slot.rule().zip(slot.period()) {
             slot.raise(period, admitted);
+            if refunds > 0 {
+                table.update_refunds(index, |known| known.max(refunds));
+            }
             self.limiter.begin_epoch(slot, rule, now_us);
         }
     }
@@ -89,9 +96,9 @@ impl Pusher {
             let reports = self.counters().blocks.reports(slot.block.load(Relaxed));
             let Some((from, to)) = reports.get(old).zip(reports.get(new)) else { continue };
             match slot.rule().is_some_and(Rule::has_long_window) {
-                true if old != new => to.take_from(from),
+                true => to.take_from(from),
                 false if old == new => from.clear(),
-                _ => {}
+                false => {}
             }
         }
     }
