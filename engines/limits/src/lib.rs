@@ -15,6 +15,9 @@
 //! Small limits are exact: a log has the time of each request that still counts. See
 //! [`Rule::is_small`].
 //!
+//! Requests whose cost can be a large part of the limit use [`Limiter::reserve`], which may wait for the
+//! peers.
+//!
 //! Limits with windows shorter than 100 ms are enforced, but not precisely: a push takes too long.
 //!
 //! [`Limiter::acquire`] is the hot path: one table lookup and one atomic update. The module `share`
@@ -38,9 +41,10 @@ pub mod wire;
 pub use gauge::pusher::{GaugePusher, GaugeRecord};
 pub use gauge::{Acquired, ConcurrencyLimit, GaugeUsage, Gauges, Permit};
 pub use gradient::{Bounds, Gradient};
+pub use limiter::escrow::Waiter;
 pub use limiter::pusher::{Pusher, ReplicatedUsage, WindowTotals};
 pub use limiter::{Decision, Limiter, Settings};
-pub use record::Record;
+pub use record::{Query, Record, Reply};
 pub use rule::{Rule, Scope};
 pub use usage::{LongWindow, PeerCount, PeriodUsage, Usage};
 
@@ -55,3 +59,6 @@ pub const RESEND_INTERVAL_US: u64 = 200_000;
 pub const RATE_INTERVAL_US: u64 = 50_000;
 /// The time after which a rate that a peer reported is ignored, in microseconds.
 pub const RATE_TTL_US: u64 = 3 * RESEND_INTERVAL_US + 20_000;
+/// The time after which an exchange for [`Limiter::reserve`] ends without the peers that have not replied,
+/// in microseconds. A request waits for less than twice this time.
+pub const EXCHANGE_TIMEOUT_US: u64 = 250_000;

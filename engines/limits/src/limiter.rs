@@ -1,5 +1,6 @@
 //! Decides whether a request is admitted. Holds the counters of all keys of this node.
 
+pub(crate) mod escrow;
 pub(crate) mod pusher;
 mod small;
 
@@ -78,6 +79,8 @@ pub struct Limiter {
     /// How often each key was reset, if at all. Requests don't read this. The pusher clears the
     /// counts of a key before it changes the number.
     resets: Mutex<HashMap<NonZeroU64, u32>>,
+    /// The shares of the keys with large costs.
+    escrow: Mutex<escrow::Accounts>,
 }
 
 /// The counters of a limiter.
@@ -115,6 +118,7 @@ impl Limiter {
             nodes: AtomicU32::new(1),
             fraction: AtomicU32::new(1.0_f32.to_bits()),
             resets: Mutex::default(),
+            escrow: Mutex::default(),
         });
         let pusher = Pusher::new(limiter.clone());
         (limiter, pusher)
@@ -200,14 +204,9 @@ impl Limiter {
         wake_pusher: &mut bool,
     ) -> Decision {
         let (now, table) = (Tick::at(now_us), &self.counters().table);
-        let index = match rule.period() {
-            Some(_) => self.counters().find_or_claim_for_period(key, now),
-            None => table.find_or_claim(key, now),
-        };
-        let Some(index) = index else {
+        let Some(index) = self.slot_index(key, rule, now_us) else {
             return self.acquire_without_slot(key, rule, cost, now_us);
         };
-        self.refresh_epoch(index, rule, now_us);
         if rule.is_small() {
             return self.acquire_small(index, rule, cost, now_us, wake_pusher);
         }
@@ -228,6 +227,18 @@ impl Limiter {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
         let remaining = (ceiling - f64::from(admitted)).max(0.0) as u32;
         Decision::Admit { remaining, refill_us: None, is_first: before.admitted == 0 }
+    }
+
+    /// Returns the slot of a key, ready for a request. `None` if the table has no room for the key.
+    #[inline]
+    fn slot_index(&self, key: NonZeroU64, rule: Rule, now_us: u64) -> Option<u32> {
+        let (now, counters) = (Tick::at(now_us), self.counters());
+        let index = match rule.period() {
+            Some(_) => counters.find_or_claim_for_period(key, now),
+            None => counters.table.find_or_claim(key, now),
+        }?;
+        self.refresh_epoch(index, rule, now_us);
+        Some(index)
     }
 
     /// Decides by this node's equal share of the limit, because the table has no room for the key.

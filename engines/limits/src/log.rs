@@ -38,6 +38,14 @@ impl Entries {
     pub(crate) fn count_after(&self, since_us: u64) -> u32 {
         self.after(since_us).map(|_| 1).sum()
     }
+
+    /// Returns the time until a request fits, which is when only the latest `limit - cost` entries are
+    /// still later than `since_us`.
+    pub(crate) fn wait_us(&self, cost: u32, limit: u32, since_us: u64, window_us: u64) -> u64 {
+        let Some(others) = limit.checked_sub(cost) else { return window_us };
+        // The clock of another thread or node may be ahead, but no wait is longer than the window.
+        self.after(since_us).nth_back(others as usize).map_or(1, |at_us| (at_us - since_us).min(window_us))
+    }
 }
 
 impl Log {

@@ -1,4 +1,4 @@
-//! The message that nodes send each other about a key.
+//! The messages that nodes send each other about a key.
 
 use std::num::NonZeroU64;
 
@@ -55,4 +55,26 @@ impl Record {
             refunds: 0,
         }
     }
+}
+
+/// Asks a peer for its counts of a key with large costs, and to lower its allowance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Query {
+    /// The digest of the key.
+    pub key: NonZeroU64,
+    /// Identifies the exchange. The reply repeats it.
+    pub number: u32,
+    /// The allowance that the peer may keep.
+    pub share: u32,
+}
+
+/// The reply to a [`Query`].
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Reply {
+    /// The number of the query.
+    pub number: u32,
+    /// How much the sender may still admit without an exchange.
+    pub allowance: u32,
+    /// The counts of the sender.
+    pub record: Record,
 }

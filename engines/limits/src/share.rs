@@ -84,6 +84,8 @@ pub(crate) struct Share {
     pub(crate) slope: f64,
     /// The remaining limit for all nodes together.
     pub(crate) remaining: f64,
+    /// The same without estimates for requests that peers have not reported.
+    pub(crate) reported_remaining: f64,
     /// This node's fraction of the remainder, from 0 to 1.
     pub(crate) weight: f64,
 }
@@ -131,7 +133,7 @@ impl KeyState {
             true => (weight * whole_requests).max(remaining - upcoming),
             false => weight * remaining,
         };
-        Share { budget, slope: weight * refill, remaining, weight }
+        Share { budget, slope: weight * refill, remaining, reported_remaining, weight }
     }
 }
 

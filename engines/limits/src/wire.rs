@@ -32,19 +32,29 @@
 //! A counter with refunds is followed by an extension: another entry of type 3 with the same key, with
 //! [`Record::refunds`] in the place of the count, and with all bits set in the number of resets. Version
 //! 0.1.0 ignores such an entry, as it ignores every entry with an unknown number of resets.
+//!
+//! Type 4 contains [queries](Query) of 16 bytes each: the key, the number and the share. Type 5 contains
+//! [replies](Reply) of 48 bytes each: a counter of type 3, its refunds, the number and the allowance. Only
+//! policies of feature level 2 cause them.
 
 use std::num::NonZeroU64;
 
-use crate::{GaugeRecord, Record, Rule};
+use crate::{GaugeRecord, Query, Record, Reply, Rule};
 
 /// The maximum number of counters and extensions in a datagram. With encryption and UDP headers, the datagram fits
 /// into 1,280 bytes, which every IPv6 path delivers without fragmentation (RFC 8200, section 5).
 pub const RECORDS_MAX: usize = 32;
 /// The maximum number of [`GaugeRecord`]s in a datagram.
 pub const GAUGES_MAX: usize = 96;
+/// The maximum number of queries in a datagram, and the maximum number of replies.
+pub const QUERIES_MAX: usize = 24;
 const RECORD_TYPE: u8 = 1;
 const GAUGE_TYPE: u8 = 2;
 const FULL_RECORD_TYPE: u8 = 3;
+const QUERY_TYPE: u8 = 4;
+const REPLY_TYPE: u8 = 5;
+const QUERY_BYTES: usize = 16;
+const REPLY_BYTES: usize = 48;
 const RECORD_BYTES: usize = 24;
 const FULL_RECORD_BYTES: usize = 36;
 const GAUGE_BYTES: usize = 12;
@@ -60,6 +70,10 @@ pub enum Body {
     Records(Vec<Record>),
     /// Requests in flight.
     Gauges(Vec<GaugeRecord>),
+    /// Queries about keys with large costs.
+    Queries(Vec<Query>),
+    /// Replies to queries.
+    Replies(Vec<Reply>),
 }
 
 /// Why a datagram could not be decoded.
@@ -119,13 +133,8 @@ pub fn encode_list(records: impl IntoIterator<Item = Record>) -> Vec<u8> {
 /// # Errors
 /// Returns the reason if any record is malformed.
 pub fn decode_list(bytes: &[u8]) -> Result<Vec<Record>, Malformed> {
-    let (records, left) = bytes.as_chunks::<FULL_RECORD_BYTES>();
-    if !left.is_empty() {
-        return Err(Malformed::Length);
-    }
-    let mut list = Vec::<Record>::with_capacity(records.len());
-    for bytes in records {
-        let entry = decode_full_record(bytes)?;
+    let mut list = Vec::<Record>::new();
+    for entry in decode_entries(bytes, usize::MAX, decode_full_record)? {
         if entry.resets != EXTENSION {
             list.push(entry);
             continue;
@@ -170,6 +179,26 @@ pub fn encode_gauges(records: &[GaugeRecord]) -> Vec<u8> {
     bytes
 }
 
+/// Encodes queries. Omits those after the first [`QUERIES_MAX`].
+pub fn encode_queries(queries: &[Query]) -> Vec<u8> {
+    let mut bytes = vec![QUERY_TYPE];
+    for query in queries.iter().take(QUERIES_MAX) {
+        bytes.extend(query.key.get().to_be_bytes());
+        bytes.extend([query.number, query.share].into_iter().flat_map(u32::to_be_bytes));
+    }
+    bytes
+}
+
+/// Encodes replies. Omits those after the first [`QUERIES_MAX`].
+pub fn encode_replies(replies: &[Reply]) -> Vec<u8> {
+    let mut bytes = vec![REPLY_TYPE];
+    for Reply { number, allowance, record } in replies.iter().take(QUERIES_MAX) {
+        write_record(record, true, &mut bytes);
+        bytes.extend([record.refunds, *number, *allowance].into_iter().flat_map(u32::to_be_bytes));
+    }
+    bytes
+}
+
 /// Decodes a datagram.
 ///
 /// # Errors
@@ -177,24 +206,40 @@ pub fn encode_gauges(records: &[GaugeRecord]) -> Vec<u8> {
 pub fn decode(bytes: &[u8]) -> Result<Body, Malformed> {
     let (kind, rest) = bytes.split_first().ok_or(Malformed::Kind)?;
     match *kind {
-        RECORD_TYPE => {
-            let (records, left) = rest.as_chunks::<RECORD_BYTES>();
-            if !left.is_empty() || records.len() > RECORDS_MAX {
-                return Err(Malformed::Length);
-            }
-            records.iter().map(decode_record).collect::<Result<_, _>>().map(Body::Records)
-        }
+        RECORD_TYPE => decode_entries(rest, RECORDS_MAX, decode_record).map(Body::Records),
         FULL_RECORD_TYPE if rest.len() > RECORDS_MAX * FULL_RECORD_BYTES => Err(Malformed::Length),
         FULL_RECORD_TYPE => decode_list(rest).map(Body::Records),
-        GAUGE_TYPE => {
-            let (records, left) = rest.as_chunks::<GAUGE_BYTES>();
-            if !left.is_empty() || records.len() > GAUGES_MAX {
-                return Err(Malformed::Length);
-            }
-            records.iter().map(decode_gauge).collect::<Result<_, _>>().map(Body::Gauges)
-        }
+        GAUGE_TYPE => decode_entries(rest, GAUGES_MAX, decode_gauge).map(Body::Gauges),
+        QUERY_TYPE => decode_entries(rest, QUERIES_MAX, decode_query).map(Body::Queries),
+        REPLY_TYPE => decode_entries(rest, QUERIES_MAX, decode_reply).map(Body::Replies),
         _ => Err(Malformed::Kind),
     }
+}
+
+/// Decodes up to `entries_max` entries of `BYTES` each.
+fn decode_entries<const BYTES: usize, T>(
+    bytes: &[u8],
+    entries_max: usize,
+    decode: fn(&[u8; BYTES]) -> Result<T, Malformed>,
+) -> Result<Vec<T>, Malformed> {
+    let (entries, left) = bytes.as_chunks::<BYTES>();
+    if !left.is_empty() || entries.len() > entries_max {
+        return Err(Malformed::Length);
+    }
+    entries.iter().map(decode).collect()
+}
+
+fn decode_query(bytes: &[u8; QUERY_BYTES]) -> Result<Query, Malformed> {
+    let [key @ .., n0, n1, n2, n3, s0, s1, s2, s3] = *bytes;
+    let [number, share] = [[n0, n1, n2, n3], [s0, s1, s2, s3]].map(u32::from_be_bytes);
+    Ok(Query { key: NonZeroU64::new(u64::from_be_bytes(key)).ok_or(Malformed::Key)?, number, share })
+}
+
+fn decode_reply(bytes: &[u8; REPLY_BYTES]) -> Result<Reply, Malformed> {
+    let [record @ .., r0, r1, r2, r3, n0, n1, n2, n3, a0, a1, a2, a3] = *bytes;
+    let [refunds, number, allowance] =
+        [[r0, r1, r2, r3], [n0, n1, n2, n3], [a0, a1, a2, a3]].map(u32::from_be_bytes);
+    Ok(Reply { number, allowance, record: Record { refunds, ..decode_full_record(&record)? } })
 }
 
 fn decode_gauge(bytes: &[u8; GAUGE_BYTES]) -> Result<GaugeRecord, Malformed> {
@@ -279,6 +324,8 @@ mod tests {
             match decode(&bytes) {
                 Ok(Body::Records(records)) => prop_assert!(encode(&records).len() <= bytes.len()),
                 Ok(Body::Gauges(records)) => prop_assert_eq!(encode_gauges(&records), bytes),
+                Ok(Body::Queries(queries)) => prop_assert_eq!(encode_queries(&queries), bytes),
+                Ok(Body::Replies(replies)) => prop_assert_eq!(encode_replies(&replies).len(), bytes.len()),
                 Err(_) => {}
             }
         }
@@ -308,6 +355,16 @@ mod tests {
     }
 
     #[test]
+    fn queries_and_replies_survive_encoding() {
+        let queries = vec![Query { key: NonZeroU64::MAX, number: 1, share: 2 }];
+        assert_eq!(decode(&encode_queries(&queries)), Ok(Body::Queries(queries)));
+        let record =
+            Record { rule: Rule::new(100, 60_000), refunds: 7, ..Record::new(NonZeroU64::MIN, 1, 2) };
+        let replies = vec![Reply { number: 3, allowance: 4, record }];
+        assert_eq!(decode(&encode_replies(&replies)), Ok(Body::Replies(replies)));
+    }
+
+    #[test]
     fn errors_name_the_problem() {
         let record = Record {
             previous: 3,
@@ -318,7 +375,7 @@ mod tests {
         let bytes = encode(&[record]);
         assert_eq!(decode(&bytes), Ok(Body::Records(vec![record])));
         assert_eq!(decode(&[]), Err(Malformed::Kind));
-        assert_eq!(decode(&[4]), Err(Malformed::Kind));
+        assert_eq!(decode(&[6]), Err(Malformed::Kind));
         assert_eq!(decode(&bytes[..24]), Err(Malformed::Length));
         assert_eq!(decode(&[&bytes[..1], &[0; 24]].concat()), Err(Malformed::Key));
         assert_eq!(decode(&[&[1][..], &[7; 49 * 24]].concat()), Err(Malformed::Length));

@@ -43,6 +43,8 @@ fn counters(bytes: &[u8]) {
     match wire::decode(bytes) {
         Ok(wire::Body::Records(records)) => assert!(wire::encode(&records).len() <= bytes.len()),
         Ok(wire::Body::Gauges(records)) => assert_eq!(wire::encode_gauges(&records), bytes),
+        Ok(wire::Body::Queries(queries)) => assert_eq!(wire::encode_queries(&queries), bytes),
+        Ok(wire::Body::Replies(replies)) => assert_eq!(wire::encode_replies(&replies).len(), bytes.len()),
         Err(_) => {}
     }
 }

@@ -22,7 +22,7 @@ use std::{
 
 use base::clock;
 use gateway::{Pushers, RateLimits};
-use limits::wire;
+use limits::{Query, Reply, wire};
 use model::{NodeId, Usage, usage::NodeProcess};
 use tokio::sync::watch;
 
@@ -69,6 +69,8 @@ pub(crate) struct Counters {
     early_until: Instant,
     members: BTreeSet<NodeId>,
     roles: Box<dyn Fn() -> Roles + Send + Sync>,
+    /// The replies to the queries of each member, until the next poll.
+    replies: BTreeMap<NodeId, Vec<Reply>>,
     /// When the pushers must be polled next.
     poll_at: Option<Instant>,
     /// The pushers are not polled before this time, to stay below [`BYTES_PER_S_MAX`].
@@ -118,6 +120,7 @@ impl Counters {
             early_until: now + PEER_TIMEOUT,
             members: BTreeSet::new(),
             roles: Box::new(Roles::default),
+            replies: BTreeMap::new(),
             poll_at: None,
             not_before: now,
             update_at: now,
@@ -179,6 +182,17 @@ impl Counters {
             wire::Body::Gauges(records) => {
                 records.iter().for_each(|record| self.pushers.in_flight.receive(from.0, record, now_us));
                 records.len()
+            }
+            wire::Body::Queries(queries) => {
+                let replies = queries.iter().map(|query| self.pushers.counts.reply(from.0, *query, now_us));
+                self.replies.entry(from).or_default().extend(replies);
+                queries.len()
+            }
+            wire::Body::Replies(replies) => {
+                replies
+                    .iter()
+                    .for_each(|reply| self.pushers.counts.receive_reply(from.0, number, reply, now_us));
+                replies.len()
             }
         };
         self.metrics.received.inc_by(records as u64);
@@ -264,44 +278,63 @@ impl Counters {
         if self.poll_at.is_some_and(|at| at.max(self.not_before) <= now) {
             // The poll may find keys that must be seeded.
             self.wake_at = now;
-            for (body, records) in self.poll(now) {
-                self.send(members, now, &body, records, &mut send);
-            }
+            self.poll(members, now, &mut send);
         }
         let next_at = self.update_at.max(self.wake_at);
         self.poll_at.map_or(next_at, |poll_at| poll_at.max(self.not_before).min(next_at))
     }
 
-    /// Polls the pushers. Returns the bodies to send, each with its number of records.
-    fn poll(&mut self, now: Instant) -> Vec<(Vec<u8>, usize)> {
+    /// Polls the pushers, and sends what they return.
+    fn poll(
+        &mut self,
+        members: &BTreeMap<NodeId, Option<SocketAddr>>,
+        now: Instant,
+        send: &mut impl FnMut(&[u8], &[NodeId]),
+    ) {
         let (mut records, mut gauges, now_us) = (Vec::new(), Vec::new(), clock::unix_us());
-        let counts_next_us = self.pushers.counts.poll(now_us, |record| records.push(record));
-        let in_flight_next_us = self.pushers.in_flight.poll(now_us, |record| gauges.push(record));
-        let next_us = counts_next_us.into_iter().chain(in_flight_next_us).min();
+        let mut queries = BTreeMap::<NodeId, Vec<Query>>::new();
+        let next_us = [
+            self.pushers
+                .counts
+                .exchange(now_us, |to, query| queries.entry(NodeId(to)).or_default().push(query)),
+            self.pushers.counts.poll(now_us, |record| records.push(record)),
+            self.pushers.in_flight.poll(now_us, |record| gauges.push(record)),
+        ];
+        let next_us = next_us.into_iter().flatten().min();
         self.poll_at = next_us.map(|next_us| now + Duration::from_micros(next_us.saturating_sub(now_us)));
         let totals = self.pushers.counts.window_totals();
         self.metrics.set_totals(totals.admitted, totals.excess);
-        let records = wire::batches(&records).map(|chunk| (wire::encode(chunk), chunk.len()));
-        let gauges = gauges.chunks(wire::GAUGES_MAX).map(|chunk| (wire::encode_gauges(chunk), chunk.len()));
-        records.chain(gauges).collect()
+        for (to, replies) in std::mem::take(&mut self.replies) {
+            for batch in replies.chunks(wire::QUERIES_MAX) {
+                self.send(&[to], now, &wire::encode_replies(batch), batch.len(), send);
+            }
+        }
+        for (to, queries) in queries {
+            for batch in queries.chunks(wire::QUERIES_MAX) {
+                self.send(&[to], now, &wire::encode_queries(batch), batch.len(), send);
+            }
+        }
+        let others: Vec<NodeId> = members.keys().copied().filter(|node| *node != self.view.me()).collect();
+        let records = wire::batches(&records).map(|batch| (wire::encode(batch), batch.len()));
+        let gauges = gauges.chunks(wire::GAUGES_MAX).map(|batch| (wire::encode_gauges(batch), batch.len()));
+        records.chain(gauges).for_each(|(body, records)| self.send(&others, now, &body, records, send));
     }
 
-    /// Sends `body`, which holds `records` records, to all other members.
+    /// Sends `body`, which holds `records` records.
     fn send(
         &mut self,
-        members: &BTreeMap<NodeId, Option<SocketAddr>>,
+        to: &[NodeId],
         now: Instant,
         body: &[u8],
         records: usize,
         send: &mut impl FnMut(&[u8], &[NodeId]),
     ) {
-        let to: Vec<NodeId> = members.keys().copied().filter(|node| *node != self.view.me()).collect();
         let bytes = to.len() * (body.len() + DATAGRAM_BYTES);
         self.not_before = self.not_before.max(now) + Duration::from_secs_f64(bytes as f64 / BYTES_PER_S_MAX);
         self.metrics.sent.inc_by((to.len() * records) as u64);
         self.metrics.sent_bytes.inc_by(bytes as u64);
         if !to.is_empty() {
-            send(body, &to);
+            send(body, to);
         }
     }
 
@@ -314,6 +347,9 @@ impl Counters {
         let is_reached = |node| is_early || self.peers.get(&node).is_some_and(is_heard);
         let (nodes, part) = (self.roles)().share(self.view.me(), &self.members, is_reached);
         self.rates.limiter().set_nodes(nodes, part);
+        let me = self.view.me();
+        let reached = self.members.iter().filter(|node| **node != me && is_reached(**node));
+        self.pushers.counts.set_peers(me.0, reached.map(|node| node.0).collect());
         self.pushers.in_flight.set_nodes(self.view.me().0, nodes, part);
         self.metrics.set_reachable(nodes, part);
         let has_new_names = self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));

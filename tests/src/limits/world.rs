@@ -16,9 +16,9 @@ use super::{
 use crate::rng::Rng;
 
 /// The start of a run in microseconds since the Unix epoch. All windows begin there.
-const START_US: u64 = 20_000 * 86_400_000_000;
+pub(super) const START_US: u64 = 20_000 * 86_400_000_000;
 /// The digest of the only key.
-const KEY: NonZeroU64 = NonZeroU64::new(0x5EED_0FAC_ADE5).unwrap();
+pub(super) const KEY: NonZeroU64 = NonZeroU64::new(0x5EED_0FAC_ADE5).unwrap();
 
 /// The properties of the network between nodes, and of their clocks.
 #[derive(Debug, Clone)]

@@ -54,6 +54,7 @@ mod quotas;
 mod rate_limits;
 mod releases;
 mod requests;
+mod reservations;
 mod resilience;
 mod restore;
 mod roles;

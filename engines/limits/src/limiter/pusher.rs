@@ -1,6 +1,7 @@
 //! Exchanges counters with the other nodes: pushes counters that have changed enough, repeats the
 //! important ones at intervals, and receives the counters of the peers.
 
+mod exchange;
 mod restarts;
 
 use std::{
@@ -59,6 +60,7 @@ pub struct Pusher {
     window_totals: WindowTotals,
     /// Keys of calendar periods that must be seeded again with the replicated usage.
     keys_to_seed: Vec<NonZeroU64>,
+    peers: exchange::Peers,
 }
 
 /// The replicated usage of a calendar period by one process of a node.
@@ -85,6 +87,7 @@ pub struct WindowTotals {
 impl Pusher {
     pub(crate) fn new(limiter: Arc<Limiter>) -> Self {
         Self {
+            peers: exchange::Peers::new(limiter.settings.seed),
             limiter,
             tracked: Vec::new(),
             introduced: Vec::new(),

@@ -30,22 +30,16 @@ impl Limiter {
         let since_us = now_us.saturating_sub(window_us + self.jitter_us(index, rule, now_us));
         let is_admitted = log.reserve(cost, limit, since_us, now_us);
         let entries = log.read(now_us);
-        // The clock of another thread or node may be ahead, but no wait is longer than the window.
-        let expires_in_us = |at_us: u64| at_us.saturating_sub(since_us).min(window_us);
         if !is_admitted {
             slot.refused.fetch_add(cost, Relaxed);
             log.refused_at_us.store(now_us, Relaxed);
             *wake_pusher |= self.queue_push_if_due(index, slot, slot.count().admitted);
-            // The request fits once only the latest `limit - cost` entries still count.
-            let retry_after_us = limit.checked_sub(cost).map_or(window_us, |others| {
-                entries.after(since_us).nth_back(others as usize).map_or(1, expires_in_us)
-            });
-            return Decision::Refuse { retry_after_us };
+            return Decision::Refuse { retry_after_us: entries.wait_us(cost, limit, since_us, window_us) };
         }
         slot.admitted_at.store(Tick::at(now_us).0, Relaxed);
         let before = slot.add(cost);
         *wake_pusher |= self.queue_push_if_due(index, slot, before.admitted.saturating_add(cost));
-        let refill_us = entries.after(since_us).next().map(expires_in_us);
+        let refill_us = entries.after(since_us).next().map(|at_us| (at_us - since_us).min(window_us));
         let remaining = limit.saturating_sub(entries.count_after(since_us));
         Decision::Admit { remaining, refill_us, is_first: before.admitted == 0 }
     }

@@ -125,11 +125,11 @@ fn sending_stays_below_the_limit_of_bytes_per_second() {
     let mut counters = counters();
     let (members, now) = (members(50), Instant::now());
     counters.not_before = now;
-    let mut sent = 0;
+    let (everyone, mut sent) = (members.keys().copied().collect::<Vec<_>>(), 0);
     for _ in 0..1_000 {
         counters.poll_at = Some(now);
         if counters.not_before <= now {
-            counters.send(&members, now, &[1], 0, &mut |_, to| sent += to.len() * (1 + DATAGRAM_BYTES));
+            counters.send(&everyone, now, &[1], 0, &mut |_, to| sent += to.len() * (1 + DATAGRAM_BYTES));
         }
     }
     assert!(counters.not_before > now && sent <= 50 * (1 + DATAGRAM_BYTES), "{sent}");
