@@ -22,7 +22,7 @@ pub fn supported_level() -> u32 {
 }
 
 /// The level that a build must support to read a log entry, or the state of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct FeatureLevel {
     /// The level; 0 if there is nothing to read yet.
     pub level: u32,
@@ -49,9 +49,9 @@ impl FeatureLevel {
         Self { level: 2, version: "0.2.0".to_owned() }
     }
 
-    /// Returns the level for an `x-level` mark in a schema.
-    pub(crate) fn for_mark(mark: u64) -> Self {
-        if mark < 2 { Self::first_release() } else { Self::second_release() }
+    /// Returns the level with this number, such as an `x-level` mark in a schema.
+    pub fn from_number(number: u64) -> Self {
+        if number < 2 { Self::first_release() } else { Self::second_release() }
     }
 
     /// Checks that this process supports the level.
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn each_mark_has_its_level() {
         for level in 1..=FEATURE_LEVEL {
-            assert_eq!(FeatureLevel::for_mark(level.into()).level, level);
+            assert_eq!(FeatureLevel::from_number(level.into()).level, level);
         }
     }
 }

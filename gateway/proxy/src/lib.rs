@@ -16,6 +16,7 @@ mod server;
 mod settings;
 mod test_faults;
 
+pub use expression::measure_level;
 pub use gateway_core::{
     client::proxy_protocol::ProxyProtocol,
     message::{

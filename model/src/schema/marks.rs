@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{PolicyType, component, components};
-use crate::{Kind, Op, expressions, feature::FeatureLevel};
+use crate::{Kind, Op, feature::FeatureLevel};
 
 /// The keyword that gives a part of a schema its feature level.
 pub(super) const MARK: &str = "x-level";
@@ -30,24 +30,20 @@ impl Marks {
     }
 
     /// Returns the level that a build needs for these operations. Only documents of kinds with marks
-    /// or expressions are parsed.
+    /// are parsed.
     pub fn feature_level(&self, ops: &[Op]) -> FeatureLevel {
         let levels = ops.iter().filter_map(|op| match op {
             Op::Put { kind, doc, .. } => self.document_level(*kind, doc),
             // Older builds can't read the name of a new kind.
             Op::Delete { kind, .. } | Op::SetCreated { kind, .. } => mark(self.0.get(component(*kind))?),
         });
-        FeatureLevel::for_mark(levels.max().unwrap_or(0))
+        FeatureLevel::from_number(levels.max().unwrap_or(0))
     }
 
     fn document_level(&self, kind: Kind, doc: &[u8]) -> Option<u64> {
-        let schema = self.0.get(component(kind));
-        if schema.is_none() && !expressions::KINDS.contains(&kind) {
-            return None;
-        }
+        let schema = self.0.get(component(kind))?;
         // The checks of the change refuse a document that is not JSON.
-        let object: Value = serde_json::from_slice(doc).ok()?;
-        schema.and_then(|schema| self.level(schema, &object)).max(expressions::level(kind, &object))
+        self.level(schema, &serde_json::from_slice(doc).ok()?)
     }
 
     /// Returns the highest mark among the parts of the schema that the value uses.
@@ -128,14 +124,6 @@ mod tests {
         let delete = Op::Delete { kind: Kind::Route, name: Name::new("a").unwrap() };
         assert_eq!(marks.feature_level(&[delete]), FeatureLevel::first_release());
         assert!(!marks.0.contains_key(component(Kind::Key)), "keys are not parsed");
-    }
-
-    #[test]
-    fn a_new_function_in_a_template_needs_level_2() {
-        let route = |text: &str| json!({"request": {"headers": {"set": {"a": text}}}});
-        let marks = Marks::new(&[]);
-        assert_eq!(level(&marks, Kind::Route, &route("{request.path}")), 1);
-        assert_eq!(level(&marks, Kind::Route, &route("{hex.encode(request.path)}")), 2);
     }
 
     #[test]

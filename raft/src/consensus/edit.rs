@@ -10,17 +10,21 @@ use crate::state::types::Command;
 
 /// Checks changes on the leader before they are proposed. Implemented by the rest of the node.
 pub trait Admission: Send + Sync + 'static {
-    /// Returns all violations of the rules that `change` would cause in `config`.
-    fn check(&self, config: &Config, change: &Change) -> Vec<Violation>;
+    /// Checks a change, and returns the feature level of the parts that the check compiles, such as
+    /// expressions.
+    ///
+    /// # Errors
+    /// All violations of the rules that `change` would cause in `config`.
+    fn check(&self, config: &Config, change: &Change) -> Result<FeatureLevel, Vec<Violation>>;
 
     /// Like [`Self::check`], for a change that its first node has checked. It must not compile the
     /// change, because a crash would end one leader after another.
-    fn recheck(&self, config: &Config, change: &Change) -> Vec<Violation> {
+    fn recheck(&self, config: &Config, change: &Change) -> Result<FeatureLevel, Vec<Violation>> {
         self.check(config, change)
     }
 
     /// Returns the feature level needed to read `command`. The leader writes it into the log entry,
-    /// so followers don't have to compute it.
+    /// or the level from [`Self::check`] if that is higher. So followers don't have to compute it.
     fn feature_level(&self, _command: &Command) -> FeatureLevel {
         FeatureLevel::first_release()
     }
@@ -65,13 +69,13 @@ impl Edit {
         self.confirm_within.is_some() || self.guard.is_some()
     }
 
-    /// Returns the violations that the edit would cause as `change`.
+    /// Checks the edit as `change`. See [`Admission::check`].
     pub(crate) fn check(
         &self,
         admission: &dyn Admission,
         config: &Config,
         change: &Change,
-    ) -> Vec<Violation> {
+    ) -> Result<FeatureLevel, Vec<Violation>> {
         match self.guard.as_ref().and_then(|guard| guard.first_node) {
             Some(_) => admission.recheck(config, change),
             None => admission.check(config, change),

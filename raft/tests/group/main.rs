@@ -94,14 +94,20 @@ impl Ca {
     }
 }
 
-/// Rejects objects with "bad" in their name. Only a freeze has level 1, so a node with level 0 is
-/// like an older build that can read everything else.
+/// Rejects objects with "bad" in their name. Only a freeze and the object `new-function` have
+/// level 1, so a node with level 0 is like an older build that can read everything else.
 struct NoBadNames;
 
 impl Admission for NoBadNames {
-    fn check(&self, _: &Config, change: &Change) -> Vec<Violation> {
+    fn check(&self, _: &Config, change: &Change) -> Result<FeatureLevel, Vec<Violation>> {
         let bad = change.ops.iter().filter(|op| op.target().1.as_str().contains("bad"));
-        bad.map(|op| Violation { path: op.target().1.to_string(), message: "is bad".into() }).collect()
+        let violations: Vec<Violation> =
+            bad.map(|op| Violation { path: op.target().1.to_string(), message: "is bad".into() }).collect();
+        if !violations.is_empty() {
+            return Err(violations);
+        }
+        let is_new = change.ops.iter().any(|op| op.target().1.as_str() == "new-function");
+        Ok(if is_new { FeatureLevel::first_release() } else { FeatureLevel::default() })
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {

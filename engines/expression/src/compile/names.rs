@@ -5,6 +5,7 @@ use crate::{
     Value,
     code::Code,
     failure::Span,
+    level,
     suggest::nearest,
     syntax::{Form, Relation, Tree},
     value::{Kind, Type},
@@ -155,7 +156,9 @@ impl<'c> Compiler<'c> {
         if let Some(known) = self.names.iter().position(|name| name.index() == index) {
             return known;
         }
-        self.names.push(self.scope.names()[index].clone());
+        let name = self.scope.names()[index].clone();
+        level::record(name.level);
+        self.names.push(name);
         self.names.len() - 1
     }
 }

@@ -1,8 +1,9 @@
 //! Checks a batch of jobs in order, each against the config as changed by the jobs before it.
 
 use model::{
-    Change, Code, Config, Kind, NodeId, Op, Outcome, Revision, Violation,
+    Change, Code, Config, Kind, NodeId, Op, Outcome, Revision,
     cluster::{Cluster, ClusterChange, ConfigFreeze},
+    feature::FeatureLevel,
 };
 
 use super::{Job, Proposal};
@@ -84,19 +85,22 @@ pub(super) fn check(
             drop(job.answer.send(Err(ForwardError::NotReady)));
             continue;
         }
-        let feature_level = match &job.proposal {
-            Proposal::Request(request) => admission.feature_level(&request.command),
-            Proposal::Edit(edit) => edit.feature_level(admission),
+        let feature_level = match expected.check_proposal(&job.proposal, levels) {
+            Ok(level) => level,
+            Err(error) => {
+                refused.push((job, error));
+                continue;
+            }
         };
         // It is not known yet whether the new node supports a higher level. The caller retries.
         if admits_node && feature_level.level > cluster.feature_level.level {
             drop(job.answer.send(Err(ForwardError::NotReady)));
             continue;
         }
-        let request = levels.check(&feature_level, &cluster).and_then(|()| match &job.proposal {
+        let request = match &job.proposal {
             Proposal::Request(request) => expected.request(request),
-            Proposal::Edit(edit) => expected.admit(edit),
-        });
+            Proposal::Edit(edit) => Ok(expected.admit(edit)),
+        };
         match request {
             Ok(request) => {
                 admits_node |= matches!(request.command, Command::Cluster(ClusterChange::Admit { .. }));
@@ -112,7 +116,7 @@ pub(super) fn check(
 ///
 /// # Errors
 /// Fails if the check panics. It has no side effects, so consensus continues.
-pub(super) fn catch_panic(check: impl FnOnce() -> Vec<Violation>) -> Result<Vec<Violation>, Error> {
+pub(super) fn catch_panic<T>(check: impl FnOnce() -> T) -> Result<T, Error> {
     panics::catch(check).map_err(|panic| {
         let reason = format!(
             "a bug at {} has ended the check of this change; nothing was changed. Please report it",
@@ -197,8 +201,22 @@ impl ProjectedState<'_> {
         Ok(request.clone())
     }
 
-    /// Checks an edit, and returns the request to propose.
-    fn admit(&mut self, edit: &Edit) -> Result<Request, Error> {
+    /// Checks that all members support a proposal, and that an edit is valid. Returns the feature
+    /// level for the log entry.
+    fn check_proposal(&self, proposal: &Proposal, levels: &Levels) -> Result<FeatureLevel, Error> {
+        let supported = |level: FeatureLevel| levels.check(&level, self.cluster).map(|()| level);
+        match proposal {
+            Proposal::Request(request) => supported(self.admission.feature_level(&request.command)),
+            Proposal::Edit(edit) => {
+                let to_read = supported(edit.feature_level(self.admission))?;
+                let to_compile = supported(self.check_edit(edit)?)?;
+                Ok(to_read.max(to_compile))
+            }
+        }
+    }
+
+    /// Checks an edit, and returns the level from [`Admission::check`].
+    fn check_edit(&self, edit: &Edit) -> Result<FeatureLevel, Error> {
         // A certificate must not expire because admins have stopped their own changes.
         let is_renewal = self.is_renewal(edit);
         if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
@@ -216,14 +234,21 @@ impl ProjectedState<'_> {
         }
         self.check_expectations(edit)?;
         let change = Change { base: self.config.revision, ops: edit.ops.clone() };
-        let mut violations = catch_panic(|| edit.check(self.admission, &self.config, &change))?;
+        let (level, mut violations) = match catch_panic(|| edit.check(self.admission, &self.config, &change))?
+        {
+            Ok(level) => (level, Vec::new()),
+            Err(violations) => (FeatureLevel::default(), violations),
+        };
         // A member that has joined in the meantime must not block an automatic revert.
         if edit.reverts_unconfirmed.is_none() {
             violations.extend(model::check::floating_ips_of_members(&edit.ops, self.cluster));
         }
-        if !violations.is_empty() {
-            return Err(Error::Invalid(violations));
-        }
+        if violations.is_empty() { Ok(level) } else { Err(Error::Invalid(violations)) }
+    }
+
+    /// Applies an edit that has passed its check, and returns the request to propose.
+    fn admit(&mut self, edit: &Edit) -> Request {
+        let change = Change { base: self.config.revision, ops: edit.ops.clone() };
         let link = Link { id: random(), after: self.made_by };
         let before = edit.is_tentative().then(|| self.config.clone());
         let outcome = self.config.apply(&change);
@@ -252,7 +277,7 @@ impl ProjectedState<'_> {
                 self.waiting = Some(PendingConfirmation::from_now(change));
             }
         }
-        Ok(request)
+        request
     }
 
     /// True if the edit only revokes access. An automatic revert would restore that access.
