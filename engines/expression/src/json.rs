@@ -20,7 +20,7 @@ pub struct InvalidJson {
 }
 
 /// The maximum size of a document: offsets have 30 bits.
-const SIZE_MAX: usize = 1 << 30;
+const SIZE_MAX: usize = LENGTH as usize;
 /// The tokens of larger documents are counted before parsing.
 const UNCOUNTED_SIZE_MAX: usize = 64 << 10;
 
@@ -30,12 +30,16 @@ pub(crate) struct Token {
     /// The position of its first byte.
     pub(crate) start: u32,
     /// For the start of a list or object, the index of the token after its end. For a scalar or a
-    /// name, its length in bytes, plus [`ESCAPED`].
+    /// name, its length in bytes, plus [`ESCAPED`] and [`NAME`].
     pub(crate) info: u32,
 }
 
 /// The flag in [`Token::info`] for strings that contain escapes.
 pub(crate) const ESCAPED: u32 = 1 << 31;
+/// The flag in [`Token::info`] for the names of members.
+const NAME: u32 = 1 << 30;
+/// The bits of [`Token::info`] that are not flags.
+const LENGTH: u32 = NAME - 1;
 
 /// Returns an upper bound for the number of tokens in a document. A comma, a colon or a closing
 /// bracket follows each scalar and name.
@@ -107,7 +111,7 @@ impl Scanner<'_> {
     /// Reads a scalar, or the start of a list or object. Returns true if the value has ended.
     fn value(&mut self) -> Result<bool, InvalidJson> {
         match self.skip_space() {
-            Some(b'"') => self.text()?,
+            Some(b'"') => self.text(0)?,
             Some(b'-' | b'0'..=b'9') => self.scan_number()?,
             Some(b'{') => return self.open(b'}'),
             Some(b'[') => return self.open(b']'),
@@ -151,7 +155,7 @@ impl Scanner<'_> {
         if self.skip_space() != Some(b'"') {
             return Err(self.error("expected the name of a member"));
         }
-        self.text()?;
+        self.text(NAME)?;
         if self.skip_space() != Some(b':') {
             return Err(self.error("expected a colon"));
         }
@@ -159,9 +163,9 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn text(&mut self) -> Result<(), InvalidJson> {
+    /// Reads a string, whose token gets these flags.
+    fn text(&mut self, mut flags: u32) -> Result<(), InvalidJson> {
         let start = self.at;
-        let mut escaped = 0;
         self.at += 1;
         loop {
             while self.json.get(self.at).is_some_and(|byte| IS_PLAIN[usize::from(*byte)]) {
@@ -170,7 +174,7 @@ impl Scanner<'_> {
             match self.json.get(self.at) {
                 Some(b'"') => break,
                 Some(b'\\') => {
-                    escaped = ESCAPED;
+                    flags |= ESCAPED;
                     self.escape()?;
                 }
                 Some(_) => return Err(self.error("control character in a text")),
@@ -178,7 +182,7 @@ impl Scanner<'_> {
             }
         }
         self.at += 1;
-        self.push(start, position(self.at - start) | escaped);
+        self.push(start, position(self.at - start) | flags);
         Ok(())
     }
 

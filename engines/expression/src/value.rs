@@ -71,7 +71,7 @@ impl Value {
     ///
     /// # Errors
     ///
-    /// If the bytes are not JSON (RFC 8259) in UTF-8, have more than 1 GiB, or more than
+    /// If the bytes are not JSON (RFC 8259) in UTF-8, have 1 GiB or more, or more than
     /// [`JSON_LEVELS_MAX`](crate::JSON_LEVELS_MAX) levels.
     pub fn from_json(json: impl Into<Bytes>) -> Result<Self, InvalidJson> {
         Document::parse(json.into(), false).map(|document| View::new(&document, 0).to_value())

@@ -115,6 +115,7 @@ fn size(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     } else if let Some(elements) = value.list() {
         elements.size()
     } else if let Some(members) = value.object_members() {
+        value.check_all_members(cost)?;
         members.size()
     } else if let Kind::Bytes(bytes) = &value.0 {
         // Nothing is counted, so a large body costs no more than a small one.

@@ -4,7 +4,7 @@ use std::{borrow::Cow, fmt, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{ESCAPED, InvalidJson, RawText, Token, decode, position, scan};
+use super::{ESCAPED, InvalidJson, LENGTH, NAME, RawText, Token, decode, position, scan};
 
 /// A validated JSON document with the offsets of its values.
 pub(crate) struct Document {
@@ -54,6 +54,13 @@ impl<'d> View<'d> {
         self.document.is_strict
     }
 
+    /// True for the name of a member.
+    #[inline]
+    pub(crate) fn is_name(self) -> bool {
+        // A document has fewer tokens than bytes, so the index in a list or object lacks this bit.
+        self.token().info & NAME != 0
+    }
+
     /// Returns true for the same position in the same document.
     pub(crate) fn is_same(self, other: Self) -> bool {
         self.index == other.index && Arc::ptr_eq(self.document, other.document)
@@ -77,7 +84,7 @@ impl<'d> View<'d> {
         let start = token.start as usize;
         let end = match self.document.json[start] {
             b'{' | b'[' => self.document.tokens[token.info as usize - 1].start as usize + 1,
-            _ => start + (token.info & !ESCAPED) as usize,
+            _ => start + (token.info & LENGTH) as usize,
         };
         (start, end)
     }
@@ -106,7 +113,7 @@ impl<'d> View<'d> {
         let token = self.token();
         let start = token.start as usize;
         // The scanner has checked the quotes.
-        let end = start + (token.info & !ESCAPED) as usize - 1;
+        let end = start + (token.info & LENGTH) as usize - 1;
         RawText::json(&self.document.json[start + 1..end], token.info & ESCAPED != 0)
     }
 
@@ -140,7 +147,7 @@ impl<'d> View<'d> {
             count += 1;
             // Most names differ in length, which the token stores.
             let info = key.token().info;
-            if info != quoted_size && info & ESCAPED == 0 && !name.has_escapes() {
+            if info & LENGTH != quoted_size && info & ESCAPED == 0 && !name.has_escapes() {
                 continue;
             }
             let key = key.inner();

@@ -23,7 +23,11 @@ impl Value {
         }
         if let (Some(a), Some(b)) = (self.raw_text(), other.raw_text()) {
             cost.spend_reading(a.work_to_equal(b))?;
-            return Ok(a.equals(b));
+            let is_equal = a.equals(b);
+            if !is_equal && (self.is_strict_name() || other.is_strict_name()) {
+                self.check_other_name(other, cost)?;
+            }
+            return Ok(is_equal);
         }
         if self.is_number() && other.is_number() {
             let (a, b) = (self.read_number(cost)?, other.read_number(cost)?);
@@ -89,7 +93,9 @@ impl Value {
     /// Returns the member of an object with this key, which is a string, number or boolean.
     pub(crate) fn entry(&self, key: &Self, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
         if let Some(name) = key.raw_text() {
-            self.check_member(name, cost)?;
+            if key.is_strict_name() || self.has_strict_members() {
+                self.check_spellings(name, cost)?;
+            }
             let (found, ticks) = self.find(name);
             cost.spend(ticks)?;
             return Ok(found);

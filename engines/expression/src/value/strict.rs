@@ -35,6 +35,20 @@ impl Value {
         self.view().is_some_and(View::is_strict)
     }
 
+    /// True for the name of a member of a strict document, as a loop over an object has it.
+    #[inline]
+    pub(super) fn is_strict_name(&self) -> bool {
+        self.view().is_some_and(|view| view.is_strict() && view.is_name())
+    }
+
+    /// Fails if two unequal texts are the same name in another case.
+    pub(super) fn check_other_name(&self, other: &Self, cost: &mut Cost<'_>) -> Result<(), Failure> {
+        match (self.read_text(cost)?, other.read_text(cost)?) {
+            (Some(a), Some(b)) if is_same_name(&a, &b, cost)? => Err(Failure::ambiguous()),
+            _ => Ok(()),
+        }
+    }
+
     /// True if the value can have members from a strict document.
     #[inline]
     pub(crate) fn has_strict_members(&self) -> bool {
@@ -50,7 +64,8 @@ impl Value {
         if self.has_strict_members() { self.check_spellings(name, cost) } else { Ok(()) }
     }
 
-    fn check_spellings(&self, name: RawText<'_>, cost: &mut Cost<'_>) -> Result<(), Failure> {
+    /// Like [`check_member`](Self::check_member), also for an object that is not strict.
+    pub(super) fn check_spellings(&self, name: RawText<'_>, cost: &mut Cost<'_>) -> Result<(), Failure> {
         let Some(members) = self.object_members() else { return Ok(()) };
         cost.spend(name.size() as u64 / 4)?;
         let wanted = name.text();
@@ -58,8 +73,7 @@ impl Value {
         for (key, _) in members {
             cost.spend(2)?;
             let Some(sent) = key.read_text(cost)? else { continue };
-            cost.spend(sent.len().min(wanted.len()) as u64 / 4)?;
-            if folded(&sent).eq(folded(&wanted)) {
+            if is_same_name(&sent, &wanted, cost)? {
                 if is_found || sent != wanted {
                     return Err(Failure::ambiguous());
                 }
@@ -100,6 +114,18 @@ impl Value {
     }
 }
 
+/// True if two names differ at most in case. Charges for each letter that they have in common.
+fn is_same_name(a: &str, b: &str, cost: &mut Cost<'_>) -> Result<bool, Failure> {
+    let mut others = folded(b);
+    for letter in folded(a) {
+        if others.next() != Some(letter) {
+            return Ok(false);
+        }
+        cost.spend(2)?;
+    }
+    Ok(others.next().is_none())
+}
+
 #[cfg(test)]
 mod tests {
     use crate::{Facts, Name, Program, Reason, Scope, Value};
@@ -134,6 +160,11 @@ mod tests {
             "body.a == {'task': 1}",
             "{'a': {'task': 1}} != body",
             "body.a.pick('task')",
+            "body.a.exists(name, name == 'task')",
+            "body.a.all(name, value, 'task' != name)",
+            "body.a.filter(name, name in ['task'])",
+            "body.a.map(name, name in {'task': 1})",
+            "'task' in body.a.map(name, name)",
             "body.a.merge({'b': 1}).task",
         ] {
             for json in [
@@ -157,6 +188,12 @@ mod tests {
         let body = || strict(r#"{"a": 1, "b": 2, "B": 3}"#);
         assert_eq!(run("body.a", body()), Ok(()));
         assert_eq!(run("body.exists(name, name == 'a')", body()), Err(Reason::Ambiguous));
+        assert_eq!(run("body.size()", body()), Err(Reason::Ambiguous));
+    }
+
+    #[test]
+    fn values_may_differ_in_case() {
+        assert_eq!(run("body.exists(name, value, value == 'b')", strict(r#"{"a": "B"}"#)), Ok(()));
     }
 
     #[test]
