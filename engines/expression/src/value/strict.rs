@@ -66,8 +66,8 @@ impl Value {
 
     /// Like [`check_member`](Self::check_member), also for an object that is not strict.
     pub(super) fn check_spellings(&self, name: RawText<'_>, cost: &mut Cost<'_>) -> Result<(), Failure> {
+        cost.spend(2 + name.size() as u64 / 4)?;
         let Some(members) = self.object_members() else { return Ok(()) };
-        cost.spend(name.size() as u64 / 4)?;
         let wanted = name.text();
         let mut is_found = false;
         for (key, _) in members {
@@ -90,7 +90,9 @@ impl Value {
         let mut names = HashSet::new();
         for (key, _) in members {
             let Some(name) = key.read_text(cost)? else { continue };
-            cost.spend(8 + name.len() as u64 / 4)?;
+            // Folding other letters than ASCII searches the tables of Unicode.
+            let ticks = if name.is_ascii() { name.len() / 4 } else { name.len() * 2 };
+            cost.spend(8 + ticks as u64)?;
             cost.spend_memory(size_of::<String>() + name.len())?;
             if !names.insert(folded(&name).collect::<String>()) {
                 return Err(Failure::ambiguous());
@@ -189,6 +191,13 @@ mod tests {
         assert_eq!(run("body.a", body()), Ok(()));
         assert_eq!(run("body.exists(name, name == 'a')", body()), Err(Reason::Ambiguous));
         assert_eq!(run("body.size()", body()), Err(Reason::Ambiguous));
+    }
+
+    #[test]
+    fn a_search_in_an_empty_object_has_a_cost() {
+        let (items, names) = (["{}"; 500].join(","), [r#""a""#; 200].join(","));
+        let body = Value::from_strict_json(format!(r#"{{"items": [{items}], "names": [{names}]}}"#).into());
+        assert_eq!(run("body.items.pick(body.names)", body.unwrap()), Err(Reason::Cost));
     }
 
     #[test]
