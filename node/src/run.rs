@@ -59,6 +59,7 @@ struct Runner {
 pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry) -> anyhow::Result<()> {
     let hangups = signal(SignalKind::hangup()).context("handle SIGHUP")?;
     let descriptors = Descriptors::claim();
+    descriptors.warn_if_too_few(settings.limits.connections_max);
     let _lock = data_dir::lock(&settings.data)?;
     rejoin::set_old_data_aside(&settings.data, &settings.name)?;
     let identity = NodeIdentity::load(&settings.data)?;

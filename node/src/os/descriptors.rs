@@ -68,6 +68,11 @@ impl Descriptors {
 
     /// Clamps `connections_max` to the number of available descriptors.
     pub(crate) fn clamp_connections_max(&self, connections_max: usize) -> usize {
+        self.clients_max.min(connections_max)
+    }
+
+    /// Logs a warning if there are too few descriptors for `connections_max`.
+    pub(crate) fn warn_if_too_few(&self, connections_max: usize) {
         if self.clients_max < connections_max {
             tracing::warn!(
                 connections_max = self.clients_max,
@@ -76,7 +81,6 @@ impl Descriptors {
                  Raise the limit of open files (ulimit -n, or LimitNOFILE of systemd) for more"
             );
         }
-        self.clients_max.min(connections_max)
     }
 }
 
