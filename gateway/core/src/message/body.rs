@@ -61,6 +61,17 @@ pub enum BodyError {
     /// The code that produces the body has panicked.
     #[error("the gateway has failed to produce the body")]
     Panic,
+    /// The sender no longer wants a response. See [`BodyError::cancelled`].
+    #[error("the request is cancelled")]
+    Cancelled(#[source] Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl BodyError {
+    /// Returns the error with which a request body resets its HTTP/2 stream with `CANCEL`. hyper takes the
+    /// code from the source of an error, and otherwise sends `INTERNAL_ERROR`.
+    pub fn cancelled() -> Self {
+        Self::Cancelled(Box::new(h2::Error::from(h2::Reason::CANCEL)))
+    }
 }
 
 /// The result of polling a body for its next frame.

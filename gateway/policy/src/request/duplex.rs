@@ -161,8 +161,7 @@ impl Body for OutboxBody {
         match chunk {
             Some(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
             None if outbox.is_finished => Poll::Ready(None),
-            // The error resets the stream.
-            None if outbox.is_dropped => Poll::Ready(Some(Err(BodyError::Short))),
+            None if outbox.is_dropped => Poll::Ready(Some(Err(BodyError::cancelled()))),
             None => {
                 outbox.waker = Some(cx.waker().clone());
                 Poll::Pending

@@ -73,7 +73,7 @@ async fn a_processor_changes_headers_but_not_framing_or_identity() {
     assert!(seen.head.starts_with("POST /y?z ") && seen.body == "ping", "{seen:?}");
     let values = ["x-a", "host", "x-consumer"].map(|name| header(&seen.head, name));
     assert_eq!(values, [Some("1"), Some("h"), None]);
-    assert!(!call.is_cancelled().await);
+    assert_eq!(call.reset_code().await, None);
 }
 
 #[tokio::test]
@@ -203,7 +203,7 @@ async fn the_stream_is_cancelled_if_the_client_leaves() {
     let (client, mut call) = rig.send(&POST.replace("ping", "p")).await;
     call.reply(REQUEST_HEADERS, &[]).await;
     drop(client);
-    assert!(call.is_cancelled().await);
+    assert_eq!(call.reset_code().await, Some(h2::Reason::CANCEL));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use h2::{RecvStream, SendStream, server::SendResponse};
+use h2::{Reason, RecvStream, SendStream, server::SendResponse};
 use http::{HeaderMap, HeaderValue, Response};
 use tokio::{net::TcpListener, sync::mpsc};
 
@@ -119,9 +119,17 @@ impl Call {
         self.output().send_trailers(trailers).unwrap();
     }
 
-    /// Waits until the gateway ends the stream. Returns `true` if it has reset the stream.
-    pub(super) async fn is_cancelled(&mut self) -> bool {
-        with_timeout(self.input.data()).await.transpose().is_err()
+    /// Waits until the gateway ends the stream, which must have no more messages. Returns the code if the
+    /// gateway has reset the stream.
+    pub(super) async fn reset_code(&mut self) -> Option<Reason> {
+        while let Some(chunk) = with_timeout(self.input.data()).await {
+            match chunk {
+                Ok(chunk) => assert_eq!(chunk.len(), 0),
+                Err(error) => return Some(error.reason().unwrap()),
+            }
+        }
+        assert_eq!(self.buffer.len(), 0);
+        None
     }
 
     fn output(&mut self) -> &mut SendStream<Bytes> {
