@@ -114,7 +114,7 @@ pub struct ResponseFacts<'a> {
     /// The counters of rate limits.
     pub rates: &'a RateLimits,
     /// True if a policy has answered the request, and not the action of the route. This includes
-    /// a response with which a hook has replaced an error.
+    /// a response with which a hook has replaced another one.
     pub is_from_policy: bool,
     /// True if the action of the route has failed, and the response is the gateway's own 5xx. False
     /// if a policy has refused the request or the target's response.
@@ -125,7 +125,8 @@ pub struct ResponseFacts<'a> {
     pub memory: &'a Arc<Memory>,
     /// The number of the worker thread, for state that each worker has for itself.
     pub worker: usize,
-    /// True if a hook has replaced an error of the gateway by a good response.
+    /// A hook sets this if it has replaced the whole response, such as an error of the gateway, by its own.
+    /// The new response counts as the answer of a policy, and gets the [added headers](Hooks::add_header).
     pub has_recovered: Cell<bool>,
     /// The fields that the hook adds to the log line.
     pub log_fields: RefCell<PolicyFields>,
@@ -250,7 +251,7 @@ impl Hooks {
         &self.headers
     }
 
-    /// Adds the headers again after an error has replaced the response.
+    /// Adds the headers again after the response was replaced.
     pub fn add_headers_again(&self, response: &mut Response<ResponseBody>) {
         if self.has_added_headers {
             self.add_headers(response);

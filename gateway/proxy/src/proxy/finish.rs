@@ -51,7 +51,8 @@ impl Flow<'_> {
                 (response, reason, problem) = self.outcome_to_response(Err(error.into()), form);
                 self.hooks.add_headers_again(&mut response);
             } else if facts.has_recovered.get() {
-                (reason, problem) = (None, None);
+                (response, reason, problem) = self.outcome_to_response(Ok(response), form);
+                self.hooks.add_headers_again(&mut response);
                 (self.is_from_policy, is_failure) = (true, false);
                 self.ending.labels.verdict = Verdict::Admitted;
             }

@@ -24,17 +24,24 @@ struct Rig {
 impl Rig {
     /// Starts a gateway whose policy has these fields. Its target responds with `pong`.
     async fn start(fields: Value) -> Self {
-        let (origin, processor) = (Origin::with_body("pong").await, Processor::start().await);
+        Self::start_with(fields, Origin::with_body("pong").await, None).await
+    }
+
+    /// Like `start`, with this target and a second policy.
+    async fn start_with(fields: Value, origin: Origin, other: Option<Value>) -> Self {
+        let processor = Processor::start().await;
+        let policies = if other.is_some() { json!(["p", "other"]) } else { json!(["p"]) };
         let mut policy = json!({"type": "ext-proc", "upstream": "processor", "timeout": "50s"});
         policy.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
         let http2 = |address: String| json!({"protocol": "http2", "targets": [{"address": address}]});
-        let objects = [
+        let mut objects = vec![
             (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
             (Kind::Upstream, "processor", http2(processor.address.to_string())),
             (Kind::Upstream, "dead", http2(unused_address().to_string())),
             (Kind::Policy, "p", policy),
-            (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+            (Kind::Route, "r", json!({"upstream": "u", "policies": policies})),
         ];
+        objects.extend(other.map(|policy| (Kind::Policy, "other", policy)));
         Self { gateway: start(settings(), &objects), origin, processor }
     }
 
@@ -126,7 +133,9 @@ async fn an_immediate_response_answers_the_client_in_each_phase() {
         ("streamed", Some(REQUEST_HEADERS), REQUEST_BODY),
         ("none", None, RESPONSE_HEADERS),
     ] {
-        let mut rig = Rig::start(json!({"request": mode})).await;
+        let limit = json!({"type": "rate-limit", "limit": {"requests": 9, "per": "1m"}});
+        let origin = Origin::with_body("pong").await;
+        let mut rig = Rig::start_with(json!({"request": mode}), origin, Some(limit)).await;
         let (mut client, mut call) = rig.send(POST).await;
         if let Some(kind) = earlier {
             call.reply(kind, &[]).await;
@@ -136,6 +145,7 @@ async fn an_immediate_response_answers_the_client_in_each_phase() {
         let response = client.response().await;
         let got = (response.status, header(&response.head, "x-why"), &*response.body);
         assert_eq!(got, (403, Some("rule"), "no"), "{mode}");
+        assert!(header(&response.head, "ratelimit").is_some(), "{mode}: {}", response.head);
         assert_eq!(rig.origin.count(), usize::from(mode == "none"), "{mode}");
     }
 }
