@@ -100,6 +100,7 @@ pub use gateway_core::{
         buffered::Missing,
         changes::Dependence,
         error::{Error, ErrorResponse},
+        grpc::Call as GrpcCall,
         oauth::ProviderOutage,
         path::normalise as normalise_path,
         reason::{AddedReason, Reason},

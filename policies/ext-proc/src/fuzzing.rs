@@ -35,7 +35,7 @@ fn read(stream: &[u8], chunk_bytes: usize, answers: &mut Vec<HeaderMap>) -> Resu
         decoder.push(Bytes::copy_from_slice(chunk));
         while let Some(message) = decoder.next_message(&budget)? {
             if let Some(immediate) = conversation.receive(message)? {
-                answers.push(immediate.into_response().into_parts().0.headers);
+                answers.push(immediate.into_response(None).into_parts().0.headers);
                 return Ok(());
             }
             for changes in directions.into_iter().filter_map(|direction| conversation.take_answer(direction))

@@ -199,6 +199,6 @@ fn end(session: &Session, stop: Stop) -> Decision {
     }
     match stop {
         Stop::Refuse(refusal) => Err(*refusal),
-        Stop::Respond(immediate) => Ok(Verdict::respond(immediate.into_response())),
+        Stop::Respond(immediate) => Ok(Verdict::respond(session.response(*immediate))),
     }
 }

@@ -147,7 +147,7 @@ impl ResponseHook for ProcessResponse {
 
     fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         if let Some(Stop::Respond(immediate)) = self.stop.take() {
-            *response = immediate.into_response();
+            *response = self.session.response(*immediate);
             facts.has_recovered.set(true);
         } else if let Some(changes) = self.changes.take() {
             self.apply(changes, response);

@@ -11,10 +11,10 @@ use std::{
 
 use bytes::Bytes;
 use futures::task::AtomicWaker;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use model::Code;
 use policy::{
-    DIAGNOSTIC, ErrorResponse, Permit, Reason, Refusal,
+    DIAGNOSTIC, ErrorResponse, GrpcCall, Permit, Reason, Refusal, ResponseBody,
     duplex::{DuplexStream, Received},
     exchange::Exchange,
 };
@@ -73,6 +73,8 @@ struct State {
     conversation: Conversation,
     decoder: Decoder,
     budget: Budget,
+    /// `None` unless the client's request is a gRPC call.
+    call: Option<GrpcCall>,
     /// `None` once the processor gets no more messages.
     stream: Option<DuplexStream>,
     stop: Option<Stop>,
@@ -110,6 +112,7 @@ impl Session {
             conversation: Conversation::new(processor.modes),
             decoder: Decoder::new(processor.bytes_max + ANSWER_EXTRA_BYTES),
             budget: Budget { memory: exchange.memory.clone(), client: exchange.client.single() },
+            call: GrpcCall::from_request(exchange.method, exchange.headers),
             stream: Some(DuplexStream::new(exchange.outbound, &processor.upstream, head)),
             stop: None,
             is_stop_taken: false,
@@ -196,6 +199,11 @@ impl Session {
         let state = &mut *self.state.borrow_mut();
         let stop = state.stop.clone()?;
         (!std::mem::replace(&mut state.is_stop_taken, true)).then_some(stop)
+    }
+
+    /// Returns the processor's own response in the form that the client expects.
+    pub(crate) fn response(&self, immediate: Immediate) -> Response<ResponseBody> {
+        immediate.into_response(self.state.borrow().call.as_ref())
     }
 
     /// Records that this direction has no more messages. The stream ends after both directions.

@@ -118,13 +118,22 @@ impl Call {
 
     /// Returns an error response, which has only headers ("Trailers-Only").
     pub fn refusal(&self, error: &ErrorResponse, request_id: &HeaderValue) -> Response<ResponseBody> {
-        let mut response = Response::new(ResponseBody::empty());
-        *response.status_mut() = StatusCode::OK;
-        let headers = response.headers_mut();
+        let mut response =
+            self.status_response(HeaderMap::new(), status_for_refusal(error).into(), error.text());
+        error.mark(response.headers_mut(), request_id);
+        response
+    }
+
+    /// Returns a response that ends the call, and has only headers. `status` applies unless `headers` has a
+    /// `grpc-status`. `text` becomes the `grpc-message` unless it is empty.
+    pub fn status_response(&self, mut headers: HeaderMap, status: u32, text: &str) -> Response<ResponseBody> {
         headers.insert(header::CONTENT_TYPE, self.kind.clone());
-        headers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status_for_refusal(error))));
-        headers.insert(GRPC_MESSAGE, message(error.text()));
-        error.mark(headers, request_id);
+        headers.entry(GRPC_STATUS).or_insert(HeaderValue::from(status));
+        if !text.is_empty() {
+            headers.insert(GRPC_MESSAGE, message(text));
+        }
+        let mut response = Response::new(ResponseBody::empty());
+        *response.headers_mut() = headers;
         response
     }
 }

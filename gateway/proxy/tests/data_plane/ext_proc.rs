@@ -1,5 +1,6 @@
 //! The policy `ext-proc` with a real processor.
 
+mod http2;
 mod processor;
 
 use model::{Config, Kind, document::Document};
@@ -42,7 +43,9 @@ impl Rig {
             (Kind::Route, "r", json!({"upstream": "u", "policies": policies})),
         ];
         objects.extend(other.map(|policy| (Kind::Policy, "other", policy)));
-        Self { gateway: start(settings(), &objects), origin, processor }
+        let mut settings = settings();
+        settings.options.http2_plain = true;
+        Self { gateway: start(settings, &objects), origin, processor }
     }
 
     async fn send(&mut self, request: &str) -> (Client, Call) {

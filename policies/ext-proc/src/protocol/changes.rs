@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, uri::PathAndQuery};
-use policy::{ResponseBody, normalise_path};
+use policy::{GrpcCall, ResponseBody, normalise_path};
 use prost::Message;
 
 use super::{
@@ -14,6 +14,8 @@ use super::{
 const MUTATION_BYTES_MAX: usize = 128 * 1024;
 /// The maximum number of headers that one answer sets. A `HeaderMap` has a limited capacity.
 const SET_MAX: usize = 64;
+/// How many bytes of a body become the message of a gRPC status. Clients limit the size of headers.
+const GRPC_MESSAGE_BYTES_MAX: usize = 2048;
 /// Headers for routing, framing and the connection. Their changes are ignored.
 const IGNORED: [&str; 10] = [
     "connection",
@@ -58,6 +60,7 @@ pub(crate) struct Immediate {
     pub(crate) status: StatusCode,
     headers: HeaderMap,
     body: Bytes,
+    grpc_status: u32,
 }
 
 /// Returns a name as servers read it that treat all punctuation like `-` (RFC 3875, section 4.1.18).
@@ -154,6 +157,18 @@ fn check_status(status: Option<StatusCode>) -> Result<StatusCode, Fault> {
     status.filter(|status| (200..600).contains(&status.as_u16())).ok_or(INVALID_STATUS)
 }
 
+/// Returns the gRPC status for an HTTP status (grpc/doc/http-grpc-status-mapping.md).
+fn default_grpc_status(status: StatusCode) -> u32 {
+    match status.as_u16() {
+        400 => 13,
+        401 => 16,
+        403 => 7,
+        404 => 12,
+        429 | 502..=504 => 14,
+        _ => 2,
+    }
+}
+
 impl Immediate {
     pub(super) fn read(response: ImmediateResponse) -> Result<Self, Fault> {
         let status = match response.status.map_or(0, |status| status.code) {
@@ -166,10 +181,16 @@ impl Immediate {
         if !body.is_empty() {
             headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("text/plain"));
         }
-        Ok(Self { status, headers, body })
+        let grpc_status = response.grpc_status.map_or(default_grpc_status(status), |grpc| grpc.status);
+        Ok(Self { status, headers, body, grpc_status })
     }
 
-    pub(crate) fn into_response(self) -> Response<ResponseBody> {
+    /// Returns the response for the client. A gRPC client gets a status, whose message is the body.
+    pub(crate) fn into_response(self, call: Option<&GrpcCall>) -> Response<ResponseBody> {
+        if let Some(call) = call {
+            let text = self.body.get(..GRPC_MESSAGE_BYTES_MAX).unwrap_or(&self.body[..]);
+            return call.status_response(self.headers, self.grpc_status, &String::from_utf8_lossy(text));
+        }
         let mut response = Response::new(ResponseBody::full(self.body));
         (*response.status_mut(), *response.headers_mut()) = (self.status, self.headers);
         response

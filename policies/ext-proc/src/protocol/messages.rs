@@ -146,6 +146,14 @@ pub(super) struct ImmediateResponse {
     pub(super) headers: Bytes,
     #[prost(bytes = "bytes", tag = "3")]
     pub(super) body: Bytes,
+    #[prost(message, optional, tag = "4")]
+    pub(super) grpc_status: Option<GrpcStatus>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct GrpcStatus {
+    #[prost(uint32, tag = "1")]
+    pub(super) status: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
