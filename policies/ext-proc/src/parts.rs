@@ -10,13 +10,11 @@ use policy::{BodyEnd, BodyError, BodyFilter, Permit};
 
 use crate::{
     protocol::Direction,
-    session::{MESSAGE_OVERHEAD_BYTES, Session},
+    session::{MESSAGE_OVERHEAD_BYTES, PART_BYTES_MAX, Session},
 };
 
 /// The body is not read while the unanswered parts have this size.
 const UNANSWERED_BYTES_MAX: usize = 256 * 1024;
-/// The maximum size of a part. A body from the cache is one chunk, but gRPC servers limit messages.
-const PART_BYTES_MAX: usize = 64 * 1024;
 
 /// The filter for one body.
 #[derive(Debug)]

@@ -67,6 +67,11 @@ impl Conversation {
         self.modes[direction as usize]
     }
 
+    /// Changes the mode of this direction.
+    pub(crate) fn set_mode(&mut self, direction: Direction, mode: Mode) {
+        self.modes[direction as usize] = mode;
+    }
+
     /// Returns the framed message for these header lines.
     pub(crate) fn headers<'l>(
         &mut self,
@@ -159,7 +164,7 @@ impl Conversation {
         }
         let (request, response) = (with_body(new.request_body_mode)?, with_body(new.response_body_mode)?);
         if direction == Direction::Response {
-            self.modes[Direction::Response as usize] = response;
+            self.set_mode(direction, response);
             return Ok(());
         }
         let was_skipped = self.mode(Direction::Response) == Mode::None;

@@ -87,7 +87,7 @@ impl ProcessResponse {
         }
         let is_body_next = self.phase == Phase::Headers && !changes.is_final && self.has_body(response);
         changes.apply_to_headers(response.headers_mut());
-        match self.session.mode(Direction::Response) {
+        match self.session.choose_body_mode(Direction::Response, response.body().size_hint().exact()) {
             Mode::Buffered if is_body_next => {}
             Mode::Streamed if is_body_next => {
                 forget_old_body(response.headers_mut());

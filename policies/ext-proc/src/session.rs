@@ -33,6 +33,9 @@ use crate::{
 const ANSWER_EXTRA_BYTES: usize = 1024 * 1024;
 /// The memory that a message about a body needs besides the body.
 pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 256;
+/// The maximum size of a `streamed` part. A body from the cache is one chunk, but gRPC servers limit
+/// messages.
+pub(crate) const PART_BYTES_MAX: usize = 64 * 1024;
 const GRPC_STATUS: &str = "grpc-status";
 
 /// Why an exchange must not continue.
@@ -128,6 +131,16 @@ impl Session {
         let state = self.state.borrow();
         let is_over = state.stream.is_none() || state.is_finished[direction as usize];
         if is_over { Mode::None } else { state.conversation.mode(direction) }
+    }
+
+    /// Returns the mode for a body of this length. A `streamed` body that fits into one part is buffered, so
+    /// that the answer can still change the headers. Envoy does this with a body that has arrived completely.
+    pub(crate) fn choose_body_mode(&self, direction: Direction, length: Option<u64>) -> Mode {
+        let bytes_max = PART_BYTES_MAX.min(self.processor.bytes_max) as u64;
+        if self.mode(direction) == Mode::Streamed && length.is_some_and(|length| length <= bytes_max) {
+            self.state.borrow_mut().conversation.set_mode(direction, Mode::Buffered);
+        }
+        self.mode(direction)
     }
 
     pub(crate) fn send_headers<'l>(

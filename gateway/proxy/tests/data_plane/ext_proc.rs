@@ -100,7 +100,8 @@ async fn buffered_bodies_are_replaced_with_their_length() {
 
 #[tokio::test]
 async fn streamed_bodies_are_changed_part_by_part() {
-    let mut rig = Rig::start(json!({"request": "streamed", "response": "streamed"})).await;
+    // Bodies within `max` would be buffered, because they are so small.
+    let mut rig = Rig::start(json!({"request": "streamed", "response": "streamed", "max": "3B"})).await;
     let (mut client, mut call) = rig.send(&POST.replace("ping", "p")).await;
     call.reply(REQUEST_HEADERS, &[]).await;
     assert!(call.expect(REQUEST_BODY).await.ends_with("\x01p"));
@@ -113,6 +114,19 @@ async fn streamed_bodies_are_changed_part_by_part() {
     call.reply(RESPONSE_BODY, &set_body("other")).await;
     assert!(client.rest().await.ends_with("\r\nother\r\n0\r\n\r\n"));
     assert_eq!(rig.origin.last().body, "2\r\nrr\r\n3\r\ning\r\n0\r\n\r\n");
+}
+
+#[tokio::test]
+async fn the_answer_to_a_small_streamed_body_can_change_headers_or_answer_the_client() {
+    let mut rig = Rig::start(json!({"request": "streamed", "response": "streamed"})).await;
+    let (mut client, mut call) = rig.send(POST).await;
+    call.reply(REQUEST_HEADERS, &[]).await;
+    call.reply(REQUEST_BODY, &set_headers(&[("x-a", "1")])).await;
+    call.reply(RESPONSE_HEADERS, &[]).await;
+    call.expect(RESPONSE_BODY).await;
+    call.send(&denial());
+    assert_eq!(client.response().await.status, 403);
+    assert_eq!(header(&rig.origin.last().head, "x-a"), Some("1"));
 }
 
 #[tokio::test]
@@ -138,7 +152,8 @@ async fn an_immediate_response_answers_the_client_in_each_phase() {
     ] {
         let limit = json!({"type": "rate-limit", "limit": {"requests": 9, "per": "1m"}});
         let origin = Origin::with_body("pong").await;
-        let mut rig = Rig::start_with(json!({"request": mode}), origin, Some(limit)).await;
+        let max = if mode == "streamed" { "3B" } else { "4B" };
+        let mut rig = Rig::start_with(json!({"request": mode, "max": max}), origin, Some(limit)).await;
         let (mut client, mut call) = rig.send(POST).await;
         if let Some(kind) = earlier {
             call.reply(kind, &[]).await;
@@ -187,8 +202,10 @@ async fn a_silent_or_unreachable_processor_has_failed() {
 async fn a_streamed_response_breaks_off_after_a_failure_but_continues_after_ok() {
     for (on_failure, status, is_complete) in [("closed", 13, false), ("open", 13, true), ("closed", 0, true)]
     {
-        let mut rig =
-            Rig::start(json!({"request": "none", "response": "streamed", "on_failure": on_failure})).await;
+        let mut rig = Rig::start(
+            json!({"request": "none", "response": "streamed", "max": "3B", "on_failure": on_failure}),
+        )
+        .await;
         let (mut client, mut call) = rig.send(GET).await;
         call.reply(RESPONSE_HEADERS, &[]).await;
         call.expect(RESPONSE_BODY).await;
