@@ -120,6 +120,10 @@ impl Conversation {
     pub(crate) fn receive(&mut self, message: Bytes) -> Result<Option<Immediate>, Fault> {
         let message =
             ProcessingResponse::decode(message).map_err(|_| Fault::Processor("the answer is not valid"))?;
+        if message.override_message_timeout.is_some() {
+            // The protocol says that all other fields of such a message are ignored.
+            return Ok(None);
+        }
         if let Some(immediate) = message.immediate_response {
             return Immediate::read(immediate).map(Some);
         }
@@ -131,10 +135,7 @@ impl Conversation {
         ];
         let answer =
             answers.into_iter().find_map(|(direction, phase, answer)| Some((direction, phase, answer?)));
-        let Some((direction, phase, answer)) = answer else {
-            // Envoy also ignores a new timeout unless its config allows one.
-            return message.override_message_timeout.map(|_| None).ok_or(WRONG_ANSWER);
-        };
+        let (direction, phase, answer) = answer.ok_or(WRONG_ANSWER)?;
         if self.unanswered[direction as usize].pop_front() != Some(phase) {
             return Err(WRONG_ANSWER);
         }

@@ -172,7 +172,7 @@ fn default_grpc_status(status: StatusCode) -> u32 {
 impl Immediate {
     pub(super) fn read(response: ImmediateResponse) -> Result<Self, Fault> {
         let status = match response.status.map_or(0, |status| status.code) {
-            0 => StatusCode::OK,
+            ..200 => StatusCode::OK,
             code => check_status(u16::try_from(code).ok().and_then(|code| StatusCode::from_u16(code).ok()))?,
         };
         let body = if allows_body(status) { response.body } else { Bytes::new() };

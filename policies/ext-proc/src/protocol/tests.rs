@@ -89,6 +89,18 @@ fn each_message_has_one_answer() {
 }
 
 #[test]
+fn a_message_with_a_new_timeout_is_no_answer() {
+    let mut conversation = conversation(Mode::Headers);
+    let message = ProcessingResponse {
+        request_headers: Some(Answer::default()),
+        override_message_timeout: Some(Bytes::new()),
+        ..Default::default()
+    };
+    assert!(conversation.receive(message.encode_to_vec().into()).unwrap().is_none());
+    assert!(conversation.take_answer(Direction::Request).is_none());
+}
+
+#[test]
 fn only_supported_modes_can_be_chosen() {
     for (before, response_header_mode, response_body_mode, expected) in [
         (Mode::Buffered, messages::HEADERS_DEFAULT, messages::BODY_NONE, Ok(Mode::Headers)),
