@@ -12,8 +12,7 @@ use prost::Message;
 use self::{
     changes::{Changes, Immediate},
     messages::{
-        HeaderMap, HeaderValue, HttpBody, HttpHeaders, ProcessingMode, ProcessingRequest, ProcessingResponse,
-        ProtocolConfiguration,
+        HttpBody, HttpHeaders, ProcessingMode, ProcessingRequest, ProcessingResponse, ProtocolConfiguration,
     },
 };
 use crate::spec::Mode;
@@ -79,12 +78,7 @@ impl Conversation {
         lines: impl Iterator<Item = (&'l str, &'l [u8])>,
         end_of_stream: bool,
     ) -> Bytes {
-        let line = |(name, value): (&str, &[u8])| HeaderValue {
-            key: name.into(),
-            value: Vec::new(),
-            raw_value: value.into(),
-        };
-        let headers = Some(HeaderMap { headers: lines.map(line).collect() });
+        let headers = Some(messages::encode_header_map(lines));
         let headers = Some(HttpHeaders { headers, end_of_stream });
         let message = match direction {
             Direction::Request => ProcessingRequest { request_headers: headers, ..Default::default() },

@@ -193,6 +193,8 @@ impl Session {
             let answer = state.conversation.take_answer(direction);
             if answer.is_some() || state.stream.is_none() {
                 state.timers[index] = None;
+                // Otherwise the next answer or the end of the stream would wake a task that does not wait.
+                state.wakers.0[index].take();
                 return Poll::Ready(Ok(answer.unwrap_or_default()));
             }
             match state.poll_stream(&self.processor) {

@@ -78,6 +78,9 @@ impl Decoder {
 
     /// Returns the next message, or `None` if it needs more chunks.
     pub(crate) fn next_message(&mut self, budget: &Budget) -> Result<Option<Bytes>, Fault> {
+        if let Some(message) = self.take_small_message() {
+            return Ok(Some(message));
+        }
         if !self.fill(PREFIX_BYTES) {
             return Ok(None);
         }
@@ -97,6 +100,15 @@ impl Decoder {
         }
         let frame = ChargedFrame { bytes: std::mem::take(&mut self.frame), _permit: self.permit.take() };
         Ok(Some(Bytes::from_owner(frame).slice(PREFIX_BYTES..)))
+    }
+
+    /// Takes a message without a copy, if the input has all of it and it needs no permit.
+    fn take_small_message(&mut self) -> Option<Bytes> {
+        let Some(&[0, 0, 0, high, low]) = self.input.first_chunk::<PREFIX_BYTES>() else { return None };
+        let length = usize::from(u16::from_be_bytes([high, low]));
+        let end = PREFIX_BYTES + length;
+        let fits = length <= FREE_BYTES_MAX.min(self.bytes_max) && end <= self.input.len();
+        (fits && !self.is_in_message()).then(|| self.input.split_to(end).slice(PREFIX_BYTES..))
     }
 
     /// Moves input to the frame until that has this length. Returns `false` if the input is too short.

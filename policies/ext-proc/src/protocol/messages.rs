@@ -14,6 +14,8 @@ pub(super) const BODY_STREAMED: i32 = 1;
 pub(super) const BODY_BUFFERED: i32 = 2;
 /// A value of `CommonResponse.ResponseStatus`.
 pub(super) const CONTINUE_AND_REPLACE: i32 = 1;
+/// The key of `HeaderMap.headers` on the wire: the number 1, and the type for fields with a length.
+const HEADERS_FIELD: u8 = (1 << 3) | 2;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ProcessingRequest {
@@ -39,16 +41,27 @@ pub(super) struct ProtocolConfiguration {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct HttpHeaders {
-    #[prost(message, optional, tag = "1")]
-    pub(super) headers: Option<HeaderMap>,
+    /// A `HeaderMap`, from [`encode_header_map`].
+    #[prost(bytes = "vec", optional, tag = "1")]
+    pub(super) headers: Option<Vec<u8>>,
     #[prost(bool, tag = "3")]
     pub(super) end_of_stream: bool,
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct HeaderMap {
-    #[prost(message, repeated, tag = "1")]
-    pub(super) headers: Vec<HeaderValue>,
+/// Encodes a `HeaderMap`, which is a list of [`HeaderValue`]s. With a derived type, each line would need
+/// two allocations.
+pub(super) fn encode_header_map<'l>(lines: impl Iterator<Item = (&'l str, &'l [u8])>) -> Vec<u8> {
+    let mut map = Vec::with_capacity(1000);
+    let mut line =
+        HeaderValue { key: Vec::with_capacity(64), value: Vec::new(), raw_value: Vec::with_capacity(256) };
+    for (name, value) in lines {
+        name.as_bytes().clone_into(&mut line.key);
+        value.clone_into(&mut line.raw_value);
+        map.push(HEADERS_FIELD);
+        // Can't fail, because a `Vec` grows.
+        let _ = line.encode_length_delimited(&mut map);
+    }
+    map
 }
 
 #[derive(Clone, PartialEq, Message)]

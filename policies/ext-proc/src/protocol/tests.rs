@@ -2,7 +2,9 @@ use policy::Memory;
 
 use super::{
     framing::{Budget, Decoder},
-    messages::{Answer, BodyMutation, BoolValue, CommonResponse, HeaderMutation, HeaderValueOption},
+    messages::{
+        Answer, BodyMutation, BoolValue, CommonResponse, HeaderMutation, HeaderValue, HeaderValueOption,
+    },
     *,
 };
 
