@@ -27,6 +27,7 @@ use super::{Client, Destination};
 use crate::{
     connection::{
         breaker::ConnectionPermit,
+        coalesce::Coalescing,
         http1::Http1Connection,
         http2,
         http2_pool::Http2Connection,
@@ -337,7 +338,8 @@ async fn begin_http2(
     let spec = &upstream.transport.http2;
     let settings = PeerSettings::unknown(pool.http2.streams_max.clone(), spec.streams_max as usize);
     let builder = http2::builder(&client.limits, spec);
-    let handshake = builder.handshake(TokioIo::new(SettingsListener::new(stream, settings.clone())));
+    let stream = SettingsListener::new(Coalescing::new(stream), settings.clone());
+    let handshake = builder.handshake(TokioIo::new(stream));
     let (sender, connection) = handshake.await.map_err(ConnectError::Http)?;
     let connection_settings = settings.clone();
     tokio::task::spawn_local(async move {
