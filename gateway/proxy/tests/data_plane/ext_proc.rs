@@ -3,8 +3,10 @@
 mod http2;
 mod processor;
 
-use model::{Config, Kind, document::Document};
+use gateway::trial;
+use model::{Config, Kind, api::TrialRequest, document::Document};
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt;
 
 use self::processor::{
     Call, Processor, REQUEST_BODY, REQUEST_HEADERS, RESPONSE_BODY, RESPONSE_HEADERS, answer, field, set_body,
@@ -114,6 +116,34 @@ async fn streamed_bodies_are_changed_part_by_part() {
     call.reply(RESPONSE_BODY, &set_body("other")).await;
     assert!(client.rest().await.ends_with("\r\nother\r\n0\r\n\r\n"));
     assert_eq!(rig.origin.last().body, "2\r\nrr\r\n3\r\ning\r\n0\r\n\r\n");
+}
+
+#[tokio::test]
+async fn a_streamed_body_is_not_read_beyond_256_kib_of_unanswered_parts() {
+    const LENGTH: usize = 1 << 20;
+    let mut rig = Rig::start(json!({"request": "streamed"})).await;
+    let (mut client, mut call) = rig.send(&POST.replace("4\r\n\r\nping", &format!("{LENGTH}\r\n\r\n"))).await;
+    // The task returns the client, so that the connection stays open.
+    let _upload = tokio::spawn(async move {
+        let _ = client.0.get_mut().write_all(&vec![b'x'; LENGTH]).await;
+        client
+    });
+    call.reply(REQUEST_HEADERS, &[]).await;
+    let mut unanswered_parts = 0_u32;
+    for _ in 0..2 {
+        for _ in 0..std::mem::take(&mut unanswered_parts) {
+            call.send(&answer(REQUEST_BODY, &[]));
+        }
+        let mut bytes = 0;
+        while bytes < 256 * 1024 {
+            // Each part also counts with the overhead of its message.
+            bytes += call.part_length(REQUEST_BODY).await + 256;
+            unanswered_parts += 1;
+        }
+    }
+    // Further parts would arrive before the end of the stream.
+    call.send(&denial());
+    assert_eq!(call.reset_code().await, None);
 }
 
 #[tokio::test]
@@ -234,6 +264,50 @@ async fn the_stream_is_cancelled_if_the_client_leaves() {
     call.reply(REQUEST_HEADERS, &[]).await;
     drop(client);
     assert_eq!(call.reset_code().await, Some(h2::Reason::CANCEL));
+}
+
+/// Sends requests through a cache, and answers their headers. Each step also has the number of requests that
+/// the target has got after it.
+async fn check_cache(steps: &[(&str, &[u8], usize)]) {
+    let page = "HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 1\r\n\r\na";
+    let origin = Origin::with_response(move |_| page.to_owned()).await;
+    let mut rig = Rig::start_with(json!({"response": "none"}), origin, Some(json!({"type": "cache"}))).await;
+    for (at, (request, changes, count)) in steps.iter().enumerate() {
+        let (mut client, mut call) = rig.send(request).await;
+        call.reply(REQUEST_HEADERS, changes).await;
+        assert_eq!((client.response().await.status, rig.origin.count()), (200, *count), "step {at}");
+    }
+}
+
+#[tokio::test]
+async fn the_cache_skips_a_request_with_a_new_path() {
+    let new_path = set_headers(&[(":path", "/other?b")]);
+    check_cache(&[(GET, &new_path[..], 1), (GET, &[], 2), (GET, &new_path[..], 3), (GET, &[], 3)]).await;
+}
+
+#[tokio::test]
+async fn the_cache_does_not_share_a_response_if_a_processor_has_removed_the_credentials() {
+    let personal = GET.replace("Host: h", "Host: h\r\nAuthorization: Bearer alice");
+    let removal = field(2, field(2, "authorization"));
+    check_cache(&[(personal.as_str(), &removal[..], 1), (GET, &[], 2)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trial_calls_the_processor() {
+    let mut rig = Rig::start(json!({})).await;
+    let config = rig.gateway.config.borrow().as_ref().clone();
+    let request =
+        TrialRequest { method: "GET".to_owned(), url: "http://h/a".to_owned(), ..TrialRequest::default() };
+    let running = Box::pin(trial::run(settings(), policies::standard(), config, &request));
+    let answering = async {
+        let mut call = rig.processor.call().await;
+        call.reply(REQUEST_HEADERS, &set_headers(&[(":path", "/b")])).await;
+        call.reply(RESPONSE_HEADERS, &set_headers(&[(":status", "201")])).await;
+        call
+    };
+    let (trial, _call) = tokio::join!(running, answering);
+    let trial = trial.unwrap();
+    assert_eq!((&*trial.calls[0].target, trial.response.status), ("GET /b", Some(201)), "{trial:?}");
 }
 
 #[test]

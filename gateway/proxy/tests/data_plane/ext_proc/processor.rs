@@ -28,6 +28,12 @@ pub(super) fn field(number: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
     bytes
 }
 
+/// Returns the content of a message's only field.
+fn content(message: &[u8]) -> &[u8] {
+    let length_end = message[1..].iter().position(|byte| *byte < 128).unwrap();
+    &message[length_end + 2..]
+}
+
 /// Encodes the field of `CommonResponse` or `ImmediateResponse` that sets these headers.
 pub(super) fn set_headers(lines: &[(&str, &str)]) -> Vec<u8> {
     let option =
@@ -85,13 +91,22 @@ pub(super) struct Call {
 impl Call {
     /// Returns the next message, which must have this kind, as lossy text.
     pub(super) async fn expect(&mut self, kind: u8) -> String {
+        String::from_utf8_lossy(&self.message(kind).await).into_owned()
+    }
+
+    /// Returns the length of the next part of a body, which must not be the last part.
+    pub(super) async fn part_length(&mut self, kind: u8) -> usize {
+        content(content(&self.message(kind).await)).len()
+    }
+
+    async fn message(&mut self, kind: u8) -> Vec<u8> {
         loop {
             if let Some(&[_, a, b, c, d]) = self.buffer.first_chunk::<5>() {
                 let end = 5 + usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap();
                 if self.buffer.len() >= end {
                     let frame: Vec<u8> = self.buffer.drain(..end).collect();
                     assert_eq!(frame[5] >> 3, kind);
-                    return String::from_utf8_lossy(&frame[5..]).into_owned();
+                    return frame[5..].to_vec();
                 }
             }
             let chunk = with_timeout(self.input.data()).await.unwrap().unwrap();
