@@ -1,6 +1,7 @@
 //! Puts all pairs of policy types on a route, and checks the rules that hold for every route. The types come
 //! from the catalog, so a new type takes part by itself.
 
+mod processor;
 mod rules;
 mod target;
 
@@ -68,8 +69,10 @@ async fn all_pairs_of_policies_keep_the_rules_of_http() {
     let target = target::start().await;
     let (file, mut config, key) = rig::load(target);
     let policies = add_policies(&mut config, &file["examples"]);
-    let upstream = json!({"targets": [{"address": target.to_string()}], "protocol": "http2"});
-    assert!(apply(&mut config, &json!({"version": 1, "upstreams": {"target": upstream}})));
+    for (name, address) in [("target", target), ("processor", processor::start().await)] {
+        let upstream = json!({"targets": [{"address": address.to_string()}], "protocol": "http2"});
+        assert!(apply(&mut config, &json!({"version": 1, "upstreams": {name: upstream}})));
+    }
     let mut routes: Vec<BTreeSet<&String>> = policies.iter().map(|one| BTreeSet::from([one])).collect();
     for (at, one) in policies.iter().enumerate() {
         routes.extend(policies[at + 1..].iter().map(|other| BTreeSet::from([one, other])));

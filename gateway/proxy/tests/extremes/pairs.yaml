@@ -31,7 +31,10 @@ policies:
   - {type: jwt, issuer: a1, audience: [a1], keys: {secret: a1}, consumer: claims.azp, headers: {x-user: "{claims.sub}"}}
   - {type: jwt, issuer: a1, audience: [a1], keys: {secret: a1}, consumer: claims.azp, hide: false}
   - {type: forward-auth, upstream: a1, path: /auth, take: [x-user], client_headers: [set-cookie]}
-  - {type: signature, format: github, secrets: [a1], shadow: true}
+  - {type: signature, format: github, secrets: [a1]}
+  - {type: ext-proc, upstream: processor, request: buffered, response: buffered, timeout: 1m}
+  # With this `max`, even small bodies are streamed.
+  - {type: ext-proc, upstream: processor, request: streamed, response: streamed, timeout: 1m, max: 1B}
   - {type: authorize, deny: [{methods: [DELETE]}]}
   - {type: rate-limit, by: {header: authorization}, limit: {requests: 100000, per: 1s}}
   - {type: quota, limit: {requests: 100000, per: day}}

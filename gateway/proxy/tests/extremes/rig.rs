@@ -186,6 +186,11 @@ pub(crate) fn token(subject: &str) -> String {
     format!("{head}.{claims}.{signature}")
 }
 
+/// Returns GitHub's signature of this body with the shared secret.
+pub(crate) fn webhook_signature(body: &str) -> String {
+    format!("sha256={}", hex(sign(SECRET.as_bytes(), body).as_ref()))
+}
+
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

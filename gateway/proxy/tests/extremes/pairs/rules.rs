@@ -11,6 +11,8 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
+use crate::rig;
+
 /// Sends requests to one route, and collects the rules that its responses break.
 pub(super) struct Visitor<'v> {
     pub(super) address: SocketAddr,
@@ -115,7 +117,10 @@ impl Visitor<'_> {
         body: &'static str,
     ) -> Received {
         let (method, path) = line.split_once(' ').unwrap();
-        let mut request = Request::builder().method(method).uri(path);
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("x-hub-signature-256", rig::webhook_signature(body));
         let common = [
             ("host", &*self.host),
             ("x-api-key", self.key),
