@@ -68,7 +68,7 @@
 //! | `policy` | [`Policy`], a compiled policy |
 //! | `credentials` | [`credential_source`], [`csrf`] and [`authenticator`] |
 //! | [`facts`], [`refused`] | the values for expressions; configurable refusals and shadow mode |
-//! | `request` | [`exchange`], [`BodyUse`], [`hooks`], [`remaining_chain`], [`outbound`] and [`duplex`] |
+//! | `request` | [`exchange`], [`BodyUse`], [`hooks`], [`CostReport`], [`remaining_chain`], [`outbound`] and [`duplex`] |
 //! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
 //! | `identity` | [`caller`], [`directory`], [`known_keys`] and [`revocations`] |
 //! | [`stats`], `state`, [`sentence`] | counters of a policy; [`StateMap`]; texts for `route explain` |
@@ -127,6 +127,6 @@ pub use self::{
     declaration::Declaration,
     identity::{caller, directory, known_keys, revocations},
     policy::{FieldNames, Policy, RequestUse},
-    request::{body::BodyUse, duplex, exchange, hooks, outbound, remaining_chain},
+    request::{body::BodyUse, cost::CostReport, duplex, exchange, hooks, outbound, remaining_chain},
     state::StateMap,
 };

@@ -1,6 +1,7 @@
 //! One request on its way through the policies of a route.
 
 pub(crate) mod body;
+pub(crate) mod cost;
 pub mod duplex;
 pub mod exchange;
 pub mod hooks;

@@ -18,6 +18,8 @@ use gateway_core::{
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use smallvec::SmallVec;
 
+use super::cost::CostReport;
+
 /// Work that policies defer until the response arrives or the exchange ends.
 #[derive(Debug, Default)]
 pub struct Hooks {
@@ -43,6 +45,7 @@ pub struct Hooks {
     /// is refused.
     pub secrets: AddedSecrets,
     guards: Vec<Box<dyn Guard>>,
+    cost: Option<CostReport>,
     is_compressed: bool,
     pub(crate) had_credentials: bool,
     origin_access: OriginAccess,
@@ -200,6 +203,18 @@ impl Hooks {
     /// Holds a guard until the exchange ends.
     pub fn hold(&mut self, guard: impl Guard + 'static) {
         self.guards.push(Box::new(guard));
+    }
+
+    /// Returns the handle by which a policy reports the cost of the request. A request has one cost,
+    /// so only the first caller gets the handle.
+    pub fn claim_cost(&mut self) -> Option<CostReport> {
+        self.cost.is_none().then(|| self.cost.insert(CostReport::default()).clone())
+    }
+
+    /// Returns the handle that a policy has [claimed](Self::claim_cost).
+    #[inline]
+    pub fn cost(&self) -> Option<&CostReport> {
+        self.cost.as_ref()
     }
 
     /// Makes the charges so far non-refundable, because the request causes work. The proxy calls
