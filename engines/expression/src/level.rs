@@ -26,12 +26,12 @@ pub fn measure_level<T>(work: impl FnOnce() -> T) -> (T, u32) {
     let outer = HIGHEST.replace(FIRST);
     let result = work();
     let level = HIGHEST.get();
-    record(outer);
+    require_level(outer);
     (result, level)
 }
 
-/// Records that the compiler has used a function or name of this level.
-pub(crate) fn record(level: u32) {
+/// Records for [`measure_level`] that a config uses a function or name of this level.
+pub fn require_level(level: u32) {
     HIGHEST.set(HIGHEST.get().max(level));
 }
 
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn measurements_can_be_nested() {
         let nested = || {
-            record(2);
+            require_level(2);
             measure_level(|| ()).1
         };
         assert_eq!(measure_level(nested), (1, 2));

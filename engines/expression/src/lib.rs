@@ -54,7 +54,7 @@ pub use edit::{Edit, Step, parse as parse_path};
 pub use facts::Facts;
 pub use failure::{Failure, Reason};
 pub use json::{InvalidJson, write_json_text};
-pub use level::measure_level;
+pub use level::{measure_level, require_level};
 pub use problem::Problem;
 pub use program::Program;
 pub use scope::{Name, Scope};

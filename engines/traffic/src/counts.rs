@@ -124,7 +124,7 @@ impl Counts {
                 self.keys.known(record.policy),
                 self.key_ids.consumers.translate(consumer, &self.consumers.list, &mut self.keys),
             ];
-            self.failures.row(key).tally.merge(&Tally { requests: 1, ..Tally::default() });
+            self.failures.row(key).tally.merge(&Tally { requests: 1, cost: tally.cost, ..Tally::default() });
         }
     }
 

@@ -43,6 +43,8 @@ pub struct Row {
     pub keys: Vec<String>,
     /// The number of requests.
     pub requests: u64,
+    /// The sum of the costs. It is not counted for targets, statuses, addresses and paths.
+    pub cost: u64,
     /// The other columns.
     pub columns: Columns,
 }
@@ -90,7 +92,7 @@ pub enum Columns {
         /// Otherwise from the request head to the end of the response.
         times: Option<Quantiles>,
     },
-    /// For statuses, reasons, addresses and paths, which have only a number of requests.
+    /// For statuses, reasons, addresses and paths, which have no further columns.
     Count,
 }
 

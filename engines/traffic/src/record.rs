@@ -39,6 +39,8 @@ pub struct Record {
     pub bytes_in: u64,
     /// The size of the response body.
     pub bytes_out: u64,
+    /// The cost that a policy has reported, or 0.
+    pub cost: u64,
     /// The matched route.
     pub route: u32,
     /// The consumer that sent the request.

@@ -10,7 +10,7 @@ use crate::{
     names::{NONE_ID, NameList, Names, OTHERS_ID},
 };
 
-/// The number of requests or attempts at which a batch is full. Such a batch has 160 KiB.
+/// The number of requests or attempts at which a batch is full. Such a batch has 176 KiB.
 const BATCH_RECORDS_MAX: usize = 2_048;
 
 /// A request that was sent to a target.

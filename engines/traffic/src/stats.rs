@@ -32,6 +32,8 @@ pub struct Tally {
     pub bytes: u64,
     /// The sum of the durations, in microseconds.
     pub duration_us: u64,
+    /// The sum of the costs that policies have reported.
+    pub cost: u64,
 }
 
 impl From<&Record> for Tally {
@@ -44,6 +46,7 @@ impl From<&Record> for Tally {
             failed: (record.verdict == Verdict::Failed).into(),
             bytes: record.bytes_in.saturating_add(record.bytes_out),
             duration_us: record.duration_us,
+            cost: record.cost,
         }
     }
 }
@@ -61,6 +64,7 @@ impl Mergeable for Tally {
         self.failed = self.failed.saturating_add(other.failed);
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.duration_us = self.duration_us.saturating_add(other.duration_us);
+        self.cost = self.cost.saturating_add(other.cost);
     }
 }
 

@@ -29,4 +29,6 @@ pub struct Outcome {
     pub bytes_out: u64,
     /// From the request head to the end of the response.
     pub duration: Duration,
+    /// The cost that a policy has reported.
+    pub cost: Option<u64>,
 }

@@ -142,6 +142,8 @@ struct Flow<'a> {
     connection: &'a Rc<Connection>,
     plan: &'a Rc<PinnedPlan>,
     id: &'a HeaderValue,
+    /// Dropped before `ending`, which reads the cost that a hook reports if the client leaves.
+    hooks: Hooks,
     ending: Box<Ending>,
     /// The body of the request, until a target has responded.
     upload: Option<Upload>,
@@ -149,7 +151,6 @@ struct Flow<'a> {
     call: Option<Call>,
     /// The client's address, set once the policies run. `None` if many clients may share it.
     client: Option<IpAddr>,
-    hooks: Hooks,
     /// The route, once its policies or expressions have run.
     matched: Option<Matched<'a>>,
     /// The version that gets the request, once it is chosen. Only routes with a canary have one.

@@ -133,6 +133,9 @@ pub struct TrafficTotal {
     pub errors: u64,
     /// The size of the bodies of requests and responses.
     pub bytes: u64,
+    /// The sum of the costs that policies have reported, such as the tokens of an LLM. Missing if 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cost: u64,
     /// From the request head to the end of the response. Missing without requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ms: Option<Quantiles>,
@@ -196,6 +199,10 @@ pub struct TrafficRow {
     /// The size of the bodies of requests and responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
+    /// The sum of the costs that policies have reported. Missing if 0, and for targets, statuses,
+    /// addresses and paths.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cost: u64,
     /// For targets, and for nodes without a filter: until the target's response began. Otherwise
     /// from the request head to the end of the response.
     #[serde(default, skip_serializing_if = "Option::is_none")]

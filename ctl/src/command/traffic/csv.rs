@@ -8,7 +8,7 @@ use crate::output::{csv, table::optional};
 /// The heading of a column in CSV and in the table, and the function that returns its cell in a row.
 type Column = (&'static str, &'static str, fn(&TrafficRow) -> String);
 
-const COLUMNS: [Column; 10] = [
+const COLUMNS: [Column; 11] = [
     ("requests", "REQUESTS", |row| row.requests.to_string()),
     ("requests", "REQUESTS (APPROXIMATE)", |row| row.requests.to_string()),
     ("client_errors", "4XX", |row| optional(row.client_errors)),
@@ -19,6 +19,7 @@ const COLUMNS: [Column; 10] = [
     ("p50_ms", "P50", |row| optional(row.ms.map(|ms| ms.p50))),
     ("p95_ms", "P95", |row| optional(row.ms.map(|ms| ms.p95))),
     ("p99_ms", "P99", |row| optional(row.ms.map(|ms| ms.p99))),
+    ("cost", "COST", |row| row.cost.to_string()),
 ];
 
 /// Formats the rows. Each grouping has only the columns that its table has.

@@ -96,6 +96,9 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) 
     if let Some(ms) = total.ms {
         text.push_str(&format!(", p99 {}", duration(ms.p99)));
     }
+    if total.cost > 0 {
+        text.push_str(&format!(", cost {}", count(total.cost)));
+    }
     let time = match clock::unix_s().saturating_sub(*to_s) {
         0..=60 => format!("last {}", format_span(seconds)),
         _ => format!("{} to {}", time(*from_s), time(*to_s)),
@@ -121,7 +124,7 @@ pub(super) fn headings(by: &str) -> Vec<String> {
 
 /// Returns the headings of the columns that follow the keys.
 pub(super) fn columns(report: &TrafficReport) -> Vec<&'static str> {
-    match report.by.as_str() {
+    let mut columns = match report.by.as_str() {
         "status" | "reason" | "reason,policy" => vec!["REQUESTS", "SHARE"],
         "address" | "path" => vec!["REQUESTS (APPROXIMATE)"],
         _ if report.rows.iter().all(|row| row.bytes.is_none()) => {
@@ -132,7 +135,12 @@ pub(super) fn columns(report: &TrafficReport) -> Vec<&'static str> {
             vec!["REQUESTS", "REFUSED", "4XX", "ERRORS", "AVERAGE", "BYTES", "LAST"]
         }
         _ => vec!["REQUESTS", "4XX", "ERRORS", "P50", "P95", "P99", "BYTES", "BUSIEST CONSUMER"],
+    };
+    if report.rows.iter().any(|row| row.cost > 0) {
+        let at = columns.iter().position(|column| *column == "BYTES").unwrap_or(columns.len());
+        columns.insert(at, "COST");
     }
+    columns
 }
 
 /// Formats the rows. If long names make the table too wide, it has fewer columns.
@@ -165,6 +173,7 @@ pub(crate) fn cell(row: &TrafficRow, column: &str) -> String {
         "P95" => quantile(|ms| ms.p95),
         "P99" => quantile(|ms| ms.p99),
         "AVERAGE" => row.average_ms.map(duration),
+        "COST" => Some(count(row.cost)),
         "BYTES" => row.bytes.map(size),
         "LAST" => {
             row.last_s.map(|last_s| format!("{} ago", format_span(clock::unix_s().saturating_sub(last_s))))
@@ -270,7 +279,14 @@ mod tests {
         TrafficReport {
             from_s: clock::unix_s() - 300,
             to_s: clock::unix_s(),
-            total: TrafficTotal { requests: 372_000, client_errors: 3, errors: 10_044, bytes: 1, ms },
+            total: TrafficTotal {
+                requests: 372_000,
+                client_errors: 3,
+                errors: 10_044,
+                bytes: 1,
+                cost: 0,
+                ms,
+            },
             by: "route".into(),
             rows: vec![TrafficRow {
                 keys: vec!["orders".into()],
@@ -301,6 +317,19 @@ mod tests {
             "2 more are not shown\nnode 3: no response, so its newest requests are missing here\n"
         ));
         assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
+    }
+
+    #[test]
+    fn costs_are_shown_only_if_there_are_any() {
+        let text = |shown: &TrafficReport| report(shown, &NodeNames::default(), "");
+        let csv = crate::command::traffic::csv::report;
+        let mut shown = example();
+        assert!(!text(&shown).to_lowercase().contains("cost") && !csv(&shown).contains("cost"));
+        (shown.total.cost, shown.rows[0].cost) = (52_000, 41_000);
+        for part in [", cost 52,000 (", " COST ", " 41,000 "] {
+            assert!(text(&shown).contains(part), "{}", text(&shown));
+        }
+        assert!(csv(&shown).contains("p99_ms,cost") && csv(&shown).contains(",18.3,41000"));
     }
 
     #[test]

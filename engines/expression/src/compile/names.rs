@@ -157,7 +157,7 @@ impl<'c> Compiler<'c> {
             return known;
         }
         let name = self.scope.names()[index].clone();
-        level::record(name.level);
+        level::require_level(name.level);
         self.names.push(name);
         self.names.len() - 1
     }

@@ -36,9 +36,9 @@ fn add_up<'a, K: Ord>(rows: impl Iterator<Item = (K, &'a Timed)>) -> BTreeMap<K,
 }
 
 fn part_row(keys: &[&str], Timed { tally, times }: &Timed) -> Row {
-    let Tally { requests, client_errors, errors, .. } = *tally;
+    let Tally { requests, client_errors, errors, cost, .. } = *tally;
     let columns = Columns::Part { client_errors, errors, times: Quantiles::from_durations(times) };
-    Row { keys: keys.iter().copied().map(str::to_owned).collect(), requests, columns }
+    Row { keys: keys.iter().copied().map(str::to_owned).collect(), requests, cost, columns }
 }
 
 /// Returns a row for each name, and one for all other requests.
@@ -50,7 +50,9 @@ pub(super) fn frequent(frequent: &Frequent) -> Vec<Row> {
 
 /// Returns a row for each key, with the name that `name` returns.
 fn count_rows<K>(counts: impl Iterator<Item = (K, u64)>, name: impl Fn(K) -> String) -> Vec<Row> {
-    counts.map(|(key, requests)| Row { keys: vec![name(key)], requests, columns: Columns::Count }).collect()
+    counts
+        .map(|(key, requests)| Row { keys: vec![name(key)], requests, cost: 0, columns: Columns::Count })
+        .collect()
 }
 
 impl Query {
@@ -90,6 +92,7 @@ impl Query {
         let rows = groups.into_iter().map(|(group, RequestStats { tally, durations, .. })| Row {
             keys: vec![group.to_owned()],
             requests: tally.requests,
+            cost: tally.cost,
             columns: Columns::Route {
                 client_errors: tally.client_errors,
                 errors: tally.errors,
@@ -126,6 +129,7 @@ impl Query {
         let rows = groups.into_iter().map(|((group, consumer), Caller { tally, last_s })| Row {
             keys: [group, consumer].into_iter().filter(|key| !key.is_empty()).map(str::to_owned).collect(),
             requests: tally.requests,
+            cost: tally.cost,
             columns: Columns::Consumer {
                 client_errors: tally.client_errors,
                 errors: tally.errors,
@@ -238,6 +242,7 @@ impl Query {
         let rows = add_up(rows).into_iter().map(|((reason, policy), row)| Row {
             keys: [reason].into_iter().chain(policy).map(str::to_owned).collect(),
             requests: row.tally.requests,
+            cost: row.tally.cost,
             columns: Columns::Count,
         });
         rows.collect()

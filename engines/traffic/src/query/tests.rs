@@ -26,6 +26,7 @@ fn sum() -> Sum {
                     ended_ms,
                     duration_us: 4_000,
                     bytes_out: 100,
+                    cost: if target == "a:80" { 7 } else { 0 },
                     route,
                     consumer,
                     status,
@@ -110,6 +111,24 @@ fn the_total_has_only_the_requests_that_pass_the_filters() {
     assert_eq!(total(None, Some("shop")), (24, false));
     assert_eq!(total(Some("orders"), Some("shop")), (8, false));
     assert_eq!(total(Some("unknown"), None), (0, false));
+}
+
+#[test]
+fn costs_are_added_up_over_nodes() {
+    for (by, expected) in [
+        ("route", &[196, 0, 0][..]),
+        ("label:team", &[196, 0]),
+        ("consumer", &[56, 140, 0]),
+        ("route,consumer", &[140, 0, 56, 0]),
+        ("node", &[98, 98]),
+        ("reason", &[28, 28]),
+        ("target", &[0, 0]),
+    ] {
+        let costs: Vec<u64> = ask(by, |_| {}).unwrap().rows.iter().map(|row| row.cost).collect();
+        assert_eq!(costs, expected, "{by}");
+    }
+    let query = Query { consumer: Some("shop".into()), ..Query::new(By::Route) };
+    assert_eq!(query.total(sum().counts()).0.cost, 56);
 }
 
 #[test]

@@ -94,6 +94,9 @@ pub(super) struct Tallies {
     refused: Vec<u64>,
     #[prost(uint64, repeated, tag = "7")]
     failed: Vec<u64>,
+    /// New in 0.2.0.
+    #[prost(uint64, repeated, tag = "8")]
+    costs: Vec<u64>,
 }
 
 impl Tallies {
@@ -105,6 +108,7 @@ impl Tallies {
         self.durations_us.push(tally.duration_us);
         self.refused.push(tally.refused);
         self.failed.push(tally.failed);
+        self.costs.push(tally.cost);
     }
 
     /// Drops the columns that contain only zeros.
@@ -117,6 +121,7 @@ impl Tallies {
             &mut self.durations_us,
             &mut self.refused,
             &mut self.failed,
+            &mut self.costs,
         ] {
             clear_if_all_zero(column);
         }
@@ -131,6 +136,7 @@ impl Tallies {
             failed: value(&self.failed, row),
             bytes: value(&self.bytes, row),
             duration_us: value(&self.durations_us, row),
+            cost: value(&self.costs, row),
         }
     }
 }
@@ -373,5 +379,27 @@ impl GridColumns {
             && self.keys.len().is_multiple_of(N)
             && self.keys.iter().all(|position| (*position as usize) < self.names.len())
             && self.times.is_valid(self.keys.len() / N)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The tallies of 0.1.0 for 3 requests, of which 1 has failed.
+    const RELEASED: [u8; 6] = [0x0a, 1, 3, 0x3a, 1, 1];
+
+    #[test]
+    fn costs_only_add_a_column_to_the_tallies_of_the_first_release() {
+        let encode = |tally: Tally| {
+            let mut tallies = Tallies::default();
+            tallies.push(&tally);
+            tallies.finish();
+            tallies.encode_to_vec()
+        };
+        let tally = Tally { requests: 3, failed: 1, ..Tally::default() };
+        assert_eq!(Tallies::decode(&RELEASED[..]).unwrap().row(0), tally);
+        assert_eq!(encode(tally), RELEASED);
+        assert_eq!(encode(Tally { cost: 9, ..tally }), [&RELEASED[..], &[0x42, 1, 9][..]].concat());
     }
 }

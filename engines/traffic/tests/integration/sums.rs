@@ -19,8 +19,9 @@ fn requests() -> impl Strategy<Value = Vec<Request>> {
     let request = (numbers, results, names).prop_map(|(numbers, results, (route, consumer, target))| {
         let (ended_ms, duration_us, bytes_out) = numbers;
         let (status, code, grpc_status) = results;
+        let cost = bytes_out % 3;
         let record =
-            Record { ended_ms, duration_us, bytes_out, status, code, grpc_status, ..Record::default() };
+            Record { ended_ms, duration_us, bytes_out, cost, status, code, grpc_status, ..Record::default() };
         (ended_ms / 60_000, record, [route, consumer, target])
     });
     vec(request, 0..200)

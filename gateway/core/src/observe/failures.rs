@@ -139,7 +139,8 @@ mod tests {
         trail.set_route(route);
         trail.set_consumer(consumer);
         let (status, reason) = (StatusCode::from_u16(result.0).unwrap(), result.1);
-        let outcome = Outcome { status, reason, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO };
+        let outcome =
+            Outcome { status, reason, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO, cost: None };
         let mut labels = Labels::default();
         labels.read_grpc_status(
             &[("grpc-status".parse().unwrap(), u16::from(result.2).into())].into_iter().collect(),
@@ -153,7 +154,8 @@ mod tests {
             Trail::new(None, &HeaderValue::from_static("own"), [192, 0, 2, 1].into(), Revision(7));
         write(&mut trail);
         let status = StatusCode::BAD_GATEWAY;
-        let outcome = Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO };
+        let outcome =
+            Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO, cost: None };
         Failure::new(trail, outcome, &Labels::default()).describe()
     }
 

@@ -309,7 +309,7 @@ mod tests {
         entry.capture = taps.capture(&HeaderMap::new(), true);
         entry.capture.as_ref().unwrap().copy_response_body(&vec![b'a'; 1 << 20]);
         let (status, duration) = (StatusCode::OK, Duration::ZERO);
-        let outcome = Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration };
+        let outcome = Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration, cost: None };
         for _ in 0..1_000 {
             tap.rate.store(0, Relaxed);
             taps.record(&Line::new(&entry, &outcome));

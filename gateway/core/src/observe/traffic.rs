@@ -172,7 +172,7 @@ impl Traffic {
     /// which a slow client can't change.
     pub fn count(&self, labels: &Labels, outcome: &Outcome, latency: Duration) {
         let Some(counting) = &self.0 else { return };
-        let Outcome { status, reason, bytes_in, bytes_out, .. } = outcome;
+        let Outcome { status, reason, bytes_in, bytes_out, cost, .. } = outcome;
         let code = match reason {
             Some(reason) => u8::try_from(reason.index() + 1).map_or(0, |number| RESPOND_CODE + number),
             None if labels.is_fixed_response && status.as_u16() >= 400 => RESPOND_CODE,
@@ -183,6 +183,7 @@ impl Traffic {
             duration_us: u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
             bytes_in: *bytes_in,
             bytes_out: *bytes_out,
+            cost: cost.unwrap_or_default(),
             route: labels.route.id,
             consumer: labels.consumer,
             upstream: labels.upstream,
@@ -267,7 +268,7 @@ mod tests {
 
     fn outcome(reason: Option<Reason>) -> Outcome {
         let status = if reason.is_some() { StatusCode::GATEWAY_TIMEOUT } else { StatusCode::OK };
-        Outcome { status, reason, bytes_in: 1, bytes_out: 2, duration: Duration::from_millis(3) }
+        Outcome { status, reason, bytes_in: 1, bytes_out: 2, duration: Duration::from_millis(3), cost: None }
     }
 
     #[test]

@@ -8,6 +8,9 @@ use std::{cell::Cell, rc::Rc};
 /// A policy gets it from [`Hooks::claim_cost`](crate::hooks::Hooks::claim_cost). The gateway reads
 /// the value when the exchange ends, after it has dropped the response hooks and the response body
 /// with its filters. So a policy can also set the cost in their `Drop`.
+///
+/// No cost is recorded for a background request, for a step of a composition, or if the client leaves
+/// before all policies have decided.
 #[derive(Debug, Clone, Default)]
 pub struct CostReport(Rc<Cell<Option<u64>>>);
 

@@ -91,6 +91,7 @@ impl Flow<'_> {
             self.ending.record.authenticated_by(policy);
         }
         self.ending.record.take_policy_fields(&mut exchange.hooks.log_fields);
+        self.ending.cost = exchange.hooks.cost().cloned();
         for id in &exchange.hooks.accepted_ids {
             self.ending.record.add_id(id);
         }

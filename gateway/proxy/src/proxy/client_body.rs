@@ -27,11 +27,13 @@ use http::{HeaderValue, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use model::Name;
 use panics::{Operation, Panic};
+use policy::CostReport;
 
 use super::{services::Services, stream::OpenStream, upgrade::Tunnel};
 
 /// The response body sent to the client. The exchange ends when it is dropped.
 pub(crate) struct ClientBody {
+    /// Dropped before `exchange`, which reads the cost that the body's filters report.
     body: ResponseBody,
     /// The tunnel that takes over the connection after a 101 response.
     tunnel: Option<Box<Tunnel>>,
@@ -55,6 +57,8 @@ pub(crate) struct Ending {
     pub(crate) upload: Option<Rc<Progress>>,
     /// Permits of concurrency limits, which the exchange holds until it ends.
     pub(crate) guards: Vec<Box<dyn Guard>>,
+    /// The handle by which a policy reports the cost.
+    pub(super) cost: Option<CostReport>,
     /// The number of body bytes sent to the client.
     bytes_out: u64,
     pub(crate) began: Instant,
@@ -100,6 +104,7 @@ impl Ending {
             labels: Labels::default(),
             upload: None,
             guards: Vec::new(),
+            cost: None,
             bytes_out: 0,
             began: timer::refresh(),
             latency: None,
@@ -173,6 +178,7 @@ impl Drop for Ending {
             bytes_in: self.upload.as_deref().map_or(0, Progress::bytes),
             bytes_out: self.bytes_out,
             duration,
+            cost: self.cost.as_ref().and_then(CostReport::get),
         };
         self.labels.is_past_deadline = self.call.as_ref().is_some_and(|call| call.is_past_deadline(duration));
         let latency = self.latency.unwrap_or_else(|| self.measure_latency());

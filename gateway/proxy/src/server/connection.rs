@@ -67,7 +67,7 @@ pub(super) fn refuse_head(connection: &Connection, services: &Services, error: h
     services.metrics.count_invalid_head(error.status);
     services.metrics.count_refusal(error.reason);
     let (status, reason) = (error.status, Some(error.reason));
-    let outcome = Outcome { status, reason, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO };
+    let outcome = Outcome { status, reason, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO, cost: None };
     services.client.traffic.count(&Labels::refused(), &outcome, Duration::ZERO);
     let id = services.ids.create();
     let plan = services.plan();

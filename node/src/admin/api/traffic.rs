@@ -160,15 +160,15 @@ fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
 
 /// Returns the sum of the requests that pass the filters. Refuses a filter whose name is not known.
 fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal, Refusal> {
-    let (Tally { requests, client_errors, errors, bytes, .. }, durations) = query.total(counts);
+    let (Tally { requests, client_errors, errors, bytes, cost, .. }, durations) = query.total(counts);
     if requests == 0 {
         check_names(query, config)?;
     }
-    Ok(TrafficTotal { requests, client_errors, errors, bytes, ms: durations.map(quantiles) })
+    Ok(TrafficTotal { requests, client_errors, errors, bytes, cost, ms: durations.map(quantiles) })
 }
 
-fn row(Row { keys, requests, columns }: Row) -> TrafficRow {
-    let row = TrafficRow { keys, requests, ..TrafficRow::default() };
+fn row(Row { keys, requests, cost, columns }: Row) -> TrafficRow {
+    let row = TrafficRow { keys, requests, cost, ..TrafficRow::default() };
     match columns {
         Columns::Route { client_errors, errors, bytes, durations, busiest } => TrafficRow {
             client_errors: Some(client_errors),

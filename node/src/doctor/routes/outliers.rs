@@ -76,7 +76,7 @@ impl Incident {
 
 /// Returns the targets that have the symptom, or none if the targets are alike.
 fn select(rows: Vec<Row>, symptom: Symptom) -> Vec<String> {
-    let targets = rows.into_iter().filter_map(|Row { keys, requests, columns }| {
+    let targets = rows.into_iter().filter_map(|Row { keys, requests, columns, .. }| {
         let Columns::Part { client_errors, errors, times } = columns else { return None };
         let bad = if symptom == Symptom::ClientErrors { client_errors } else { errors };
         Some(Attempts { target: keys.into_iter().next()?, all: requests, bad, times })
@@ -130,6 +130,7 @@ mod tests {
             Row {
                 keys: vec![name.to_string()],
                 requests: 20,
+                cost: 0,
                 columns: Columns::Part { client_errors: 0, errors, times },
             }
         });

@@ -44,7 +44,7 @@ impl Line<'_> {
     /// Writes the line as text.
     pub(super) fn write_text(&self, to: &mut Vec<u8>) {
         use Field::{
-            Auth, BytesIn, BytesOut, Client, Consumer, DurationMs, Hedges, Host, Method, Path, Policy,
+            Auth, BytesIn, BytesOut, Client, Consumer, Cost, DurationMs, Hedges, Host, Method, Path, Policy,
             Reason, RequestId, Retries, Route, Status, Target, TargetMs, TraceId, Upstream,
         };
         plain(Item::Time(self.unix_us()), to);
@@ -66,6 +66,7 @@ impl Line<'_> {
         if self.entry.hedges > 0 {
             let _ = write!(to, " hedge_won={}", self.entry.hedge_won);
         }
+        self.write_pair(Cost.name(), Cost, to);
         self.entry.policy_fields.numbers().for_each(|(name, item)| pair(name, item, to));
         for (at, step) in self.entry.steps.iter().enumerate() {
             let status = step.status.map(|status| status.to_string());

@@ -84,10 +84,18 @@ fields! {
     Retries "retries",
     Hedges "hedges",
     HedgeWon "hedge_won",
+    Cost "cost",
     Steps "steps",
     RequestId "request_id",
     TraceId "trace_id",
     Revision "revision",
+}
+
+impl Field {
+    /// Returns the feature level that a config needs to name this field.
+    pub fn level(self) -> u32 {
+        if matches!(self, Self::Cost) { 2 } else { 1 }
+    }
 }
 
 /// A set of fields.
@@ -197,6 +205,7 @@ impl<'e> Line<'e> {
             Field::Retries => Some(number(entry.retries())),
             Field::Hedges => (entry.hedges > 0).then(|| number(entry.hedges)),
             Field::HedgeWon => entry.hedge_won.then_some(Item::True),
+            Field::Cost => outcome.cost.map(Item::Number),
             Field::Steps => (!entry.steps.is_empty()).then_some(Item::Steps(&entry.steps)),
             Field::RequestId => entry.id.to_str().ok().map(Item::Text),
             Field::TraceId => Some(Item::Trace(&entry.trace.as_ref()?.id)),

@@ -119,6 +119,9 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
         attributes.optional("phalanx.consumer", line.text(Field::Consumer));
         attributes.optional("phalanx.auth", line.text(Field::Auth));
         attributes.optional("phalanx.policy", line.text(Field::Policy));
+        if let Some(cost) = outcome.cost {
+            attributes.whole("phalanx.cost", cost);
+        }
         for (name, item) in entry.policy_fields.texts() {
             if let Item::Text(text) = item {
                 attributes.text(&["phalanx.", name].concat(), text);

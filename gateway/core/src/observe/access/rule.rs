@@ -59,8 +59,8 @@ impl Condition {
     /// can read `policy_fields` and the fields of the proxy.
     pub(crate) fn new(text: &str, policy_fields: &[LogField], cost_max: u64) -> Result<Self, Vec<Problem>> {
         let fields = Field::ALL.iter().filter(|field| !matches!(field, Field::Timestamp | Field::Steps));
-        let names = fields.map(|field| field.name()).chain(policy_fields.iter().map(|field| field.name()));
-        let scope = names.fold(Scope::new(), |scope, name| scope.value(name));
+        let scope = fields.fold(Scope::new(), |scope, field| scope.value(field.name()).since(field.level()));
+        let scope = policy_fields.iter().fold(scope, |scope, field| scope.value(field.name()));
         let program = Program::compile(text, &scope)?;
         let is_by_status = program.names().iter().all(|name| name.as_str() == Field::Status.name());
         let statuses = if is_by_status { STATUS_END } else { 0 };
@@ -118,7 +118,7 @@ impl Facts for LineFacts<'_, '_> {
     fn value(&self, name: &Name) -> Option<Value> {
         let (item, default) = match Field::from_name(name.as_str()) {
             Some(field @ Field::TargetMs) => (self.line.get(field), Some(Item::Millis(Duration::ZERO))),
-            Some(field @ Field::Hedges) => (self.line.get(field), Some(Item::Number(0))),
+            Some(field @ (Field::Hedges | Field::Cost)) => (self.line.get(field), Some(Item::Number(0))),
             Some(field @ Field::HedgeWon) => return Some(self.line.get(field).is_some().into()),
             Some(field) => (self.line.get(field), None),
             None => {
@@ -149,7 +149,14 @@ mod tests {
 
     fn takes(condition: &Condition, status: u16, bytes_in: u64) -> bool {
         let status = StatusCode::from_u16(status).unwrap();
-        let outcome = Outcome { status, reason: None, bytes_in, bytes_out: 0, duration: Default::default() };
+        let outcome = Outcome {
+            status,
+            reason: None,
+            bytes_in,
+            bytes_out: 0,
+            duration: Default::default(),
+            cost: None,
+        };
         condition.takes(&Line::new(&Entry::example(), &outcome))
     }
 
@@ -166,7 +173,7 @@ mod tests {
     #[test]
     fn missing_fields_are_empty() {
         let text = "code == '' && trace_id == '' && cache == '' && waf == 0 && target_ms == 0 && !hedge_won \
-                    && revision == 7";
+                    && cost == 0 && revision == 7";
         let fields = [LogField::Text("cache"), LogField::Number("waf")];
         assert!(takes(&Condition::new(text, &fields, 100).unwrap(), 200, 0));
     }

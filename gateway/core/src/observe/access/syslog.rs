@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn messages_are_framed_by_length_and_never_too_long() {
         let status = StatusCode::BAD_GATEWAY;
-        let outcome = Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO };
+        let outcome =
+            Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO, cost: None };
         let names: Vec<HeaderName> = (0..16).map(|at| format!("{at:064}").parse().unwrap()).collect();
         // A control character needs six bytes in JSON.
         for text in ["/a".to_owned(), "a".repeat(600), "\u{1}".repeat(2_048)] {

@@ -19,6 +19,7 @@ const OUTCOME: Outcome = Outcome {
     bytes_in: 0,
     bytes_out: 7,
     duration: Duration::from_micros(1_500),
+    cost: None,
 };
 
 /// Returns an entry in which everything that a client can choose is this text.
@@ -67,12 +68,22 @@ fn a_line_has_the_chosen_fields_that_have_values() {
 #[test]
 fn fields_of_policies_are_escaped_and_can_be_omitted() {
     let mut entry = Entry::example();
-    entry.policy_fields.set_number(LogField::Number("cost"), 3);
+    entry.policy_fields.set_number(LogField::Number("rank"), 3);
     entry.policy_fields.set_text(LogField::Text("tenant"), "old");
     entry.policy_fields.set_text(LogField::Text("tenant"), "a\nb".to_owned());
-    assert!(as_text(&entry).ends_with(" tenant=a%0Ab retries=0 cost=3 id=id"));
-    assert!(as_json(&entry, Fields::ALL).contains(r#""retries":0,"tenant":"a\nb","cost":3,"request_id""#));
-    assert!(as_json(&entry, Fields::ALL.omitting(&["tenant"])).contains(r#""retries":0,"cost":3,"#));
+    assert!(as_text(&entry).ends_with(" tenant=a%0Ab retries=0 rank=3 id=id"));
+    assert!(as_json(&entry, Fields::ALL).contains(r#""retries":0,"tenant":"a\nb","rank":3,"request_id""#));
+    assert!(as_json(&entry, Fields::ALL.omitting(&["tenant"])).contains(r#""retries":0,"rank":3,"#));
+}
+
+#[test]
+fn a_reported_cost_is_logged_even_if_it_is_zero() {
+    let (entry, outcome) = (Entry::example(), Outcome { cost: Some(0), ..OUTCOME });
+    let (line, mut text, mut json) = (Line::at_epoch(&entry, &outcome), Vec::new(), Vec::new());
+    line.write_text(&mut text);
+    line.write_json(Fields::ACCESS_LOG, &[], usize::MAX, &mut json);
+    assert!(text.ends_with(b" retries=0 cost=0 id=id"));
+    assert_eq!(serde_json::from_slice::<Value>(&json).unwrap()["cost"], 0);
 }
 
 #[test]
