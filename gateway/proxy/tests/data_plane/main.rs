@@ -18,6 +18,7 @@ mod client_certificates;
 mod client_limits;
 mod compose;
 mod compress;
+mod costs;
 mod edges;
 mod explain;
 mod ext_proc;
