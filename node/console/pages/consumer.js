@@ -3,7 +3,7 @@
 import * as api from "../api.js";
 import { badge, card, changeButton, examplesLink, heading, joined, named, notice } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
-import { figures, subject } from "../parts/columns.js";
+import { costs, figures, subject } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, percent, relative } from "../parts/format.js";
 import { loadLimits, usage } from "../parts/limits.js";
@@ -87,6 +87,7 @@ export async function load() {
             (/** @type {Api.TrafficRow} */ row) => row,
             (row) => ({ consumer: name, route: row.keys[0] }),
           ),
+          ...costs(routes.rows),
         ],
       }),
     ),

@@ -3,7 +3,7 @@
 import * as api from "../api.js";
 import { card, changeButton, examplesLink, heading, joined, named } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
-import { figures, subject } from "../parts/columns.js";
+import { costs, figures, subject } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, percent } from "../parts/format.js";
 import { actions, configAndHistory, destination, hosts, paths, policiesOf } from "../parts/objects.js";
@@ -101,6 +101,7 @@ export async function load() {
               consumer,
             }),
           ),
+          ...costs(consumers.rows),
         ],
       }),
     ),

@@ -35,6 +35,7 @@ const FIGURES = {
   p50: ["p50", (figures) => figures.ms?.p50, duration],
   p99: ["p99", (figures) => figures.ms?.p99, duration],
   average: ["Average", (figures) => figures.average_ms, duration],
+  cost: ["Cost", (figures) => figures.cost ?? 0, count],
   last_use: ["Last used", (figures) => figures.last_s, relative],
 };
 
@@ -69,6 +70,11 @@ export function figures(fields, traffic, examples) {
       isMinor: !["requests", "4xx", "errors"].includes(field),
     };
   });
+}
+
+/** The column for costs, if any row has one. @param {Api.TrafficRow[]} rows @returns {Column<Api.TrafficRow>[]} */
+export function costs(rows) {
+  return rows.some((row) => row.cost) ? figures(["cost"], (/** @type {Api.TrafficRow} */ row) => row) : [];
 }
 
 /** The column for the routes or consumers of a traffic report. @param {"route" | "consumer"} kind @returns {Column<Api.TrafficRow>} */
