@@ -54,6 +54,8 @@ pub fn compose(project: &str, overrides: &[&str]) -> Command {
         LazyLock::new(|| try_run(Command::new("docker").args(["compose", "version"])).is_ok());
     let mut command = Command::new(if *HAS_PLUGIN { "docker" } else { "docker-compose" });
     command.args(HAS_PLUGIN.then_some("compose"));
+    // Version 1 is written in Python, and fails with the newer `requests` that the SDKs bring.
+    command.env_remove("PYTHONPATH");
     command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     for file in [&["docker-compose.cluster.yml"], overrides].concat() {
         command.args(["-f", file]);

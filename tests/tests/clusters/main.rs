@@ -61,6 +61,7 @@ mod roles;
 mod rollouts;
 mod scaling;
 mod scenarios;
+mod sdks;
 mod secrets;
 mod security;
 mod sinks;
