@@ -34,7 +34,7 @@ jobs:
           path: |
             /usr/local/cargo/registry
             target
-          key: ci-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'xtask/src/tools.rs', 'tests/requirements.txt') }}
+          key: ci-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'xtask/src/tools.rs', 'tests/requirements*.txt') }}
       - run: cargo xtask ci
         env:
           # The checkout belongs to the runner's user, but the container runs as root.
@@ -55,7 +55,7 @@ jobs:
           path: |
             ~/.cargo/registry
             target
-          key: containers-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'xtask/src/tools.rs', 'tests/requirements.txt') }}
+          key: containers-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'xtask/src/tools.rs', 'tests/requirements*.txt') }}
       - run: cargo xtask dist chart
       - run: cargo xtask dist image --debug
       - run: cargo xtask dist test containers

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The tools that the Python benchmarks need.
-const TOOLS: [Tool; 10] = [
+const TOOLS: [Tool; 11] = [
     Tool::Python,
     Tool::Iproute,
     Tool::Wrk,
@@ -31,6 +31,7 @@ const TOOLS: [Tool; 10] = [
     Tool::Nginx,
     Tool::Openssl,
     Tool::Chromium,
+    Tool::Envoy,
     Tool::Etcd,
     Tool::Keepalived,
     Tool::UtilLinux,
