@@ -15,10 +15,11 @@ use crate::{
 };
 
 /// The tools that the ignored tests need.
-const TOOLS: [Tool; 13] = [
+const TOOLS: [Tool; 14] = [
     Tool::Nextest,
     Tool::Chromium,
     Tool::Curl,
+    Tool::Envoy,
     Tool::Fuse,
     Tool::Iproute,
     Tool::Knot,

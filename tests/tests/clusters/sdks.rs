@@ -1,5 +1,5 @@
-//! Real SDKs use the recipes for LLMs, MCP and webhooks. The checks are in the scripts in
-//! `tests/peers`.
+//! Real SDKs use the recipes for LLMs, MCP, webhooks and external processors. The checks are in the
+//! scripts in `tests/peers`.
 
 use phalanx_tests::{Cluster, cluster::gwnode};
 use serde_json::{Value, json};
@@ -35,4 +35,10 @@ fn a_forbidden_mcp_tool_runs_in_no_spelling() {
 #[ignore = "needs Python with stripe and standardwebhooks: run `cargo xtask test`"]
 fn only_valid_webhooks_of_the_sdks_reach_the_target() {
     run_script("webhook_senders.py", 1);
+}
+
+#[test]
+#[ignore = "needs Envoy, and Python with grpcio and xds-protos: run `cargo xtask test`"]
+fn processors_work_as_in_the_recipe_and_as_behind_envoy() {
+    run_script("processors.py", 1);
 }
