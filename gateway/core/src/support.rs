@@ -5,6 +5,7 @@ pub mod addresses;
 pub mod budget;
 pub mod cancellations;
 pub(crate) mod client_lag;
+pub mod delivery;
 pub mod guard;
 pub mod helper;
 pub mod lease;

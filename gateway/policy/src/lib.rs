@@ -110,7 +110,7 @@ pub use gateway_core::{
         access::{LogField, PolicyFields},
         metrics::Registry,
     },
-    support::{DIAGNOSTIC, guard::Guard, helper, memory::Memory, violations::Violations},
+    support::{DIAGNOSTIC, delivery::Delivery, guard::Guard, helper, memory::Memory, violations::Violations},
 };
 
 pub use self::{

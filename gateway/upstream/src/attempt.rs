@@ -107,8 +107,11 @@ impl FailedAttempt {
         Self::resendable(Reason::TargetClosed, FailureKind::Reset, request, unsent)
     }
 
-    /// Records whether the attempt used a pooled connection.
-    fn on_connection(self, reused: bool) -> Self {
+    /// Records whether the attempt used a pooled connection, and whether the target has got it.
+    fn on_connection(self, reused: bool, caller: &Caller<'_>) -> Self {
+        if self.unsent || self.unprocessed {
+            caller.remove_attempt();
+        }
         Self { reused: reused && self.why == FailureKind::Reset, ..self }
     }
 }
@@ -160,18 +163,20 @@ pub(crate) async fn attempt(
             Err(FailedAttempt::resendable(reason, FailureKind::from_reason(reason), request, true))
         }
         Some(Ok((TargetConnection::Http1(connection), reused))) => {
+            caller.add_attempt();
             let exchange = Exchange::new(connection, request, &target.authority, client.has_title_case);
             let sending = send_on_http1(to, caller, end_ms, exchange, pool);
-            sending.await.map_err(|failed| failed.on_connection(reused))
+            sending.await.map_err(|failed| failed.on_connection(reused, caller))
         }
         Some(Ok((TargetConnection::Http2(slot), reused))) => {
+            caller.add_attempt();
             let sent = match accept {
                 None => Box::pin(send_on_http2(to, caller, end_ms, slot, request)).await,
                 Some(accept) => Box::pin(open_websocket(to, end_ms, slot, request, accept)).await,
             };
             let mut failed = match sent {
                 Ok(answer) => return Ok(answer),
-                Err(failed) => failed.on_connection(reused),
+                Err(failed) => failed.on_connection(reused, caller),
             };
             if failed.needs_http1
                 && failed.unsent

@@ -233,6 +233,7 @@ impl<'a> Forwarding<'a> {
                         return Ok(answer);
                     };
                     answer.discard();
+                    self.caller.remove_attempt();
                     self.wait_before_retry(FailureKind::Status, wait).await;
                     request = next;
                 }

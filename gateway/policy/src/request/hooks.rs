@@ -13,7 +13,7 @@ use gateway_core::{
         headers, secrets::AddedSecrets,
     },
     observe::access::PolicyFields,
-    support::{guard::Guard, memory::Memory, rate_limits::RateLimits},
+    support::{delivery::Delivery, guard::Guard, memory::Memory, rate_limits::RateLimits},
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use smallvec::SmallVec;
@@ -28,6 +28,8 @@ pub struct Hooks {
     personal_headers: Vec<(HeaderName, HeaderValue)>,
     /// In the order in which they were registered.
     responses: Vec<Box<dyn ResponseHook>>,
+    /// See [`on_target_response`](Self::on_target_response).
+    target: Option<Box<TargetHooks>>,
     /// The number of hooks whose charges are final, because the request caused work after them.
     settled: usize,
     has_added_headers: bool,
@@ -49,6 +51,13 @@ pub struct Hooks {
     is_compressed: bool,
     pub(crate) had_credentials: bool,
     origin_access: OriginAccess,
+}
+
+/// The hooks that see the response before all others.
+#[derive(Debug, Default)]
+struct TargetHooks {
+    responses: Vec<Box<dyn ResponseHook>>,
+    delivery: Delivery,
 }
 
 /// The CORS access that the route grants the request's origin.
@@ -158,6 +167,23 @@ impl Hooks {
         self.responses.push(hook);
     }
 
+    /// Registers a hook that reads the response as the target has sent it, before other hooks change
+    /// or replace it. The target gets no `Accept-Encoding` and no `Range`.
+    ///
+    /// The hook also runs for responses of policies and of the gateway, and is dropped if the client
+    /// leaves. `hook` creates it from the handle that says whether a target has got the request.
+    pub fn on_target_response<H: ResponseHook + 'static>(&mut self, hook: impl FnOnce(Delivery) -> H) {
+        let target = self.target.get_or_insert_default();
+        target.responses.push(Box::new(hook(target.delivery.clone())));
+    }
+
+    /// Returns the handle for the attempts, if a hook [reads](Self::on_target_response) the target's
+    /// response.
+    #[inline]
+    pub fn delivery(&self) -> Option<&Delivery> {
+        self.target.as_ref().map(|target| &target.delivery)
+    }
+
     /// True if [any hook](ResponseHook::needs_whole_body) needs the whole body.
     #[inline]
     pub fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
@@ -247,6 +273,9 @@ impl Hooks {
     /// Takes the next hook. The registered headers are added to the response just before the first
     /// hook that applies only to this caller's copy.
     pub fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
+        if let Some(hook) = self.target.as_mut().and_then(|target| target.responses.pop()) {
+            return Some(hook);
+        }
         let is_shared = self.per_caller_hooks.is_some_and(|own| own < self.responses.len());
         if !is_shared && !self.has_added_headers {
             self.has_added_headers = true;

@@ -131,6 +131,7 @@ impl Flow<'_> {
             client_body,
             budget,
             record: &self.ending.record,
+            delivery: self.hooks.delivery().cloned(),
         };
         let whole = route.timeout().request.filter(|limit| !limit.is_zero());
         let end_ms = whole.map(|limit| end_ms(self.ending.began, limit));

@@ -119,6 +119,11 @@ impl Flow<'_> {
         if let Some(split) = split {
             self.change_headers(&split.request, &mut head.headers, &mut overrides);
         }
+        if self.hooks.delivery().is_some() {
+            // A hook reads the response. This comes last, so that no policy or route can undo it.
+            head.headers.remove(header::ACCEPT_ENCODING);
+            changed_body::remove_range(&mut head.headers);
+        }
         self.describe_client(&mut head.headers, overrides, target, version)?;
         if let Some(host) = to.new_host() {
             head.headers.insert(header::HOST, host.clone());
@@ -239,7 +244,9 @@ impl Flow<'_> {
         let copies = if to.is_repeat { None } else { self.mirror(route, upstream, &mut request) };
         // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
         let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
-        let caller = Caller::client(self.connection, address, version).for_route(self.ending.labels.route);
+        let caller = Caller::client(self.connection, address, version)
+            .for_route(self.ending.labels.route)
+            .with_delivery(self.hooks.delivery());
         let forwarded = {
             let record = &mut self.ending.record;
             let forwarding =

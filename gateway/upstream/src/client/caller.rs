@@ -10,6 +10,7 @@ use gateway_core::{
     },
     message::{h1::encode, headers},
     observe::traffic::RouteLabel,
+    support::delivery::Delivery,
 };
 use http::{HeaderMap, StatusCode, Version, response::Parts};
 
@@ -29,6 +30,8 @@ pub struct Caller<'a> {
     is_client: bool,
     /// The route for which the attempts count in the traffic statistics.
     pub(crate) route: RouteLabel,
+    /// Set if a policy must know whether the request reaches a target.
+    pub(crate) delivery: Option<&'a Delivery>,
 }
 
 impl<'a> Caller<'a> {
@@ -37,19 +40,46 @@ impl<'a> Caller<'a> {
     /// HTTP/2.
     pub fn client(connection: &'a Connection, address: IpAddr, version: Version) -> Self {
         let gets_interim_responses = version == Version::HTTP_11;
-        Self { connection, address, gets_interim_responses, is_client: true, route: RouteLabel::default() }
+        Self {
+            connection,
+            address,
+            gets_interim_responses,
+            is_client: true,
+            route: RouteLabel::default(),
+            delivery: None,
+        }
     }
 
     /// The gateway itself, which sends a request because of this client connection.
     pub fn gateway(connection: &'a Connection) -> Self {
         let (address, route) = (connection.peer.ip(), RouteLabel::default());
-        Self { connection, address, gets_interim_responses: false, is_client: false, route }
+        Self { connection, address, gets_interim_responses: false, is_client: false, route, delivery: None }
     }
 
     /// Counts the attempts of this caller for a route.
     #[must_use]
     pub fn for_route(self, route: RouteLabel) -> Self {
         Self { route, ..self }
+    }
+
+    /// Counts the attempts of this caller that reach a target.
+    #[must_use]
+    pub fn with_delivery(self, delivery: Option<&'a Delivery>) -> Self {
+        Self { delivery, ..self }
+    }
+
+    /// Records that an attempt is about to be sent.
+    pub(crate) fn add_attempt(&self) {
+        if let Some(delivery) = self.delivery {
+            delivery.add_attempt();
+        }
+    }
+
+    /// Records that the target has not worked on an attempt.
+    pub(crate) fn remove_attempt(&self) {
+        if let Some(delivery) = self.delivery {
+            delivery.remove_attempt();
+        }
     }
 
     /// Returns the owner to which the upstream connection must be pinned, if the request begins a

@@ -66,7 +66,8 @@ pub(super) async fn race<'a>(
         }
     };
     // Only interim responses of the first target are forwarded to the client.
-    let silent_caller = Caller::gateway(forwarding.caller.connection);
+    let silent_caller =
+        Caller::gateway(forwarding.caller.connection).with_delivery(forwarding.caller.delivery);
     let head = retry::without_body(&request);
     let mut race =
         Race { forwarding, silent_caller: &silent_caller, choice, head, attempts: SmallVec::new() };

@@ -119,6 +119,7 @@ impl Detached {
             client_body: None,
             budget,
             record: &record,
+            delivery: None,
         };
         let mut start = Start { after: Some(after), ..Start::default() };
         start.hooks.on_boxed_response(hook);

@@ -7,7 +7,7 @@ use gateway_core::{
     client::{client_address::ClientAddress, connection::Connection, upload},
     message::{header_map::AppendLine, headers, reason::Reason},
     observe::{access::ExchangeRecord, traffic::RouteLabel},
-    support::{memory::Memory, timer},
+    support::{delivery::Delivery, memory::Memory, timer},
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body::Body;
@@ -61,6 +61,8 @@ pub(super) struct Upstreams<'f> {
     pub(super) budget: Budget,
     /// The entry of the request in the access log.
     pub(super) record: &'f ExchangeRecord,
+    /// Set if a policy of the route must know whether any step reaches a target.
+    pub(super) delivery: Option<Delivery>,
 }
 
 /// One request of a step.
@@ -163,8 +165,10 @@ impl Upstreams<'_> {
         let request_timeout = sending.end_ms.map(until).or(of_route.request);
         let times =
             Timeouts::new(upstream, &RouteTimeout { request: request_timeout, attempt: of_route.attempt });
-        let (client, caller) =
-            (&self.services.client, Caller::gateway(self.connection).for_route(self.route_label));
+        let client = &self.services.client;
+        let caller = Caller::gateway(self.connection)
+            .for_route(self.route_label)
+            .with_delivery(self.delivery.as_ref());
         let mut response = client.request(upstream, times, &caller, request, &mut sending.record).await?;
         headers::clean_response(response.headers_mut(), false);
         Ok(response)
