@@ -29,6 +29,7 @@ mod sinks;
 mod summaries;
 mod tokens;
 mod transcode;
+mod usage;
 mod validate;
 mod waf;
 
@@ -39,7 +40,7 @@ macro_rules! with_target_names {
         $callback! {
             admin chitchat compressed convert document expression ext_proc floating_ips framing gossip headers
             hello imports journal jwt login path peer_certificate proto proto_files proxy_header records
-            request responses signing_request sinks summaries tokens transcode validate waf
+            request responses signing_request sinks summaries tokens transcode usage validate waf
         }
     };
 }

@@ -4,9 +4,11 @@
 
 mod body_limit;
 mod concurrency;
+pub mod fuzzing;
 mod partition;
 mod rate_limit;
 mod scope;
+mod usage;
 
 use policy::Catalog;
 

@@ -4,13 +4,16 @@
 //! The crate `limits` has the counters. This module selects the counters and limits of a request,
 //! and reports them to clients.
 
+mod body_cost;
 mod calendar;
 mod charges;
 mod fields;
+mod meter;
 mod per;
+mod reserving;
 mod spec;
 
-use std::{cell::Cell, num::NonZeroU64, sync::Arc};
+use std::{borrow::Cow, cell::Cell, num::NonZeroU64, sync::Arc};
 
 use gateway_core::support::rate_limits::{KeyName, QuotaPeriod};
 use http::HeaderValue;
@@ -29,6 +32,7 @@ use smallvec::SmallVec;
 use self::{
     calendar::Calendar,
     charges::{Charge, Charges},
+    reserving::ReservingLimit,
     spec::{Cost, Quota, Rate, Spec},
 };
 use crate::{
@@ -152,7 +156,7 @@ impl PolicyType for RateLimit {
     type Spec = Spec<Rate>;
 
     fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
-        Ok(Arc::new(spec.compile(name, context)?))
+        Ok(spec.compile(name, context)?.into_policy())
     }
 
     fn schema(generator: &mut SchemaGenerator) -> Schema {
@@ -171,7 +175,7 @@ impl PolicyType for QuotaType {
     type Spec = Spec<Quota>;
 
     fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
-        Ok(Arc::new(spec.compile(name, context)?))
+        Ok(spec.compile(name, context)?.into_policy())
     }
 
     fn schema(generator: &mut SchemaGenerator) -> Schema {
@@ -211,15 +215,13 @@ impl Policy for RateLimit {
             Ok(Some(wait)) => return Ok(wait),
             Err(refusal) => return self.refuse(exchange, || refusal),
         }
-        let partition = Partition::new(&self.name, self.group.as_ref(), &self.by, exchange);
-        let measured = partition.and_then(|partition| Ok((partition, self.cost.of_request(exchange)?)));
-        let (partition, cost) = match measured {
+        let (partition, cost) = match self.measure(exchange) {
             Ok(measured) => measured,
-            Err(ambiguous) => return self.refuse(exchange, || ambiguous.refusal()),
+            Err(refusal) => return self.refuse(exchange, || refusal),
         };
         let mut counted =
             Charges { charges: SmallVec::new(), at_us: exchange.now_us, header: self.cost.response_header() };
-        let mut limit_header = fields::LimitHeader::new(self.policy_header.is_some() && !self.shadow);
+        let mut limit_header = self.limit_header();
         for (at, limit) in self.limits.iter().enumerate() {
             let current = limit.at(&partition, exchange.now_us);
             let CurrentLimit { key, rule, left_us, .. } = current;
@@ -227,13 +229,7 @@ impl Policy for RateLimit {
                 Decision::Admit { remaining, refill_us, is_first } => {
                     counted.charges.push(Charge { key, rule, cost });
                     limit_header.admitted(limit, remaining, refill_us.unwrap_or(left_us));
-                    let one_of =
-                        if current.ends_at_s.is_some() { QUOTA_NAME_INTERVAL } else { NAME_INTERVAL };
-                    let is_lasting =
-                        || current.ends_at_s.is_some() || rule.window_ms() >= NAMED_WINDOW_MS_MIN;
-                    if is_first && is_lasting() || is_sampled(one_of) {
-                        self.report_name(limit, &current, exchange);
-                    }
+                    self.sample_name(limit, &current, is_first, exchange);
                 }
                 Decision::Refuse { retry_after_us } => {
                     counted.refund(exchange.rates);
@@ -243,18 +239,11 @@ impl Policy for RateLimit {
                     self.report_name(limit, &current, exchange);
                     // A used-up quota recovers only at the end of its period.
                     let after_us = current.ends_at_s.map_or(retry_after_us, |_| left_us);
-                    return self.refuse(exchange, || self.refusal(&partition, at, after_us));
+                    return self.refuse(exchange, || self.refusal(&partition, at, after_us, ""));
                 }
             }
         }
-        self.stats.admit();
-        if let Some(now) = limit_header.value() {
-            let policy = self.policy_header.as_ref().and_then(|policy| policy.value(&partition));
-            if let Some(policy) = policy {
-                exchange.hooks.add_header(fields::RATELIMIT_POLICY, policy);
-            }
-            exchange.hooks.add_header(fields::RATELIMIT, now);
-        }
+        self.admit(&partition, limit_header, exchange);
         exchange.hooks.on_response(counted);
         Ok(Verdict::Pass)
     }
@@ -270,6 +259,34 @@ impl Policy for RateLimit {
 }
 
 impl RateLimit {
+    fn into_policy(self) -> Arc<dyn Policy> {
+        let Cost::Body(cost) = &self.cost else { return Arc::new(self) };
+        let cost = cost.clone();
+        Arc::new(ReservingLimit { policy: Arc::new(self), cost })
+    }
+
+    /// Returns the partition of a request, and the cost to charge now.
+    fn measure(&self, exchange: &Exchange<'_>) -> Result<(Partition, u32), Refusal> {
+        let partition = Partition::new(&self.name, self.group.as_ref(), &self.by, exchange);
+        Ok((partition.map_err(|ambiguous| ambiguous.refusal())?, self.cost.of_request(exchange)?))
+    }
+
+    fn limit_header(&self) -> fields::LimitHeader {
+        fields::LimitHeader::new(self.policy_header.is_some() && !self.shadow)
+    }
+
+    /// Counts an admitted request, and describes the limits in its response.
+    fn admit(&self, partition: &Partition, limit_header: fields::LimitHeader, exchange: &mut Exchange<'_>) {
+        self.stats.admit();
+        if let Some(now) = limit_header.value() {
+            let policy = self.policy_header.as_ref().and_then(|policy| policy.value(partition));
+            if let Some(policy) = policy {
+                exchange.hooks.add_header(fields::RATELIMIT_POLICY, policy);
+            }
+            exchange.hooks.add_header(fields::RATELIMIT, now);
+        }
+    }
+
     fn refuse(
         &self,
         exchange: &mut Exchange<'_>,
@@ -279,10 +296,16 @@ impl RateLimit {
     }
 
     /// Creates the response for a request that exceeds the limit at this index.
-    fn refusal(&self, partition: &Partition, at: usize, retry_after_us: u64) -> Refusal {
+    fn refusal(
+        &self,
+        partition: &Partition,
+        at: usize,
+        retry_after_us: u64,
+        detail: impl Into<Cow<'static, str>>,
+    ) -> Refusal {
         let limit = &self.limits[at];
         let after_s = retry_after_us.div_ceil(1_000_000);
-        let mut refusal = Refusal::new(Code::Exhausted, Reason::RateLimited, "");
+        let mut refusal = Refusal::new(Code::Exhausted, Reason::RateLimited, detail);
         refusal.headers.push((http::header::RETRY_AFTER, HeaderValue::from(after_s)));
         if let Some(policy) = &self.policy_header {
             let fields = [
@@ -295,6 +318,15 @@ impl RateLimit {
         form.problem = Some(fields::QUOTA_EXCEEDED);
         form.members.insert("violated-policies".into(), serde_json::json!([limit.label]));
         self.refused.customize(refusal)
+    }
+
+    /// Reports the name of the counter for some of the admitted requests.
+    fn sample_name(&self, limit: &Limit, current: &CurrentLimit, is_first: bool, exchange: &Exchange<'_>) {
+        let one_of = if current.ends_at_s.is_some() { QUOTA_NAME_INTERVAL } else { NAME_INTERVAL };
+        let is_lasting = || current.ends_at_s.is_some() || current.rule.window_ms() >= NAMED_WINDOW_MS_MIN;
+        if is_first && is_lasting() || is_sampled(one_of) {
+            self.report_name(limit, current, exchange);
+        }
     }
 
     fn report_name(&self, limit: &Limit, current: &CurrentLimit, exchange: &Exchange<'_>) {

@@ -139,6 +139,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "policies",
             "policies-auth",
             "policies-ext-proc",
+            "policies-limits",
             "raft",
             "traffic",
             "transcode",

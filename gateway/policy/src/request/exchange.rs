@@ -76,7 +76,7 @@ pub struct Exchange<'a> {
     /// When a majority last confirmed that the served config is the newest.
     pub lease: &'a Lease,
     /// The counters of rate limits.
-    pub rates: &'a RateLimits,
+    pub rates: &'a Arc<RateLimits>,
     /// The memory budget for request bodies, and for trees that are built from them.
     pub memory: &'a Arc<Memory>,
     /// Sends requests of the gateway itself.
@@ -118,7 +118,7 @@ pub struct Environment<'a> {
     /// See [`Exchange::lease`].
     pub lease: &'a Lease,
     /// See [`Exchange::rates`].
-    pub rates: &'a RateLimits,
+    pub rates: &'a Arc<RateLimits>,
     /// See [`Exchange::memory`].
     pub memory: &'a Arc<Memory>,
 }

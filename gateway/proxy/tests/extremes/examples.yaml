@@ -131,12 +131,14 @@ examples:
     - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {expression: {value: "1", max: 9}}}
     - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {request_header: {name: a1, max: 9}}}
     - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {response_header: {name: a1, max: 9}}}
+    - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {response_body: {reserve: "1", from: [a1], value: "1"}}}
     - {type: quota, limit: {requests: 2, per: day}, refusal: {body: a1, content_type: text/plain}}
     - {type: quota, limit: {requests: 2, per: day}}
     - {type: quota, limits: {a1: {requests: 2, per: day}}}
     - {type: quota, limit: {requests: 1000, per: day}, cost: {expression: {value: "1", max: 9}}}
     - {type: quota, limit: {requests: 1000, per: day}, cost: {request_header: {name: a1, max: 9}}}
     - {type: quota, limit: {requests: 1000, per: day}, cost: {response_header: {name: a1, max: 9}}}
+    - {type: quota, limit: {requests: 1000, per: day}, cost: {response_body: {reserve: "1", from: [a1], value: "1"}}}
     - {type: concurrency, limit: 2, refusal: {body: a1, content_type: text/plain}}
     - {type: concurrency, limit: 2}
     - {type: concurrency, adaptive: {}}

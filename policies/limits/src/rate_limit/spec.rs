@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use expression::Program;
-use gateway_core::message::reading::{self, Ambiguous};
+use gateway_core::message::reading;
 use http::HeaderName;
 use jiff::tz::TimeZone;
 use limits::{Rule, Scope};
 use model::Name;
 use policy::{
-    BodyUse, BuildContext, Violations,
+    BodyUse, BuildContext, Refusal, Violations,
     exchange::Exchange,
     facts::{self, body_scope},
     parse_part,
@@ -20,6 +20,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::{
     Limit, RateLimit, Span,
+    body_cost::{BodyCost, BodyCostSpec},
     calendar::{Calendar, Length},
     charges::CostHeader,
     fields, per,
@@ -50,7 +51,8 @@ pub(crate) struct Spec<A> {
     #[serde(default)]
     #[schemars(extend("maxProperties" = LIMITS_MAX))]
     limits: BTreeMap<Name, A>,
-    /// How much of the limit a request uses: a number, or a header or an expression with the number.
+    /// How much of the limit a request uses: a number, or a header, an expression or the response body
+    /// with the number.
     #[serde(default, deserialize_with = "number_or_header")]
     cost: CostSpec,
     /// What nodes do while they are partitioned from the majority of the cluster.
@@ -150,6 +152,9 @@ enum CostSource {
     ResponseHeader(CostFrom),
     /// An expression about the request.
     Expression(CostComputed),
+    /// The usage in the body of the upstream's response.
+    #[schemars(extend("x-level" = 2))]
+    ResponseBody(BodyCostSpec),
 }
 
 /// An expression for the cost of a request.
@@ -197,12 +202,13 @@ pub(super) enum Cost {
     Request(CostHeader),
     Response(Arc<CostHeader>),
     Expression { value: Program, default: u32, max: u32 },
+    Body(Arc<BodyCost>),
 }
 
 impl Cost {
     /// Returns the cost to charge when the request arrives. If it is ambiguous, charges the
     /// maximum, unless the body is at fault.
-    pub(super) fn of_request(&self, exchange: &Exchange<'_>) -> Result<u32, Ambiguous> {
+    pub(super) fn of_request(&self, exchange: &Exchange<'_>) -> Result<u32, Refusal> {
         Ok(match self {
             Self::Fixed(cost) => *cost,
             Self::Request(header) if reading::header(exchange.headers, header.name.as_str()).len() > 1 => {
@@ -212,17 +218,22 @@ impl Cost {
             Self::Expression { value, default, max } => {
                 let cost = match exchange.measure(value, |cost| cost.as_int()) {
                     Err(ambiguous) if !ambiguous.is_in_body() => return Ok(*max),
-                    cost => cost?,
+                    cost => cost.map_err(|ambiguous| ambiguous.refusal())?,
                 };
                 cost.map_or(*default, |cost| u32::try_from(cost.max(0)).unwrap_or(u32::MAX)).min(*max)
             }
             Self::Response(header) => header.default.min(header.max),
+            Self::Body(cost) => cost.reservation(exchange)?,
         })
     }
 
     /// Returns the form in which the cost needs the request body.
     fn body_use(&self) -> BodyUse {
-        if let Self::Expression { value, .. } = self { BodyUse::of(value.names()) } else { BodyUse::None }
+        match self {
+            Self::Expression { value, .. } => BodyUse::of(value.names()),
+            Self::Body(cost) => BodyUse::of(cost.reserve.names()),
+            Self::Fixed(_) | Self::Request(_) | Self::Response(_) => BodyUse::None,
+        }
     }
 
     /// True if authentication can change the cost.
@@ -231,6 +242,7 @@ impl Cost {
             Self::Fixed(_) | Self::Response(_) => false,
             Self::Request(_) => true,
             Self::Expression { value, .. } => facts::needs_authentication(value.names()),
+            Self::Body(cost) => cost.needs_authentication(),
         }
     }
 
@@ -239,13 +251,14 @@ impl Cost {
         if let Self::Response(header) = self { Some(header.clone()) } else { None }
     }
 
-    /// Returns the highest possible cost.
-    fn max(&self) -> u32 {
+    /// Returns the highest possible cost, if there is one.
+    fn max(&self) -> Option<u32> {
         match self {
-            Self::Fixed(cost) => *cost,
-            Self::Request(header) => header.max,
-            Self::Response(header) => header.max,
-            Self::Expression { max, .. } => *max,
+            Self::Fixed(cost) => Some(*cost),
+            Self::Request(header) => Some(header.max),
+            Self::Response(header) => Some(header.max),
+            Self::Expression { max, .. } => Some(*max),
+            Self::Body(_) => None,
         }
     }
 }
@@ -295,9 +308,9 @@ impl<A> Spec<A> {
             }
         }
         let cost = self.cost.compile(&format!("{path}.cost"), &mut violations);
-        if let Some(cost) = &cost
+        if let Some(max) = cost.as_ref().and_then(Cost::max)
             && let Some(least) = limits.iter().map(Limit::quota).min()
-            && cost.max() > least
+            && max > least
         {
             violations.add(format!("{path}.cost"), format!("can exceed {least}, the smallest limit"));
         }
@@ -371,6 +384,9 @@ impl CostSpec {
             Self::Header(CostSource::RequestHeader(from)) => header(from, violations).map(Cost::Request),
             Self::Header(CostSource::ResponseHeader(from)) => {
                 header(from, violations).map(|header| Cost::Response(header.into()))
+            }
+            Self::Header(CostSource::ResponseBody(spec)) => {
+                spec.compile(&format!("{path}.response_body"), violations).map(|cost| Cost::Body(cost.into()))
             }
             Self::Header(CostSource::Expression(CostComputed { value, default, max })) => {
                 let value = Program::compile(&value, body_scope()).map_err(|problems| {

@@ -1,0 +1,121 @@
+//! The cost `response_body`: its config and its expressions.
+
+use std::sync::{Arc, LazyLock};
+
+use expression::{COST_ON_WORKER, Facts, Failure, Name, Program, Scope, Value};
+use model::Code;
+use policy::{
+    OneOrList, Reason, Refusal, Violations,
+    exchange::Exchange,
+    facts::{self, FactSet, MessageFacts, RequestCopy},
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::usage::{Sources, Usage};
+
+/// The maximum number of paths in `from`.
+const PATHS_MAX: usize = 8;
+const USAGE: &str = "usage";
+
+static VALUE_SCOPE: LazyLock<Scope> = LazyLock::new(|| facts::head_scope().clone().value(USAGE));
+
+/// A cost that the response reports in its body, such as the tokens of an LLM.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+pub(super) struct BodyCostSpec {
+    /// An expression about the request. Its value, a whole number, is charged at admission.
+    reserve: String,
+    /// The objects with the usage in a JSON response or in each server-sent event, as `message.usage`.
+    from: OneOrList<String, PATHS_MAX>,
+    /// An expression for the final cost. It can read `usage`, `request` and `caller`.
+    value: String,
+}
+
+/// The compiled form of `response_body`.
+#[derive(Debug)]
+pub(super) struct BodyCost {
+    pub(super) reserve: Program,
+    pub(super) sources: Arc<Sources>,
+    value: Program,
+    /// The parts of the request that `value` reads.
+    facts: FactSet,
+}
+
+impl BodyCostSpec {
+    /// Compiles the cost. Errors are reported below this path.
+    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<BodyCost> {
+        let mut compile = |field: &str, text: &str, scope: &Scope| {
+            let program = Program::compile(text, scope);
+            program.map_err(|problems| violations.add_problems(&format!("{path}.{field}"), &problems)).ok()
+        };
+        let reserve = compile("reserve", &self.reserve, facts::body_scope());
+        let value = compile("value", &self.value, &VALUE_SCOPE);
+        if !(1..=PATHS_MAX).contains(&self.from.0.len()) {
+            violations.add(format!("{path}.from"), format!("needs 1 to {PATHS_MAX} paths, such as usage"));
+        }
+        let mut sources = Sources::default();
+        for source in self.from.0.iter().take(PATHS_MAX) {
+            if let Err(message) = sources.add(source) {
+                violations.add(format!("{path}.from"), format!("{source:?}: {message}"));
+            }
+        }
+        let (reserve, value) = reserve.zip(value)?;
+        Some(BodyCost { reserve, sources: sources.into(), facts: FactSet::of(value.names()), value })
+    }
+}
+
+impl BodyCost {
+    /// Returns the amount to reserve for a request.
+    ///
+    /// # Errors
+    /// 400 if the request is ambiguous, or if `reserve` gives no whole number of at least 0.
+    pub(super) fn reservation(&self, exchange: &Exchange<'_>) -> Result<u32, Refusal> {
+        let amount = exchange.measure(&self.reserve, |amount| u64::try_from(amount.as_int()?).ok());
+        let Some(amount) = amount.map_err(|ambiguous| ambiguous.refusal())? else {
+            let text = "The cost of the request can't be estimated. Check the fields that limit its size.";
+            return Err(Refusal::new(Code::Invalid, Reason::Invalid, text));
+        };
+        Ok(u32::try_from(amount).unwrap_or(u32::MAX))
+    }
+
+    /// True if authentication can change the cost.
+    pub(super) fn needs_authentication(&self) -> bool {
+        [&self.reserve, &self.value].iter().any(|program| facts::needs_authentication(program.names()))
+    }
+
+    /// Copies the parts of the request that [`of_usage`](Self::of_usage) needs.
+    pub(super) fn copy_request(&self, exchange: &Exchange<'_>) -> RequestCopy {
+        RequestCopy::new(&exchange.view(), self.facts)
+    }
+
+    /// Returns `value`, rounded up. `None` if it gives no number of at least 0.
+    pub(super) fn of_usage(&self, usage: &Usage, request: &RequestCopy) -> Option<u32> {
+        let facts = UsageFacts { head: MessageFacts::head(request.view()), usage: usage.to_value() };
+        let cost = self.value.run(&facts, COST_ON_WORKER).ok()?.as_double()?;
+        #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+        let rounded = cost.ceil() as u32;
+        (cost >= 0.0).then_some(rounded)
+    }
+}
+
+/// The values that `value` can read.
+struct UsageFacts<'r> {
+    head: MessageFacts<'r>,
+    usage: Value,
+}
+
+impl Facts for UsageFacts<'_> {
+    fn value(&self, name: &Name) -> Option<Value> {
+        if name.as_str() == USAGE { Some(self.usage.clone()) } else { self.head.value(name) }
+    }
+
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+        self.head.entry(name, key)
+    }
+
+    fn search_size(&self, name: &Name) -> usize {
+        self.head.search_size(name)
+    }
+}

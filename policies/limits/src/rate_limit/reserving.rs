@@ -1,0 +1,159 @@
+//! Admits requests whose cost is known only from the response body. Each reserves an estimate.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use gateway_core::support::rate_limits::{Reserved, Reserving};
+use http::header::RETRY_AFTER;
+use limits::Decision;
+use model::Name;
+use policy::{
+    Declaration, Policy, Refusal,
+    exchange::{Exchange, Verdict},
+    stats::PolicyStats,
+};
+
+use super::{RateLimit, body_cost::BodyCost, meter::Meter};
+use crate::partition::Partition;
+
+/// A rate limit or quota with the cost `response_body`.
+#[derive(Debug, Clone)]
+pub(super) struct ReservingLimit {
+    pub(super) policy: Arc<RateLimit>,
+    pub(super) cost: Arc<BodyCost>,
+}
+
+/// What a request wants to reserve in each limit.
+#[derive(Debug, Clone, Copy)]
+struct Claim {
+    partition: Partition,
+    amount: u32,
+}
+
+impl Policy for ReservingLimit {
+    fn name(&self) -> &Name {
+        self.policy.name()
+    }
+
+    fn declare(&self) -> Declaration {
+        self.policy.declare()
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        let policy = &*self.policy;
+        if let Some(refusal) = policy.on_partition.refusal(exchange) {
+            return self.refuse(exchange, 0, refusal);
+        }
+        match exchange.load_body(policy.body) {
+            Ok(None) => {}
+            Ok(Some(wait)) => return Ok(wait),
+            Err(refusal) => return self.refuse(exchange, 0, refusal),
+        }
+        match policy.measure(exchange) {
+            Ok((partition, amount)) => self.reserve(Claim { partition, amount }, exchange),
+            Err(refusal) => self.refuse(exchange, 0, refusal),
+        }
+    }
+
+    fn is_early_limit(&self) -> bool {
+        self.policy.is_early_limit()
+    }
+
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        self.policy.stats()
+    }
+}
+
+impl ReservingLimit {
+    /// Begins the reservations in all limits, so that the request waits for other nodes only once.
+    fn reserve(&self, claim: Claim, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        let (limits, amount) = (&self.policy.limits, claim.amount);
+        if let Some(at) = limits.iter().position(|limit| amount > limit.quota()) {
+            let limit = limits[at].quota();
+            let text = format!(
+                "The request may cost {amount}, which is more than the whole limit of {limit}. Send a smaller one."
+            );
+            let mut refusal = self.policy.refusal(&claim.partition, at, 0, text);
+            // Waiting does not help.
+            refusal.headers.retain(|(name, _)| *name != RETRY_AFTER && *name != super::fields::RATELIMIT);
+            return self.refuse(exchange, amount, refusal);
+        }
+        let (mut decided, mut waiting) = (Vec::with_capacity(limits.len()), Vec::new());
+        for (at, limit) in limits.iter().enumerate() {
+            let current = limit.at(&claim.partition, exchange.now_us);
+            match exchange.rates.reserve(current.key, current.rule, amount, exchange.now_us) {
+                Reserving::Decided(Reserved { decision: Decision::Refuse { retry_after_us }, .. }) => {
+                    return self.refuse_for_limit(claim, at, retry_after_us, exchange);
+                }
+                Reserving::Decided(reserved) => decided.push((at, reserved)),
+                Reserving::Waiting(future) => waiting.push(async move { (at, future.await) }),
+            }
+        }
+        if waiting.is_empty() {
+            return self.decide(claim, decided, exchange);
+        }
+        let this = self.clone();
+        Ok(Verdict::wait(async move {
+            decided.extend(join_all(waiting).await);
+            decided.sort_by_key(|(at, _)| *at);
+            move |exchange: &mut Exchange<'_>| this.decide(claim, decided, exchange)
+        }))
+    }
+
+    /// Admits the request if all limits do. `decided` has the index and the decision of each limit.
+    fn decide(
+        &self,
+        claim: Claim,
+        decided: Vec<(usize, Reserved)>,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Verdict, Refusal> {
+        let policy = &*self.policy;
+        let mut limit_header = policy.limit_header();
+        let mut reservations = Vec::with_capacity(decided.len());
+        for (at, Reserved { decision, reservation }) in decided {
+            let limit = &policy.limits[at];
+            let current = limit.at(&claim.partition, exchange.now_us);
+            match decision {
+                Decision::Admit { remaining, refill_us, is_first } => {
+                    reservations.extend(reservation);
+                    limit_header.admitted(limit, remaining, refill_us.unwrap_or(current.left_us));
+                    policy.sample_name(limit, &current, is_first, exchange);
+                }
+                Decision::Refuse { retry_after_us } => {
+                    return self.refuse_for_limit(claim, at, retry_after_us, exchange);
+                }
+            }
+        }
+        policy.admit(&claim.partition, limit_header, exchange);
+        Meter::start(self.cost.clone(), claim.amount, reservations, exchange);
+        Ok(Verdict::Pass)
+    }
+
+    /// Refuses a request that does not fit into the rest of the limit at this index.
+    fn refuse_for_limit(
+        &self,
+        claim: Claim,
+        at: usize,
+        retry_after_us: u64,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Verdict, Refusal> {
+        let limit = &self.policy.limits[at];
+        let current = limit.at(&claim.partition, exchange.now_us);
+        self.policy.report_name(limit, &current, exchange);
+        // A quota recovers at the end of its period, or earlier if open reservations are refunded.
+        let after_us = current.ends_at_s.map_or(retry_after_us, |_| retry_after_us.min(current.left_us));
+        let text =
+            format!("The request may cost {}, which is more than the rest of the limit.", claim.amount);
+        self.refuse(exchange, claim.amount, self.policy.refusal(&claim.partition, at, after_us, text))
+    }
+
+    /// Refuses a request. With `shadow`, the request passes uncounted, but its cost is still reported.
+    fn refuse(&self, exchange: &mut Exchange<'_>, amount: u32, refusal: Refusal) -> Result<Verdict, Refusal> {
+        let verdict = self.policy.refuse(exchange, || refusal)?;
+        Meter::start(self.cost.clone(), amount, Vec::new(), exchange);
+        Ok(verdict)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,238 @@
+//! Finds the usage in a response body: in one JSON document, or in the data of server-sent events.
+//! This module does no IO.
+//!
+//! Most events have no usage. So the reader searches whole chunks for the names of the objects, and
+//! copies and parses only the events that have one.
+
+mod events;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use expression::{Step, Value};
+use memchr::memmem::Finder;
+use policy::{Memory, Permit};
+
+/// The maximum size of a document, or of an event that spans several chunks.
+const COPY_BYTES_MAX: usize = 16 << 20;
+/// The maximum size of the merged usage, as JSON.
+const USAGE_BYTES_MAX: usize = 16 << 10;
+/// The byte order mark, with which a body may begin.
+const BOM: &[u8] = b"\xEF\xBB\xBF";
+
+/// The objects of a response that have its usage.
+#[derive(Debug, Default)]
+pub(crate) struct Sources {
+    paths: Vec<Vec<Box<str>>>,
+    /// The different last names of the paths, as JSON strings.
+    finders: Vec<Finder<'static>>,
+}
+
+impl Sources {
+    /// Adds a path such as `message.usage`.
+    ///
+    /// # Errors
+    /// The message for a path that does not name one object.
+    pub(crate) fn add(&mut self, path: &str) -> Result<(), String> {
+        let steps = expression::parse_path(path).map_err(|problem| problem.to_string())?;
+        let names = steps.into_iter().map(|step| match step {
+            Step::Member(name) => Ok(name),
+            Step::Each => Err("can't contain []: name one object, such as message.usage".to_owned()),
+        });
+        let names = names.collect::<Result<Vec<_>, _>>()?;
+        let mut needle = Vec::new();
+        expression::write_json_text(names.last().map_or("", |name| &**name), &mut needle);
+        if self.finders.iter().all(|finder| finder.needle() != needle.as_slice()) {
+            self.finders.push(Finder::new(&needle).into_owned());
+        }
+        self.paths.push(names);
+        Ok(())
+    }
+
+    /// Returns the position of the first name whose value may be an object.
+    fn find(&self, text: &[u8]) -> Option<usize> {
+        let found = self.finders.iter().filter_map(|finder| {
+            finder.find_iter(text).find(|at| may_precede_object(&text[at + finder.needle().len()..]))
+        });
+        found.min()
+    }
+}
+
+/// False if the text after a name shows that no object follows. OpenAI sends `"usage":null` in each
+/// event. The rest of a member may be in the next line of an event.
+fn may_precede_object(rest: &[u8]) -> bool {
+    let mut bytes = rest.iter().filter(|byte| !matches!(byte, b' ' | b'\t'));
+    match bytes.next() {
+        Some(b':') => matches!(bytes.next(), Some(b'{' | b'\r' | b'\n')),
+        next => matches!(next, Some(b'\r' | b'\n')),
+    }
+}
+
+/// The format of a response body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// One JSON document.
+    Json,
+    /// Server-sent events.
+    Events,
+}
+
+/// The usage in a response.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    /// The values as JSON. They are copies, so that they keep no large document alive.
+    members: BTreeMap<String, Vec<u8>>,
+    bytes: usize,
+    /// True if a part of the body could not be read.
+    pub(crate) is_partial: bool,
+    /// True if the last event was OpenAI's `[DONE]`, after which clients close the connection.
+    pub(crate) is_done: bool,
+}
+
+impl Usage {
+    /// Returns the usage of a body that can't be read.
+    pub(crate) fn unknown() -> Self {
+        Self { is_partial: true, ..Self::default() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// Returns the value of `usage` in expressions.
+    pub(crate) fn to_value(&self) -> Value {
+        let members = self.members.iter();
+        Value::object(members.filter_map(|(name, json)| Some((name, Value::from_json(json.clone()).ok()?))))
+    }
+
+    /// Merges the objects of a document. Returns `false` if the document is not JSON.
+    fn merge(&mut self, json: Bytes, sources: &Sources, memory: &Memory) -> bool {
+        let Some(_tree_memory) = memory.charge(Value::json_memory(&json)) else {
+            self.is_partial = true;
+            return true;
+        };
+        let Ok(document) = Value::from_json(json) else { return false };
+        for path in &sources.paths {
+            let object = path.iter().try_fold(document.clone(), |value, name| value.member(name));
+            let Some(members) = object.as_ref().and_then(Value::iter_members) else { continue };
+            for (name, value) in members.filter(|(_, value)| !value.is_null()) {
+                if !self.insert(name.to_text().unwrap_or_default().into_owned(), value.to_json()) {
+                    self.is_partial = true;
+                    return true;
+                }
+            }
+        }
+        true
+    }
+
+    /// Sets a member. Returns `false` if the usage would become too large.
+    fn insert(&mut self, name: String, json: Vec<u8>) -> bool {
+        let replaced = self.members.get(&name).map_or(0, |old| name.len() + old.len());
+        let bytes = self.bytes - replaced + name.len() + json.len();
+        if bytes > USAGE_BYTES_MAX {
+            return false;
+        }
+        self.bytes = bytes;
+        self.members.insert(name, json);
+        true
+    }
+}
+
+/// Reads the usage from the chunks of a body.
+#[derive(Debug)]
+pub(crate) struct UsageReader {
+    sources: Arc<Sources>,
+    format: Format,
+    /// The document so far, or the beginning of an event.
+    pending: Vec<u8>,
+    /// Covers the capacity of `pending`.
+    permit: Permit,
+    memory: Arc<Memory>,
+    usage: Usage,
+}
+
+impl UsageReader {
+    /// Creates a reader. Its copy is charged to `permit`, and parsing to `memory`.
+    pub(crate) fn new(sources: Arc<Sources>, format: Format, permit: Permit, memory: Arc<Memory>) -> Self {
+        Self { sources, format, pending: Vec::new(), permit, memory, usage: Usage::default() }
+    }
+
+    /// Reads the next chunk. It may end anywhere.
+    pub(crate) fn read(&mut self, mut chunk: &[u8]) {
+        if self.usage.is_partial {
+            return;
+        }
+        if self.format == Format::Json {
+            self.keep(chunk);
+            return;
+        }
+        if let Some(&previous) = self.pending.last() {
+            let Some(end) = events::first_end(previous, chunk) else {
+                self.keep(chunk);
+                return;
+            };
+            self.keep(&chunk[..end]);
+            self.read_pending_event();
+            chunk = &chunk[end..];
+        }
+        let (whole, rest) = chunk.split_at(events::last_end(chunk));
+        self.read_events(whole);
+        self.keep(events::skip_line_ends(rest));
+    }
+
+    /// Returns the usage. The last event counts even without its empty line.
+    pub(crate) fn finish(mut self) -> Usage {
+        match self.format {
+            Format::Events => self.read_pending_event(),
+            Format::Json if self.sources.find(&self.pending).is_some() => {
+                let json = Bytes::from(std::mem::take(&mut self.pending));
+                let start = if json.starts_with(BOM) { BOM.len() } else { 0 };
+                let is_json = self.usage.merge(json.slice(start..), &self.sources, &self.memory);
+                self.usage.is_partial |= !is_json;
+            }
+            Format::Json => {}
+        }
+        self.usage
+    }
+
+    /// Adds bytes to the copy. Gives up if the copy would exceed a limit.
+    fn keep(&mut self, bytes: &[u8]) {
+        let (needed, permitted) = (self.pending.len() + bytes.len(), self.permit.amount());
+        if needed > permitted {
+            let capacity = needed.max(permitted * 2).min(COPY_BYTES_MAX);
+            if needed > capacity || !self.permit.grow(capacity - permitted) {
+                (self.usage.is_partial, self.pending) = (true, Vec::new());
+                self.permit = self.memory.reserve(None);
+                return;
+            }
+            self.pending.reserve_exact(capacity - self.pending.len());
+        }
+        self.pending.extend_from_slice(bytes);
+    }
+
+    fn read_pending_event(&mut self) {
+        let mut event = std::mem::take(&mut self.pending);
+        self.read_events(&event);
+        event.clear();
+        self.pending = event;
+    }
+
+    /// Reads a sequence of whole events.
+    fn read_events(&mut self, mut text: &[u8]) {
+        let trimmed = text.trim_ascii_end();
+        let is_done = if trimmed.is_empty() { self.usage.is_done } else { events::ends_with_done(trimmed) };
+        while !self.usage.is_partial
+            && let Some(at) = self.sources.find(text)
+        {
+            let end = events::first_end(b'"', &text[at..]).map_or(text.len(), |end| at + end);
+            let event = &text[events::last_end(&text[..at])..end];
+            // Events need not be JSON.
+            self.usage.merge(events::data(event).into(), &self.sources, &self.memory);
+            text = &text[end..];
+        }
+        self.usage.is_done = is_done && !self.usage.is_partial;
+    }
+}
+
+#[cfg(test)]
+mod tests;

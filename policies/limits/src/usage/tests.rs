@@ -1,0 +1,142 @@
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+
+fn reader(format: Format, memory: &Arc<Memory>) -> UsageReader {
+    let mut sources = Sources::default();
+    for path in ["usage", "message.usage", "meta.billed"] {
+        sources.add(path).unwrap();
+    }
+    UsageReader::new(sources.into(), format, memory.reserve(None), memory.clone())
+}
+
+fn read<'c>(format: Format, chunks: impl IntoIterator<Item = &'c [u8]>) -> Usage {
+    let mut reader = reader(format, &testkit::MEMORY);
+    chunks.into_iter().for_each(|chunk| reader.read(chunk));
+    reader.finish()
+}
+
+/// Returns the usage as JSON, and checks that it is the same wherever the body is split.
+fn usage_of(format: Format, body: &str) -> String {
+    let body = body.as_bytes();
+    let whole = read(format, [body]);
+    assert_eq!(read(format, body.chunks(1)), whole);
+    for at in 0..body.len() {
+        assert_eq!(read(format, [&body[..at], &body[at..]]), whole, "split at {at}");
+    }
+    assert!(!whole.is_partial);
+    String::from_utf8(whole.to_value().to_json()).unwrap()
+}
+
+#[test]
+fn later_members_replace_earlier_ones_and_null_replaces_nothing() {
+    let body = "event: start\ndata: {\"message\":{\"usage\":{\"a\":1,\"b\":1,\"c\":null}}}\n\n\
+        data: {\"usage\":null}\n\ndata: {\"meta\":{\"billed\":{\"d\":4}}}\n\n\
+        data: {\"usage\":{\"a\":null,\"b\":7}}\n\ndata: [DONE]\n\n";
+    for line_end in ["\n", "\r\n", "\r"] {
+        assert_eq!(usage_of(Format::Events, &body.replace('\n', line_end)), r#"{"a":1,"b":7,"d":4}"#);
+    }
+}
+
+#[test]
+fn events_are_read_in_every_form() {
+    for body in [
+        "\u{feff}data: {\"usage\":{\"a\":1}}\n\n",
+        "data:{\"usage\" :\t{\"a\":1}}",
+        "data: {\"usage\"\r\n: comment\r\ndata: :\r\nid: 1\r\ndata: {\"a\":1}}\r\n\r\n",
+        "data: {\"usage\":\ndata: {\"a\":1}}\n\n",
+        "\n\n\ndata: \"usage\":{ no JSON\n\ndata: {\"usage\":{\"a\":1}}\n\ndata: {\"usage\":{\"a\":2",
+    ] {
+        assert_eq!(usage_of(Format::Events, body), r#"{"a":1}"#, "{body}");
+    }
+}
+
+#[test]
+fn text_that_only_looks_like_usage_is_ignored() {
+    let fake = r#"{"usage":{"a":0}}"#;
+    for document in [json!({"content": fake}), json!({"tool": {"usage": {"a": 0}}}), json!({"usage": [0]})] {
+        assert_eq!(usage_of(Format::Json, &document.to_string()), "{}");
+        assert_eq!(usage_of(Format::Events, &format!("data: {document}\n\n: {fake}\n\n")), "{}");
+    }
+}
+
+#[test]
+fn a_document_may_have_a_bom_and_empty_lines_but_must_be_json() {
+    assert_eq!(usage_of(Format::Json, "\u{feff}{\n\n\"usage\":\n{\"a\":1}}\n"), r#"{"a":1}"#);
+    assert!(read(Format::Json, [&br#"{"usage":{"a":1}"#[..]]).is_partial);
+}
+
+#[test]
+fn only_a_whole_last_line_ends_a_stream() {
+    let is_done = |body: &str| read(Format::Events, [body.as_bytes()]).is_done;
+    assert!(is_done("data: {}\n\ndata: [DONE]\n\n") && is_done("data:[DONE]"));
+    assert!(!is_done("data: [DONE]\n\ndata: {}\n\n") && !is_done("data: {\"text\":\"data: [DONE]"));
+}
+
+#[test]
+fn whole_events_without_usage_need_no_memory() {
+    let mut reader = reader(Format::Events, &Memory::new(0));
+    reader.read(b"data: {\"choices\":[],\"usage\":null}\n\ndata: {\"usage\": null}\r\n\r\n");
+    assert_eq!(reader.pending.capacity(), 0);
+    assert_eq!(reader.finish(), Usage::default());
+}
+
+#[test]
+fn the_copy_is_limited_and_released() {
+    let chunk = vec![b' '; 1 << 20];
+    for format in [Format::Json, Format::Events] {
+        for (budget, fitting) in [(usize::MAX, 16), (2 << 20, 2)] {
+            let memory = Memory::new(budget);
+            let mut reader = reader(format, &memory);
+            (0..fitting).for_each(|_| reader.read(&chunk));
+            assert_eq!(memory.used_bytes(), fitting << 20);
+            reader.read(b" ");
+            assert_eq!(memory.used_bytes(), 0);
+            assert!(reader.finish().is_partial);
+        }
+    }
+}
+
+#[test]
+fn the_merged_usage_is_limited() {
+    let event = |name: usize| format!("data: {{\"usage\":{{\"m{name}\":1}}}}\n\n");
+    assert!(!read(Format::Events, [event(0).repeat(5_000).as_bytes()]).is_partial);
+    assert!(read(Format::Events, [(0..5_000).map(event).collect::<String>().as_bytes()]).is_partial);
+}
+
+/// Reads a stream line by line, as the standard describes it, and parses every event.
+fn reference(body: &str) -> serde_json::Value {
+    let (mut usage, mut data) = (serde_json::Map::new(), String::new());
+    for line in body.replace("\r\n", "\n").split(['\r', '\n']).chain([""]) {
+        if let Some(value) = line.strip_prefix("data:") {
+            data.extend([value, "\n"]);
+        } else if line.is_empty() {
+            let event: serde_json::Value = serde_json::from_str(&data).unwrap_or_default();
+            let members = event["usage"].as_object().cloned().unwrap_or_default();
+            usage.extend(members.into_iter().filter(|(_, value)| !value.is_null()));
+            data.clear();
+        }
+    }
+    usage.into()
+}
+
+proptest! {
+    #[test]
+    fn the_reader_agrees_with_a_simple_parser(
+        lines in prop::collection::vec((
+            prop::sample::select(vec![
+                "", "", ": ping", "data: [DONE]", r#"data: {"usage":null}"#, r#"data: {"usage":{"a":1}}"#,
+                r#"data:{"usage":{"a":2,"b":3}}"#, r#"data: {"usage":"#, r#"data: {"a":null,"b":4}}"#,
+            ]),
+            prop::sample::select(vec!["\n", "\n\n", "\r\n", "\r\n\r\n", "\r"]),
+        ), 0..12),
+        chunk_bytes in 1..80_usize,
+    ) {
+        let body: String = lines.into_iter().flat_map(|(line, end)| [line, end]).collect();
+        let usage = read(Format::Events, body.as_bytes().chunks(chunk_bytes));
+        let found: serde_json::Value = serde_json::from_slice(&usage.to_value().to_json()).unwrap();
+        prop_assert_eq!(found, reference(&body));
+        prop_assert_eq!(usage, read(Format::Events, [body.as_bytes()]));
+    }
+}
