@@ -69,6 +69,7 @@ mod stolen_node;
 mod taps;
 mod tcp_routes;
 mod tls;
+mod token_budgets;
 mod traffic;
 mod trials;
 mod undo;

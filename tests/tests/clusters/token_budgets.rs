@@ -1,0 +1,177 @@
+//! Quotas whose cost is known only from the response: reservations and refunds reach all nodes.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    sync::{Arc, Barrier, RwLock},
+    thread,
+};
+
+use phalanx_tests::{Cluster, http, until};
+use serde_json::{Value, json};
+
+/// What each request reserves.
+const RESERVED: u64 = 400;
+/// The budget in requests that cost as much as they reserve.
+const REQUESTS: u64 = 20;
+
+/// Three nodes with a quota for each tenant, in front of a server that reports costs.
+struct Budget {
+    cluster: Cluster,
+    /// The server responds only while no test holds this lock for writing.
+    gate: Arc<RwLock<()>>,
+}
+
+/// Answers a request for `/N` with the cost N, in a header and in the body.
+fn serve(stream: TcpStream, gate: &RwLock<()>) {
+    let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
+    let Some(request) = lines.next() else { return };
+    lines.take_while(|line| !line.is_empty()).for_each(drop);
+    drop(gate.read());
+    let cost = request.split(' ').nth(1).unwrap().trim_start_matches('/');
+    let body = format!(r#"{{"usage":{{"total_tokens":{cost}}}}}"#);
+    let head =
+        format!("HTTP/1.1 200 OK\r\nconnection: close\r\nx-cost: {cost}\r\ncontent-length: {}", body.len());
+    let _ = (&stream).write_all(format!("{head}\r\n\r\n{body}").as_bytes());
+}
+
+fn by_body() -> Value {
+    json!({"response_body": {"reserve": RESERVED.to_string(), "from": ["usage"], "value": "usage.total_tokens"}})
+}
+
+fn by_header() -> Value {
+    json!({"response_header": {"name": "x-cost", "default": RESERVED, "max": 2 * RESERVED}})
+}
+
+/// Sends a request with this final cost. Returns `true` if it is admitted.
+fn send(proxy: SocketAddr, tenant: &str, cost: u64) -> bool {
+    let answer = http::get(proxy, &format!("/{cost}"), &[("x-tenant", tenant)]).expect("the node responds");
+    assert!(matches!(answer.status, 200 | 429), "{answer:?}");
+    answer.status == 200
+}
+
+impl Budget {
+    fn start(cost: &Value) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (address, gate) = (listener.local_addr().unwrap(), Arc::new(RwLock::new(())));
+        let shared = gate.clone();
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let gate = shared.clone();
+                thread::spawn(move || serve(stream, &gate));
+            }
+        });
+        let cluster = Cluster::form(3);
+        let document = json!({
+            "version": 1,
+            "policies": {"tokens": {
+                "type": "quota",
+                "by": {"header": "x-tenant"},
+                "limit": {"requests": REQUESTS * RESERVED, "per": "month"},
+                "cost": cost,
+            }},
+            "upstreams": {"llm": {"targets": [{"address": address.to_string()}]}},
+            "routes": {"all": {"policies": ["tokens"], "upstream": "llm"}},
+        });
+        let apply = json!({"document": document.to_string()});
+        // The change needs a feature level, which the cluster reaches shortly after it has formed.
+        until("the config is applied", || {
+            let answer = cluster.admin(0).ask("POST", "/v1/apply?wait=all", &apply).ok()?;
+            (answer.status == 200).then_some(())
+        });
+        let budget = Self { cluster, gate };
+        budget.wait_until_connected();
+        budget
+    }
+
+    fn proxy(&self, turn: usize) -> SocketAddr {
+        self.cluster.nodes[turn % 3].proxy
+    }
+
+    fn get(&self, index: usize, path: &str) -> Option<Value> {
+        Some(self.cluster.admin(index).ask("GET", path, &Value::Null).ok()?.json())
+    }
+
+    fn wait_until_connected(&self) {
+        for index in 0..3 {
+            until("the node reaches the others", || {
+                (self.get(index, "/v1/limits")?["nodes"] == 3).then_some(())
+            });
+        }
+    }
+
+    /// Waits until all nodes report this amount as `used` and as `replicated`.
+    fn wait_for_usage(&self, tenant: &str, expected: u64) {
+        let by = format!("x-tenant {tenant}");
+        for index in 0..3 {
+            until(&format!("node {index} knows that {tenant} has used {expected}"), || {
+                let usage = self.get(index, "/v1/usage?policy=tokens")?;
+                let item = usage["items"].as_array()?.iter().find(|item| item["by"] == by)?;
+                (item["used"] == expected && item["replicated"] == expected).then_some(())
+            });
+        }
+    }
+
+    /// Sends requests one by one until a refusal, and returns how many were admitted.
+    fn drain(&self, tenant: &str) -> u64 {
+        (0..100).take_while(|turn| send(self.proxy(*turn), tenant, RESERVED)).count() as u64
+    }
+}
+
+#[test]
+fn a_burst_on_all_nodes_keeps_to_the_budget() {
+    let budget = Budget::start(&by_body());
+    for round in 0..5 {
+        let (tenant, start) = (&format!("t{round}"), &Barrier::new(90));
+        let at_once: u64 = thread::scope(|scope| {
+            let clients: Vec<_> = (0..90)
+                .map(|turn| {
+                    let proxy = budget.proxy(turn);
+                    scope.spawn(move || {
+                        start.wait();
+                        send(proxy, tenant, RESERVED)
+                    })
+                })
+                .collect();
+            clients.into_iter().map(|client| u64::from(client.join().unwrap())).sum()
+        });
+        let later = budget.drain(tenant);
+        assert!(
+            (at_once + later).abs_diff(REQUESTS) <= 1,
+            "round {round}: {at_once} at once, and {later} later"
+        );
+    }
+}
+
+fn refunds_reach_all_nodes_and_survive_a_restart(cost: &Value) {
+    let mut budget = Budget::start(cost);
+    (0..3).for_each(|turn| assert!(send(budget.proxy(turn), "a", 10)));
+    budget.wait_for_usage("a", 30);
+
+    // This reservation is in the Raft log before it is refunded.
+    let (closed, proxy) = (budget.gate.write().unwrap(), budget.proxy(1));
+    let client = thread::spawn(move || send(proxy, "a", 5));
+    budget.wait_for_usage("a", 30 + RESERVED);
+    drop(closed);
+    assert!(client.join().unwrap());
+    budget.wait_for_usage("a", 35);
+
+    assert!(send(budget.proxy(2), "a", RESERVED + 100));
+    budget.wait_for_usage("a", RESERVED + 135);
+    (0..3).for_each(|index| budget.cluster.nodes[index].kill());
+    (0..3).for_each(|index| budget.cluster.nodes[index].start());
+    budget.wait_for_usage("a", RESERVED + 135);
+    budget.wait_until_connected();
+    assert!(send(budget.proxy(0), "a", 1));
+    budget.wait_for_usage("a", RESERVED + 136);
+}
+
+#[test]
+fn final_costs_from_the_body_reach_all_nodes_and_survive_a_restart() {
+    refunds_reach_all_nodes_and_survive_a_restart(&by_body());
+}
+
+#[test]
+fn final_costs_from_a_header_reach_all_nodes_and_survive_a_restart() {
+    refunds_reach_all_nodes_and_survive_a_restart(&by_header());
+}
