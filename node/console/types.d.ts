@@ -964,6 +964,7 @@ export type TrafficRow = {
   busiest?: BusiestConsumer;
   bytes?: number;
   client_errors?: number;
+  cost?: number;
   errors?: number;
   keys: Array<string>;
   last_s?: number;
@@ -984,6 +985,7 @@ export type TrafficSeries = {
 export type TrafficTotal = {
   bytes: number;
   client_errors: number;
+  cost?: number;
   errors: number;
   ms?: Quantiles;
   requests: number;
