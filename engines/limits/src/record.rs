@@ -66,6 +66,8 @@ pub struct Query {
     pub number: u32,
     /// The allowance that the peer may keep.
     pub share: u32,
+    /// True if the sender keeps the counts in the reply. The peer must then push them, and its refunds.
+    pub is_stored: bool,
 }
 
 /// The reply to a [`Query`].

@@ -33,9 +33,9 @@
 //! [`Record::refunds`] in the place of the count, and with all bits set in the number of resets. Version
 //! 0.1.0 ignores such an entry, as it ignores every entry with an unknown number of resets.
 //!
-//! Type 4 contains [queries](Query) of 16 bytes each: the key, the number and the share. Type 5 contains
-//! [replies](Reply) of 48 bytes each: a counter of type 3, its refunds, the number and the allowance. Only
-//! policies of feature level 2 cause them.
+//! Type 4 contains [queries](Query) of 16 bytes each: the key, the number, and the share, whose highest bit
+//! is [`Query::is_stored`]. Type 5 contains [replies](Reply) of 48 bytes each: a counter of type 3, its
+//! refunds, the number and the allowance. Only policies of feature level 2 cause them.
 
 use std::num::NonZeroU64;
 
@@ -61,7 +61,7 @@ const GAUGE_BYTES: usize = 12;
 const LAST_COUNT_BITS: u32 = 0xF;
 /// The number of resets that marks an extension.
 const EXTENSION: u32 = u32::MAX;
-const NEEDS_MORE_BIT: u32 = 1 << 31;
+const FLAG_BIT: u32 = 1 << 31;
 
 /// The content of a datagram.
 #[derive(Debug, Clone, PartialEq)]
@@ -171,8 +171,7 @@ pub fn encode_gauges(records: &[GaugeRecord]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1 + records.len() * GAUGE_BYTES);
     bytes.push(GAUGE_TYPE);
     for record in records {
-        let word =
-            record.in_flight.min(NEEDS_MORE_BIT - 1) | if record.needs_more { NEEDS_MORE_BIT } else { 0 };
+        let word = record.in_flight.min(FLAG_BIT - 1) | if record.needs_more { FLAG_BIT } else { 0 };
         bytes.extend(record.key.get().to_be_bytes());
         bytes.extend(word.to_be_bytes());
     }
@@ -184,7 +183,11 @@ pub fn encode_queries(queries: &[Query]) -> Vec<u8> {
     let mut bytes = vec![QUERY_TYPE];
     for query in queries.iter().take(QUERIES_MAX) {
         bytes.extend(query.key.get().to_be_bytes());
-        bytes.extend([query.number, query.share].into_iter().flat_map(u32::to_be_bytes));
+        bytes.extend(
+            [query.number, query.share | if query.is_stored { FLAG_BIT } else { 0 }]
+                .into_iter()
+                .flat_map(u32::to_be_bytes),
+        );
     }
     bytes
 }
@@ -232,7 +235,12 @@ fn decode_entries<const BYTES: usize, T>(
 fn decode_query(bytes: &[u8; QUERY_BYTES]) -> Result<Query, Malformed> {
     let [key @ .., n0, n1, n2, n3, s0, s1, s2, s3] = *bytes;
     let [number, share] = [[n0, n1, n2, n3], [s0, s1, s2, s3]].map(u32::from_be_bytes);
-    Ok(Query { key: NonZeroU64::new(u64::from_be_bytes(key)).ok_or(Malformed::Key)?, number, share })
+    Ok(Query {
+        key: NonZeroU64::new(u64::from_be_bytes(key)).ok_or(Malformed::Key)?,
+        number,
+        share: share & !FLAG_BIT,
+        is_stored: share & FLAG_BIT != 0,
+    })
 }
 
 fn decode_reply(bytes: &[u8; REPLY_BYTES]) -> Result<Reply, Malformed> {
@@ -246,7 +254,7 @@ fn decode_gauge(bytes: &[u8; GAUGE_BYTES]) -> Result<GaugeRecord, Malformed> {
     let [k0, k1, k2, k3, k4, k5, k6, k7, n0, n1, n2, n3] = *bytes;
     let key = NonZeroU64::new(u64::from_be_bytes([k0, k1, k2, k3, k4, k5, k6, k7])).ok_or(Malformed::Key)?;
     let word = u32::from_be_bytes([n0, n1, n2, n3]);
-    Ok(GaugeRecord { key, in_flight: word & !NEEDS_MORE_BIT, needs_more: word & NEEDS_MORE_BIT != 0 })
+    Ok(GaugeRecord { key, in_flight: word & !FLAG_BIT, needs_more: word & FLAG_BIT != 0 })
 }
 
 fn decode_record(bytes: &[u8; RECORD_BYTES]) -> Result<Record, Malformed> {
@@ -356,7 +364,7 @@ mod tests {
 
     #[test]
     fn queries_and_replies_survive_encoding() {
-        let queries = vec![Query { key: NonZeroU64::MAX, number: 1, share: 2 }];
+        let queries = vec![Query { key: NonZeroU64::MAX, number: 1, share: 2, is_stored: true }];
         assert_eq!(decode(&encode_queries(&queries)), Ok(Body::Queries(queries)));
         let record =
             Record { rule: Rule::new(100, 60_000), refunds: 7, ..Record::new(NonZeroU64::MIN, 1, 2) };

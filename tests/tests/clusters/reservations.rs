@@ -70,6 +70,21 @@ fn reservations_stay_within_the_limit_and_refunds_can_be_used_on_every_node() {
 }
 
 #[test]
+fn a_refund_reaches_a_node_that_knows_the_count_only_from_a_reply() {
+    for rule in [quota(1_000_000), daily(1_000_000)] {
+        let mut budget = Budget::new(3, rule, Net { loss: 0, ..Net::default() }, 1);
+        budget.request(0, (9_000, 0), 2 * SECOND_US);
+        budget.run(SECOND_US);
+        // This is refused, after the node has learned the reservation.
+        budget.request(1, (995_000, 995_000), 0);
+        budget.run(2 * SECOND_US);
+        budget.request(1, (995_000, 995_000), 0);
+        budget.run(SECOND_US);
+        assert_eq!(budget.admitted(), 2, "{rule:?}");
+    }
+}
+
+#[test]
 fn far_from_the_limit_few_requests_wait() {
     let mut budget = Budget::new(3, quota(1_000_000), Net::default(), 1);
     for number in 0..300 {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::{Decision, Limiter, retry_after_us};
-use crate::{Rule, Scope, slot::UNSHARED, time::Tick};
+use crate::{Query, Rule, Scope, slot::UNSHARED, time::Tick};
 
 /// At this number of accounts, those without waiting requests are dropped. That costs each of their keys
 /// one more exchange.
@@ -63,11 +63,9 @@ impl fmt::Debug for WaitingRequest {
 /// A query to all peers that is not fully answered yet.
 #[derive(Debug)]
 pub(super) struct Exchange {
-    pub(super) number: u32,
+    pub(super) query: Query,
     /// The part of the allowance that is for the waiting requests.
     pub(super) need: u32,
-    /// The allowance that each peer may keep.
-    pub(super) share: u32,
     /// The peers that have not replied.
     pub(super) silent: Vec<u64>,
     /// The part of the limit that the other peers hold, and that the stored reports don't show.

@@ -10,7 +10,6 @@ use super::Pusher;
 use crate::{
     Decision, EXCHANGE_TIMEOUT_US, Query, Record, Reply,
     limiter::escrow::{Account, Exchange, whole},
-    share::PUSH_DIVISOR,
 };
 
 /// The time after which a query is sent again to the peers that have not replied, in microseconds.
@@ -55,8 +54,9 @@ impl Pusher {
     }
 
     /// Lowers this node's allowance as the node `from` asks, and returns the reply for that node.
+    /// [`Self::poll`] must be called afterwards.
     pub fn reply(&self, from: u64, query: Query, now_us: u64) -> Reply {
-        let Query { key, number, share } = query;
+        let Query { key, number, share, is_stored } = query;
         let mut accounts = self.limiter.accounts();
         let allowance = accounts.by_key.get_mut(&key).map_or(0, |account| {
             let first = account.exchange.as_ref().filter(|_| self.peers.me < from);
@@ -66,7 +66,12 @@ impl Pusher {
         });
         let own = self.limiter.counters_if_any().and_then(|counters| {
             let index = counters.table.find(key)?;
-            Some(self.limiter.own_record(index, key, counters.table.slot(index).rule()?, now_us))
+            let slot = counters.table.slot(index);
+            let record = self.limiter.own_record(index, key, slot.rule()?, now_us);
+            if is_stored && (record.current > 0 || record.previous > 0) {
+                self.limiter.queue_push(index, slot);
+            }
+            Some(record)
         });
         Reply { number, allowance, record: own.unwrap_or_else(|| Record::new(key, 0, 0)) }
     }
@@ -77,28 +82,19 @@ impl Pusher {
         let (limiter, record) = (self.limiter.clone(), &reply.record);
         let mut accounts = limiter.accounts();
         let Some(account) = accounts.by_key.get_mut(&record.key) else { return };
-        let counted = u64::from(record.current) + u64::from(record.previous);
-        let is_shared = || {
-            let table = &limiter.counters().table;
-            table.find(record.key).is_some_and(|index| table.slot(index).block.load(Relaxed) != 0)
-        };
-        // Sync blocks are scarce, and a window would keep one until it is over. So small counts get none.
-        let needs_block = account.rule.period().is_some()
-            || account.left_waiting_at_us.is_some()
-            || counted as f64 * PUSH_DIVISOR * f64::from(limiter.nodes()) >= f64::from(account.rule.limit());
-        if (counted > 0 || record.refunds > 0) && (needs_block || is_shared()) {
-            self.receive(peer, record, now_us);
-        }
-        let Some(exchange) = account.exchange.as_mut().filter(|exchange| exchange.number == reply.number)
-        else {
+        let Some(exchange) = account.exchange.as_mut().filter(|it| it.query.number == reply.number) else {
             // The peer is distant, but has lowered its allowance.
             account.peer_share = account.peer_share.min(reply.allowance);
             return;
         };
-        if let Some(at) = exchange.silent.iter().position(|node| *node == from) {
-            exchange.silent.swap_remove(at);
-            exchange.held += u64::from(reply.allowance) + if is_shared() { 0 } else { counted };
+        let Some(at) = exchange.silent.iter().position(|node| *node == from) else { return };
+        exchange.silent.swap_remove(at);
+        let counted = u64::from(record.current) + u64::from(record.previous);
+        if exchange.query.is_stored && (counted > 0 || record.refunds > 0) {
+            self.receive(peer, record, now_us);
         }
+        let is_stored = exchange.query.is_stored && self.has_block(record.key);
+        exchange.held += u64::from(reply.allowance) + if is_stored { 0 } else { counted };
     }
 
     /// Decides about the requests that wait in [`Limiter::reserve`](crate::Limiter::reserve), and sends
@@ -140,8 +136,7 @@ impl Pusher {
             }
             let sent_us =
                 exchange.sent_us.filter(|at_us| !has_passed(*at_us, RESEND_US)).unwrap_or_else(|| {
-                    let query = Query { key, number: exchange.number, share: exchange.share };
-                    exchange.silent.iter().for_each(|node| send(*node, query));
+                    exchange.silent.iter().for_each(|node| send(*node, exchange.query));
                     now_us
                 });
             exchange.sent_us = Some(sent_us);
@@ -157,10 +152,13 @@ impl Pusher {
         let (need, share) = (rest - left, left / self.limiter.nodes());
         account.allowance = need + share;
         self.peers.last_number = self.peers.last_number.wrapping_add(1);
+        // Sync blocks are scarce, and a window keeps one until it is over. So it gets none for small counts,
+        // unless they have left a request waiting.
+        let is_stored =
+            account.rule.period().is_some() || account.left_waiting_at_us.is_some() || self.has_block(key);
         account.exchange = Some(Exchange {
-            number: self.peers.last_number,
+            query: Query { key, number: self.peers.last_number, share, is_stored },
             need,
-            share,
             // If no request fits, all are refused without a query.
             silent: if need == 0 { Vec::new() } else { self.peers.reachable.clone() },
             held: if need == 0 { rest.into() } else { 0 },
@@ -174,7 +172,7 @@ impl Pusher {
         let Some(exchange) = account.exchange.take() else { return };
         let rest = self.rest(key, account, now_us);
         account.peer_share = match exchange.silent.len() {
-            0 => exchange.share,
+            0 => exchange.query.share,
             _ => account.peer_share.max(rest / self.limiter.nodes()),
         };
         let held = exchange.held + exchange.silent.len() as u64 * u64::from(account.peer_share);
@@ -190,6 +188,11 @@ impl Pusher {
             }
         }
         account.left_waiting_at_us = (!account.requests.is_empty()).then_some(now_us);
+    }
+
+    fn has_block(&self, key: NonZeroU64) -> bool {
+        let table = &self.counters().table;
+        table.find(key).is_some_and(|index| table.slot(index).block.load(Relaxed) != 0)
     }
 
     fn rest(&self, key: NonZeroU64, account: &Account, now_us: u64) -> u32 {
