@@ -10,7 +10,7 @@ use std::{
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{
-            AtomicU32,
+            AtomicU32, AtomicU64,
             Ordering::{AcqRel, Relaxed},
         },
     },
@@ -78,9 +78,19 @@ pub struct Limiter {
     fraction: AtomicU32,
     /// How often each key was reset, if at all. Requests don't read this. The pusher clears the
     /// counts of a key before it changes the number.
-    resets: Mutex<HashMap<NonZeroU64, u32>>,
+    resets: Mutex<HashMap<NonZeroU64, Resets>>,
+    /// When any key was last reset, in microseconds since the Unix epoch. It spares refunds the lock.
+    last_reset_us: AtomicU64,
     /// The shares of the keys with large costs.
     escrow: Mutex<escrow::Accounts>,
+}
+
+/// The resets of a key.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Resets {
+    pub(crate) count: u32,
+    /// When this node applied the last one, in microseconds since the Unix epoch.
+    at_us: u64,
 }
 
 /// The counters of a limiter.
@@ -118,6 +128,7 @@ impl Limiter {
             nodes: AtomicU32::new(1),
             fraction: AtomicU32::new(1.0_f32.to_bits()),
             resets: Mutex::default(),
+            last_reset_us: AtomicU64::new(0),
             escrow: Mutex::default(),
         });
         let pusher = Pusher::new(limiter.clone());
@@ -161,10 +172,10 @@ impl Limiter {
 
     /// Returns how often a key was reset, as last passed to [`Pusher::set_resets`].
     pub fn resets(&self, key: NonZeroU64) -> u32 {
-        self.all_resets().get(&key).copied().unwrap_or_default()
+        self.all_resets().get(&key).map_or(0, |resets| resets.count)
     }
 
-    pub(crate) fn all_resets(&self) -> MutexGuard<'_, HashMap<NonZeroU64, u32>> {
+    pub(crate) fn all_resets(&self) -> MutexGuard<'_, HashMap<NonZeroU64, Resets>> {
         self.resets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -269,12 +280,18 @@ impl Limiter {
     }
 
     /// Takes back `cost` of a request, from the window or period in which it was counted.
-    /// `acquired_us` is the time that [`Self::acquire`] got.
+    /// `acquired_us` is the time that [`Self::acquire`] got. Does nothing if the key was reset since, or has
+    /// no slot.
     ///
     /// Sets `wake_pusher` to true if the [`Pusher`] must be polled now.
     pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, acquired_us: u64, wake_pusher: &mut bool) {
         let table = &self.counters().table;
         let Some(index) = table.find(key) else { return };
+        if acquired_us < self.last_reset_us.load(Relaxed)
+            && self.all_resets().get(&key).is_some_and(|resets| acquired_us < resets.at_us)
+        {
+            return;
+        }
         let slot = table.slot(index);
         if rule.is_small() {
             table.log(index).remove(cost, acquired_us);

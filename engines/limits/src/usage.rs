@@ -101,7 +101,7 @@ impl Limiter {
                 refunds,
                 peers,
                 base: slot.previous.load(Relaxed),
-                resets: resets.get(&key).copied().unwrap_or_default(),
+                resets: resets.get(&key).map_or(0, |resets| resets.count),
             })
         })
     }
@@ -122,7 +122,7 @@ impl Limiter {
         slots.iter().filter_map(move |slot| {
             let (key, rule) = (slot.current_key()?, slot.rule().filter(|rule| rule.has_long_window())?);
             let (window, _) = rule.window(now_us);
-            let resets = resets.get(&key).copied().unwrap_or_default();
+            let resets = resets.get(&key).map_or(0, |resets| resets.count);
             let record = |(current, previous): (u32, u32), last_at: u32| Record {
                 previous,
                 last_at,

@@ -92,3 +92,15 @@ fn the_counts_of_a_peer_that_numbers_its_refunds_from_zero_again_still_apply() {
         assert_eq!(limiter.usage(later_us).next().expect("the key is known").remaining, 300);
     }
 }
+
+#[test]
+fn a_request_from_before_a_reset_gets_no_refund() {
+    let rule = Rule::for_period(1_000, PERIOD).expect("the rule is valid");
+    let (limiter, mut pusher) = node();
+    limiter.acquire(KEY, rule, 900, NOW_US, &mut false);
+    pusher.set_resets(KEY, 1, NOW_US + 1_000);
+    limiter.acquire(KEY, rule, 1_000, NOW_US + 2_000, &mut false);
+    limiter.refund(KEY, rule, 900, NOW_US, &mut false);
+    limiter.refund(KEY, rule, 1, NOW_US + 2_000, &mut false);
+    assert_eq!(limiter.periods().next().expect("the key is known").total(), 999);
+}

@@ -8,8 +8,12 @@ use std::{num::NonZeroU64, sync::atomic::Ordering::Relaxed};
 
 use super::{Pusher, save_measurement};
 use crate::{
-    Record, Rule, Scope, limiter::small::log_record, share::PUSH_DIVISOR, slot::UNSHARED,
-    sync_block::StoredReport, time::Tick,
+    Record, Rule, Scope,
+    limiter::{Resets, small::log_record},
+    share::PUSH_DIVISOR,
+    slot::UNSHARED,
+    sync_block::StoredReport,
+    time::Tick,
 };
 
 impl Pusher {
@@ -125,6 +129,7 @@ impl Pusher {
                 self.limiter.begin_epoch(slot, rule, now_us);
             }
         }
-        self.limiter.all_resets().insert(key, resets);
+        self.limiter.all_resets().insert(key, Resets { count: resets, at_us: now_us });
+        self.limiter.last_reset_us.store(now_us, Relaxed);
     }
 }
