@@ -261,14 +261,16 @@ impl Limiter {
     }
 
     /// Adds `cost` to a key even if this exceeds the limit. Used when the cost of a request is
-    /// known only afterwards. Does nothing if the key has no slot.
+    /// known only afterwards.
     ///
     /// Sets `wake_pusher` to true if the [`Pusher`] must be polled now.
     pub fn charge(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64, wake_pusher: &mut bool) {
         let table = &self.counters().table;
-        let Some(index) = table.find(key) else { return };
+        let Some(index) = self.slot_index(key, rule, now_us) else {
+            self.counters().sketch.acquire(key.get(), rule, f64::INFINITY, cost, now_us);
+            return;
+        };
         let slot = table.slot(index);
-        self.refresh_epoch(index, rule, now_us);
         if rule.is_small() {
             (0..cost.min(Rule::SMALL_LIMIT_MAX)).for_each(|_| table.log(index).add(now_us, now_us));
         }

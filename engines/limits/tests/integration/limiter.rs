@@ -72,9 +72,9 @@ fn a_charge_is_counted_even_above_the_limit() {
     limiter.charge(KEY, rule, 5, NOW_US, &mut false);
     assert_eq!(
         limiter.acquire(KEY, rule, 1, NOW_US, &mut false),
-        Decision::Admit { remaining: 99, refill_us: None, is_first: true }
+        Decision::Admit { remaining: 94, refill_us: None, is_first: false }
     );
-    limiter.charge(KEY, rule, 149, NOW_US, &mut false);
+    limiter.charge(KEY, rule, 144, NOW_US, &mut false);
     assert!(!is_admitted(&limiter, KEY, rule, NOW_US));
     // The previous window has 150 requests. A request can pass when at most 99 of them still count.
     assert!(!is_admitted(&limiter, KEY, rule, NOW_US + 1_300_000));

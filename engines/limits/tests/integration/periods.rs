@@ -192,3 +192,15 @@ fn an_isolated_node_gets_a_fraction_of_the_remaining_period() {
     limiter.set_nodes(1, 0.5);
     assert_eq!(admitted(&limiter, rule(100, PERIOD), NOW_US, 100), 20);
 }
+
+#[test]
+fn a_final_cost_counts_even_if_the_table_is_full() {
+    let ((limiter, _pusher), rule) = (limiter(), rule(1_000, PERIOD));
+    for key in (100..400).filter_map(NonZeroU64::new) {
+        limiter.acquire(key.saturating_mul(KEY), rule, 1, NOW_US, &mut false);
+    }
+    assert_eq!(admitted(&limiter, rule, NOW_US, 1), 1);
+    assert!(limiter.periods().all(|known| known.key != KEY));
+    limiter.charge(KEY, rule, 900, NOW_US, &mut false);
+    assert_eq!(admitted(&limiter, rule, NOW_US, 1), 0);
+}
