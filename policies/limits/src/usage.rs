@@ -77,6 +77,18 @@ pub(crate) enum Format {
     Events,
 }
 
+/// What the last event says about a stream, in the APIs of OpenAI and Anthropic.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum LastEvent {
+    /// The stream is complete. Clients may close the connection before the body ends.
+    Final,
+    /// The stream has broken off, even if the body ends normally.
+    Error,
+    /// Any other event, or none.
+    #[default]
+    Other,
+}
+
 /// The usage in a response.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
@@ -85,8 +97,7 @@ pub(crate) struct Usage {
     bytes: usize,
     /// True if a part of the body could not be read.
     pub(crate) is_partial: bool,
-    /// True if the last event was OpenAI's `[DONE]`, after which clients close the connection.
-    pub(crate) is_done: bool,
+    pub(crate) last_event: LastEvent,
 }
 
 impl Usage {
@@ -220,7 +231,7 @@ impl UsageReader {
     /// Reads a sequence of whole events.
     fn read_events(&mut self, mut text: &[u8]) {
         let trimmed = text.trim_ascii_end();
-        let is_done = if trimmed.is_empty() { self.usage.is_done } else { events::ends_with_done(trimmed) };
+        let last_event = if trimmed.is_empty() { self.usage.last_event } else { events::last_event(trimmed) };
         while !self.usage.is_partial
             && let Some(at) = self.sources.find(text)
         {
@@ -230,7 +241,7 @@ impl UsageReader {
             self.usage.merge(events::data(event).into(), &self.sources, &self.memory);
             text = &text[end..];
         }
-        self.usage.is_done = is_done && !self.usage.is_partial;
+        self.usage.last_event = if self.usage.is_partial { LastEvent::Other } else { last_event };
     }
 }
 

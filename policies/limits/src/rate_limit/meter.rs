@@ -14,7 +14,7 @@ use policy::{
 };
 
 use super::body_cost::BodyCost;
-use crate::usage::{Format, Usage, UsageReader};
+use crate::usage::{Format, LastEvent, Usage, UsageReader};
 
 /// The open reservations of a request. Dropping the meter settles them.
 #[derive(Debug)]
@@ -60,8 +60,12 @@ impl Meter {
             self.measured = Some(0);
             return;
         }
-        // A client that leaves after `[DONE]` has the whole response, and only outran its last chunk.
-        let has_ended = end == BodyEnd::Complete || (end == BodyEnd::Abandoned && usage.is_done);
+        let has_ended = match usage.last_event {
+            // A client that leaves now has the whole response, and only outran its last chunk.
+            LastEvent::Final => end != BodyEnd::Broken,
+            LastEvent::Error => false,
+            LastEvent::Other => end == BodyEnd::Complete,
+        };
         let floor = if has_ended && !usage.is_partial { 0 } else { self.reserved };
         self.measured = self.cost.of_usage(usage, &self.request).map(|cost| cost.max(floor));
     }

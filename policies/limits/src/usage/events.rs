@@ -1,9 +1,9 @@
 //! The framing of server-sent events (HTML Living Standard, section 9.2.6). Lines end with LF, CRLF
 //! or CR, and an empty line ends an event.
 
-use memchr::{memchr2_iter, memrchr2};
+use memchr::{memchr2, memchr2_iter, memrchr2};
 
-use super::BOM;
+use super::{BOM, LastEvent};
 
 fn is_line_end(byte: u8) -> bool {
     matches!(byte, b'\r' | b'\n')
@@ -37,10 +37,25 @@ pub(super) fn skip_line_ends(text: &[u8]) -> &[u8] {
     &text[text.iter().take_while(|byte| is_line_end(**byte)).count()..]
 }
 
-/// True if the last line is `data: [DONE]`. The same text within a line may come from a prompt.
-pub(super) fn ends_with_done(text: &[u8]) -> bool {
-    let before = text.strip_suffix(b"[DONE]").and_then(|line| line.trim_ascii_end().strip_suffix(b"data:"));
-    before.is_some_and(|before| before.last().is_none_or(|byte| is_line_end(*byte)))
+/// Returns what the last event says about its stream. `text` must not end with a line end. Only whole lines
+/// count, because the same text within a line may come from a prompt.
+pub(super) fn last_event(text: &[u8]) -> LastEvent {
+    let event = &text[last_end(text)..];
+    for start in std::iter::once(0).chain(memchr2_iter(b'\r', b'\n', event).map(|at| at + 1)) {
+        let value = |field: &[u8]| {
+            let rest = event[start..].strip_prefix(field)?;
+            Some(rest[..memchr2(b'\r', b'\n', rest).unwrap_or(rest.len())].trim_ascii())
+        };
+        match (value(b"event:"), value(b"data:")) {
+            (Some(b"message_stop" | b"response.completed" | b"response.incomplete"), _)
+            | (_, Some(b"[DONE]")) => {
+                return LastEvent::Final;
+            }
+            (Some(b"error"), _) => return LastEvent::Error,
+            _ => {}
+        }
+    }
+    LastEvent::Other
 }
 
 /// Returns the `data` lines of an event, each with a LF. Spaces after the colon stay, since JSON

@@ -68,10 +68,18 @@ fn a_document_may_have_a_bom_and_empty_lines_but_must_be_json() {
 }
 
 #[test]
-fn only_a_whole_last_line_ends_a_stream() {
-    let is_done = |body: &str| read(Format::Events, [body.as_bytes()]).is_done;
-    assert!(is_done("data: {}\n\ndata: [DONE]\n\n") && is_done("data:[DONE]"));
-    assert!(!is_done("data: [DONE]\n\ndata: {}\n\n") && !is_done("data: {\"text\":\"data: [DONE]"));
+fn only_a_whole_line_of_the_last_event_ends_a_stream() {
+    for (body, expected) in [
+        ("data: {}\n\ndata: [DONE]\n\n", LastEvent::Final),
+        ("data:[DONE]", LastEvent::Final),
+        ("data: {}\r\n\r\nevent: message_stop\r\ndata: {}\r\n\r\n", LastEvent::Final),
+        ("data: {}\nevent:response.completed\n\n", LastEvent::Final),
+        ("data: {}\n\nevent: error\ndata: {}\n\n", LastEvent::Error),
+        ("data: [DONE]\n\ndata: {}\n\n", LastEvent::Other),
+        ("data: {\"text\":\"data: [DONE]", LastEvent::Other),
+    ] {
+        assert_eq!(read(Format::Events, body.as_bytes().chunks(3)).last_event, expected, "{body}");
+    }
 }
 
 #[test]
