@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use gateway_core::support::rate_limits::{Reserved, Reserving};
-use http::header::RETRY_AFTER;
+use http::{HeaderValue, header::RETRY_AFTER};
 use limits::Decision;
 use model::Name;
 use policy::{
@@ -15,6 +15,10 @@ use policy::{
 
 use super::{RateLimit, body_cost::BodyCost, meter::Meter};
 use crate::partition::Partition;
+
+/// The longest `Retry-After`, in seconds. A refund can make room at any time, and Anthropic's clients wait as
+/// long as they are told.
+const RETRY_AFTER_S_MAX: u64 = 60;
 
 /// A rate limit or quota with the cost `response_body`.
 #[derive(Debug, Clone)]
@@ -140,11 +144,14 @@ impl ReservingLimit {
         let limit = &self.policy.limits[at];
         let current = limit.at(&claim.partition, exchange.now_us);
         self.policy.report_name(limit, &current, exchange);
-        // A quota recovers at the end of its period, or earlier if open reservations are refunded.
         let after_us = current.ends_at_s.map_or(retry_after_us, |_| retry_after_us.min(current.left_us));
         let text =
             format!("The request may cost {}, which is more than the rest of the limit.", claim.amount);
-        self.refuse(exchange, claim.amount, self.policy.refusal(&claim.partition, at, after_us, text))
+        let mut refusal = self.policy.refusal(&claim.partition, at, after_us, text);
+        if let Some((_, value)) = refusal.headers.iter_mut().find(|(name, _)| *name == RETRY_AFTER) {
+            *value = HeaderValue::from(after_us.div_ceil(1_000_000).min(RETRY_AFTER_S_MAX));
+        }
+        self.refuse(exchange, claim.amount, refusal)
     }
 
     /// Refuses a request. With `shadow`, the request passes uncounted, but its cost is still reported.

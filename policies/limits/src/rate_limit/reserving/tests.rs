@@ -152,7 +152,8 @@ fn the_final_cost_replaces_the_reservation_also_above_the_limit() {
     assert_eq!(node.cost(total("5000")), 5_000);
     let refusal = node.admit(REQUEST).unwrap_err();
     assert_eq!(refusal.code, Code::Exhausted);
-    assert!(refusal.headers.iter().any(|(name, _)| *name == RETRY_AFTER));
+    let (_, after) = refusal.headers.iter().find(|(name, _)| *name == RETRY_AFTER).unwrap();
+    assert!(after.to_str().unwrap().parse::<u64>().unwrap() <= RETRY_AFTER_S_MAX);
 }
 
 #[test]
