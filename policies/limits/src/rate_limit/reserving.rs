@@ -118,10 +118,10 @@ impl ReservingLimit {
             let limit = &policy.limits[at];
             let current = limit.at(&claim.partition, exchange.now_us);
             match decision {
-                Decision::Admit { remaining, refill_us, is_first } => {
+                Decision::Admit { remaining, refill_us, .. } => {
                     reservations.extend(reservation);
                     limit_header.admitted(limit, remaining, refill_us.unwrap_or(current.left_us));
-                    policy.sample_name(limit, &current, is_first, exchange);
+                    policy.report_name(limit, &current, exchange);
                 }
                 Decision::Refuse { retry_after_us } => {
                     return self.refuse_for_limit(claim, at, retry_after_us, exchange);
