@@ -110,6 +110,11 @@ impl Usage {
         self.members.is_empty()
     }
 
+    /// Returns the names of the members.
+    pub(crate) fn names(&self) -> Vec<&str> {
+        self.members.keys().map(String::as_str).collect()
+    }
+
     /// Returns the value of `usage` in expressions.
     pub(crate) fn to_value(&self) -> Value {
         let members = self.members.iter();

@@ -1,6 +1,6 @@
 //! The cost `response_body`: its config and its expressions.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Once};
 
 use expression::{COST_ON_WORKER, Facts, Failure, Name, Program, Scope, Value};
 use model::Code;
@@ -41,6 +41,10 @@ pub(super) struct BodyCost {
     value: Program,
     /// The parts of the request that `value` reads.
     facts: FactSet,
+    /// The path of the cost in the config.
+    path: String,
+    /// Logs the first failure of `value`.
+    warning: Once,
 }
 
 impl BodyCostSpec {
@@ -62,7 +66,14 @@ impl BodyCostSpec {
             }
         }
         let (reserve, value) = reserve.zip(value)?;
-        Some(BodyCost { reserve, sources: sources.into(), facts: FactSet::of(value.names()), value })
+        Some(BodyCost {
+            reserve,
+            sources: sources.into(),
+            facts: FactSet::of(value.names()),
+            value,
+            path: path.to_owned(),
+            warning: Once::new(),
+        })
     }
 }
 
@@ -93,7 +104,16 @@ impl BodyCost {
     /// Returns `value`, rounded up. `None` if it gives no number of at least 0.
     pub(super) fn of_usage(&self, usage: &Usage, request: &RequestCopy) -> Option<u32> {
         let facts = UsageFacts { head: MessageFacts::head(request.view()), usage: usage.to_value() };
-        let cost = self.value.run(&facts, COST_ON_WORKER).ok()?.as_double()?;
+        let result = self.value.run(&facts, COST_ON_WORKER);
+        if let Err(failure) = &result
+            && !usage.is_empty()
+        {
+            self.warning.call_once(|| {
+                let (field, members) = (format!("{}.value", self.path), usage.names().join(", "));
+                tracing::warn!(field, %failure, members, "a cost can't be calculated from the usage of a response, so the reservation stays; check the expression");
+            });
+        }
+        let cost = result.ok()?.as_double()?;
         #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
         let rounded = cost.ceil() as u32;
         (cost >= 0.0).then_some(rounded)
