@@ -85,6 +85,17 @@ fn a_refund_reaches_a_node_that_knows_the_count_only_from_a_reply() {
 }
 
 #[test]
+fn a_small_reservation_in_a_quota_stays_charged_if_its_node_is_killed() {
+    let mut budget = Budget::new(3, quota(1_000_000), Net { loss: 0, ..Net::default() }, 1);
+    budget.request(2, (100, 0), 60 * SECOND_US);
+    budget.run(SECOND_US);
+    budget.kill(2);
+    budget.detect();
+    one_by_one(&mut budget, 1, 999_901, 1);
+    assert_eq!(budget.admitted(), 1);
+}
+
+#[test]
 fn far_from_the_limit_few_requests_wait() {
     let mut budget = Budget::new(3, quota(1_000_000), Net::default(), 1);
     for number in 0..300 {

@@ -153,6 +153,11 @@ impl Limiter {
         *allowance = allowance.checked_sub(cost)?;
         let is_first = slot.count().admitted == 0;
         self.charge(key, rule, cost, now_us, wake_pusher);
+        // The peers keep the reservation if this node is killed. A period needs its sync block only until
+        // the count is replicated.
+        if rule.period().is_some() {
+            *wake_pusher |= self.queue_push(index, slot);
+        }
         Some(Decision::Admit { remaining: whole(-missing), refill_us: None, is_first })
     }
 
