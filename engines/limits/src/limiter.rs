@@ -1,5 +1,6 @@
 //! Decides whether a request is admitted. Holds the counters of all keys of this node.
 
+mod corrections;
 pub(crate) mod escrow;
 pub(crate) mod pusher;
 mod small;
@@ -23,7 +24,7 @@ use crate::{
     rule::{Rule, Scope},
     share::{KeyState, PUSH_DIVISOR, Share},
     sketch::{Sketch, mix_bits},
-    slot::{CLOCK_LAG_US_MAX, EPOCH_STALE, PUSH_PENDING, Slot, TRACKED, UNSHARED},
+    slot::{CLOCK_LAG_US_MAX, EPOCH_STALE, PUSH_PENDING, Slot, UNSHARED},
     sync_block::SyncBlocks,
     table::Table,
     time::Tick,
@@ -258,56 +259,6 @@ impl Limiter {
             return Decision::Admit { remaining: 0, refill_us: None, is_first: false };
         }
         Decision::Refuse { retry_after_us: rule.remaining_us(now_us) }
-    }
-
-    /// Adds `cost` to a key even if this exceeds the limit. Used when the cost of a request is
-    /// known only afterwards.
-    ///
-    /// Sets `wake_pusher` to true if the [`Pusher`] must be polled now.
-    pub fn charge(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64, wake_pusher: &mut bool) {
-        let table = &self.counters().table;
-        let Some(index) = self.slot_index(key, rule, now_us) else {
-            self.counters().sketch.acquire(key.get(), rule, f64::INFINITY, cost, now_us);
-            return;
-        };
-        let slot = table.slot(index);
-        if rule.is_small() {
-            (0..cost.min(Rule::SMALL_LIMIT_MAX)).for_each(|_| table.log(index).add(now_us, now_us));
-        }
-        let before = slot.add(cost);
-        if rule.is_small() || before.admitted == slot.pushed.load(Relaxed) {
-            slot.admitted_at.store(Tick::at(now_us).0, Relaxed);
-        }
-        *wake_pusher |= self.queue_push_if_due(index, slot, before.admitted.saturating_add(cost));
-    }
-
-    /// Takes back `cost` of a request, from the window or period in which it was counted.
-    /// `acquired_us` is the time that [`Self::acquire`] got. Does nothing if the key was reset since, or has
-    /// no slot.
-    ///
-    /// Sets `wake_pusher` to true if the [`Pusher`] must be polled now.
-    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, acquired_us: u64, wake_pusher: &mut bool) {
-        let table = &self.counters().table;
-        let Some(index) = table.find(key) else { return };
-        if acquired_us < self.last_reset_us.load(Relaxed)
-            && self.all_resets().get(&key).is_some_and(|resets| acquired_us < resets.at_us)
-        {
-            return;
-        }
-        let slot = table.slot(index);
-        if rule.is_small() {
-            table.log(index).remove(cost, acquired_us);
-        }
-        if !slot.refund(rule.window(acquired_us).0, cost) {
-            return;
-        }
-        if rule.scope() == Scope::Node {
-            return;
-        }
-        table.update_refunds(index, |refunds| refunds + 1);
-        if slot.has_flag(TRACKED) || slot.pushed.load(Relaxed) > slot.count().admitted {
-            *wake_pusher |= self.queue_push(index, slot);
-        }
     }
 
     /// Frees the calendar-period slots for which `is_over` returns true.
