@@ -284,7 +284,7 @@ impl Counters {
         self.poll_at.map_or(next_at, |poll_at| poll_at.max(self.not_before).min(next_at))
     }
 
-    /// Polls the pushers, and sends what they return.
+    /// Polls the pushers, and sends their messages.
     fn poll(
         &mut self,
         members: &BTreeMap<NodeId, Option<SocketAddr>>,

@@ -34,8 +34,8 @@ pub(crate) struct Accounts {
 #[derive(Debug)]
 pub(super) struct Account {
     pub(super) rule: Rule,
-    /// How much this node may admit without an exchange. During an exchange, this is what it asks for, and
-    /// it admits nothing. Only the start of an exchange raises the number.
+    /// How much this node may admit without an exchange. During an exchange, it is the requested amount,
+    /// and no request passes. Only the start of an exchange raises the number.
     pub(super) allowance: u32,
     /// The most that a peer may still admit by itself, as of the last exchange with it.
     pub(super) peer_share: u32,

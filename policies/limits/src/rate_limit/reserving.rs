@@ -16,8 +16,8 @@ use policy::{
 use super::{RateLimit, body_cost::BodyCost, meter::Meter};
 use crate::partition::Partition;
 
-/// The longest `Retry-After`, in seconds. A refund can make room at any time, and Anthropic's clients wait as
-/// long as they are told.
+/// The longest `Retry-After`, in seconds. A refund can make room at any time, and Anthropic's clients obey
+/// even a delay of hours.
 const RETRY_AFTER_S_MAX: u64 = 60;
 
 /// A rate limit or quota with the cost `response_body`.

@@ -16,7 +16,7 @@ use crate::{
 const RESEND_US: u64 = 25_000;
 /// The backoff before another exchange for the same requests, in microseconds.
 const BACKOFF_US: u64 = 1_000;
-/// The wait that a request is told after other nodes have held the rest of the limit, in microseconds.
+/// The retry delay of a request that is refused because peers hold the rest of the limit, in microseconds.
 const HELD_RETRY_US: u64 = 1_000_000;
 
 /// The nodes with which this node exchanges counts.
@@ -36,7 +36,7 @@ impl Peers {
 }
 
 impl Pusher {
-    /// Sets the id of this node, and those of the peers that it reaches. If two nodes need the rest of a
+    /// Sets the id of this node, and the ids of the peers that it reaches. If two nodes need the rest of a
     /// limit at once, the node with the lower id gets it.
     pub fn set_peers(&mut self, me: u64, reachable: Vec<u64>) {
         self.peers.me = me;
@@ -144,7 +144,7 @@ impl Pusher {
         }
     }
 
-    /// Asks for the costs of the waiting requests that fit, and for an even share of what they leave.
+    /// Asks for the costs of the waiting requests that fit, and for an even share of the remainder.
     fn begin(&mut self, key: NonZeroU64, account: &mut Account, now_us: u64) {
         account.rule = account.requests.front().map_or(account.rule, |request| request.rule);
         let rest = self.rest(key, account, now_us);
