@@ -121,6 +121,7 @@ fn redact(path: &[&str], is_item: bool, text: &str) -> String {
         [.., "headers" | "query", "set" | "add", _] | [.., "headers", _] => hide_in_template,
         [.., "when" | "body" | "status" | "expression" | "always" | "access_log"]
         | [.., "expression", "value"]
+        | [.., "response_body", "reserve" | "value"]
         | ["policies", "consumer" | "groups"] => hide_in_expression,
         [.., "path"] | [.., "path", _] => hide_in_path,
         [.., "url"] => literals::hide_in_request_url,

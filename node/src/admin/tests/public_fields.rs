@@ -11,8 +11,8 @@ const PUBLIC: &str = "action addresses[] after after[] aliases[] allow[] audienc
     domain each.add expose[] header headers[] host http.path ignore[] internal_url ip issuer labels.* \
     lists[] method methods[] name names[] namespaces.* numbers[] omit[] only[] origins[] origins[].regex \
     pages.*.html pages.*.json pages.*.text path.regex pick[] prefix query remove[] rename.* resource \
-    resource_scopes[] root scopes[] send[] service sni sticky.path subjects[] tag tags[] take[] target \
-    time_zone ttl.* types[] url zone";
+    resource_scopes[] response_body.from response_body.from[] root scopes[] send[] service sni sticky.path \
+    subjects[] tag tags[] take[] target time_zone ttl.* types[] url zone";
 
 /// Returns the path of each field that takes any text, and an object with a marker in this field.
 fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {
