@@ -28,7 +28,7 @@ DATA, HEADERS, RST_STREAM, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
 FRAME_HEAD = struct.Struct(">IBI")
 RESPONSE_HEAD, TRAILERS = b"\x88\x0f\x10\x10application/grpc", b"\x00\x0bgrpc-status\x010"
-# The numbers of the fields of `ProcessingRequest`. Those of `ProcessingResponse` are one less.
+# The numbers of the fields of `ProcessingRequest`. In `ProcessingResponse`, each number is one less.
 REQUEST_HEADERS, RESPONSE_HEADERS, REQUEST_BODY = 2, 3, 4
 
 

@@ -42,7 +42,7 @@ pub struct NodeProcess {
 pub struct Count {
     /// How often the process has refunded a cost of the key.
     pub refunds: u32,
-    /// The sum of the costs, without those that were refunded.
+    /// The sum of the costs, minus the refunds.
     pub used: u64,
 }
 

@@ -28,7 +28,7 @@ from envoy.service.ext_proc.v3 import external_processor_pb2_grpc as service
 from gateway import ROOT, TIMEOUT_S, parse_nodes, read_recipe, serve, wait_for
 from processor_cases import ANY, CASES, MAX_BYTES, SILENCE
 
-# Headers that one of the gateways adds also without a processor, and the framing, which each gateway
+# Headers that Envoy or Phalanx adds also without a processor, and the framing, which each gateway
 # chooses itself. Wrong framing would show in the bodies.
 IGNORED = ["* via", "* server", "* x-envoy-external-address", "target x-forwarded-host",
            "client content-length", "client transfer-encoding", "target content-length", "target transfer-encoding"]

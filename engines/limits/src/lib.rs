@@ -60,5 +60,5 @@ pub const RATE_INTERVAL_US: u64 = 50_000;
 /// The time after which a rate that a peer reported is ignored, in microseconds.
 pub const RATE_TTL_US: u64 = 3 * RESEND_INTERVAL_US + 20_000;
 /// The time after which an exchange for [`Limiter::reserve`] ends without the peers that have not replied,
-/// in microseconds. A request waits for less than twice this time.
+/// in microseconds. A request waits for at most two exchanges.
 pub const EXCHANGE_TIMEOUT_US: u64 = 250_000;

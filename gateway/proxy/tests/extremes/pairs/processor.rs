@@ -36,7 +36,7 @@ async fn answer_all(mut input: RecvStream, mut respond: SendResponse<Bytes>) -> 
                 break;
             }
             buffer.drain(..end);
-            // An empty answer, whose field number is one lower than that of the message.
+            // An empty answer, whose field number is the message's number minus one.
             output.send_data(Bytes::from(vec![0, 0, 0, 0, 2, key - (1 << 3), 0]), false)?;
         }
     }

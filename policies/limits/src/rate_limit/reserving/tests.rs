@@ -67,7 +67,7 @@ struct Node {
 }
 
 impl Node {
-    /// `fields` replace those of the quota.
+    /// `fields` replace the quota's default fields.
     fn new(fields: &Value) -> Self {
         let from = ["usage", "message.usage", "response.usage"];
         let mut spec = json!({
