@@ -43,10 +43,10 @@ def parse_nodes(description):
     return [Node(**node) for node in json.loads(description)]
 
 
-def read_recipe(name, address):
-    """Returns the first config of a page in docs/recipes, with `address` as the target of all upstreams."""
+def read_recipe(name, address, index=0):
+    """Returns a config of a page in docs/recipes, with `address` as the target of all upstreams."""
     page = (ROOT / "docs/recipes" / name).read_text()
-    config = yaml.safe_load(re.search(r"^```yaml\n(.*?)^```", page, re.M | re.S)[1])
+    config = yaml.safe_load(re.findall(r"^```yaml\n(.*?)^```", page, re.M | re.S)[index])
     for upstream in config["upstreams"].values():
         upstream["targets"] = [{"address": address}]
     return config

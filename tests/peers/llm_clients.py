@@ -13,43 +13,13 @@ import urllib.request
 import anthropic
 import httpx2
 import openai
-import yaml
 
-from gateway import ROOT, TIMEOUT_S, parse_nodes, serve, wait_for
+from gateway import ROOT, TIMEOUT_S, parse_nodes, read_recipe, serve, wait_for
 
 RESPONSES = ROOT / "policies/limits/tests/responses"
 LLAMA_SERVER = os.environ.get("PHALANX_LLAMA_SERVER")
 # Each new HTTP client would load all CA certificates.
 HTTP = httpx2.Client(timeout=TIMEOUT_S)
-CONFIG = """
-version: 1
-consumers: {chat: {}, responses: {}, messages: {}}
-policies:
-  keys: {type: api-key, in: bearer}
-  tokens:
-    type: quota
-    by: consumer
-    limit: {requests: 1000000, per: day}
-    cost:
-      response_body:
-        reserve: "raw_body.size() / 4 + [?body.?max_tokens, ?body.?max_completion_tokens, ?body.?max_output_tokens]
-          .filter(n, type(n) == int && n > 0).sort().last().orValue(4096)"
-        from: [usage, message.usage, response.usage]
-        value: "has(usage.total_tokens) ? usage.total_tokens : usage.input_tokens + usage.output_tokens
-          + usage.?cache_read_input_tokens.orValue(0) + usage.?cache_creation_input_tokens.orValue(0)"
-  ask-usage:
-    type: transform
-    request:
-      when: "request.path.endsWith('/chat/completions') && body.?stream.orValue(false)"
-      edit: {set: {stream_options.include_usage: "true"}}
-routes:
-  llm:
-    match: [{path: {prefix: /v1}, methods: [POST]}]
-    policies: [keys, tokens, ask-usage]
-    upstreams:
-      - {upstream: large, when: "body.model == 'large'"}
-      - {upstream: small, when: "body.model.startsWith('small')"}
-"""
 QUESTION = [{"role": "user", "content": "What is the capital of France? Answer in one sentence."}]
 # The path and the request of each format. The reservations are well above the final costs.
 FORMATS = {
@@ -119,10 +89,10 @@ def read_costs(node):
 
 
 def check(nodes):
-    config = yaml.safe_load(CONFIG)
+    config = read_recipe("llm.md", address=None, index=1)
+    config["consumers"] = {name: {} for name in FORMATS}
     # Choose a time zone in which the day of the quota does not end during the test.
     config["policies"]["tokens"]["limit"]["time_zone"] = "UTC" if 0 < time.gmtime().tm_hour < 23 else "Asia/Tokyo"
-    config["upstreams"] = {}
     for upstream, model in [("large", "large"), ("small", "small-2")]:
         address = urllib.parse.urlsplit(LLAMA_SERVER).netloc if LLAMA_SERVER else start_replay(model)
         config["upstreams"][upstream] = {"targets": [{"address": address}]}
