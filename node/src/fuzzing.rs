@@ -1,4 +1,4 @@
-//! The modules that the fuzz targets in `fuzz/` call. Nothing else uses these exports.
+//! The modules that the fuzz targets in `tests/fuzz/` call. Nothing else uses these exports.
 
 pub use crate::{
     admin::{api::console::encoding, server::credentials},

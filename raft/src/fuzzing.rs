@@ -1,4 +1,4 @@
-//! Functions for the fuzz targets in `fuzz/`. Nothing else uses them.
+//! Functions for the fuzz targets in `tests/fuzz/`. Nothing else uses them.
 
 pub mod journal;
 mod memory;

@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: lists and runs the benchmarks.
 //!
-//! Each file in `bench/micro/src/cases` (Rust) and in `bench/cases` (Python) is a benchmark. The
+//! Each file in `tests/bench/micro/src/cases` (Rust) and in `tests/bench/cases` (Python) is a benchmark. The
 //! first line of its doc comment or docstring is its summary.
 
 use std::{
@@ -71,7 +71,7 @@ impl Benchmark {
     fn command<'a>(&self, sh: &'a Shell, binaries: &Path) -> Cmd<'a> {
         let runner = match self.language {
             Language::Rust => sh.cmd(binaries.join("microbench")),
-            Language::Python => cmd!(sh, "python3 bench/run.py"),
+            Language::Python => cmd!(sh, "python3 tests/bench/run.py"),
         };
         runner.arg(&self.name)
     }
@@ -103,9 +103,10 @@ pub(crate) fn smoke(sh: &Shell) -> Result<()> {
 /// Returns all benchmarks. The slow ones, in Python, come first.
 fn find_all(sh: &Shell) -> Result<Vec<Benchmark>> {
     let mut benchmarks = Vec::new();
-    for (language, folder, suffix) in
-        [(Language::Python, "bench/cases", ".py"), (Language::Rust, "bench/micro/src/cases", ".rs")]
-    {
+    for (language, folder, suffix) in [
+        (Language::Python, "tests/bench/cases", ".py"),
+        (Language::Rust, "tests/bench/micro/src/cases", ".rs"),
+    ] {
         for path in sh.read_dir(folder)? {
             let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(suffix));
             let Some(name) = name.filter(|name| !name.starts_with('_')) else { continue };

@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: runs the targets in `fuzz/` with libFuzzer.
+//! `cargo xtask fuzz`: runs the targets in `tests/fuzz/` with libFuzzer.
 
 use std::path::{self, Path, PathBuf};
 
@@ -57,7 +57,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
 /// Returns the names of the corpus directories. A test in `fuzz` checks that they match the
 /// targets.
 fn list_targets(sh: &Shell) -> Result<Vec<String>> {
-    let folders = sh.read_dir("fuzz/corpus")?;
+    let folders = sh.read_dir("tests/fuzz/corpus")?;
     Ok(folders.iter().filter_map(|folder| folder.file_name()?.to_str()).map(str::to_owned).collect())
 }
 
@@ -91,7 +91,7 @@ fn run_fuzzer(sh: &Shell, fuzzer: &Path, target: &str, args: &Args) -> Result<()
             .arg(format!("-max_total_time={}", args.seconds))
             .arg("-print_final_stats=1")
             .arg(sh.create_dir(output.join("corpus").join(target))?)
-            .arg(Path::new("fuzz/corpus").join(target));
+            .arg(Path::new("tests/fuzz/corpus").join(target));
     }
     for file in &args.files {
         // The fuzzer runs in the checkout root, which may not be the user's working directory.

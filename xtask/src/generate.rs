@@ -10,7 +10,7 @@ use serde_json::Value;
 use xshell::{Shell, cmd};
 
 /// The directory with the importer's test configs.
-const IMPORT_FOLDER: &str = "engines/import/tests/cases";
+const IMPORT_FOLDER: &str = "ctl/import/tests/cases";
 /// The configs in [`IMPORT_FOLDER`], each with its arguments for `gwctl import`.
 const IMPORT_CASES: [(&str, &[&str]); 6] = [
     ("compose-traefik.yml", &["traefik"]),

@@ -1,4 +1,4 @@
-//! Functions that only the fuzz targets in `fuzz/` need.
+//! Functions that only the fuzz targets in `tests/fuzz/` need.
 
 use bytes::Bytes;
 use http::HeaderMap;

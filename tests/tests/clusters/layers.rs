@@ -269,7 +269,7 @@ fn lines_with(text: &str, path: &Path) -> Vec<String> {
 
 #[test]
 fn the_firewall_uses_no_runtime_and_no_sockets() {
-    let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../engines/waf/src"));
+    let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../policies/waf/engine/src"));
     assert_eq!(lines_with("tokio", sources), ["use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};"]);
 }
 

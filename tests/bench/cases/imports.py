@@ -32,7 +32,7 @@ from harness.report import show
 from harness.sizes import size
 
 KINDS = "nginx", "traefik", "kong", "openapi", "gateway-api"
-SAMPLES = [("nginx", ROOT / "bench/samples/nginx.conf"), ("kong", ROOT / "bench/samples/kong.yml")]
+SAMPLES = [("nginx", ROOT / "tests/bench/samples/nginx.conf"), ("kong", ROOT / "tests/bench/samples/kong.yml")]
 # The files that configs of nginx include, such as `proxy_params`.
 NGINX_ETC = Path(os.environ.get("PHALANX_TOOLS", ROOT / "target/tools"), "debian/etc/nginx")
 # The usual names of Traefik's public entry points. Others get no requests, unless none is public.

@@ -17,7 +17,7 @@ from harness.processes import check, until
 from harness.report import show, summarize, time_ms
 from harness.sizes import add_size, size
 
-SAMPLE_CRS = ROOT / "bench/samples/crs"
+SAMPLE_CRS = ROOT / "tests/bench/samples/crs"
 FORM, JSON, XML = "application/x-www-form-urlencoded", "application/json", "text/xml"
 HEADERS = {"host": "shop.example", "user-agent": "Mozilla/5.0", "accept": "*/*"}
 
