@@ -4,12 +4,12 @@
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 use base::log_limit::LogLimit;
 use gateway::Registry;
+use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};
 
 /// The admin port, in the log and in metrics.
@@ -57,7 +57,7 @@ impl AuthFailures {
     /// label of an expired token.
     pub(crate) fn refuse(&self, port: &'static str, address: IpAddr, who: Option<&str>, reason: &str) {
         self.total.with_label_values(&[port]).inc();
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         if let Some(omitted) = logged.may_log(address, Instant::now()) {
             drop(logged);
             tracing::warn!(port, %address, who, reason, omitted, "a login was refused");

@@ -25,11 +25,7 @@ mod sinks;
 mod targets;
 mod wire;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use base::clock;
 use gateway::Registry;
@@ -37,6 +33,7 @@ use model::{
     NodeId,
     api::{FoundProblem, ProblemKind, Severity},
 };
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::{IntGaugeVec, Opts};
 use raft::{Fault, Followers};
 use serde::{Deserialize, Serialize};
@@ -169,7 +166,7 @@ impl Doctor {
     }
 
     fn incidents(&self) -> MutexGuard<'_, Incidents> {
-        self.incidents.lock().unwrap_or_else(PoisonError::into_inner)
+        self.incidents.lock()
     }
 
     /// Judges the traffic of the routes. Returns `true` if an incident is open, or has just ended.
@@ -198,7 +195,7 @@ impl Doctor {
 
     /// Adds the first-seen time to each problem, adds the incidents and ended outages, and updates the metrics.
     fn remember(&self, mut found: Vec<FoundProblem>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
-        let mut since = self.since_ms.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.since_ms.lock();
         let is_found = |(problem, subject): &(ProblemKind, String)| {
             found.iter().any(|one| one.problem == *problem && one.subject == *subject)
         };
@@ -207,7 +204,7 @@ impl Doctor {
             one.since_ms = *since.entry((one.problem, one.subject.clone())).or_insert(now_ms);
         }
         self.incidents().add_to(&mut found);
-        self.outages.lock().unwrap_or_else(PoisonError::into_inner).add_to(&mut found);
+        self.outages.lock().add_to(&mut found);
         for kind in ProblemKind::ALL {
             let open = found.iter().filter(|one| one.problem == *kind && one.ended_ms.is_none());
             let severity = open.map(|one| one.severity).min();

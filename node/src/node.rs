@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU8, Ordering},
     },
     time::Duration,
@@ -20,6 +20,7 @@ use model::{
     Code, Config, Op, Revision,
     api::{JoinResult, NewCluster},
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -148,7 +149,7 @@ impl Node {
     /// # Errors
     /// Fails once the node drains.
     pub(crate) fn with_gateway<T>(&self, inspect: impl FnOnce(&Gateway) -> T) -> Result<T, String> {
-        let gateway = self.gateway.lock().unwrap_or_else(PoisonError::into_inner);
+        let gateway = self.gateway.lock();
         gateway.as_ref().map(inspect).ok_or_else(|| STOPPING.to_owned())
     }
 

@@ -8,17 +8,13 @@ mod message;
 mod stored;
 mod tracker;
 
-use std::{
-    collections::BTreeSet,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use base::clock;
 use futures::future::join_all;
 use gateway::{Gateway, WEBHOOK_TIMEOUT, Webhook};
 use model::{Name, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::{task::JoinSet, time::Instant};
 
@@ -66,7 +62,7 @@ impl Notifier {
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 
     /// Exchanges the ledger with all nodes.

@@ -9,13 +9,11 @@ mod guard;
 mod rows;
 mod serving;
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use base::clock;
 use model::{Config, Revision, rollout::Reason};
+use parking_lot::{Mutex, MutexGuard};
 use raft::Past;
 use tokio::{sync::watch, time::Instant};
 use traffic::{SLICE_S, Symptom};
@@ -71,7 +69,7 @@ impl Rollouts {
     }
 
     fn local(&self) -> MutexGuard<'_, LocalState> {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner)
+        self.local.lock()
     }
 }
 

@@ -8,17 +8,12 @@ mod outage;
 mod rejoin;
 mod start;
 
-use std::{
-    ops::ControlFlow,
-    pin::pin,
-    sync::{Arc, Mutex, PoisonError},
-    thread::JoinHandle,
-    time::Duration,
-};
+use std::{ops::ControlFlow, pin::pin, sync::Arc, thread::JoinHandle, time::Duration};
 
 use anyhow::Context;
 use gateway::{AuditPositions, Catalog, Gateway, Registry};
 use model::api::NewCluster;
+use parking_lot::Mutex;
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
@@ -135,7 +130,7 @@ impl Runner {
         let draining = async {
             self.floating.handed_over().await;
             tokio::time::sleep(node.settings.shutdown_delay).await;
-            let gateway = node.gateway.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let gateway = node.gateway.lock().take();
             if let Some(gateway) = gateway {
                 gateway.drain(node.settings.grace).await;
             }
@@ -156,7 +151,7 @@ impl Runner {
             }
             Box::pin(member.stop()).await;
         }
-        let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         while tasks.join_next().await.is_some() {}
         let socket = node.socket_path();
         write_to_disk("remove its socket", move || drop(std::fs::remove_file(socket))).await;
@@ -164,7 +159,7 @@ impl Runner {
 
     /// Spawns a task that handles shutdown itself. The node waits for the task to finish.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(task);
+        self.tasks.lock().spawn(task);
     }
 
     /// Runs a task, and cancels it when the node stops.

@@ -15,7 +15,7 @@ use std::{
     ops::{Range, RangeInclusive},
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         mpsc::{Receiver, RecvTimeoutError},
     },
     time::Duration,
@@ -23,6 +23,7 @@ use std::{
 
 use base::clock;
 use gateway::{Installed, Samples};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use prometheus::IntGauge;
 use tokio::sync::{Semaphore, watch};
 use traffic::{Batch, Counts, History, Parts, SLICE_S, Summary};
@@ -145,7 +146,7 @@ impl Traffic {
     }
 
     fn current(&self) -> MutexGuard<'_, CurrentStep> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     /// Aggregates the workers' batches until all workers have exited.
@@ -229,7 +230,7 @@ impl Traffic {
 
     /// Ends the current step, and stores the minute if that has ended too.
     fn end_step(&self, now_s: u64, is_last: bool) {
-        let mut steps = self.steps.write().unwrap_or_else(PoisonError::into_inner);
+        let mut steps = self.steps.write();
         let CurrentStep { from_s, counts, .. } =
             std::mem::replace(&mut *self.current(), CurrentStep::new(now_s));
         // The clock may have been set back.
@@ -246,7 +247,7 @@ impl Traffic {
 
     /// Returns the last minutes of each route, for the judge.
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     /// Adds up the traffic in this range of Unix seconds. Also returns when the statistics begin,
@@ -263,7 +264,7 @@ impl Traffic {
     /// Calls `each` with non-overlapping summaries of at most `length_max_s` that cover `times_s`.
     /// The first step or minute is included in full.
     fn read(&self, length_max_s: u64, times_s: &Range<u64>, parts: Parts, each: &mut dyn FnMut(&Summary)) {
-        let steps = self.steps.read().unwrap_or_else(PoisonError::into_inner);
+        let steps = self.steps.read();
         let is_recent = steps.first_s().is_some_and(|first_s| first_s <= times_s.start);
         let needs_disk = !is_recent && length_max_s >= MINUTE_S;
         if needs_disk {

@@ -2,7 +2,7 @@
 //! type.
 
 use std::sync::{
-    Arc, Mutex, OnceLock, PoisonError,
+    Arc, OnceLock,
     atomic::{AtomicU64, Ordering},
 };
 
@@ -10,6 +10,7 @@ use gateway_core::{
     message::reason::Reason,
     support::stripes::{self, STRIPES},
 };
+use parking_lot::Mutex;
 
 use crate::StateMap;
 
@@ -63,7 +64,7 @@ impl PolicyStats {
     /// Returns the policy's own counters or state of this type, and creates them on first use. They
     /// survive changes of the policy. This takes a lock, so call it while the policy is compiled.
     pub fn extension<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
-        let mut extensions = self.extensions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut extensions = self.extensions.lock();
         let value = extensions.get::<T>().unwrap_or_default();
         extensions.insert(value.clone());
         value
@@ -71,7 +72,7 @@ impl PolicyStats {
 
     /// Returns the [extension](Self::extension) of this type, if the policy has one.
     pub(crate) fn find_extension<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        self.extensions.lock().unwrap_or_else(PoisonError::into_inner).get()
+        self.extensions.lock().get()
     }
 
     /// Returns the number of requests that were admitted, refused, and admitted because of shadow

@@ -6,14 +6,10 @@
 #[path = "data_plane/support/mod.rs"]
 mod support;
 
-use std::{
-    fs::File,
-    os::fd::AsRawFd,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fs::File, os::fd::AsRawFd, time::Duration};
 
 use gateway::Settings;
+use parking_lot::Mutex;
 use serde_json::json;
 use support::{Origin, TestGateway, settings, start_with_upstream};
 
@@ -40,7 +36,7 @@ fn take_all() -> Vec<File> {
 /// Runs a test while the other one does not run. All descriptors of the test are closed before the other
 /// one begins.
 fn alone(test: impl Future<Output = TestGateway>) {
-    let _alone = DESCRIPTORS.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = DESCRIPTORS.lock();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async { test.await.inner.drain(Duration::ZERO).await });
 }

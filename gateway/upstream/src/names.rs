@@ -14,7 +14,7 @@ use std::{
     collections::HashMap,
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         atomic::{
             AtomicU64,
             Ordering::{AcqRel, Acquire},
@@ -22,6 +22,7 @@ use std::{
     },
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
@@ -98,7 +99,7 @@ pub struct WatchedName {
 impl WatchedName {
     /// Returns the current result and its version.
     pub(crate) fn resolution(&self) -> (Resolution, u64) {
-        let resolution = lock(&self.resolution);
+        let resolution = self.resolution.lock();
         (resolution.clone(), self.version.load(Acquire))
     }
 
@@ -110,7 +111,7 @@ impl WatchedName {
     /// Stores a new result. Returns `false` if nothing has changed. After a failure, the known
     /// addresses stay in use.
     fn update(&self, new: Resolution) -> bool {
-        let mut resolution = lock(&self.resolution);
+        let mut resolution = self.resolution.lock();
         let has_changed = match (&*resolution, &new) {
             (Resolution::Resolved(old), Resolution::Resolved(new)) => old != new,
             (Resolution::Resolved(_) | Resolution::Failed, Resolution::Failed) | (_, Resolution::Pending) => {
@@ -144,7 +145,7 @@ impl Names {
     /// Returns the entry for a name. The name is resolved periodically while the entry is
     /// referenced.
     pub(crate) fn watch(&self, query: DnsQuery) -> Arc<WatchedName> {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         if let Some(watched) = known.get(&query).and_then(Weak::upgrade) {
             return watched;
         }
@@ -175,12 +176,8 @@ impl Names {
 
     /// Removes the names that no upstream uses any more.
     fn remove_unused(&self) {
-        lock(&self.known).retain(|_, watched| watched.strong_count() > 0);
+        self.known.lock().retain(|_, watched| watched.strong_count() > 0);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -218,7 +215,7 @@ pub(crate) mod tests {
         assert!(Arc::ptr_eq(&again, &names.watch(query)), "a name that is in use again stays");
         drop(again);
         names.remove_unused();
-        assert!(lock(&names.known).is_empty());
+        assert!(names.known.lock().is_empty());
     }
 
     #[test]

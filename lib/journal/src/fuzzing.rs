@@ -4,8 +4,10 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 use crate::{
     files::{Files, OpenFile},
@@ -23,10 +25,6 @@ pub fn head(previous: Option<(u64, u64)>) -> Vec<u8> {
     Head { previous, state: Vec::new() }.encode()
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 type Bytes = Arc<Mutex<Vec<u8>>>;
 
 /// Files that exist only in memory.
@@ -36,13 +34,13 @@ pub struct MemoryFiles(Mutex<BTreeMap<PathBuf, Bytes>>);
 impl MemoryFiles {
     /// Creates a file with these bytes.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
-        lock(&self.0).insert(path.to_owned(), Arc::new(Mutex::new(bytes.to_vec())));
+        self.0.lock().insert(path.to_owned(), Arc::new(Mutex::new(bytes.to_vec())));
     }
 
     /// The contents of a file.
     #[must_use]
     pub fn bytes(&self, path: &Path) -> Vec<u8> {
-        lock(&self.0).get(path).map(|bytes| lock(bytes).clone()).unwrap_or_default()
+        self.0.lock().get(path).map(|bytes| bytes.lock().clone()).unwrap_or_default()
     }
 }
 
@@ -50,7 +48,7 @@ struct MemoryFile(Bytes);
 
 impl OpenFile for MemoryFile {
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
-        let file = lock(&self.0);
+        let file = self.0.lock();
         let rest = usize::try_from(at).ok().and_then(|at| file.get(at..)).unwrap_or_default();
         let count = rest.len().min(bytes.len());
         bytes[..count].copy_from_slice(&rest[..count]);
@@ -58,7 +56,7 @@ impl OpenFile for MemoryFile {
     }
 
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        let mut file = lock(&self.0);
+        let mut file = self.0.lock();
         let at = usize::try_from(at).map_err(io::Error::other)?;
         let end = at + bytes.len();
         if file.len() < end {
@@ -73,7 +71,7 @@ impl OpenFile for MemoryFile {
     }
 
     fn length(&self) -> io::Result<u64> {
-        Ok(lock(&self.0).len() as u64)
+        Ok(self.0.lock().len() as u64)
     }
 }
 
@@ -84,28 +82,28 @@ impl Files for MemoryFiles {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        let files = lock(&self.0);
+        let files = self.0.lock();
         let bytes = files.get(path).ok_or(io::ErrorKind::NotFound)?;
         Ok(Arc::new(MemoryFile(bytes.clone())))
     }
 
     fn exists(&self, path: &Path) -> bool {
-        lock(&self.0).contains_key(path)
+        self.0.lock().contains_key(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut files = lock(&self.0);
+        let mut files = self.0.lock();
         let bytes = files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         files.insert(to.to_owned(), bytes);
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        lock(&self.0).remove(path).map(drop).ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.0.lock().remove(path).map(drop).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(lock(&self.0).keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
+        Ok(self.0.lock().keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
     }
 
     fn sync_folder(&self, _: &Path) -> io::Result<()> {

@@ -9,7 +9,7 @@ use std::{
     collections::HashMap,
     num::NonZeroU64,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{
             AtomicU32, AtomicU64,
             Ordering::{AcqRel, Relaxed},
@@ -18,6 +18,7 @@ use std::{
 };
 
 use crossbeam_queue::ArrayQueue;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     EPOCH_MAX_US, Pusher,
@@ -177,7 +178,7 @@ impl Limiter {
     }
 
     pub(crate) fn all_resets(&self) -> MutexGuard<'_, HashMap<NonZeroU64, Resets>> {
-        self.resets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.resets.lock()
     }
 
     fn fraction(&self) -> f64 {

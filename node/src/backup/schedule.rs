@@ -1,17 +1,13 @@
 //! Writes a backup whenever the newest one in `backup_dir` is older than `backup_every`. The names
 //! of the files are the only state, so a restart neither skips a backup nor adds one.
 
-use std::{
-    path::Path,
-    pin::pin,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{path::Path, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use base::clock;
 use gateway::Registry;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use prometheus::IntGauge;
 use raft::Consensus;
 
@@ -55,14 +51,14 @@ impl BackupStatus {
 
     /// Returns the reason if the last attempt has failed, or the current one hangs.
     pub(crate) fn failure(&self) -> Option<String> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.failure.lock().clone()
     }
 
     fn set_failure(&self, failure: Option<String>) {
         if let Some(reason) = &failure {
             tracing::warn!(%reason, "can't write a backup to backup_dir");
         }
-        *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+        *self.failure.lock() = failure;
     }
 
     /// Runs `work` on a blocking thread. After `timeout`, reports a failure but keeps waiting, so

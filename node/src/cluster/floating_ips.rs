@@ -1,15 +1,12 @@
 //! The state machine of the floating IPs, as gossip, the task that drives it, and the admin API share
 //! it. Its reports travel in the heartbeats.
 
-use std::{
-    net::IpAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::{net::IpAddr, time::Instant};
 
 use base::clock::millis;
 use floating::{Machine, Malformed, Report, Trouble};
 use model::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Which node holds which floating IP.
@@ -36,7 +33,7 @@ impl Default for FloatingIps {
 
 impl FloatingIps {
     pub(crate) fn machine(&self) -> MutexGuard<'_, Option<Machine>> {
-        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machine.lock()
     }
 
     /// The time of the state machine.

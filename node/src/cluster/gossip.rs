@@ -23,17 +23,13 @@ mod transport;
 #[doc(hidden)]
 pub mod window;
 
-use std::{
-    net::SocketAddr,
-    path::Path,
-    sync::{Arc, Mutex},
-    time::Instant,
-};
+use std::{net::SocketAddr, path::Path, sync::Arc, time::Instant};
 
 use anyhow::Context as _;
 use base::clock;
 use gateway::Registry;
 use model::{NodeId, cluster::Cluster, usage::NodeProcess};
+use parking_lot::Mutex;
 use tokio::{
     net::UdpSocket,
     sync::{oneshot, watch},

@@ -14,7 +14,7 @@ mod surplus;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -22,6 +22,7 @@ use base::{address::network, connection_limiter::ConnectionLimiter};
 use cluster_proto::peer::{JoinReply, JoinRequest, join_client::JoinClient};
 use hyper_util::rt::TokioIo;
 use model::{Code, cluster::Secret};
+use parking_lot::Mutex;
 use rustls::CertificateError;
 use rustls_pki_types::{ServerName, UnixTime};
 use serde::{Deserialize, Serialize};
@@ -224,7 +225,7 @@ fn no_peer_port(address: &str) -> Error {
 async fn channel_over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::transport::Error> {
     let once = Arc::new(Mutex::new(Some(stream)));
     let connector = tower::service_fn(move |_| {
-        let stream = once.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let stream = once.lock().take();
         let stream = stream.map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was closed"));
         std::future::ready(stream)
     });

@@ -1,6 +1,6 @@
 //! Checks for certificates that expire soon or have expired, and for failed ACME orders.
 
-use std::{collections::BTreeMap, sync::PoisonError};
+use std::collections::BTreeMap;
 
 use gateway::{CertificateInfo, Gateway, Plan};
 use model::{
@@ -18,12 +18,7 @@ const REPORTED_MAX: usize = 20;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let config = visit.member.consensus.config().borrow().clone();
-    let mut expiring = visit
-        .doctor
-        .expiries
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .expiring(&config, visit.now_ms / 1_000);
+    let mut expiring = visit.doctor.expiries.lock().expiring(&config, visit.now_ms / 1_000);
     expiring.sort_by_key(|(_, days_left)| *days_left);
     let (cluster, now_s) = (visit.member.consensus.cluster().borrow().clone(), visit.now_ms / 1_000);
     let failed = cluster.orders.pending.keys().filter_map(|name| {

@@ -1,9 +1,6 @@
 //! Checks whether the data plane uses the newest config.
 
-use std::{
-    sync::PoisonError,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use model::{
     Revision,
@@ -37,7 +34,7 @@ impl Lag {
 /// Records which revision the node uses now. Returns the newest one if the node is too far behind.
 pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option<Revision> {
     let (newest, installed) = (member.newest_revision(), *node.installed.borrow());
-    let mut lag = doctor.lag.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut lag = doctor.lag.lock();
     lag.update(installed, newest, Instant::now()).map(|_| newest)
 }
 

@@ -1,7 +1,7 @@
 //! Checks whether the disk has space and writes fast enough, and whether any member's disk has a
 //! fault.
 
-use std::{path::PathBuf, sync::PoisonError, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use model::api::{FoundProblem, ProblemKind};
 use raft::{Fault, SyncCounts};
@@ -33,7 +33,7 @@ impl SyncWindow {
 
 /// Begins the next minute of syncs.
 pub(super) fn advance_window(doctor: &Doctor, member: &Member) {
-    let mut window = doctor.syncs.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut window = doctor.syncs.lock();
     *window = SyncWindow { before: window.last, last: member.consensus.syncs() };
 }
 
@@ -86,7 +86,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             "free some space, or move the data directory to a larger disk",
         ));
     }
-    let window = visit.doctor.syncs.lock().unwrap_or_else(PoisonError::into_inner);
+    let window = visit.doctor.syncs.lock();
     if window.is_slow(visit.member.consensus.syncs()) || visit.member.consensus.disk_delay() >= DELAY_MAX {
         found.push(FoundProblem::new(
             ProblemKind::DiskSlow,

@@ -1,6 +1,6 @@
 //! Remembers complete outages of upstreams. The judge of traffic misses outages shorter than 15 s.
 
-use std::{collections::BTreeMap, sync::PoisonError, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use base::clock;
 use gateway::Gateway;
@@ -23,7 +23,7 @@ pub(super) fn track(doctor: &Doctor, node: &Node, member: &Member) {
     let found =
         targets::find_lasting(&CheckContext { doctor, node, member, followers: None, space: None, now_ms });
     let served_ago = |upstream: &str| plan.upstream(&Name::new(upstream).ok()?)?.served_ago();
-    doctor.outages.lock().unwrap_or_else(PoisonError::into_inner).update(found, served_ago, now_ms);
+    doctor.outages.lock().update(found, served_ago, now_ms);
 }
 
 impl Outages {

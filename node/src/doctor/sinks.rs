@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -11,6 +10,7 @@ use model::{
     Name,
     api::{FoundProblem, ProblemKind},
 };
+use parking_lot::Mutex;
 
 use super::CheckContext;
 
@@ -27,7 +27,7 @@ pub(crate) struct FailingWebhooks(Mutex<BTreeMap<Name, (Instant, String)>>);
 impl FailingWebhooks {
     /// Records the outcome of a delivery.
     pub(crate) fn record(&self, sink: &Name, outcome: Result<(), String>) {
-        let mut failing = self.lock();
+        let mut failing = self.0.lock();
         let since = failing.remove(sink).map_or_else(Instant::now, |(since, _)| since);
         if let Err(reason) = outcome {
             failing.insert(sink.clone(), (since, reason));
@@ -36,12 +36,12 @@ impl FailingWebhooks {
 
     /// Forgets the webhooks for which no notification waits.
     pub(crate) fn retain(&self, is_waiting: impl Fn(&Name) -> bool) {
-        self.lock().retain(|sink, _| is_waiting(sink));
+        self.0.lock().retain(|sink, _| is_waiting(sink));
     }
 
     fn describe(&self, now: Instant) -> Vec<FoundProblem> {
         let mut found = Vec::new();
-        for (name, (since, reason)) in self.lock().iter() {
+        for (name, (since, reason)) in self.0.lock().iter() {
             let delay = now.saturating_duration_since(*since);
             if delay >= DELAY_MAX {
                 let what = format!("sink {name} is {} min behind: {reason}", delay.as_secs() / 60);
@@ -50,10 +50,6 @@ impl FailingWebhooks {
             }
         }
         found
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Name, (Instant, String)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,14 +1,12 @@
 //! Recent rejected admin API requests. Each node keeps its own in memory, because unauthenticated
 //! clients could flood a replicated log.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use base::clock;
 use gateway::Registry;
 use model::{api::RefusedAttempt, event::Action};
+use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};
 use strum::VariantArray;
 
@@ -94,14 +92,14 @@ impl Refusals {
             action,
         };
         let kept = if owner.is_some() { &self.with_token } else { &self.without_token };
-        kept.lock().unwrap_or_else(PoisonError::into_inner).add(attempt);
+        kept.lock().add(attempt);
     }
 
     /// The last attempts, the newest first.
     pub(crate) fn list(&self) -> Vec<RefusedAttempt> {
         let mut all = Vec::new();
         for kept in [&self.with_token, &self.without_token] {
-            all.extend(kept.lock().unwrap_or_else(PoisonError::into_inner).attempts.iter().rev().cloned());
+            all.extend(kept.lock().attempts.iter().rev().cloned());
         }
         all.sort_by_key(|attempt| std::cmp::Reverse(attempt.at_ms));
         all
@@ -140,6 +138,6 @@ mod tests {
         (0..2 * KEPT_MAX).for_each(|_| add(None, "10.0.0.3"));
         assert!(has("ana") && has("10.0.0.2"));
         (0..2 * KEPT_MAX).for_each(|number| add(None, &format!("2001:db8::{number}")));
-        assert!(has("ana") && refusals.without_token.lock().unwrap().counts.len() == KEPT_MAX);
+        assert!(has("ana") && refusals.without_token.lock().counts.len() == KEPT_MAX);
     }
 }

@@ -3,13 +3,14 @@
 
 use std::{
     ops::ControlFlow,
-    sync::{Arc, Mutex, OnceLock, Weak, atomic::AtomicU8},
+    sync::{Arc, OnceLock, Weak, atomic::AtomicU8},
     thread::JoinHandle,
     time::Duration,
 };
 
 use anyhow::Context;
 use gateway::{Catalog, Gateway, Registry};
+use parking_lot::Mutex;
 use raft::Storage;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -6,10 +6,10 @@ use std::{
     io::{self, Write},
     ops::Range,
     path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use model::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use traffic::{Parts, Summary};
 
@@ -89,7 +89,7 @@ impl Copies {
     }
 
     fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 
     pub(super) fn bytes(&self) -> u64 {

@@ -1,12 +1,9 @@
 //! The summaries on the disk: one for each minute, hour and day.
 
-use std::{
-    ops::Range,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{ops::Range, path::Path, sync::Arc};
 
 use journal::{Archive, Series, SystemFiles};
+use parking_lot::{Mutex, MutexGuard};
 use traffic::{Counts, Parts, Summary};
 
 pub(crate) const MINUTE_S: u64 = 60;
@@ -53,7 +50,7 @@ impl Store {
     }
 
     fn archive(&self) -> Option<MutexGuard<'_, Archive>> {
-        self.archive.as_ref().map(|archive| archive.lock().unwrap_or_else(PoisonError::into_inner))
+        self.archive.as_ref().map(|archive| archive.lock())
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -76,7 +73,7 @@ impl Store {
             });
             days
         };
-        self.days.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(read).clone()
+        self.days.lock().get_or_insert_with(read).clone()
     }
 
     /// Stores the summary of a minute.
@@ -89,7 +86,7 @@ impl Store {
         if let Some(Err(error)) = self.archive().map(|mut archive| archive.remove_expired(now_s)) {
             tracing::warn!(%error, "can't delete old traffic statistics");
         }
-        *self.days.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.days.lock() = None;
     }
 
     fn append(&self, series: usize, time_s: u64, summary: &Summary) {
@@ -125,7 +122,7 @@ impl Store {
         let parts = if series == DAYS { DAY_PARTS } else { Parts::ALL };
         self.append(series, times_s.start, &counts.summary(from_s, times_s.end, parts));
         if series == DAYS {
-            *self.days.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.days.lock() = None;
         }
     }
 

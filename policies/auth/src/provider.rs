@@ -20,7 +20,7 @@ use std::{
     fmt,
     net::IpAddr,
     sync::{
-        Arc, LazyLock, Mutex, OnceLock, PoisonError, Weak,
+        Arc, LazyLock, OnceLock, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -31,6 +31,7 @@ use base::budget::Budget;
 use bytes::Bytes;
 use gateway_core::message::oauth::resolve_url;
 use http::{HeaderValue, Response, Uri};
+use parking_lot::Mutex;
 use policy::BuildContext;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -390,13 +391,13 @@ impl Providers {
 
     /// Returns the provider for this source, if a policy uses it.
     fn known(&self, source: &KeySource) -> Option<Arc<Provider>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).get(source).and_then(Weak::upgrade)
+        self.known.lock().get(source).and_then(Weak::upgrade)
     }
 
     /// Returns the provider for this source. Its keys are refreshed for as long as it is
     /// referenced.
     pub(crate) fn watch(&self, source: KeySource) -> Arc<Provider> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         known.retain(|_, provider| provider.strong_count() > 0);
         if let Some(provider) = known.get(&source).and_then(Weak::upgrade) {
             return provider;

@@ -11,13 +11,11 @@ pub(crate) mod address;
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{
-        PoisonError, RwLock,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
 };
 
 use gateway_core::message::path;
+use parking_lot::RwLock;
 use siphasher::sip128::SipHasher13;
 
 /// The number of purges that are remembered. Responses older than a forgotten purge are dropped.
@@ -113,7 +111,7 @@ struct PurgeIndex {
 impl Purges {
     /// Adds a purge. It applies to all requests once this returns.
     pub fn add(&self, mark: Mark, kind: PurgeKind) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         let number = self.newest.load(SeqCst) + 1;
         known.by_mark.entry(mark).or_default()[kind as usize] = number;
         known.order.push_back((number, mark));
@@ -131,7 +129,7 @@ impl Purges {
 
     /// Drops everything that is stored, because purges may have been missed.
     pub(crate) fn purge_all(&self) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         let number = self.newest.load(SeqCst) + 1;
         *known = PurgeIndex { floor: number, ..PurgeIndex::default() };
         self.newest.store(number, SeqCst);
@@ -148,7 +146,7 @@ impl Purges {
         if since == self.newest() {
             return Purged::No;
         }
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read();
         if since < known.floor {
             return Purged::Hard;
         }

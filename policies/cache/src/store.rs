@@ -7,12 +7,13 @@ pub(crate) mod fetch;
 use std::{
     ops::Deref,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use ahash::RandomState;
+use parking_lot::Mutex;
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter, sync::Cache};
 
 use self::entry::Page;
@@ -105,7 +106,7 @@ impl Store {
         // Declared first, so that old pages are dropped after the lock is released.
         let (mut evicted, current);
         let lock = usize::try_from(self.hasher.hash_one(key) % UPDATE_LOCKS as u64).unwrap_or(0);
-        let changing = self.changes[lock].lock().unwrap_or_else(PoisonError::into_inner);
+        let changing = self.changes[lock].lock();
         (evicted, current) = (Vec::new(), self.pages.peek(key));
         match change(current.as_deref()) {
             Some(page) => {

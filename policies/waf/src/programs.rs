@@ -2,12 +2,13 @@
 
 use std::{
     cell::RefCell,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use ::waf::rules::{Files, Phase, Problem, Program, RuleSet, Scratch, Settings};
 use gateway_core::support::packed;
 use model::FileSet;
+use parking_lot::Mutex;
 
 /// The highest paranoia level, which enables all rules.
 pub(super) const PARANOIA_MAX: u8 = 4;
@@ -35,7 +36,7 @@ static PROGRAMS: Mutex<Vec<CachedProgram>> = Mutex::new(Vec::new());
 /// Returns the cached program for a rule set, or compiles it. Errors are messages for users.
 pub(super) fn program(set: &Arc<FileSet>, usage: RuleSetOptions) -> Result<Arc<Program>, Vec<String>> {
     // The lock is held while compiling, so that the same program is not compiled twice.
-    let mut programs = PROGRAMS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut programs = PROGRAMS.lock();
     programs.retain(|known| known.program.strong_count() > 0);
     let mut same = programs.iter().filter(|known| known.usage == usage && known.set.packed == set.packed);
     if let Some(program) = same.find_map(|known| known.program.upgrade()) {

@@ -11,13 +11,14 @@ mod rollback;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::OnceLock,
     time::Duration,
 };
 
 use cluster_proto::raft::{HealthReport, HealthRequest};
 use model::{NodeId, Revision};
 use openraft::async_runtime::WatchReceiver;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::Instant};
 use tonic::Status;
 
@@ -92,7 +93,7 @@ impl Health {
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         known.reports.retain(|_, report| report.at.elapsed() < REPORT_LIFETIME);
         known.gossiped.retain(|_, (_, heard)| heard.elapsed() < REPORT_LIFETIME);
         known

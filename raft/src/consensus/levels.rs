@@ -4,12 +4,10 @@
 //! Members report their levels to each other at every start and every 10 s. A member that is down
 //! counts with its last level.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::{Code, NodeId, cluster::Cluster, feature::FeatureLevel};
+use parking_lot::Mutex;
 
 use crate::Error;
 
@@ -26,10 +24,6 @@ impl Levels {
         Self { me, levels: Arc::new(Mutex::new(BTreeMap::from([(me, own)]))) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, u32>> {
-        self.levels.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The level that this node supports.
     pub(crate) fn own(&self) -> u32 {
         self.get(self.me).unwrap_or_default()
@@ -38,17 +32,17 @@ impl Levels {
     /// Returns the level that a member supports, or `None` if the member has not reported it since
     /// this process started.
     pub(crate) fn get(&self, node: NodeId) -> Option<u32> {
-        self.lock().get(&node).copied()
+        self.levels.lock().get(&node).copied()
     }
 
     /// Stores the level that a member reports.
     pub(crate) fn set(&self, node: NodeId, level: u32) {
-        self.lock().insert(node, level);
+        self.levels.lock().insert(node, level);
     }
 
     /// Removes all entries except those of members and of this node.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.lock().retain(|node, _| *node == self.me || is_member(*node));
+        self.levels.lock().retain(|node, _| *node == self.me || is_member(*node));
     }
 
     /// Checks that every member can read log entries of this level.

@@ -1,10 +1,8 @@
 //! A store that exists only in memory.
 
-use std::{
-    collections::BTreeMap,
-    path::Path,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, path::Path};
+
+use parking_lot::Mutex;
 
 use crate::{
     Error,
@@ -12,27 +10,23 @@ use crate::{
     storage::store::{Pair, Store},
 };
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[derive(Debug, Default)]
 pub(super) struct MemoryStore(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>);
 
 impl Store for MemoryStore {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        Ok(lock(&self.0).get(key).cloned())
+        Ok(self.0.lock().get(key).cloned())
     }
 
     fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_> {
-        let pairs = lock(&self.0);
+        let pairs = self.0.lock();
         let range = pairs.range(from.to_vec()..to.to_vec());
         let found: Vec<Pair> = range.map(|(key, value)| Ok((key.clone(), value.clone()))).collect();
         Box::new(found.into_iter())
     }
 
     fn apply(&self, batch: Vec<Step>) -> Result<(), Error> {
-        let mut pairs = lock(&self.0);
+        let mut pairs = self.0.lock();
         for step in batch {
             match step {
                 Step::Put(key, value) => drop(pairs.insert(key, value)),

@@ -5,15 +5,11 @@
 //! also sends its address directly to the others, and they pass it on. A connection is tried at all
 //! known addresses of a member. The server's public key proves that it is the right member.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Maximum length of an address: a DNS name has at most 253 characters.
@@ -52,48 +48,44 @@ struct ReportedAddresses {
 }
 
 impl Addresses {
-    fn lock(&self) -> MutexGuard<'_, AddressBook> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores the addresses in the replicated list of members.
     pub(crate) fn set_listed(&self, addresses: Vec<String>) {
-        self.lock().listed = addresses;
+        self.0.lock().listed = addresses;
     }
 
     /// Stores the address that a member reports for itself.
     pub(crate) fn set_own(&self, node: NodeId, address: &str) {
         if is_host_port(address) {
-            self.lock().heard.entry(node).or_default().own = Some(address.to_owned());
+            self.0.lock().heard.entry(node).or_default().own = Some(address.to_owned());
         }
     }
 
     /// Stores the address that a member reports for another one.
     pub(crate) fn set_relayed(&self, node: NodeId, address: &str) {
         if is_host_port(address) {
-            self.lock().heard.entry(node).or_default().relayed = Some(address.to_owned());
+            self.0.lock().heard.entry(node).or_default().relayed = Some(address.to_owned());
         }
     }
 
     /// Sets the addresses that are tried for every member. Replaces the earlier suggestions.
     pub(crate) fn suggest(&self, addresses: Vec<String>) {
-        self.lock().suggested = addresses;
+        self.0.lock().suggested = addresses;
     }
 
     /// Removes the entries of non-members.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.lock().heard.retain(|node, _| is_member(*node));
+        self.0.lock().heard.retain(|node, _| is_member(*node));
     }
 
     /// The address that this member has announced for itself, if any.
     pub(crate) fn own(&self, node: NodeId) -> Option<String> {
-        self.lock().heard.get(&node)?.own.clone()
+        self.0.lock().heard.get(&node)?.own.clone()
     }
 
     /// Returns the candidate addresses of a member, the most likely first. `replicated` is its
     /// address in the replicated list.
     pub(crate) fn candidates(&self, node: NodeId, replicated: &str) -> Vec<String> {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         let AddressBook { heard, suggested, listed } = &mut *known;
         let heard = heard.entry(node).or_default();
         let tries_all = heard.tried_all_at.is_none_or(|at| at.elapsed() >= TRY_ALL_INTERVAL);

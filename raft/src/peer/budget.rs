@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -14,6 +14,7 @@ use bytes::{Buf, Bytes};
 use cluster_proto::{MESSAGE_BYTES_MAX, codec::FIELDS_MAX};
 use http_body::{Body, Frame, SizeHint};
 use model::{NodeId, cluster::NODES_MAX};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::PollSemaphore;
 
@@ -42,7 +43,7 @@ pub(crate) struct Budgets(Mutex<HashMap<NodeId, Arc<Semaphore>>>);
 impl Budgets {
     /// Returns the budget of this member.
     pub(crate) fn budget_of(&self, member: NodeId) -> Arc<Semaphore> {
-        let mut budgets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = self.0.lock();
         if budgets.len() > 2 * NODES_MAX {
             // Removes the budgets without a call in progress, such as the budgets of removed
             // members.
@@ -71,7 +72,7 @@ pub(crate) struct Reserved(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
 impl Reserved {
     fn set(&self, permit: Option<OwnedSemaphorePermit>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = permit;
+        *self.0.lock() = permit;
     }
 }
 

@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use model::{
     NodeId,
     cluster::{Cluster, NODES_MAX},
 };
+use parking_lot::{Mutex, MutexGuard};
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::CertificateDer;
 use tokio::{sync::watch, time::Instant};
@@ -337,7 +338,7 @@ impl Directory {
     }
 
     fn reports(&self) -> MutexGuard<'_, PeerReports> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reports.lock()
     }
 }
 

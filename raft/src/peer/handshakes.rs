@@ -1,14 +1,11 @@
 //! Limits the TLS handshakes in progress on the peer port. Until a handshake has ended, only the
 //! address suggests whether the caller is a member.
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use base::{address::network, connection_limiter::ConnectionLimiter};
 use model::NodeId;
+use parking_lot::Mutex;
 use tokio::task::{AbortHandle, Id};
 
 /// The number of handshake slots that all addresses share. `cargo xtask bench security`
@@ -31,12 +28,12 @@ pub(crate) struct MemberIps(Arc<Mutex<BTreeMap<(NodeId, Direction), IpAddr>>>);
 
 impl MemberIps {
     pub(crate) fn record(&self, member: NodeId, direction: Direction, address: IpAddr) {
-        let mut addresses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut addresses = self.0.lock();
         addresses.insert((member, direction), address.to_canonical());
     }
 
     fn contains(&self, address: IpAddr) -> bool {
-        let addresses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let addresses = self.0.lock();
         addresses.values().any(|known| *known == address.to_canonical())
     }
 }

@@ -3,13 +3,14 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use cluster_proto::{PROTOCOL, common::Header};
 use model::NodeId;
+use parking_lot::Mutex;
 
 use crate::{
     Error,
@@ -113,7 +114,7 @@ impl Peers {
     }
 
     fn cached(&self, channels: &Channels, to: NodeId, address: &str) -> Result<Channel, Error> {
-        let mut channels = channels.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut channels = channels.lock();
         if let Some(channel) = channels.get(&(to, address.to_owned())) {
             return Ok(channel.clone());
         }

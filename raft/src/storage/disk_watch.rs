@@ -6,13 +6,14 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use journal::{Files, OpenFile};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::runtime::blocking;
@@ -86,7 +87,7 @@ impl Drop for Pending<'_> {
 
 impl DiskWatch {
     fn lock(&self) -> MutexGuard<'_, Operations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Begins an operation that moves `bytes` bytes.

@@ -14,12 +14,13 @@ mod tests;
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use ::journal::{Chain, Files, Stored};
+use parking_lot::{Mutex, MutexGuard};
 
 use self::index::{Entry, Index};
 pub(crate) use self::record::Record;
@@ -65,11 +66,11 @@ impl Journal {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        if let Ok(inner) = self.inner.try_lock() {
+        if let Some(inner) = self.inner.try_lock() {
             return inner;
         }
         // The holder of the lock may hang on the disk.
-        blocking::in_place(|| self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+        blocking::in_place(|| self.inner.lock())
     }
 
     /// True if nothing was ever written.

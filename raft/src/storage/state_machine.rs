@@ -1,10 +1,7 @@
 //! The state machine for openraft. It applies a batch of log entries, publishes the new state, and
 //! then completes the store.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::{io, sync::Arc};
 
 use futures::{Stream, StreamExt};
 use model::{Config, Purges, Usage, cluster::Cluster};
@@ -12,6 +9,7 @@ use openraft::{
     OptionalSend, RaftSnapshotBuilder, SnapshotMeta as RaftSnapshotMeta,
     storage::{EntryResponder, RaftStateMachine, Snapshot},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::{
@@ -136,7 +134,7 @@ impl StateMachine {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Publishes a state that the next start can load or rebuild.

@@ -11,7 +11,7 @@ use std::{
     cmp::Reverse,
     fmt,
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError, TryLockError},
+    sync::Arc,
 };
 
 use http::HeaderValue;
@@ -19,6 +19,7 @@ use model::{
     Revision,
     api::{FailedRequest, ListFailedRequests},
 };
+use parking_lot::Mutex;
 
 use self::store::{Failure, FailureStore};
 pub use self::trail::Trail;
@@ -41,7 +42,7 @@ pub struct Failures(Mutex<FailureStore>);
 impl Failures {
     /// Returns the newest requests that match the filter, without the id of the node.
     pub fn list(&self, filter: &ListFailedRequests) -> Vec<FailedRequest> {
-        let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner).find(filter);
+        let mut found = self.0.lock().find(filter);
         found.sort_by_key(|failure| Reverse(failure.at_ms));
         found.iter().take(filter.items_max()).map(|failure| failure.describe()).collect()
     }
@@ -115,11 +116,7 @@ impl FailureRecorder {
 
     /// Leaves the failures pending if the store is busy, because a worker must not wait.
     fn try_store(&self, pending: &mut Vec<Arc<Failure>>) {
-        let mut store = match self.to.0.try_lock() {
-            Ok(store) => store,
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => return,
-        };
+        let Some(mut store) = self.to.0.try_lock() else { return };
         pending.drain(..).for_each(|failure| store.add(failure));
     }
 }
@@ -250,7 +247,7 @@ mod tests {
     #[test]
     fn a_worker_does_not_wait_for_a_reader() {
         let recorder = FailureRecorder::new(Arc::default());
-        let reading = recorder.to.0.lock().unwrap();
+        let reading = recorder.to.0.lock();
         (0..2 * PENDING_MAX).for_each(|_| send(&recorder, ["a", "", ""], (500, None, 0)));
         assert_eq!(recorder.pending.borrow().len(), PENDING_MAX);
         drop(reading);

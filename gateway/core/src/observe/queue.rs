@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -11,6 +11,7 @@ use std::{
 use base::{budget::Permit, clock};
 use crossbeam_queue::SegQueue;
 use model::{Name, sink::SinkType};
+use parking_lot::Mutex;
 
 use crate::support::memory::Memory;
 
@@ -145,7 +146,7 @@ impl Queue {
     /// had the opposite result.
     pub fn record_request(&self, failure: Option<&str>) -> bool {
         self.failures.fetch_add(failure.is_some().into(), Relaxed);
-        let mut last = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.failure.lock();
         std::mem::replace(&mut *last, failure.map(str::to_owned)).is_some() != failure.is_some()
     }
 
@@ -178,7 +179,7 @@ impl Queue {
             dropped: self.dropped.load(Relaxed),
             dropped_ago: age(&self.dropped_at_ms),
             failures: self.failures.load(Relaxed),
-            failure: self.failure.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            failure: self.failure.lock().clone(),
             delay: age(&self.oldest_ms).max(age(&self.oldest_audit_ms)).unwrap_or_default(),
             spool_bytes: self.spool_bytes.load(Relaxed),
         }

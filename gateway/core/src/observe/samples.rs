@@ -11,12 +11,13 @@ use std::{
     cell::{Cell, RefCell},
     fmt,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use ahash::RandomState;
 use base::{address::network, clock};
 use model::Name;
+use parking_lot::{Mutex, MutexGuard};
 use traffic::{Sampled, path_shape};
 
 pub use self::recent::{MatchedNames, RecentRequest};
@@ -45,7 +46,7 @@ struct SampleStore {
 
 impl Samples {
     fn collected(&self) -> MutexGuard<'_, SampleStore> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+        self.store.lock()
     }
 
     /// Returns and resets the request counts by address and path.

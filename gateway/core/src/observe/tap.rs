@@ -5,7 +5,7 @@ mod capture;
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -16,6 +16,7 @@ use base::budget::Permit;
 use crossbeam_queue::SegQueue;
 use http::{HeaderMap, HeaderName};
 use model::api::{TapFilter, TappedRequest};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -182,7 +183,7 @@ impl Taps {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Vec<Arc<Tap>>) -> T) -> T {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         let mut all = Vec::clone(&self.all.load_full());
         let result = change(&mut all);
         let is_active = !all.is_empty();

@@ -5,10 +5,11 @@ use std::{
     collections::{HashMap, hash_map::Entry},
     hash::{BuildHasher, RandomState},
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use base::address::network;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The map is split into this many shards, each with its own lock. A shard is locked only when a
 /// connection begins or ends.
@@ -51,7 +52,7 @@ impl ConnectionsByAddress {
 
     fn shard(&self, address: IpAddr) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
         let at = usize::try_from(self.hasher.hash_one(address) % SHARDS as u64).unwrap_or(0);
-        self.shards[at].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[at].lock()
     }
 }
 
@@ -87,7 +88,7 @@ mod tests {
         assert!(acquire("2001:db8:0:1::1").is_some());
         drop((second, third, network));
         assert!(
-            addresses.shards.iter().all(|shard| shard.lock().unwrap().is_empty()),
+            addresses.shards.iter().all(|shard| shard.lock().is_empty()),
             "addresses without connections have no entry"
         );
     }

@@ -4,12 +4,13 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use rustls::{ServerConfig, server::ClientHello, sign::SingleCertAndKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
@@ -58,7 +59,7 @@ pub struct Challenges {
 impl Challenges {
     /// Remembers an answer for an hour.
     pub fn add(&self, answer: ChallengeAnswer) {
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
         answers.retain(|_, (added, _)| added.elapsed() < ANSWER_TTL);
         let name = match &answer {
             ChallengeAnswer::Http { token, .. } => format!("{PATH}{token}"),
@@ -71,7 +72,7 @@ impl Challenges {
     }
 
     fn find(&self, name: &str) -> Option<ChallengeAnswer> {
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = self.answers.lock();
         answers.get(name).filter(|(added, _)| added.elapsed() < ANSWER_TTL).map(|(_, answer)| answer.clone())
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak, atomic::Ordering::AcqRel};
 
-use super::{DnsQuery, Names, Resolution, ResolvedAddress, WatchedName, lock, resolver::ADDRESSES_MAX};
+use super::{DnsQuery, Names, Resolution, ResolvedAddress, WatchedName, resolver::ADDRESSES_MAX};
 
 /// DNS names with their addresses.
 pub type DnsAnswers = Vec<(DnsQuery, Arc<[ResolvedAddress]>)>;
@@ -10,7 +10,7 @@ pub type DnsAnswers = Vec<(DnsQuery, Arc<[ResolvedAddress]>)>;
 impl WatchedName {
     /// Uses these addresses if the name has none. Returns `true` in that case.
     fn adopt(&self, addresses: &[ResolvedAddress]) -> bool {
-        let mut resolution = lock(&self.resolution);
+        let mut resolution = self.resolution.lock();
         if addresses.is_empty() || matches!(*resolution, Resolution::Resolved(_)) {
             return false;
         }
@@ -23,7 +23,7 @@ impl WatchedName {
 impl Names {
     /// Returns the result of each name that is in use, sorted by name.
     pub fn resolutions(&self) -> Vec<(DnsQuery, Resolution)> {
-        let names: Vec<_> = lock(&self.known).values().filter_map(Weak::upgrade).collect();
+        let names: Vec<_> = self.known.lock().values().filter_map(Weak::upgrade).collect();
         let mut results: Vec<_> =
             names.iter().map(|name| (name.query.clone(), name.resolution().0)).collect();
         results.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
@@ -35,7 +35,7 @@ impl Names {
     pub fn adopt(&self, answers: &DnsAnswers) {
         let mut has_changed = false;
         for (query, addresses) in answers {
-            let name = lock(&self.known).get(query).and_then(Weak::upgrade);
+            let name = self.known.lock().get(query).and_then(Weak::upgrade);
             has_changed |= name.is_some_and(|name| name.adopt(addresses));
         }
         if has_changed {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use hickory_resolver::net::NetError;
 
-use super::{Resolution, WatchedName, lock, resolver::NO_ADDRESSES};
+use super::{Resolution, WatchedName, resolver::NO_ADDRESSES};
 
 /// A lookup that takes longer counts as failed. With its retries, the resolver gives up much later.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -36,21 +36,21 @@ impl WatchedName {
         &self,
         lookup: impl Future<Output = Result<T, NetError>>,
     ) -> Result<T, NetError> {
-        lock(&self.status).running_since = Some(Instant::now());
+        self.status.lock().running_since = Some(Instant::now());
         let result = lookup.await;
         let failure = result.as_ref().err().map(|error| match error {
             NetError::Message(NO_ADDRESSES) => LookupFailure::NoAddress,
             _ if error.is_no_records_found() => LookupFailure::NoAddress,
             _ => LookupFailure::Server(error.to_string()),
         });
-        *lock(&self.status) = LookupStatus { running_since: None, failure };
+        *self.status.lock() = LookupStatus { running_since: None, failure };
         result
     }
 
     /// Returns why the last lookup has failed, and whether earlier addresses are still in use.
     pub(crate) fn failure(&self) -> Option<(LookupFailure, bool)> {
         let has_addresses = matches!(self.resolution().0, Resolution::Resolved(_));
-        let status = lock(&self.status);
+        let status = self.status.lock();
         let is_late = status.running_since.is_some_and(|since| since.elapsed() > ANSWER_MAX);
         let late = is_late.then(|| LookupFailure::Server("no answer".to_owned()));
         Some((status.failure.clone().or(late)?, has_addresses))

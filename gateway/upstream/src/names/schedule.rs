@@ -4,19 +4,18 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use base::backoff::jitter;
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep_until, timeout_at},
 };
-
-use super::lock;
 
 /// The minimum time between two queries for a name.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -52,14 +51,14 @@ impl Schedule {
         if self.interval_max().is_some_and(|current| interval < current) {
             self.wake.notify_one();
         }
-        let mut limits = lock(&self.limits);
+        let mut limits = self.limits.lock();
         let limit = limits.get(&interval).and_then(Weak::upgrade).unwrap_or_default();
         limits.insert(interval, Arc::downgrade(&limit));
         limit
     }
 
     fn interval_max(&self) -> Option<Duration> {
-        let mut limits = lock(&self.limits);
+        let mut limits = self.limits.lock();
         limits.retain(|_, limit| limit.strong_count() > 0);
         limits.keys().next().copied()
     }

@@ -8,8 +8,10 @@ use std::{
     collections::{HashMap, VecDeque},
     fmt,
     num::NonZeroU64,
-    sync::{MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::atomic::Ordering::Relaxed,
 };
+
+use parking_lot::MutexGuard;
 
 use super::{Decision, Limiter, retry_after_us};
 use crate::{Query, Rule, Scope, slot::UNSHARED, time::Tick};
@@ -121,7 +123,7 @@ impl Limiter {
     }
 
     pub(super) fn accounts(&self) -> MutexGuard<'_, Accounts> {
-        self.escrow.lock().unwrap_or_else(PoisonError::into_inner)
+        self.escrow.lock()
     }
 
     /// Admits a request from the allowance, or refuses it because the limit has no room. Returns `None` if

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,6 +14,7 @@ use model::{
     rollout::{DefaultGuard, Guard, NO_ROUTE, check_guard_duration},
     usage::NodeProcess,
 };
+use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
 
 use super::{history, reroutes, warnings};
@@ -212,7 +213,7 @@ impl Question for CheckChange {
 }
 
 fn unchecked(node: &Node) -> MutexGuard<'_, BTreeMap<u64, Vec<Op>>> {
-    node.unchecked.lock().unwrap_or_else(PoisonError::into_inner)
+    node.unchecked.lock()
 }
 
 /// Offers operations to their first node until it is dropped.

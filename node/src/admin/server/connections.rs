@@ -3,12 +3,10 @@
 //! attacker can't evict callers with a valid token, callers on this machine, or the health checks
 //! of a load balancer.
 
-use std::{
-    net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{net::IpAddr, sync::Arc};
 
 use base::{address::network, connection_limiter::ConnectionLimiter};
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of unauthenticated connections (no valid token in the last request). It is high
@@ -63,7 +61,7 @@ impl Connections {
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,12 +1,10 @@
 //! Implements the `admin_certificate` setting: the admin port presents a certificate from the
 //! config to web browsers, because they don't trust the cluster CA.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fmt, sync::Arc};
 
 use model::{Certificate, Config, Name, Revision};
+use parking_lot::Mutex;
 use rustls::{
     ServerConfig,
     server::{ClientHello, ParsedCertificate, ResolvesServerCert},
@@ -42,7 +40,7 @@ impl Resolver {
     fn public(&self) -> Option<Arc<CertifiedKey>> {
         let entry = self.config.borrow().certificates.get(&self.name).cloned();
         let changed = entry.as_ref().map(|entry| entry.changed);
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         if loaded.as_ref().is_none_or(|(revision, _)| *revision != changed) {
             let read = entry
                 .map_or_else(|| Err(anyhow::anyhow!("it is not in the config")), |entry| read(&entry.spec));

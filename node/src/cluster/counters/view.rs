@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     num::NonZeroU64,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
@@ -18,6 +18,7 @@ use model::{
     api::KeySelection,
     usage::{Count, NodeProcess, QuotaUsage},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
 
 use super::windows::Learned;
@@ -145,7 +146,7 @@ impl View {
     }
 
     pub(super) fn seen(&self) -> MutexGuard<'_, ViewState> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 
     /// Returns true if there were any.

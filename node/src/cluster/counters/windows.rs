@@ -1,13 +1,7 @@
 //! Keeps the counts of long rate limit windows through restarts (docs/adr/0097). A node that stops
 //! saves its own counts in a file. A node that starts reads this file, and asks the other members.
 
-use std::{
-    collections::BTreeMap,
-    io::ErrorKind,
-    path::Path,
-    sync::{Arc, PoisonError},
-    time::Instant,
-};
+use std::{collections::BTreeMap, io::ErrorKind, path::Path, sync::Arc, time::Instant};
 
 use base::clock;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -120,7 +114,7 @@ impl View {
     /// Merges the counts of these processes, and returns once the limiter has them.
     pub(crate) async fn learn(&self, counts: Vec<(NodeProcess, Vec<Record>)>) {
         let (done, is_done) = oneshot::channel();
-        self.learned.lock().unwrap_or_else(PoisonError::into_inner).push(Learned { counts, _done: done });
+        self.learned.lock().push(Learned { counts, _done: done });
         self.rates.wake();
         let _ = is_done.await;
     }
@@ -144,7 +138,7 @@ impl Counters {
 
     /// Passes the counts from [`View::learn`] to the limiter.
     pub(super) fn take_learned(&mut self, now: Instant) {
-        let learned = std::mem::take(&mut *self.view.learned.lock().unwrap_or_else(PoisonError::into_inner));
+        let learned = std::mem::take(&mut *self.view.learned.lock());
         for (process, records) in learned.iter().flat_map(|learned| &learned.counts) {
             if process.node == self.view.me() {
                 self.restore(records);

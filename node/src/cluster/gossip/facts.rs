@@ -5,13 +5,14 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
 use chitchat::{ChitchatConfig, ChitchatHandle, FailureDetectorConfig, NodeState, spawn_chitchat};
 use model::{NodeId, Revision};
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::MissedTickBehavior};
 
 use super::{

@@ -51,7 +51,7 @@ impl Ring {
     async fn attacked() -> (Self, Attacker) {
         let (ring, socket) = Self::with_attacker(true).await;
         let (socket, boot) = (socket.unwrap(), LocalBoot::new(clock::unix_ms()));
-        ring.boots.lock().unwrap().insert(NodeId(3), boot.clone());
+        ring.boots.lock().insert(NodeId(3), boot.clone());
         let keyring = Keyring::new("c", &ring.cluster.borrow().gossip_keys);
         let start = (NodeId(3), boot.boot.started_ms);
         (ring, Attacker { socket, keyring, start, sealer: Sealer::new(Kind::Gossip, NodeId(3), boot) })
@@ -78,10 +78,10 @@ impl Ring {
 
     async fn start(&self, id: NodeId, data: usize, socket: UdpSocket) -> Gossip {
         let boot = record_start(self.data[data].path()).unwrap();
-        self.boots.lock().unwrap().insert(id, boot.clone());
+        self.boots.lock().insert(id, boot.clone());
         let boots = self.boots.clone();
         let ask: Ask = Arc::new(move |node| {
-            let session = boots.lock().unwrap().get(&node).map(|boot| boot.session(id));
+            let session = boots.lock().get(&node).map(|boot| boot.session(id));
             Box::pin(async move { session.context("it is not there") })
         });
         let watch = self.cluster.subscribe();
@@ -265,7 +265,7 @@ async fn a_member_can_not_change_facts_of_others() {
     let one = &ring.gossips[0];
     until("node 2", || hears(one, 2, "starting")).await;
     attacker.is_heard(one).await;
-    let start = |node| (node, ring.boots.lock().unwrap()[&node].boot.started_ms);
+    let start = |node| (node, ring.boots.lock()[&node].boot.started_ms);
     let (me, two) = (start(NodeId(1)), start(NodeId(2)));
     // The highest heartbeat and version would make chitchat ignore every later one. Of this node
     // itself, the next change of a fact would end the process.

@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     io::{self, ErrorKind},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use anyhow::Context as _;
@@ -20,6 +20,7 @@ use chitchat::{
 };
 use gateway::Registry;
 use model::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::{IntCounter, IntCounterVec, Opts};
 use strum::VariantArray;
 use tokio::{net::UdpSocket, sync::mpsc};
@@ -54,7 +55,7 @@ pub(super) struct GossipSocket {
 impl GossipSocket {
     /// The members from which a valid datagram has arrived.
     pub(super) fn contacts(&self) -> MutexGuard<'_, HashMap<NodeId, Contact>> {
-        self.contacts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contacts.lock()
     }
 }
 
@@ -113,7 +114,7 @@ pub(super) type Messages = mpsc::Receiver<(NodeId, ChitchatMessage)>;
 #[async_trait]
 impl Transport for Sealed {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let messages = self.messages.lock().take();
         let messages = messages.context("gossip is opened once")?;
         Ok(Box::new(SealedSocket { outlet: DatagramSender::new(Kind::Gossip, &self.port), messages }))
     }

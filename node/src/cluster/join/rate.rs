@@ -3,9 +3,10 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 /// The length of the interval in which requests are counted.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -30,7 +31,7 @@ impl AddressRates {
     /// Counts a request from this address at the time `now`. Returns `false` if it must be refused.
     pub(super) fn admit(&self, address: IpAddr, now: Instant) -> bool {
         let address = base::address::network(address);
-        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.0.lock();
         if now.saturating_duration_since(window.started) >= WINDOW {
             *window = Window { started: now, requests: HashMap::new() };
         }
@@ -65,7 +66,7 @@ mod tests {
         for address in 0..2 * u32::try_from(ADDRESSES_MAX).unwrap() {
             rates.admit(IpAddr::from(address.to_be_bytes()), now);
         }
-        assert_eq!(rates.0.lock().unwrap().requests.len(), ADDRESSES_MAX);
+        assert_eq!(rates.0.lock().requests.len(), ADDRESSES_MAX);
         assert!(rates.admit(IpAddr::from([0, 0, 0, 1]), now), "a known address is still served");
         assert!(rates.admit(IpAddr::from([192, 0, 2, 1]), now + WINDOW));
     }

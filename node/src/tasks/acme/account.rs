@@ -1,15 +1,13 @@
 //! ACME accounts. Certificates with the same authority and contact share an account, because Let's
 //! Encrypt allows only ten new accounts per IP address in three hours.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use anyhow::Context;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use instant_acme::{Account, Error, ExternalAccountKey, NewAccount};
 use model::{Acme, Config, Name, cluster::Secret};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -53,7 +51,7 @@ impl Accounts {
     }
 
     fn slot(&self, acme: &Acme) -> Slot {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         if let Some((_, slot)) = slots.iter().find(|(of, _)| of == acme) {
             return slot.clone();
         }

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -21,6 +21,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 use model::orders::WAIT_MAX_S;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
@@ -108,7 +109,7 @@ struct Relay {
 
 impl Relay {
     fn clients(&self) -> MutexGuard<'_, BTreeMap<Option<String>, Client>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clients.lock()
     }
 
     async fn send(&self, request: AcmeRequest) -> anyhow::Result<AcmeResponse> {

@@ -1,11 +1,6 @@
 //! Caches the introspection responses of an identity provider.
 
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Instant,
-};
+use std::{collections::HashMap, fmt, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use futures::{
@@ -14,6 +9,7 @@ use futures::{
 };
 use http::Response;
 use moka::sync::Cache;
+use parking_lot::Mutex;
 use policy::Reason;
 
 use super::spec::CacheSpec;
@@ -103,7 +99,7 @@ impl Answers {
 
     /// Stores the newest answer about a token.
     pub(super) fn insert(&self, token: TokenDigest, answer: Arc<Answer>) {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&token);
+        self.pending.lock().remove(&token);
         if matches!(*answer, Answer::Refused(_)) {
             self.refused.insert(token, answer);
             self.accepted.invalidate(&token);
@@ -117,7 +113,7 @@ impl Answers {
     where
         F: Future<Output = ProviderResponse> + Send + 'static,
     {
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         // Removes introspections that have failed, or that no request waits for.
         pending.retain(|_, pending| pending.strong_count() > Some(1) && pending.peek().is_none());
         let sent =

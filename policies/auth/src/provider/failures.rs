@@ -2,11 +2,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use model::credential::hide_in_urls;
+use parking_lot::{Mutex, MutexGuard};
 use policy::ProviderOutage;
 
 use super::Provider;
@@ -38,7 +38,7 @@ struct Streak {
 
 impl Failures {
     fn lock(&self) -> MutexGuard<'_, Known> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.endpoints.retain(|_, streak| streak.last_at.elapsed() < FAILING_FOR);
         known
     }

@@ -4,7 +4,7 @@ mod reader;
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     task::{Poll, Waker},
 };
 
@@ -18,6 +18,7 @@ use gateway_core::message::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt;
+use parking_lot::{Mutex, MutexGuard};
 use policy::ResponseBody;
 
 pub(crate) use self::reader::Reader;
@@ -135,7 +136,7 @@ impl Content {
     }
 
     fn lock(&self) -> MutexGuard<'_, PartialBody> {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
+        self.arriving.lock()
     }
 
     /// Returns a reader of the bytes from `start` to `end`, or `None` if the body is not stored and
@@ -252,7 +253,7 @@ pub(crate) struct EncodedForms(Mutex<Vec<(Form, Arc<Content>)>>);
 
 impl EncodedForms {
     fn lock(&self) -> MutexGuard<'_, Vec<(Form, Arc<Content>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the memory of all forms, in bytes.

@@ -3,12 +3,13 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
 
 use ahash::RandomState;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::{Key, entry::Entry};
@@ -58,7 +59,7 @@ pub(crate) struct Fetch {
 impl Fetches {
     fn shard(&self, key: &[u8]) -> MutexGuard<'_, HashMap<Key, watch::Receiver<Progress>, RandomState>> {
         let shard = usize::try_from(self.hasher.hash_one(key) % SHARDS as u64).unwrap_or(0);
-        self.shards[shard].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[shard].lock()
     }
 
     /// Begins a fetch, or joins one.

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use model::{
     NodeId,
     api::{TransferKind, TransferStatus},
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -91,14 +92,10 @@ pub(crate) struct Inbox {
     received: Arc<AtomicU64>,
 }
 
-fn lock(slots: &Mutex<Slots>) -> MutexGuard<'_, Slots> {
-    slots.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Removes the matching uploads. They are dropped without the lock, because a snapshot then deletes
 /// its file, and the disk may hang.
 fn discard(slots: &Mutex<Slots>, matches: impl Fn(&Id, &Slot) -> bool) {
-    let removed: Vec<_> = lock(slots).extract_if(.., |id, slot| matches(id, slot)).collect();
+    let removed: Vec<_> = slots.lock().extract_if(.., |id, slot| matches(id, slot)).collect();
     drop(removed);
 }
 
@@ -124,7 +121,7 @@ impl Inbox {
         };
         let id = new_id(from, upload)?;
         discard(&self.slots, |other, slot| *other == id && slot.kind != kind);
-        let mut slots = lock(&self.slots);
+        let mut slots = self.slots.lock();
         let new = || self.new_slot(&id, kind, Content::Memory(Arc::default()), 0);
         let mut slot = slots.remove(&id).unwrap_or_else(new);
         make_room(&mut slots, from, bytes.max(slot.memory_bytes()));
@@ -153,7 +150,7 @@ impl Inbox {
         let id = new_id(from, upload)?;
         let file = snapshot.create().map_err(not_stored)?;
         let slot = self.new_slot(&id, UploadKind::Snapshot, Content::File(snapshot, file), upload.bytes);
-        lock(&self.slots).insert(id, slot);
+        self.slots.lock().insert(id, slot);
         Ok(())
     }
 
@@ -164,7 +161,7 @@ impl Inbox {
         discard(&self.slots, |other, slot| {
             slot.kind == UploadKind::Snapshot && (*other != id || slot.total != upload.bytes)
         });
-        let mut slots = lock(&self.slots);
+        let mut slots = self.slots.lock();
         let slot = slots.get_mut(&id).filter(|slot| slot.kind == UploadKind::Snapshot)?;
         slot.used = Instant::now();
         Some(slot.received)
@@ -194,7 +191,7 @@ impl Inbox {
         let (id, end) = ((from, key), offset.saturating_add(part.len() as u64));
         let outside = || Status::invalid_argument("the part is outside of its upload");
         let file = {
-            let mut slots = lock(&self.slots);
+            let mut slots = self.slots.lock();
             let slot = slots.get_mut(&id).ok_or_else(unknown)?;
             if end > slot.total {
                 return Err(outside());
@@ -219,7 +216,7 @@ impl Inbox {
             .await
             .map_err(not_stored)?
             .map_err(not_stored)?;
-        let mut slots = lock(&self.slots);
+        let mut slots = self.slots.lock();
         let slot = slots.get_mut(&id).ok_or_else(unknown)?;
         // The upload may have restarted during the write.
         if !matches!(&slot.content, Content::File(_, current) if Arc::ptr_eq(current, &file)) {
@@ -238,7 +235,7 @@ impl Inbox {
 
     /// Returns the data of an upload in memory, and keeps the upload.
     pub(crate) fn read(&self, from: NodeId, upload: &Upload) -> Result<Bytes, Status> {
-        let mut slots = lock(&self.slots);
+        let mut slots = self.slots.lock();
         let slot = slots.get_mut(&(from, upload.key.clone())).ok_or_else(unknown)?;
         slot.used = Instant::now();
         match (&slot.content, usize::try_from(upload.bytes)) {
@@ -256,7 +253,7 @@ impl Inbox {
 
     /// Removes a complete snapshot, and returns its file.
     pub(crate) fn take_snapshot(&self, from: NodeId, key: &Bytes) -> Result<SnapshotFile, Status> {
-        let slot = lock(&self.slots).remove(&(from, key.clone()));
+        let slot = self.slots.lock().remove(&(from, key.clone()));
         match slot.filter(Slot::is_complete).map(|slot| slot.content) {
             Some(Content::File(snapshot, _)) => Ok(snapshot),
             _ => Err(unknown()),
@@ -265,7 +262,7 @@ impl Inbox {
 
     /// The number of bytes that have arrived of one upload.
     pub(crate) fn received_of(&self, from: NodeId, key: &Bytes) -> u64 {
-        lock(&self.slots).get(&(from, key.clone())).map_or(0, |slot| slot.received)
+        self.slots.lock().get(&(from, key.clone())).map_or(0, |slot| slot.received)
     }
 
     /// The number of bytes of all changes and snapshots that this process has received in uploads.
@@ -275,7 +272,7 @@ impl Inbox {
 
     /// Returns the largest upload of changes or of a snapshot that is in progress.
     pub(crate) fn in_progress(&self) -> Option<TransferStatus> {
-        let slots = lock(&self.slots);
+        let slots = self.slots.lock();
         let active = slots.values().filter(|slot| {
             slot.kind != UploadKind::Answer && !slot.is_complete() && slot.used.elapsed() < STALL_TIMEOUT
         });
@@ -372,7 +369,7 @@ mod tests {
         assert!(inbox.read(NodeId(2), &long).is_err(), "another member has read the upload");
 
         sleep(2 * KEEP_COMPLETE).await;
-        assert!(lock(&inbox.slots).is_empty());
+        assert!(inbox.slots.lock().is_empty());
     }
 
     #[tokio::test]
@@ -389,7 +386,7 @@ mod tests {
             for key in 1..=UPLOADS_MAX + 1 {
                 begin(&inbox, &upload(bytes + key, bytes)).unwrap();
             }
-            assert_eq!(lock(&inbox.slots).len(), kept + 1, "uploads of {bytes} bytes");
+            assert_eq!(inbox.slots.lock().len(), kept + 1, "uploads of {bytes} bytes");
         }
     }
 }

@@ -5,9 +5,11 @@
 //! start rebuilds the store.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc,
     atomic::{AtomicU64, Ordering},
 };
+
+use parking_lot::Mutex;
 
 use super::{Store, Stores, load};
 use crate::{
@@ -68,10 +70,6 @@ struct Backlog {
     state: State,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl StoreWriter {
     /// Returns a writer without a store. `boot_id` is the id of the machine's current boot.
     pub(crate) fn new(
@@ -98,7 +96,7 @@ impl StoreWriter {
         match self.stores.open().and_then(|store| Ok((load(&*store)?, store))) {
             Ok((state, store)) if state.applied.is_some() && state.applied >= snapshot => {
                 self.measure(&*store);
-                *lock(&self.open) = Some(OpenStore { store, state: state.clone(), unmeasured_bytes: 0 });
+                *self.open.lock() = Some(OpenStore { store, state: state.clone(), unmeasured_bytes: 0 });
                 Ok(Some(state))
             }
             Ok(_) => Ok(None),
@@ -121,7 +119,7 @@ impl StoreWriter {
     /// Writes the steps that lead from the previous state to `state`. Calls must not overlap.
     pub(crate) fn write(&self, mut steps: Vec<Step>, state: &State) -> Result<(), Error> {
         let bytes: usize = steps.iter().map(Step::bytes).sum();
-        if let Some(backlog) = &mut *lock(&self.backlog)
+        if let Some(backlog) = &mut *self.backlog.lock()
             && backlog.bytes + bytes <= BACKLOG_BYTES_MAX
         {
             backlog.steps.append(&mut steps);
@@ -129,7 +127,7 @@ impl StoreWriter {
             backlog.state = state.clone();
             return Ok(());
         }
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         let open = open.as_mut().ok_or_else(|| Error::Fatal("the store could not be rebuilt".into()))?;
         self.write_to(open, steps, state)
     }
@@ -154,7 +152,7 @@ impl StoreWriter {
 
     /// Replaces the store by a new one that contains `state`.
     pub(crate) fn replace(&self, state: &State) -> Result<(), Error> {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         // The old store is closed before its files are removed.
         *open = None;
         *open = Some(self.build(state.clone())?);
@@ -165,13 +163,13 @@ impl StoreWriter {
     /// space. Changes continue meanwhile.
     pub(crate) fn shrink(&self, snapshot_bytes: u64) -> Result<(), Error> {
         let bytes_max = self.limits.slack_bytes + AMPLIFICATION_MAX * snapshot_bytes;
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         let is_too_large = |open: &mut OpenStore| self.measure(&*open.store) > bytes_max;
         let Some(OpenStore { store, state, .. }) = open.take_if(is_too_large) else { return Ok(()) };
-        *lock(&self.backlog) = Some(Backlog { steps: Vec::new(), bytes: 0, state: state.clone() });
+        *self.backlog.lock() = Some(Backlog { steps: Vec::new(), bytes: 0, state: state.clone() });
         drop(store);
         let built = self.build(state);
-        let backlog = lock(&self.backlog).take();
+        let backlog = self.backlog.lock().take();
         let open = open.insert(built?);
         match backlog.filter(|backlog| backlog.state.applied != open.state.applied) {
             Some(backlog) => self.write_to(open, backlog.steps, &backlog.state),

@@ -5,11 +5,13 @@ use std::{
     io,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     folder::Folder,
@@ -75,7 +77,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.contents.lock()
     }
 
     /// Drops the data that is lost when the process ends in this way.

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -13,6 +13,7 @@ use std::{
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use model::NodeId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tower::{ServiceExt, service_fn};
@@ -90,59 +91,56 @@ fn failed(what: &str) -> CallError {
 }
 
 impl Net {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
     /// Lets a process answer calls to `address` while it is alive.
     pub(crate) fn listen(&self, address: &str, node: NodeId, alive: Arc<AtomicBool>, services: Authorized) {
-        self.lock().listeners.insert(address.to_owned(), Listener { node, alive, services });
+        self.state.lock().listeners.insert(address.to_owned(), Listener { node, alive, services });
     }
 
     /// Removes all listeners. Nodes and network refer to each other, so without this they would
     /// never be freed.
     pub(crate) fn close(&self) {
-        self.lock().listeners.clear();
+        self.state.lock().listeners.clear();
     }
 
     /// Drops all messages from the nodes in `from` to the nodes in `to`.
     pub(crate) fn cut(&self, from: &[NodeId], to: &[NodeId]) {
         let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
-        self.lock().cut.extend(pairs);
+        self.state.lock().cut.extend(pairs);
     }
 
     /// Ends all partitions.
     pub(crate) fn heal(&self) {
-        self.lock().cut.clear();
+        self.state.lock().cut.clear();
     }
 
     /// Sets the quality of the network.
     pub(crate) fn set_quality(&self, quality: Quality) {
-        self.lock().quality = quality;
+        self.state.lock().quality = quality;
     }
 
     /// Limits the bandwidth of a node, and adds to its round trips.
     pub(crate) fn set_uplink(&self, node: NodeId, uplink: Uplink) {
-        let (mut state, queue) = (self.lock(), || Queue { uplink, busy_until: Instant::now(), bytes: 0 });
+        let (mut state, queue) =
+            (self.state.lock(), || Queue { uplink, busy_until: Instant::now(), bytes: 0 });
         state.outgoing.insert(node, queue());
         state.incoming.insert(node, queue());
     }
 
     /// Removes the limits of all nodes.
     pub(crate) fn clear_uplinks(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.outgoing.clear();
         state.incoming.clear();
     }
 
     /// The bytes that a node has received since its uplink was set.
     pub(crate) fn bytes_to(&self, node: NodeId) -> u64 {
-        self.lock().incoming[&node].bytes
+        self.state.lock().incoming[&node].bytes
     }
 
     /// Returns when a message that is sent now has passed the uplinks of both nodes.
     fn pass_uplinks(&self, from: NodeId, to: NodeId, bytes: u64) -> Instant {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         let sent = state.outgoing.get_mut(&from).map_or(now, |queue| queue.pass(now, bytes));
         state.incoming.get_mut(&to).map_or(sent, |queue| queue.pass(sent, bytes))
     }
@@ -150,9 +148,9 @@ impl Net {
     /// Delays a message. Returns an error if its connection broke.
     async fn travel(&self, from: NodeId, to: NodeId, body_bytes: usize) -> Result<(), CallError> {
         let passed = self.pass_uplinks(from, to, body_bytes as u64 + OVERHEAD_BYTES);
-        let quality = self.lock().quality;
+        let quality = self.state.lock().quality;
         tokio::time::sleep_until(passed + ms(0, quality.delay_ms.max(1))).await;
-        if self.lock().cut.contains(&(from, to)) {
+        if self.state.lock().cut.contains(&(from, to)) {
             tokio::time::sleep(KEEPALIVE_FAILS_AFTER).await;
             return Err(failed("the keepalive got no answer"));
         }
@@ -167,7 +165,7 @@ impl Net {
     ) -> Result<Response<Body>, CallError> {
         let SimDial { node: from, public_key, alive, .. } = dial;
         let from = *from;
-        let listener = self.lock().listeners.get(address).cloned();
+        let listener = self.state.lock().listeners.get(address).cloned();
         let Some(listener) = listener.filter(|listener| listener.alive.load(Ordering::SeqCst)) else {
             let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
             return Err(CallError(Box::new(tonic::ConnectError(Box::new(refused)))));

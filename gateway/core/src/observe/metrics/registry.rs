@@ -1,10 +1,8 @@
 //! The registry of metrics.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
+use parking_lot::Mutex;
 use prometheus::{
     core::{Collector, Desc},
     proto::{Metric, MetricFamily, MetricType},
@@ -36,7 +34,7 @@ impl Registry {
     pub fn register(&self, collector: Box<dyn Collector>) -> Result<(), prometheus::Error> {
         let descs: Vec<Desc> = collector.desc().into_iter().cloned().collect();
         self.collectors.register(collector)?;
-        self.descs.lock().unwrap_or_else(PoisonError::into_inner).extend(descs);
+        self.descs.lock().extend(descs);
         Ok(())
     }
 
@@ -80,7 +78,7 @@ impl Registry {
 
     /// Returns the name, help text and labels of every metric.
     pub fn descs(&self) -> Vec<Desc> {
-        self.descs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.descs.lock().clone()
     }
 }
 

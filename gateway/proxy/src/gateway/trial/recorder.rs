@@ -1,12 +1,6 @@
 //! A proxy between a route and an upstream that records requests and responses.
 
-use std::{
-    convert::Infallible,
-    io,
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Instant,
-};
+use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use gateway_core::message::{h1, header_map};
@@ -18,6 +12,7 @@ use model::{
     Name,
     api::{TrialCall, TrialMessage, TrialResponse, TrialSource},
 };
+use parking_lot::Mutex;
 use tokio::{net::TcpListener, task::JoinSet};
 use upstream::compiled::headers::UpstreamHeaders;
 
@@ -29,18 +24,18 @@ pub(super) struct Log(Arc<Mutex<Vec<TrialCall>>>);
 
 impl Log {
     pub(super) fn into_calls(self) -> Vec<TrialCall> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 
     /// Adds a request, and returns its index.
     fn begin(&self, call: TrialCall) -> usize {
-        let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = self.0.lock();
         calls.push(call);
         calls.len() - 1
     }
 
     fn end(&self, index: usize, change: impl FnOnce(&mut TrialCall)) {
-        let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = self.0.lock();
         calls.get_mut(index).map(change);
     }
 }

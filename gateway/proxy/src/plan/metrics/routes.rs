@@ -5,7 +5,7 @@
 //! needs no look-up, no lock and no memory that another worker writes.
 
 use std::sync::{
-    Mutex, OnceLock, PoisonError,
+    OnceLock,
     atomic::{AtomicU32, Ordering::Relaxed},
 };
 
@@ -14,6 +14,7 @@ use gateway_core::observe::metrics::{
     responses::{Families, ResponseCounts, Responses},
 };
 use model::Name;
+use parking_lot::Mutex;
 
 use super::Family;
 use crate::plan::{CompiledRoute, Plan};
@@ -92,7 +93,7 @@ impl RouteCounts {
 
     /// Assigns an index to the route, at its first request.
     fn assign_index(&self, plan: &Plan, route: &CompiledRoute) -> u32 {
-        let mut indexes = self.indexes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut indexes = self.indexes.lock();
         if let Some(index) = route.counter_index.get() {
             return index;
         }
@@ -136,7 +137,7 @@ impl Indexes {
 
 pub(super) fn collect(plan: &Plan) -> Vec<Family> {
     let counts = &plan.route_counts;
-    let assigned = counts.indexes.lock().unwrap_or_else(PoisonError::into_inner).assigned.clone();
+    let assigned = counts.indexes.lock().assigned.clone();
     let named = (0..).zip(&assigned).filter(|(index, (name, _))| is_current(plan, name, *index as usize));
     let named = named.map(|(index, (name, before))| (name.as_str(), counts.sum(index).since(before)));
     let rest = Some((OTHERS, counts.sum(OTHERS_INDEX))).filter(|(_, sum)| *sum != Responses::default());

@@ -1,15 +1,12 @@
 //! Determines whether a single route receives all requests for an operation.
 
-use std::{
-    collections::HashMap,
-    iter,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{collections::HashMap, iter, sync::Arc};
 
 use gateway_core::message::{
     matcher::Head,
     pattern::{Address, Coverage},
 };
+use parking_lot::RwLock;
 
 use super::{Bucket, Candidate, Host, Router};
 use crate::plan::CompiledRoute;
@@ -40,7 +37,7 @@ impl Router {
     }
 
     fn overlapping(&self, host: &Host, paths: &str) -> Overlapping {
-        let known = self.overlaps.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.overlaps.read();
         if let Some(found) = known.get(&host.id).and_then(|by_paths| by_paths.get(paths)) {
             return found.clone();
         }
@@ -57,7 +54,7 @@ impl Router {
         let shape = |candidate: &Candidate| candidate.matcher().path.shape().ok_or(());
         found.sort_by(|(a, _), (b, _)| shape(a).cmp(&shape(b)).then_with(|| a.order(b)));
         let found = Overlapping::from(found);
-        let mut known = self.overlaps.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.overlaps.write();
         known.entry(host.id).or_default().insert(paths.into(), found.clone());
         found
     }

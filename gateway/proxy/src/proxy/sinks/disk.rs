@@ -4,12 +4,13 @@ use std::{
     cell::Cell,
     collections::VecDeque,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use gateway_core::observe::queue::Chunk;
 use journal::{Error, Spool, SystemFiles};
 use model::Name;
+use parking_lot::Mutex;
 
 use crate::plan::sinks::CompiledSink;
 
@@ -33,7 +34,7 @@ impl Disk {
         let (shared, bytes_max) = (Arc::new(Mutex::new(chunks)), sink.spool_bytes);
         let chunks = shared.clone();
         let stored = self.work(sink, move |spool| {
-            let mut chunks = chunks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut chunks = chunks.lock();
             loop {
                 match spool.append(chunks.iter().map(Chunk::to_record), bytes_max)? {
                     0 => return Ok(()),
@@ -45,7 +46,7 @@ impl Disk {
             tracing::info!(sink = %sink.name, "the spool of a sink can be written again");
         }
         self.may_have_data.set(true);
-        std::mem::take(&mut *shared.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *shared.lock())
     }
 
     /// Reads about `bytes` bytes of the oldest chunks. They stay spooled until
@@ -84,7 +85,7 @@ impl Disk {
     async fn remove_if_empty(&self, sink: &CompiledSink) {
         let (spool, directory, queue) = (self.spool.clone(), self.directory.clone(), sink.queue.clone());
         let removing = panics::spawn_blocking(move || {
-            let mut spool = spool.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut spool = spool.lock();
             if spool.take_if(|spool| spool.is_empty()).is_some() {
                 remove(&directory);
                 queue.set_spool_bytes(0);
@@ -101,7 +102,7 @@ impl Disk {
     ) -> Option<T> {
         let (spool, directory, queue) = (self.spool.clone(), self.directory.clone(), sink.queue.clone());
         let working = panics::spawn_blocking(move || -> Result<T, Error> {
-            let mut slot = spool.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut slot = spool.lock();
             let opened = slot.take().map_or_else(|| Spool::open(Arc::new(SystemFiles), &directory), Ok)?;
             let spool = slot.insert(opened);
             let result = work(spool);

@@ -29,7 +29,7 @@ impl Stores for Hooked<SledStores> {
     }
 
     fn make(&self) -> Result<Arc<dyn Store>, Error> {
-        let on_make = lock(&self.1).on_make.take();
+        let on_make = self.1.lock().on_make.take();
         if let Some(on_make) = on_make {
             on_make();
         }
@@ -47,13 +47,13 @@ impl Store for Hooked<Arc<dyn Store>> {
     }
 
     fn apply(&self, batch: Vec<Step>) -> Result<(), Error> {
-        let mut hooks = lock(&self.1);
+        let mut hooks = self.1.lock();
         hooks.largest_batch = hooks.largest_batch.max(batch.len());
         self.0.apply(batch)
     }
 
     fn write(&self, step: Step) -> Result<(), Error> {
-        if let Some(left) = &mut lock(&self.1).writes_left {
+        if let Some(left) = &mut self.1.lock().writes_left {
             *left = left.checked_sub(1).ok_or_else(|| Error::Fatal("the process has ended".into()))?;
         }
         self.0.write(step)
@@ -100,7 +100,7 @@ fn consumers(count: usize) -> Vec<Op> {
 
 /// The state that the next start would find in the store.
 fn stored(writer: &StoreWriter) -> State {
-    load(&*lock(&writer.open).as_ref().unwrap().store).unwrap()
+    load(&*writer.open.lock().as_ref().unwrap().store).unwrap()
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_large_change_is_stored_without_a_large_batch() {
         let stored = stored(&writer);
         assert_eq!((stored.applied, stored.config.consumers.len()), (state.applied, count));
     }
-    assert!((1..=writer.limits.batch_steps).contains(&lock(&hooks).largest_batch));
+    assert!((1..=writer.limits.batch_steps).contains(&hooks.lock().largest_batch));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_store_with_a_part_of_a_change_counts_as_empty() {
     let (dir, mut state) = (tempfile::tempdir().unwrap(), State::default());
     let (writer, hooks) = start(dir.path());
     change(&writer, &mut state, consumers(1)).unwrap();
-    lock(&hooks).writes_left = Some(100);
+    hooks.lock().writes_left = Some(100);
     change(&writer, &mut state, consumers(1_000)).unwrap_err();
     assert_eq!(stored(&writer).applied, None);
 }
@@ -134,9 +134,9 @@ fn a_rebuild_returns_disk_space_and_keeps_the_changes_that_are_made_meanwhile() 
     change(&writer, &mut state, vec![Op::Put { kind, name: name.clone(), doc: doc.as_bytes().into() }])
         .unwrap();
     change(&writer, &mut state, vec![Op::Delete { kind, name }]).unwrap();
-    lock(&writer.open).as_ref().unwrap().store.flush().unwrap();
+    writer.open.lock().as_ref().unwrap().store.flush().unwrap();
     let meanwhile = writer.clone();
-    lock(&hooks).on_make = Some(Box::new(move || change(&meanwhile, &mut state, consumers(3)).unwrap()));
+    hooks.lock().on_make = Some(Box::new(move || change(&meanwhile, &mut state, consumers(3)).unwrap()));
 
     writer.shrink(64 << 20).unwrap();
     assert!(writer.bytes() > 2 << 20, "a store is kept if it is in proportion to the snapshot");
