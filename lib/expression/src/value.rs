@@ -33,9 +33,10 @@ use crate::{
 pub struct Value(pub(crate) Kind);
 
 /// The in-memory representation of a value. Strings, numbers, lists and objects each have two
-/// variants: borrowed from a JSON document, or built by an expression. \n All fields are aligned to
-/// 4 bytes. With smaller alignment, the compiler copies values in overlapping pieces, which makes
-/// expressions a quarter slower.
+/// variants: borrowed from a JSON document, or built by an expression.
+///
+/// All fields are aligned to 4 bytes. With smaller alignment, the compiler copies values in
+/// overlapping pieces, which makes expressions a quarter slower.
 #[derive(Debug, Clone)]
 pub(crate) enum Kind {
     Null,

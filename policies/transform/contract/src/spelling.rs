@@ -1,7 +1,8 @@
 //! Finds member names that a target could confuse with a declared name, such as `Amount` for
-//! `amount`. Such members would bypass validation. \n Each schema that declares members gets a
-//! custom keyword, which marks the member names of the validated objects. The keyword never fails,
-//! because `not` and `if` would invert its failure.
+//! `amount`. Such members would bypass validation.
+//!
+//! Each schema that declares members gets a custom keyword, which marks the member names of the
+//! validated objects. The keyword never fails, because `not` and `if` would invert its failure.
 
 use std::collections::BTreeSet;
 

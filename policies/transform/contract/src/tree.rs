@@ -1,6 +1,8 @@
 //! A compact JSON tree with 16 bytes per value. A `serde_json::Value` needs up to 130 times the
-//! size of its document. \n Duplicate members are rejected. Parsers disagree on which one wins, so
-//! such a body could bypass validation.
+//! size of its document.
+//!
+//! Duplicate members are rejected. Parsers disagree on which one wins, so such a body could bypass
+//! validation.
 
 use std::{cell::Cell, fmt};
 

@@ -1,7 +1,8 @@
-//! Finds cross-site scripting (XSS). \n A value is parsed as an HTML fragment: between tags, and in
-//! an attribute with each kind of quote. An attack adds an element, attribute or URL that can run a
-//! script. This is the method of [libinjection](https://github.com/libinjection/libinjection) by
-//! Nick Galbreath.
+//! Finds cross-site scripting (XSS).
+//!
+//! A value is parsed as an HTML fragment: between tags, and in an attribute with each kind of
+//! quote. An attack adds an element, attribute or URL that can run a script. This is the method of
+//! [libinjection](https://github.com/libinjection/libinjection) by Nick Galbreath.
 
 mod names;
 mod parts;

@@ -3,8 +3,10 @@
 use super::media_type;
 use crate::{arguments::Arguments, escapes::decode_form, unclear::Unclear, yielding::YieldPoints};
 
-/// Parses the arguments of a form or query. \n Where frameworks differ, each interpretation becomes
-/// an argument: some also split at `;`, and some treat a field without `=` as a value, not a name.
+/// Parses the arguments of a form or query.
+///
+/// Where frameworks differ, each interpretation becomes an argument: some also split at `;`, and
+/// some treat a field without `=` as a value, not a name.
 pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     let (mut yielding, mut read) = (YieldPoints::default(), 0);
     for pair in text.split(|byte| *byte == b'&') {

@@ -1,6 +1,7 @@
-//! Multipart bodies (RFC 7578 and RFC 2046). \n Parsers tolerate different errors, and attackers
-//! hide values in the differences. So anything that browsers and HTTP libraries don't send is an
-//! error.
+//! Multipart bodies (RFC 7578 and RFC 2046).
+//!
+//! Parsers tolerate different errors, and attackers hide values in the differences. So anything
+//! that browsers and HTTP libraries don't send is an error.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use memchr::memmem;

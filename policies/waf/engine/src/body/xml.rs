@@ -1,5 +1,7 @@
-//! XML, as lists of its text nodes and attribute values. \n Parsers that build a tree and resolve
-//! namespaces need quadratic time for elements with many attributes. So this is a streaming parser.
+//! XML, as lists of its text nodes and attribute values.
+//!
+//! Parsers that build a tree and resolve namespaces need quadratic time for elements with many
+//! attributes. So this is a streaming parser.
 
 mod truncated;
 

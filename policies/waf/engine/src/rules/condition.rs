@@ -33,9 +33,10 @@ pub(super) enum Condition {
 /// The possible matches of a part of a pattern.
 #[derive(Clone)]
 enum Matches {
-    /// Each match equals a listed lower-case literal, or contains a byte of the set. \n Patterns
-    /// against shell commands allow punctuation between any two letters, as in `w"h"o`. So a match
-    /// is `who`, or contains such punctuation.
+    /// Each match equals a listed lower-case literal, or contains a byte of the set.
+    ///
+    /// Patterns against shell commands allow punctuation between any two letters, as in `w"h"o`. So
+    /// a match is `who`, or contains such punctuation.
     Texts(Vec<Vec<u8>>, ByteSet),
     /// Too many matches to list. Each satisfies the condition.
     Many(Condition),

@@ -88,9 +88,10 @@ enum Check {
     Any(Vec<Check>),
 }
 
-/// Checks all conditions of a program. \n A group is a set of literals, any one of which suffices.
-/// The first [`CONDITIONS_MAX`] groups are the keys of the conditions: a condition is only checked
-/// if a literal or byte of its key occurs.
+/// Checks all conditions of a program.
+///
+/// A group is a set of literals, any one of which suffices. The first [`CONDITIONS_MAX`] groups are
+/// the keys of the conditions: a condition is only checked if a literal or byte of its key occurs.
 pub(super) struct Filter {
     searcher: Literals,
     /// The groups of each literal.

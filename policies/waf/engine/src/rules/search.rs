@@ -1,7 +1,8 @@
-//! Regex searches that can yield after any byte, and that count their work (ADR 0070). \n A search
-//! has up to three stages. A forward [`Scan`] finds the end of the first match, a reverse scan
-//! finds its start, and a [`GroupSearch`] finds its capture groups. The results equal those of the
-//! `regex` crate.
+//! Regex searches that can yield after any byte, and that count their work (ADR 0070).
+//!
+//! A search has up to three stages. A forward [`Scan`] finds the end of the first match, a reverse
+//! scan finds its start, and a [`GroupSearch`] finds its capture groups. The results equal those of
+//! the `regex` crate.
 
 mod automaton;
 mod groups;

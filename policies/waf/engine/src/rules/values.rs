@@ -322,7 +322,8 @@ fn syntax_name(request: &Request) -> &'static str {
 }
 
 /// Removes the indexes from JSON argument names: `json.users.7.roles.0` becomes `json.users.roles`.
-/// \n Consecutive names share prefixes, so all names together can be a hundred times as long as the
+///
+/// Consecutive names share prefixes, so all names together can be a hundred times as long as the
 /// document. Only the parts that differ are split again.
 #[derive(Debug, Default)]
 struct NameShortener {

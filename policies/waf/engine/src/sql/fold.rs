@@ -1,6 +1,7 @@
-//! Folds the tokens of a value into the few that form its fingerprint. \n `1 + 2 * 3` folds to a
-//! number, and `a, b, c` to a name: padding that an attacker can repeat must not hide the rest. The
-//! rules come from libinjection, since its fingerprints depend on them.
+//! Folds the tokens of a value into the few that form its fingerprint.
+//!
+//! `1 + 2 * 3` folds to a number, and `a, b, c` to a name: padding that an attacker can repeat must
+//! not hide the rest. The rules come from libinjection, since its fingerprints depend on them.
 
 use super::{
     lexer::{Context, Lexer},

@@ -191,9 +191,10 @@ impl Walk<'_> {
     }
 
     /// Scans four slices of a block at once. That is about twice as fast, since a single scan
-    /// mostly waits for its previous load. \n The start state of a later slice is a guess. Most
-    /// automata depend only on the last few bytes, so the guess is usually right. If not, the slice
-    /// is scanned again.
+    /// mostly waits for its previous load.
+    ///
+    /// The start state of a later slice is a guess. Most automata depend only on the last few
+    /// bytes, so the guess is usually right. If not, the slice is scanned again.
     fn follow_lanes(&mut self, block: &[u8], len: usize) -> bool {
         let lanes: [&[u8]; LANES] =
             std::array::from_fn(|lane| block.get(lane * len..(lane + 1) * len).unwrap_or_default());

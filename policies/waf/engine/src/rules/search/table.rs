@@ -1,5 +1,6 @@
-//! Lazy DFAs: deterministic automata that are built during the search. \n A DFA state stands for a
-//! list of NFA states. A transition is computed when it is first needed.
+//! Lazy DFAs: deterministic automata that are built during the search.
+//!
+//! A DFA state stands for a list of NFA states. A transition is computed when it is first needed.
 
 use ahash::{AHashMap, RandomState};
 
@@ -37,8 +38,10 @@ pub(in crate::rules) struct DfaCache {
 #[derive(Debug, Default)]
 struct Table {
     /// For each state: its transitions for all byte classes and for the end of the text, the length
-    /// of its key, and the key. A state's id is the index of its first word. \n A key is a flags
-    /// word followed by the NFA states. It is valid in all tables of the same automaton.
+    /// of its key, and the key. A state's id is the index of its first word.
+    ///
+    /// A key is a flags word followed by the NFA states. It is valid in all tables of the same
+    /// automaton.
     words: Vec<u32>,
     /// The states by the hashes of their keys.
     states: AHashMap<u64, u32>,
