@@ -64,7 +64,6 @@ pub struct Acme {
     /// Proves control of the hosts with TXT records (DNS-01). Wildcards need this, and so do hosts
     /// that the authority can't reach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-level" = 2))]
     pub dns: Option<AcmeDns>,
 }
 

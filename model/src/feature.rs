@@ -2,14 +2,19 @@
 //! 0033](../../docs/adr/0033-new-records-wait-for-every-member.md)).
 //!
 //! A member that cannot read a log entry cannot apply any further entries. So the leader refuses to
-//! use a level until all members support it. Everything in the first release has level 1.
+//! use a level until all members support it. Everything up to version 0.2.0 has level 1.
 
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
 /// The highest feature level of this build.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 1;
+
+/// The first version of each level.
+const FIRST_VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0"];
+/// The version of the later levels that tests simulate.
+const SIMULATED_VERSION: &str = "99.0.0";
 
 /// Returns the highest level that this process supports, which is [`FEATURE_LEVEL`]. In tests of
 /// upgrades, a debug build simulates another release with `PHALANX_FEATURE_LEVEL`.
@@ -41,17 +46,14 @@ pub struct TooOld(FeatureLevel);
 impl FeatureLevel {
     /// Returns the level of everything in the first release.
     pub fn first_release() -> Self {
-        Self { level: 1, version: "0.1.0".to_owned() }
+        Self::from_number(1)
     }
 
-    /// Returns the level of guards and canaries.
-    pub fn second_release() -> Self {
-        Self { level: 2, version: "0.2.0".to_owned() }
-    }
-
-    /// Returns the level with this number, such as an `x-level` mark in a schema.
+    /// Returns the level with this number, such as an `x-level` mark in a schema. It is at least 1.
     pub fn from_number(number: u64) -> Self {
-        if number < 2 { Self::first_release() } else { Self::second_release() }
+        let level = u32::try_from(number).unwrap_or(u32::MAX).max(1);
+        let version = FIRST_VERSIONS.get(level as usize - 1).copied().unwrap_or(SIMULATED_VERSION);
+        Self { level, version: version.to_owned() }
     }
 
     /// Checks that this process supports the level.
@@ -76,8 +78,8 @@ mod tests {
 
     #[test]
     fn each_mark_has_its_level() {
-        for level in 1..=FEATURE_LEVEL {
-            assert_eq!(FeatureLevel::from_number(level.into()).level, level);
+        for (mark, level) in [(0, 1), (1, 1), (2, 2)] {
+            assert_eq!(FeatureLevel::from_number(mark).level, level);
         }
     }
 }

@@ -10,7 +10,6 @@ pub const FLOATING_IPS_MAX: usize = 64;
 
 /// An IP address that one node at a time answers for. If that node fails, another node takes it over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(extend("x-level" = 2))]
 pub struct FloatingIp {
     /// An unused IPv4 or IPv6 address in a subnet of the nodes, without a prefix length.
     #[serde(deserialize_with = "read_ip")]

@@ -105,7 +105,6 @@ pub struct Route {
     pub upstream: Option<Name>,
     /// Move the requests from `upstream` to a new version in steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-level" = 2))]
     pub canary: Option<Box<Canary>>,
     /// Forward to these upstreams, chosen by their conditions and divided by weight.
     #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
@@ -280,7 +279,6 @@ pub struct SplitUpstream {
     /// upstreams whose condition is true share the request. If there are none, the upstreams without
     /// a condition do, or else the client gets 404.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-level" = 2))]
     pub when: Option<Box<str>>,
     /// Changes to the requests for this upstream, after the changes of the route. A path or host
     /// replaces the route's.

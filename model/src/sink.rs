@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, SecretText, TextOrSecret};
+use crate::{Name, TextOrSecret};
 
 /// The maximum number of sinks in a cluster.
 pub const SINKS_MAX: usize = 16;
@@ -25,7 +25,6 @@ pub struct Sink {
     /// The part of the URL before `/v1/traces` and `/v1/logs`, as `/otlp`. For a webhook, the whole path
     /// and query. A text, or `{secret: NAME}`.
     #[serde(default = "empty_path", skip_serializing_if = "is_empty_path")]
-    #[schemars(schema_with = "path_schema")]
     pub path: TextOrSecret,
     /// Headers that the receiver wants, for example with a key. A value is a text, or
     /// `{secret: NAME}`.
@@ -50,11 +49,9 @@ pub struct Sink {
     pub spool: u64,
     /// The body of a webhook's requests. The default is `json`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("x-level" = 2))]
     pub format: Option<WebhookFormat>,
     /// The problems that a webhook does not get, such as `FewFiles`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(extend("x-level" = 2))]
     pub ignore: Vec<String>,
 }
 
@@ -74,7 +71,6 @@ pub enum SinkType {
     /// Syslog over TCP or TLS, for log lines only.
     Syslog,
     /// Notifications over HTTP, about the problems of `gwctl doctor` and about reverted changes.
-    #[schemars(extend("x-level" = 2))]
     Webhook,
 }
 
@@ -123,13 +119,6 @@ fn empty_path() -> TextOrSecret {
 
 fn is_empty_path(path: &TextOrSecret) -> bool {
     matches!(path, TextOrSecret::Text(text) if text.is_empty())
-}
-
-/// Release 0.1.0 can read only a text, so a secret needs a feature level.
-fn path_schema(generator: &mut SchemaGenerator) -> Schema {
-    let mut secret = generator.subschema_for::<SecretText>();
-    secret.ensure_object().insert("x-level".to_owned(), 2.into());
-    schemars::json_schema!({"anyOf": [{"type": "string"}, secret]})
 }
 
 fn default_buffer() -> u64 {

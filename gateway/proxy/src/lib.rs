@@ -16,7 +16,6 @@ mod server;
 mod settings;
 mod test_faults;
 
-pub use expression::measure_level;
 pub use gateway_core::{
     client::proxy_protocol::ProxyProtocol,
     message::{

@@ -18,7 +18,6 @@ pub(crate) use list::sort_by_keys;
 use crate::{
     Failure, Value,
     cost::Cost,
-    level,
     value::{Elements, Kind, Number},
 };
 
@@ -32,15 +31,6 @@ pub(crate) struct Function {
     pub(crate) counts: (usize, usize),
     /// The implementation. A method gets its receiver as the first argument.
     pub(crate) run: Run,
-    /// The feature level of the first release that has the function.
-    pub(crate) level: u32,
-}
-
-impl Function {
-    /// Sets the feature level. Every function that 0.1.0 lacks needs this.
-    const fn since(self, level: u32) -> Self {
-        Self { level, ..self }
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,12 +45,12 @@ type Run = fn(&[Value], &mut Cost<'_>) -> Result<Value, Failure>;
 
 /// Returns a function that is called as `value.name(…)`.
 const fn method_function(name: &'static str, min: usize, max: usize, run: Run) -> Function {
-    Function { name, style: Style::Method, counts: (min, max), run, level: level::FIRST }
+    Function { name, style: Style::Method, counts: (min, max), run }
 }
 
 /// Returns a function that is called as `name(…)`.
 const fn free_function(name: &'static str, min: usize, max: usize, run: Run) -> Function {
-    Function { name, style: Style::Global, counts: (min, max), run, level: level::FIRST }
+    Function { name, style: Style::Global, counts: (min, max), run }
 }
 
 const TOPICS: [&[Function]; 10] = [
@@ -142,15 +132,4 @@ fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
 fn position(value: &Value, length: usize, cost: &mut Cost<'_>) -> Result<usize, Failure> {
     let position = usize::try_from(to_integer(value, cost)?).ok().filter(|position| *position <= length);
     position.ok_or_else(|| Failure::invalid("a position is outside the text or list"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_functions_of_the_first_release_have_level_1() {
-        let count = all().filter(|function| function.level == level::FIRST).count();
-        assert_eq!(count, 65, "give a new function its feature level with `since`");
-    }
 }

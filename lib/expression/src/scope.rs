@@ -2,16 +2,12 @@
 
 use std::{fmt, sync::Arc};
 
-use crate::level;
-
 /// A name in a [`Scope`], such as `body` or `request.method`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Name {
     text: Box<str>,
     index: usize,
     is_lookup: bool,
-    /// See [`Scope::since`].
-    pub(crate) level: u32,
 }
 
 impl Name {
@@ -83,16 +79,6 @@ impl Scope {
         self.with(name, true)
     }
 
-    /// Sets the feature level of the name that was added last. A name needs this if a field of an
-    /// earlier release gets it. See [`measure_level`](crate::measure_level).
-    #[must_use]
-    pub fn since(mut self, level: u32) -> Self {
-        if let Some(name) = Arc::make_mut(&mut self.names).last_mut() {
-            name.level = level;
-        }
-        self
-    }
-
     /// Adds the values of `request`, such as `request.method`, and lookups for `request.query`,
     /// `headers`, `params` and `cookies`.
     #[must_use]
@@ -108,9 +94,8 @@ impl Scope {
             "request.address",
             "request.id",
         ];
-        let lookups = ["request.query", "request.headers", "request.params"];
-        let scope = lookups.into_iter().fold(values.into_iter().fold(self, Self::value), Self::lookup);
-        scope.lookup("request.cookies").since(2)
+        let lookups = ["request.query", "request.headers", "request.params", "request.cookies"];
+        lookups.into_iter().fold(values.into_iter().fold(self, Self::value), Self::lookup)
     }
 
     /// Adds `response.status`, and a lookup for `response.headers`.
@@ -133,12 +118,7 @@ impl Scope {
 
     fn with(mut self, name: &str, is_lookup: bool) -> Self {
         let index = self.names.len();
-        Arc::make_mut(&mut self.names).push(Name {
-            text: name.into(),
-            index,
-            is_lookup,
-            level: level::FIRST,
-        });
+        Arc::make_mut(&mut self.names).push(Name { text: name.into(), index, is_lookup });
         self
     }
 }

@@ -115,9 +115,17 @@ mod tests {
         marks.feature_level(&[put]).level
     }
 
+    /// Returns the marks of a later release with a new field of routes, and a new kind.
+    fn later_marks() -> Marks {
+        let mut schemas = components(&[]);
+        schemas[component(Kind::Route)]["properties"]["canary"][MARK] = 2.into();
+        schemas[component(Kind::FloatingIp)][MARK] = 2.into();
+        Marks::from_schemas(schemas)
+    }
+
     #[test]
-    fn only_a_route_with_a_canary_needs_level_2() {
-        let marks = Marks::new(&[]);
+    fn only_a_route_with_the_marked_field_needs_its_level() {
+        let marks = later_marks();
         assert_eq!(level(&marks, Kind::Route, &json!({"upstream": "a", "canary": {"upstream": "b"}})), 2);
         let named_canary = json!({"upstream": "canary", "respond": {"headers": {"canary": "1"}}});
         assert_eq!(level(&marks, Kind::Route, &named_canary), 1);
@@ -127,26 +135,11 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_of_an_upstream_needs_level_2() {
-        let marks = Marks::new(&[]);
-        assert_eq!(level(&marks, Kind::Route, &json!({"upstreams": [{"upstream": "a"}]})), 1);
-        assert_eq!(level(&marks, Kind::Route, &json!({"upstreams": [{"upstream": "a", "when": "true"}]})), 2);
-    }
-
-    #[test]
-    fn webhooks_and_secret_paths_need_level_2() {
-        let marks = Marks::new(&[]);
-        assert_eq!(level(&marks, Kind::Sink, &json!({"type": "otlp", "path": "/otlp"})), 1);
-        assert_eq!(level(&marks, Kind::Sink, &json!({"type": "otlp", "path": {"secret": "a"}})), 2);
-        assert_eq!(level(&marks, Kind::Sink, &json!({"type": "webhook"})), 2);
-    }
-
-    #[test]
-    fn every_operation_on_a_floating_ip_needs_level_2() {
-        let marks = Marks::new(&[]);
+    fn every_operation_on_a_marked_kind_needs_its_level() {
+        let marks = later_marks();
         assert_eq!(level(&marks, Kind::FloatingIp, &json!({"ip": "192.0.2.100"})), 2);
         let delete = Op::Delete { kind: Kind::FloatingIp, name: Name::new("a").unwrap() };
-        assert_eq!(marks.feature_level(&[delete]), FeatureLevel::second_release());
+        assert_eq!(marks.feature_level(&[delete]).level, 2);
     }
 
     #[test]

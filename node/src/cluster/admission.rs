@@ -22,19 +22,14 @@ impl Checks {
 }
 
 impl Admission for Checks {
-    fn check(&self, config: &Config, change: &Change) -> Result<FeatureLevel, Vec<Violation>> {
-        let (violations, level) = compile(&self.0, config, change);
-        if violations.is_empty() { Ok(FeatureLevel::from_number(level.into())) } else { Err(violations) }
+    fn check(&self, config: &Config, change: &Change) -> Result<(), Vec<Violation>> {
+        let violations = violations(&self.0, config, change);
+        if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
 
-    fn recheck(&self, config: &Config, change: &Change) -> Result<FeatureLevel, Vec<Violation>> {
+    fn recheck(&self, config: &Config, change: &Change) -> Result<(), Vec<Violation>> {
         let violations = model_violations(&self.0, config, change);
-        // Nothing is compiled, so the expressions may have any level.
-        if violations.is_empty() {
-            Ok(FeatureLevel::from_number(FEATURE_LEVEL.into()))
-        } else {
-            Err(violations)
-        }
+        if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {
@@ -53,7 +48,7 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
     match change {
         // Debug builds can simulate a later release, in which freezing is the new feature.
         ClusterChange::Freeze { .. } if supported_level() > FEATURE_LEVEL => {
-            FeatureLevel { level: supported_level(), version: "99.0.0".to_owned() }
+            FeatureLevel::from_number(supported_level().into())
         }
         ClusterChange::Form { .. }
         | ClusterChange::Admit { .. }
@@ -75,10 +70,10 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         | ClusterChange::AuditDelivered { .. }
         | ClusterChange::Purge { .. }
         | ClusterChange::ResetUsage { .. }
-        | ClusterChange::DeleteUsage { .. } => FeatureLevel::first_release(),
-        ClusterChange::ServeOnAllNodes { .. }
+        | ClusterChange::DeleteUsage { .. }
+        | ClusterChange::ServeOnAllNodes { .. }
         | ClusterChange::SetDefaultGuard { .. }
-        | ClusterChange::SetCanary { .. } => FeatureLevel::second_release(),
+        | ClusterChange::SetCanary { .. } => FeatureLevel::first_release(),
     }
 }
 
@@ -88,13 +83,7 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
 ///
 /// The check blocks this thread, and runs on another one with a small stack.
 pub(crate) fn violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
-    compile(catalog, config, change).0
-}
-
-/// Returns the [`violations`] of a change, and the feature level of its expressions.
-fn compile(catalog: &Catalog, config: &Config, change: &Change) -> (Vec<Violation>, u32) {
-    let check = || gateway::measure_level(|| find_violations(catalog, config, change));
-    panics::with_stack("check", panics::CHECK_STACK_BYTES, check)
+    panics::with_stack("check", panics::CHECK_STACK_BYTES, || find_violations(catalog, config, change))
 }
 
 /// Like [`violations`], without those of the data plane. It compiles nothing.
@@ -128,40 +117,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn the_compiler_finds_the_level_of_expressions() {
-        let put = |kind, spec: serde_json::Value| Op::Put {
-            kind,
-            name: Name::new("a").unwrap(),
-            doc: document::canonical(&spec),
-        };
-        let authorize =
-            |when: &str| put(Kind::Policy, json!({"type": "authorize", "allow": [{"when": when}]}));
-        let route = |text: &str| {
-            let route = json!({"upstream": "a", "request": {"headers": {"set": {"a": text}}}});
-            vec![
-                put(Kind::Upstream, json!({"targets": [{"address": "10.0.0.1:80"}]})),
-                put(Kind::Route, route),
-            ]
-        };
-        let transform = json!({"type": "transform", "request": {"edit": {"set": {"a": "body.b"}}}});
-        let limit = json!({"type": "rate-limit", "limit": {"requests": 10, "per": "1s"}});
-        let group = json!({"policies": {"a": {"cost": {"expression": {"value": "body.a", "max": 5}}}}});
-        let checks = Checks::new(policies::standard());
-        for (ops, expected) in [
-            (vec![authorize("request.path == 'raw_body'")], 1),
-            (vec![authorize("(request).cookies.a == 'b'")], 2),
-            (vec![authorize("body.a == 1")], 2),
-            (vec![put(Kind::Policy, transform)], 1),
-            (vec![put(Kind::Policy, limit), put(Kind::Group, group)], 2),
-            (route("hex.encode(request.path)"), 1),
-            (route("{hex.encode(request.path)}"), 2),
-        ] {
-            let change = Change { base: Revision(0), ops };
-            assert_eq!(checks.check(&Config::default(), &change).unwrap().level, expected, "{change:?}");
-        }
-    }
 
     #[test]
     fn a_misspelled_upstream_is_reported_once() {

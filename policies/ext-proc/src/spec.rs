@@ -14,7 +14,6 @@ const BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Lets your own gRPC service check and change requests and responses (Envoy's `ext_proc`).
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("x-level" = 2))]
 pub(crate) struct Spec {
     /// Name of the upstream with the processor. It needs `protocol: http2`.
     pub(crate) upstream: Name,

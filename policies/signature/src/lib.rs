@@ -34,7 +34,6 @@ pub fn register(catalog: Catalog) -> Catalog {
 /// Accepts only webhooks with a valid signature: GitHub, Stripe or Standard Webhooks.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("x-level" = 2))]
 struct Spec {
     /// How the sender signs its requests.
     format: Format,

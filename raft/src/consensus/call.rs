@@ -40,14 +40,11 @@ impl Consensus {
             };
             self.check_leader(leader, |admission| edit.feature_level(admission))?;
             let config = self.config().borrow().clone();
-            let compiled = prechecked.get_or_try_init(|| self.proposer().precheck(config, edit)).await?;
-            if let Some(level) = compiled {
-                self.check_leader(leader, |_| level.clone())?;
-            }
+            let is_valid = *prechecked.get_or_try_init(|| self.proposer().precheck(config, edit)).await?;
             match self.unless_replaced(leader, self.forward_to(leader, left)?.change(edit.clone())).await {
                 // Don't retry: against a newer config, the leader's check may have got further than
                 // the local one, and crashed the leader.
-                Err(ForwardError::Lost) if compiled.is_none() => Err(Error::TimedOut(timeout).into()),
+                Err(ForwardError::Lost) if !is_valid => Err(Error::TimedOut(timeout).into()),
                 answer => answer,
             }
         };

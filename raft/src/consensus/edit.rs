@@ -10,21 +10,20 @@ use crate::state::types::Command;
 
 /// Checks changes on the leader before they are proposed. Implemented by the rest of the node.
 pub trait Admission: Send + Sync + 'static {
-    /// Checks a change, and returns the feature level of the parts that the check compiles, such as
-    /// expressions.
+    /// Checks a change.
     ///
     /// # Errors
     /// All violations of the rules that `change` would cause in `config`.
-    fn check(&self, config: &Config, change: &Change) -> Result<FeatureLevel, Vec<Violation>>;
+    fn check(&self, config: &Config, change: &Change) -> Result<(), Vec<Violation>>;
 
     /// Like [`Self::check`], for a change that its first node has checked. It must not compile the
     /// change, because a crash would end one leader after another.
-    fn recheck(&self, config: &Config, change: &Change) -> Result<FeatureLevel, Vec<Violation>> {
+    fn recheck(&self, config: &Config, change: &Change) -> Result<(), Vec<Violation>> {
         self.check(config, change)
     }
 
     /// Returns the feature level needed to read `command`. The leader writes it into the log entry,
-    /// or the level from [`Self::check`] if that is higher. So followers don't have to compute it.
+    /// so followers don't have to compute it.
     fn feature_level(&self, _command: &Command) -> FeatureLevel {
         FeatureLevel::first_release()
     }
@@ -59,9 +58,7 @@ pub struct Edit {
 impl Edit {
     /// Returns the feature level needed to read the log entry of this edit.
     pub(crate) fn feature_level(&self, admission: &dyn Admission) -> FeatureLevel {
-        let command = Command::Change(Change { ops: self.ops.clone(), ..Change::default() });
-        let (of_ops, of_guards) = (admission.feature_level(&command), FeatureLevel::second_release());
-        if self.guard.is_some() && of_guards.level > of_ops.level { of_guards } else { of_ops }
+        admission.feature_level(&Command::Change(Change { ops: self.ops.clone(), ..Change::default() }))
     }
 
     /// True if the cluster may revert the change by itself.
@@ -75,7 +72,7 @@ impl Edit {
         admission: &dyn Admission,
         config: &Config,
         change: &Change,
-    ) -> Result<FeatureLevel, Vec<Violation>> {
+    ) -> Result<(), Vec<Violation>> {
         match self.guard.as_ref().and_then(|guard| guard.first_node) {
             Some(_) => admission.recheck(config, change),
             None => admission.check(config, change),

@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::StreamExt;
-use model::{Change, Config, NodeId, Outcome, Revision, feature::FeatureLevel};
+use model::{Change, Config, NodeId, Outcome, Revision};
 use openraft::{
     Instant as _, Raft,
     async_runtime::WatchReceiver,
@@ -124,17 +124,12 @@ impl Proposer {
         &*self.admission
     }
 
-    /// Runs the leader's check of an edit on this node. Returns the level from [`Admission::check`],
-    /// or `None` for an invalid edit.
-    pub(crate) async fn precheck(
-        &self,
-        config: Arc<Config>,
-        edit: &Edit,
-    ) -> Result<Option<FeatureLevel>, Error> {
+    /// Runs the leader's check of an edit on this node. Returns `true` if the edit is valid.
+    pub(crate) async fn precheck(&self, config: Arc<Config>, edit: &Edit) -> Result<bool, Error> {
         let change = Change { base: config.revision, ops: edit.ops.clone() };
         let (admission, edit) = (self.admission.clone(), edit.clone());
         let checking = move || catch_panic(|| edit.check(&*admission, &config, &change));
-        Ok(blocking::run(checking).await??.ok())
+        Ok(blocking::run(checking).await??.is_ok())
     }
 
     /// Checks, proposes and commits an edit, if this node is the leader.

@@ -223,7 +223,7 @@ async fn a_feature_is_used_once_every_member_supports_it() {
         let refused = through.consensus.cluster_change(freeze.clone(), "test", None, LONG).await;
         let Err(Error::Refused { code: Code::Unavailable, reason }) = refused else { panic!("{refused:?}") };
         assert!(reason.contains(&format!("upgrade node {}", second.address)), "{reason}");
-        let refused = through.consensus.change(edit("new-function"), LONG).await;
+        let refused = through.consensus.change(edit("new-field"), LONG).await;
         assert!(matches!(&refused, Err(Error::Refused { reason, .. }) if reason.contains("upgrade node")));
     }
     assert_eq!(first.consensus.cluster().borrow().feature_level.level, 0);

@@ -94,27 +94,24 @@ impl Ca {
     }
 }
 
-/// Rejects objects with "bad" in their name. Only a freeze and the object `new-function` have
+/// Rejects objects with "bad" in their name. Only a freeze and the object `new-field` have
 /// level 1, so a node with level 0 is like an older build that can read everything else.
 struct NoBadNames;
 
 impl Admission for NoBadNames {
-    fn check(&self, _: &Config, change: &Change) -> Result<FeatureLevel, Vec<Violation>> {
+    fn check(&self, _: &Config, change: &Change) -> Result<(), Vec<Violation>> {
         let bad = change.ops.iter().filter(|op| op.target().1.as_str().contains("bad"));
         let violations: Vec<Violation> =
             bad.map(|op| Violation { path: op.target().1.to_string(), message: "is bad".into() }).collect();
-        if !violations.is_empty() {
-            return Err(violations);
-        }
-        let is_new = change.ops.iter().any(|op| op.target().1.as_str() == "new-function");
-        Ok(if is_new { FeatureLevel::first_release() } else { FeatureLevel::default() })
+        if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {
-        match command {
-            Command::Cluster(ClusterChange::Freeze { .. }) => FeatureLevel::first_release(),
-            _ => FeatureLevel::default(),
-        }
+        let is_new = match command {
+            Command::Change(change) => change.ops.iter().any(|op| op.target().1.as_str() == "new-field"),
+            command => matches!(command, Command::Cluster(ClusterChange::Freeze { .. })),
+        };
+        if is_new { FeatureLevel::first_release() } else { FeatureLevel::default() }
     }
 }
 

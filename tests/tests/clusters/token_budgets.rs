@@ -74,11 +74,7 @@ impl Budget {
             "routes": {"all": {"policies": ["tokens"], "upstream": "llm"}},
         });
         let apply = json!({"document": document.to_string()});
-        // The change needs a feature level, which the cluster reaches shortly after it has formed.
-        until("the config is applied", || {
-            let answer = cluster.admin(0).ask("POST", "/v1/apply?wait=all", &apply).ok()?;
-            (answer.status == 200).then_some(())
-        });
+        cluster.admin(0).must("POST", "/v1/apply?wait=all", &apply);
         let budget = Self { cluster, gate };
         budget.wait_until_connected();
         budget

@@ -2,17 +2,16 @@
 //! one is used, all nodes can return to the older build (docs/adr/0033).
 //!
 //! The older build is the real `gwnode`. With `PHALANX_FEATURE_LEVEL`, a debug build simulates the
-//! first release, or the next release, in which freezing the config is the new feature.
+//! next release, in which freezing the config is the new feature.
 
 use phalanx_tests::{Cluster, Load, Node, Origin, until};
 use serde_json::{Value, json};
 
 /// The feature level of the real build.
-const FEATURE_LEVEL: u32 = 2;
+const FEATURE_LEVEL: u32 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Build {
-    First,
     Older,
     Newer,
 }
@@ -21,7 +20,6 @@ enum Build {
 fn install(node: &mut Node, build: Build) {
     let name = "PHALANX_FEATURE_LEVEL";
     match build {
-        Build::First => node.environment.insert(name.to_owned(), "1".to_owned()),
         Build::Older => node.environment.remove(name),
         Build::Newer => node.environment.insert(name.to_owned(), (FEATURE_LEVEL + 1).to_string()),
     };
@@ -47,42 +45,6 @@ fn freeze(cluster: &Cluster, index: usize) -> Option<String> {
 /// name.
 fn names_node(reason: &str, id: u64) -> bool {
     reason.split([' ', ',', ';']).any(|word| word.ends_with(&format!("#{id}")))
-}
-
-#[test]
-fn guards_and_canaries_wait_for_a_node_of_the_first_release() {
-    let (mut cluster, origin) = (Cluster::form(3), Origin::start());
-    cluster.route_to(&origin, 0);
-    let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
-    cluster.admin(0).must("PUT", "/v1/upstreams/next", &upstream);
-    replace(&mut cluster, 2, Build::First);
-    let old = cluster.admin(2).id();
-    until("all nodes know the levels of all nodes", || {
-        let knows = |index: usize| cluster.admin(index).status()["held_back_by"] == json!([old]);
-        (knows(0) && knows(1)).then_some(())
-    });
-    let canary = json!({"upstream": "origin", "canary": {"upstream": "next"}});
-    for (target, body) in [
-        ("/v1/routes/all?guard=10s", &json!({"upstream": "next"})),
-        ("/v1/cluster/guard", &json!({"duration": "10s"})),
-        ("/v1/routes/all", &canary),
-    ] {
-        until("the cluster names the node to upgrade", || {
-            let refused = cluster.admin(0).ask("PUT", target, body).expect("the node responds");
-            assert_eq!(refused.status, 503, "{target}");
-            let reason = refused.json()["detail"].as_str().expect("a reason").to_owned();
-            (reason.contains("0.2.0 on every node: upgrade") && names_node(&reason, old)).then_some(())
-        });
-    }
-    assert_eq!(cluster.admin(0).put_route("canary", "10s").status, 200);
-
-    replace(&mut cluster, 2, Build::Older);
-    assert_eq!(cluster.admin(0).put_route("upgraded", "10s").status, 200);
-    assert_eq!(cluster.admin(0).status()["feature_level"], 1, "ordinary changes raise nothing");
-    until("the last node is upgraded, so a route can have a canary", || {
-        (cluster.admin(0).ask("PUT", "/v1/routes/all", &canary).ok()?.status == 200).then_some(())
-    });
-    until("the level has risen", || (cluster.admin(0).status()["feature_level"] == 2).then_some(()));
 }
 
 #[test]

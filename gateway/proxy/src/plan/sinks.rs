@@ -256,7 +256,6 @@ fn compile_lines(
     let added = || policy_fields.iter().map(|field| field.name());
     for (at, name) in spec.omit.iter().enumerate() {
         if let Some(field) = Field::from_name(name) {
-            expression::require_level(field.level());
             fields = fields.without(field);
         } else if let Some(name) = added().find(|added| *added == name.as_str()) {
             omitted.push(name);

@@ -7,7 +7,7 @@ use crate::{
     LOOPS_MAX,
     code::{Code, Loop, LoopKind},
     failure::Span,
-    function, level,
+    function,
     suggest::nearest,
     syntax::{Form, Tree},
 };
@@ -90,7 +90,6 @@ impl<'c> Compiler<'c> {
         let codes = self.arguments(name, arguments);
         if let Some(function) = function::global(name) {
             self.check_count(name, arguments.len(), function.counts, at);
-            level::require_level(function.level);
             return Code::Call(function, codes, at);
         }
         let message = if function::method(name).is_some() || LOOPS.iter().any(|(known, ..)| *known == name) {
@@ -106,7 +105,6 @@ impl<'c> Compiler<'c> {
         codes.extend(arguments.iter().map(|tree| self.code(tree)));
         if let Some(function) = function::method(name) {
             self.check_count(name, arguments.len(), function.counts, at);
-            level::require_level(function.level);
             return Code::Call(function, codes.into(), at);
         }
         let message = if function::global(name).is_some() {

@@ -5,7 +5,6 @@ use crate::{
     Value,
     code::Code,
     failure::Span,
-    level,
     suggest::nearest,
     syntax::{Form, Relation, Tree},
     value::{Kind, Type},
@@ -157,7 +156,6 @@ impl<'c> Compiler<'c> {
             return known;
         }
         let name = self.scope.names()[index].clone();
-        level::require_level(name.level);
         self.names.push(name);
         self.names.len() - 1
     }

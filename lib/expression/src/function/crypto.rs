@@ -7,15 +7,13 @@ use super::{Function, binary, free_function};
 use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 7] = [
-    free_function("hmac.sha1", 2, 2, |values, cost| sign(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, values, cost))
-        .since(2),
-    free_function("hmac.sha256", 2, 2, |values, cost| sign(hmac::HMAC_SHA256, values, cost)).since(2),
-    free_function("hmac.sha512", 2, 2, |values, cost| sign(hmac::HMAC_SHA512, values, cost)).since(2),
-    free_function("secureEquals", 2, 2, secure_equals).since(2),
-    free_function("sha1", 1, 1, |values, cost| hash(&digest::SHA1_FOR_LEGACY_USE_ONLY, values, cost))
-        .since(2),
-    free_function("sha256", 1, 1, |values, cost| hash(&digest::SHA256, values, cost)).since(2),
-    free_function("sha512", 1, 1, |values, cost| hash(&digest::SHA512, values, cost)).since(2),
+    free_function("hmac.sha1", 2, 2, |values, cost| sign(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, values, cost)),
+    free_function("hmac.sha256", 2, 2, |values, cost| sign(hmac::HMAC_SHA256, values, cost)),
+    free_function("hmac.sha512", 2, 2, |values, cost| sign(hmac::HMAC_SHA512, values, cost)),
+    free_function("secureEquals", 2, 2, secure_equals),
+    free_function("sha1", 1, 1, |values, cost| hash(&digest::SHA1_FOR_LEGACY_USE_ONLY, values, cost)),
+    free_function("sha256", 1, 1, |values, cost| hash(&digest::SHA256, values, cost)),
+    free_function("sha512", 1, 1, |values, cost| hash(&digest::SHA512, values, cost)),
 ];
 
 /// The cost of starting and finishing a hash.

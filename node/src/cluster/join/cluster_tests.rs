@@ -5,7 +5,6 @@ use gateway::Registry;
 use model::{
     Change, Config, NodeId, Revision, Violation,
     cluster::{ClusterChange, ClusterOutcome},
-    feature::FeatureLevel,
 };
 use raft::{Admission, Consensus, Settings, Storage};
 use tempfile::TempDir;
@@ -25,8 +24,8 @@ use crate::{
 struct Anything;
 
 impl Admission for Anything {
-    fn check(&self, _: &Config, _: &Change) -> Result<FeatureLevel, Vec<Violation>> {
-        Ok(FeatureLevel::first_release())
+    fn check(&self, _: &Config, _: &Change) -> Result<(), Vec<Violation>> {
+        Ok(())
     }
 }
 

@@ -153,7 +153,6 @@ enum CostSource {
     /// An expression about the request.
     Expression(CostComputed),
     /// The usage in the body of the upstream's response.
-    #[schemars(extend("x-level" = 2))]
     ResponseBody(BodyCostSpec),
 }
 

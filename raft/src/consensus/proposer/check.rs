@@ -208,15 +208,14 @@ impl ProjectedState<'_> {
         match proposal {
             Proposal::Request(request) => supported(self.admission.feature_level(&request.command)),
             Proposal::Edit(edit) => {
-                let to_read = supported(edit.feature_level(self.admission))?;
-                let to_compile = supported(self.check_edit(edit)?)?;
-                Ok(to_read.max(to_compile))
+                let level = supported(edit.feature_level(self.admission))?;
+                self.check_edit(edit)?;
+                Ok(level)
             }
         }
     }
 
-    /// Checks an edit, and returns the level from [`Admission::check`].
-    fn check_edit(&self, edit: &Edit) -> Result<FeatureLevel, Error> {
+    fn check_edit(&self, edit: &Edit) -> Result<(), Error> {
         // A certificate must not expire because admins have stopped their own changes.
         let is_renewal = self.is_renewal(edit);
         if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
@@ -234,16 +233,13 @@ impl ProjectedState<'_> {
         }
         self.check_expectations(edit)?;
         let change = Change { base: self.config.revision, ops: edit.ops.clone() };
-        let (level, mut violations) = match catch_panic(|| edit.check(self.admission, &self.config, &change))?
-        {
-            Ok(level) => (level, Vec::new()),
-            Err(violations) => (FeatureLevel::default(), violations),
-        };
+        let checked = catch_panic(|| edit.check(self.admission, &self.config, &change))?;
+        let mut violations = checked.err().unwrap_or_default();
         // A member that has joined in the meantime must not block an automatic revert.
         if edit.reverts_unconfirmed.is_none() {
             violations.extend(model::check::floating_ips_of_members(&edit.ops, self.cluster));
         }
-        if violations.is_empty() { Ok(level) } else { Err(Error::Invalid(violations)) }
+        if violations.is_empty() { Ok(()) } else { Err(Error::Invalid(violations)) }
     }
 
     /// Applies an edit that has passed its check, and returns the request to propose.

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use model::{Change, Config, NodeId, Violation, feature::FeatureLevel, usage::NodeProcess};
+use model::{Change, Config, NodeId, Violation, usage::NodeProcess};
 use tokio::time::Instant;
 
 use super::{
@@ -31,8 +31,8 @@ pub(super) const CLUSTER: &str = "simulated";
 struct AdmitAll;
 
 impl Admission for AdmitAll {
-    fn check(&self, _: &Config, _: &Change) -> Result<FeatureLevel, Vec<Violation>> {
-        Ok(FeatureLevel::first_release())
+    fn check(&self, _: &Config, _: &Change) -> Result<(), Vec<Violation>> {
+        Ok(())
     }
 }
 

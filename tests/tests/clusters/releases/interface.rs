@@ -103,8 +103,15 @@ impl Interface {
         Walk { interface: self, usage, root, references: Vec::new() }.visit(path, schema, 0);
     }
 
+    /// True if the value at the path of this fact can be an object.
+    fn allows_object(&self, fact: &Fact) -> bool {
+        let claim = Claim::Allows("object".to_owned());
+        self.0.contains_key(&Fact { usage: fact.usage, path: fact.path.clone(), claim })
+    }
+
     /// Returns the differences from a release with this feature level that break compatibility.
-    pub(super) fn violations(&self, released: &Self, released_level: u64) -> Vec<String> {
+    /// Without a level, the release never shares a cluster with this build, so new parts need no mark.
+    pub(super) fn violations(&self, released: &Self, released_level: Option<u64>) -> Vec<String> {
         let describe = |fact: &Fact| match &fact.claim {
             Claim::Exists => fact.path.clone(),
             Claim::Allows(value) => format!("{} = {value}", fact.path),
@@ -118,15 +125,17 @@ impl Interface {
             }
         }
         for (fact, level) in &self.0 {
-            if released.0.contains_key(fact) || *level > released_level || fact.usage == Usage::Output {
+            let is_marked = released_level.is_some_and(|released| *level > released);
+            if released.0.contains_key(fact) || is_marked || fact.usage == Usage::Output {
                 continue;
             }
             if is_requirement(fact) {
                 let parent = Fact { usage: fact.usage, path: fact.path.clone(), claim: Claim::Exists };
-                if released.0.contains_key(&parent) {
+                let is_new_form = self.allows_object(fact) && !released.allows_object(fact);
+                if released.0.contains_key(&parent) && !is_new_form {
                     found.push(format!("newly required: {}", describe(fact)));
                 }
-            } else if fact.usage == Usage::Stored {
+            } else if fact.usage == Usage::Stored && released_level.is_some() {
                 found.push(format!("new without x-level: {}", describe(fact)));
             }
         }

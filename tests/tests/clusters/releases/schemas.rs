@@ -1,5 +1,5 @@
-//! The config, the admin API, the settings and the metrics keep all that a release had, and new parts
-//! of the config have a feature level (ADR 0033).
+//! The config, the admin API, the settings and the metrics keep all that a release had, except for the
+//! intended removals. New parts of the config have a feature level (ADR 0033).
 
 use std::process::Command;
 
@@ -8,6 +8,13 @@ use serde_json::{Value, json};
 
 use super::{interface::Interface, read_json, unpack_all};
 
+/// The intended removals, each as a part of the text of its violations. The changelog must say what
+/// users have to do.
+const REMOVED: &[&str] = &[];
+
+/// This version was never published, so no cluster has both its nodes and later ones.
+const UNPUBLISHED: &str = "0.1.0";
+
 #[test]
 fn the_schemas_are_compatible_with_each_release() {
     let dir = tempfile::tempdir().unwrap();
@@ -15,16 +22,24 @@ fn the_schemas_are_compatible_with_each_release() {
     assert!(described.status.success(), "{}", String::from_utf8_lossy(&described.stderr));
     let described: Value = serde_json::from_slice(&described.stdout).unwrap();
     let current = Interface::new(&described);
+    let mut violations = Vec::new();
     for release in unpack_all("schemas") {
         let released = read_json(&release.path().join("described.json"));
-        let level = released["feature_level"].as_u64().unwrap();
-        let violations = current.violations(&Interface::new(&released), level);
-        assert!(
-            violations.is_empty(),
-            "see docs/reference/compatibility.md. New parts need an x-level above {level} (ADR 0033):\n{}",
-            violations.join("\n")
-        );
+        let is_published = !release.path().file_name().unwrap().to_str().unwrap().starts_with(UNPUBLISHED);
+        let level = is_published.then(|| released["feature_level"].as_u64().unwrap());
+        violations.extend(current.violations(&Interface::new(&released), level));
     }
+    let is_removal = |violation: &str, part: &str| violation.starts_with("removed: ") && violation.contains(part);
+    for part in REMOVED {
+        assert!(violations.iter().any(|violation| is_removal(violation, part)), "{part} was not removed");
+    }
+    violations.retain(|violation| !REMOVED.iter().any(|part| is_removal(violation, part)));
+    assert!(
+        violations.is_empty(),
+        "see docs/reference/compatibility.md. List intended removals in REMOVED. New parts need an x-level \
+         above the released level (ADR 0033):\n{}",
+        violations.join("\n")
+    );
 }
 
 fn policy_type(name: &str, schema: &Value) -> Value {
@@ -62,7 +77,7 @@ fn violations_after(changes: &[(&str, Value)]) -> Vec<String> {
             parent => parent[name.replace("~1", "/")] = value.clone(),
         }
     }
-    Interface::new(&changed).violations(&Interface::new(&released()), 1)
+    Interface::new(&changed).violations(&Interface::new(&released()), Some(1))
 }
 
 #[test]
@@ -120,6 +135,17 @@ fn removed_and_newly_required_parts_are_violations() {
         let found = violations_after(&[(pointer, value)]);
         assert!(found.iter().any(|violation| violation == expected), "{expected}: {found:?}");
     }
+}
+
+#[test]
+fn without_a_released_level_additions_need_no_mark_but_removals_are_violations() {
+    let mut changed = released();
+    let route = &mut changed["schema"]["$defs"]["Route"]["properties"];
+    route["new"] = json!({});
+    route["port"] = json!({"anyOf": [{"type": "integer"}, {"type": "object", "required": ["secret"]}]});
+    route["mode"]["oneOf"] = json!([]);
+    let found = Interface::new(&changed).violations(&Interface::new(&released()), None);
+    assert_eq!(found, ["removed: config.routes.*.mode = \"a\""]);
 }
 
 #[test]

@@ -91,13 +91,6 @@ fields! {
     Revision "revision",
 }
 
-impl Field {
-    /// Returns the feature level that a config needs to name this field.
-    pub fn level(self) -> u32 {
-        if matches!(self, Self::Cost) { 2 } else { 1 }
-    }
-}
-
 /// A set of fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fields<'a> {

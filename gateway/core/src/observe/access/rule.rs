@@ -59,7 +59,7 @@ impl Condition {
     /// can read `policy_fields` and the fields of the proxy.
     pub(crate) fn new(text: &str, policy_fields: &[LogField], cost_max: u64) -> Result<Self, Vec<Problem>> {
         let fields = Field::ALL.iter().filter(|field| !matches!(field, Field::Timestamp | Field::Steps));
-        let scope = fields.fold(Scope::new(), |scope, field| scope.value(field.name()).since(field.level()));
+        let scope = fields.fold(Scope::new(), |scope, field| scope.value(field.name()));
         let scope = policy_fields.iter().fold(scope, |scope, field| scope.value(field.name()));
         let program = Program::compile(text, &scope)?;
         let is_by_status = program.names().iter().all(|name| name.as_str() == Field::Status.name());
