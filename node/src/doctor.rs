@@ -23,7 +23,6 @@ mod routes;
 mod settings;
 mod sinks;
 mod targets;
-mod wire;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -92,7 +91,6 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 13] = [
 
 /// The result of running all checks on one node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(from = "wire::WireReport", into = "wire::WireReport")]
 pub(crate) struct CheckReport {
     pub(crate) problems: Vec<FoundProblem>,
     /// The settings that should be the same on all nodes, as text.

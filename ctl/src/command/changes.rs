@@ -97,7 +97,7 @@ fn format_reroutes(reroutes: &[Reroute]) -> String {
     let name = |route: &Option<Name>| route.as_ref().map_or_else(|| "(no route)".to_owned(), Name::to_string);
     let mut text = "Recent requests that would get another route:\n".to_owned();
     for Reroute { from, to, share, examples, .. } in reroutes {
-        // Nodes of version 0.1.0 send no share.
+        // The share is 0 if the requests are older than the time that it covers.
         let share = if *share > 0.0 { format!(": {}", format::share(*share)) } else { String::new() };
         let example = format_example(examples);
         text.push_str(&format!("  {} -> {}{share}{example}\n", name(from), name(to)));
@@ -180,7 +180,7 @@ Recent requests that would get another route:
         let planned = json!({
             "revision": 7, "changed": false, "counts": {"create": 1, "update": 0, "delete": 0},
             "unprotected": [{"from": "pay", "to": "pay", "policies": ["keys"], "share": 0.5, "examples": []}],
-            "reroutes": [{"from": "legacy", "to": null, "samples": 2, "examples": ["GET a/v1"]}],
+            "reroutes": [{"from": "legacy", "to": null, "samples": 2, "share": 0, "examples": ["GET a/v1"]}],
         });
         let text = format_plan(&serde_json::from_value(planned).unwrap());
         assert!(text.contains("  pay loses the policy keys: "), "{text}");

@@ -102,8 +102,7 @@ static HEAD: LazyLock<Scope> = LazyLock::new(|| {
 });
 static RESPONSE_HEAD: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().response());
 static REQUEST: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body"));
-static BODY: LazyLock<Scope> =
-    LazyLock::new(|| HEAD.clone().value("body").value("raw_body"));
+static BODY: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body").value("raw_body"));
 static RESPONSE: LazyLock<Scope> = LazyLock::new(|| REQUEST.clone().response());
 
 /// Returns the variables for an expression about a request whose body is not read.

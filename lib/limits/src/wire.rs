@@ -30,12 +30,12 @@
 //! [`Record::last_at`], and [`Record::last_count`] minus 1.
 //!
 //! A counter with refunds is followed by an extension: another entry of type 3 with the same key, with
-//! [`Record::refunds`] in the place of the count, and with all bits set in the number of resets. Version
-//! 0.1.0 ignores such an entry, as it ignores every entry with an unknown number of resets.
+//! [`Record::refunds`] in the place of the count, and with all bits set in the number of resets. So
+//! counters without refunds stay small, and have the same form as in the files of earlier releases.
 //!
 //! Type 4 contains [queries](Query) of 16 bytes each: the key, the number, and the share, whose highest bit
 //! is [`Query::is_stored`]. Type 5 contains [replies](Reply) of 48 bytes each: a counter of type 3, its
-//! refunds, the number and the allowance. Only policies of feature level 2 cause them.
+//! refunds, the number and the allowance.
 
 use std::num::NonZeroU64;
 

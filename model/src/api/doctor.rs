@@ -30,15 +30,21 @@ macro_rules! problems {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
         pub enum ProblemKind {
             $(#[doc = $description] $problem,)*
+            /// A kind that only a newer node knows. The texts of the problem describe it.
+            #[serde(other)]
+            Other,
         }
 
         impl ProblemKind {
-            /// All kinds, the most urgent first.
+            /// All kinds that this build looks for, the most urgent first.
             pub const ALL: &'static [Self] = &[$(Self::$problem),*];
 
             /// The name in metrics and in the admin API.
             pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$problem => stringify!($problem),)* }
+                match self {
+                    $(Self::$problem => stringify!($problem),)*
+                    Self::Other => "Other",
+                }
             }
         }
     };
@@ -168,4 +174,18 @@ pub struct ProblemReport {
     /// The nodes that have not answered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<NodeId>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_of_an_unknown_kind_keeps_its_texts() {
+        let problem = FoundProblem::new(ProblemKind::DiskFull, "subject", "what", "clients", "next");
+        let mut json = serde_json::to_value(&problem).unwrap();
+        json["problem"] = "OfALaterRelease".into();
+        let read: FoundProblem = serde_json::from_value(json).unwrap();
+        assert_eq!(read, FoundProblem { problem: ProblemKind::Other, ..problem });
+    }
 }

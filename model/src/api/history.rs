@@ -218,7 +218,6 @@ pub struct Reroute {
     /// The number of such requests among the samples that the nodes keep.
     pub samples: usize,
     /// Their share of all requests of the last one to two hours, from 0 to 1.
-    #[serde(default)]
     pub share: f64,
     /// Some of the requests, as `GET api.example/orders/{id}`. The most frequent is first.
     pub examples: Vec<String>,

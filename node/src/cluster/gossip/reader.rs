@@ -21,7 +21,7 @@ use crate::cluster::{counters::Counters, floating_ips::FloatingIps, health_gossi
 
 /// The capacity of chitchat's message queue. Excess messages are dropped, which gossip tolerates.
 const MESSAGES_MAX: usize = 256;
-/// A heartbeat is one byte of flags, and then the report about floating IPs, which 0.1.0 ignores.
+/// A heartbeat is one byte of flags, and then the report about floating IPs.
 /// This flag is set if the sender runs health checks.
 const RUNS_CHECKS: u8 = 1;
 /// The maximum number of datagrams that are read in a row before counters and health checks are

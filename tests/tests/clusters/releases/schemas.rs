@@ -29,7 +29,8 @@ fn the_schemas_are_compatible_with_each_release() {
         let level = is_published.then(|| released["feature_level"].as_u64().unwrap());
         violations.extend(current.violations(&Interface::new(&released), level));
     }
-    let is_removal = |violation: &str, part: &str| violation.starts_with("removed: ") && violation.contains(part);
+    let is_removal =
+        |violation: &str, part: &str| violation.starts_with("removed: ") && violation.contains(part);
     for part in REMOVED {
         assert!(violations.iter().any(|violation| is_removal(violation, part)), "{part} was not removed");
     }

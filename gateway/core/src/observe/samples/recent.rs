@@ -40,13 +40,7 @@ pub struct RecentRequest {
     listener: Listener,
     port: u16,
     is_trusted: bool,
-    #[serde(default = "weight_default")]
     weight: f64,
-}
-
-/// Nodes of version 0.1.0 send no weight, so their copies stand only for themselves.
-fn weight_default() -> f64 {
-    1.0
 }
 
 /// The names of the headers and query parameters that routes have conditions for.
@@ -381,12 +375,5 @@ mod tests {
         assert_eq!(weights(2 * HOUR_S), [1.0, 1.0, 6.0, 7.0]);
         assert_eq!(weights(3 * HOUR_S), [0.0, 0.0, 0.0]);
         assert!(RecentRequest::placeholder().with_head(|_| ()).is_none());
-    }
-
-    #[test]
-    fn a_copy_from_an_older_node_stands_for_itself() {
-        let mut json = serde_json::to_value(copy("/", &[]).unwrap()).unwrap();
-        json.as_object_mut().unwrap().remove("weight").unwrap();
-        assert_eq!(serde_json::from_value::<RecentRequest>(json).unwrap().weight(), 1.0);
     }
 }
