@@ -5,6 +5,8 @@ pub mod access;
 pub mod failures;
 pub mod metrics;
 pub mod queue;
+pub mod record;
+pub mod redact;
 pub mod samples;
 pub mod tap;
 pub mod trace;
@@ -17,7 +19,7 @@ use http::StatusCode;
 use crate::message::reason::Reason;
 
 /// How a request has ended.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Outcome {
     /// The status that the client got.
     pub status: StatusCode,

@@ -34,7 +34,7 @@ use gateway_core::{
     support::{Map, limits::Limits},
     tls::{certificates::Certificates, tickets::Tickets},
 };
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use imbl::{OrdMap, OrdSet};
 use model::{Config, Consumer, Name, Revision, key::StoredKey};
 use policy::{
@@ -247,6 +247,11 @@ impl Plan {
     /// Returns the declarations of the policies that run for a request.
     pub(crate) fn declarations<'p>(&'p self, matched: Matched<'p>) -> impl Iterator<Item = &'p Declaration> {
         matched.policies().filter_map(|name| Some(&self.policies.get(name)?.declaration))
+    }
+
+    /// Returns the headers from which policies read keys and tokens. They can have any name.
+    pub(crate) fn credential_headers(&self) -> Vec<HeaderName> {
+        self.policies.values().flat_map(|policy| policy.declaration.credential_headers()).collect()
     }
 
     /// Returns the counters of all policies that have them, with the policies' names.

@@ -221,10 +221,11 @@ impl<'a> Flow<'a> {
         if let Some((stream, upload)) = ending.stream.as_ref().zip(ending.upload.as_ref()) {
             upload.report_to(stream);
         }
-        ending.record.trail = Some(services.begin_trail(plan, connection, head, id));
+        let record = &mut ending.record;
+        services.trails.begin(&mut record.trail, id, connection.peer.ip(), plan.revision());
+        record.trail.read_head(head, connection.arrival().scheme(&head.headers) == Scheme::Https);
         if services.records_all(plan) {
-            ending.record.entry =
-                Some(services.begin_record(plan, connection, (&mut *head, upload.as_ref()), id));
+            services.begin_details(record, plan, connection, (&mut *head, upload.as_ref()));
         }
         self.call = Call::from_request(&head.method, &head.headers);
     }
@@ -278,18 +279,18 @@ impl<'a> Flow<'a> {
         let (route, found) = (matched.route, start.hop);
         // Read the address before policies can change `X-Forwarded-For`.
         let client = client_address(self.services, self.connection, &head.headers);
-        self.ending.record.client(client.nearest());
+        self.ending.record.trail.client = Some(client.nearest());
         let mut query = target.query.map(Cow::Borrowed);
         let (mut caller, mut new_path, mut hidden) = (None, None, HiddenCredentials::default());
         if route.needs_exchange() {
             self.matched = Some(matched);
             // The client may leave before the policies have decided.
-            self.ending.labels.verdict = Verdict::Refused;
+            self.ending.record.trail.verdict = Verdict::Refused;
             let authorized = self.authorize(&mut head, matched, target, client, start).await;
             // The time of the policies is a part of the latency.
             timer::refresh();
             let authorized = authorized?;
-            self.ending.labels.verdict = Verdict::Admitted;
+            self.ending.record.trail.verdict = Verdict::Admitted;
             (caller, new_path, hidden) = (authorized.caller, authorized.new_path, authorized.hidden);
             if let Some(changed) = authorized.changed_query {
                 query = changed.map(Cow::Owned);
@@ -320,7 +321,7 @@ impl<'a> Flow<'a> {
                 return Ok(self.finish_route_response(route, response));
             }
             Action::Respond(fixed) => {
-                self.ending.labels.is_fixed_response = true;
+                self.ending.record.trail.is_fixed_response = true;
                 return Ok(self.finish_route_response(route, build_fixed_response(fixed)));
             }
             Action::Compose(composition) => {
@@ -332,9 +333,8 @@ impl<'a> Flow<'a> {
             return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
         }
         let (upstream, split) = self.upstream(route, weighted, head.extensions.get().copied()).await?;
-        self.services.client.traffic.upstream(&mut self.ending.labels, &upstream.name);
-        self.ending.labels.side = self.side;
-        self.ending.record.upstream(&upstream.name);
+        self.ending.record.trail.side = self.side;
+        self.ending.record.trail.set_upstream(&upstream.name);
         let client = client.nearest();
         if let Some(rules) = &upstream.affinity {
             let (headers, query) =

@@ -20,7 +20,7 @@ use std::{
 use gateway_core::{
     client::upload::{Progress, RequestBody},
     message::{body::ResponseBody, error::ErrorResponse, grpc::Call, reason::Reason},
-    observe::access::ExchangeRecord,
+    observe::record::ExchangeRecord,
     support::timer,
 };
 use http::{Request, Response, StatusCode};
@@ -208,7 +208,7 @@ impl<'a> Forwarding<'a> {
                 None => NextTarget::pick(&mut choice, &suspect_targets)?,
             };
             let mut target = next.endpoint;
-            record.attempt(&self.upstream.name, &target.label, request.headers_mut());
+            record.attempt(&target.label, request.headers_mut());
             let attempted = match hedge::rule_for(self, &request, &choice) {
                 None => {
                     self.current_target.set(Some(target));
@@ -221,7 +221,7 @@ impl<'a> Forwarding<'a> {
                     attempted
                 }
             };
-            record.end_attempt(attempt_status(&attempted));
+            record.trail.end_attempt(attempt_status(&attempted));
             let has_retries_left = self.retries.get() < self.upstream.spec.retry.attempts;
             let has_untried_targets = choice.has_untried();
             match attempted {

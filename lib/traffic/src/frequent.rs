@@ -101,10 +101,11 @@ pub fn shape_segments(path: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// True for numbers, UUIDs, tokens, mail addresses and escaped text. False for `v2` and `oauth2`.
+/// True for numbers, UUIDs, tokens, mail addresses, escaped text and segments with parameters. False
+/// for `v2` and `oauth2`.
 fn is_id(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'%' | b'@');
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'%' | b'@' | b';');
     segment.len() > WORD_BYTES_MAX
         || digits >= 3
         || (digits > 0 && digits == segment.len())
@@ -144,6 +145,7 @@ mod tests {
             ("/orders/3f2504e0-4f89-11d3-9a0c-0305e82c3301/items", "/orders/{id}/items"),
             ("/reset/kQzXwVbNmLpRtYuHgFdSaZxCvBn", "/reset/{id}"),
             ("/people/ana@example.org/a%0Ab/\u{1b}[2J", "/people/{id}/{id}/{id}"),
+            ("/shop/cart;sid=hush", "/shop/{id}"),
             ("/a/b/c/d/e/f/g/h", "/a/b/c/d/e/f/..."),
         ] {
             assert_eq!(path_shape(path), shape);

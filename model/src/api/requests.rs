@@ -104,7 +104,7 @@ pub struct FailedRequest {
 }
 
 /// An attempt at a target, or a step of a composition.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RequestAttempt {
     /// The upstream.
     pub upstream: String,

@@ -2,7 +2,6 @@
 //! lines in buffers of their own, and one thread writes them out. If that thread falls behind,
 //! lines are dropped and counted, so that no request waits.
 
-mod entry;
 mod format;
 mod line;
 pub mod otlp;
@@ -21,13 +20,16 @@ use std::{
 
 use base::{clock, log_writer::LogWriter};
 
-pub use entry::{Entry, ExchangeRecord};
+pub(crate) use line::millis;
 pub use line::{Field, Fields, Line};
 pub use policy_fields::{LogField, PolicyFields};
 pub use rule::{Condition, LogRule, condition};
+pub(crate) use steps::StepRequest;
 pub use steps::{StepLine, StepTrace};
 pub use tcp::TcpLine;
 pub use writer::{LogFile, start};
+
+use super::record::Details;
 
 /// A worker sends its buffer to the writer at each tick, or when it has this many bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -71,7 +73,7 @@ impl Log {
 
     /// Writes the line of a finished request, unless it belongs only to sinks and taps.
     pub fn write(&self, line: &Line<'_>) {
-        let Entry { is_logged, condition, .. } = line.entry;
+        let Details { is_logged, condition, .. } = line.details;
         if *is_logged && condition.as_ref().is_none_or(|condition| condition.takes(line)) {
             self.put(|buffer| match self.json {
                 true => line.write_json(Fields::ACCESS_LOG, &[], usize::MAX, buffer),

@@ -4,26 +4,19 @@
 //! request is copied to the node's [`Failures`].
 
 mod store;
-mod trail;
 
 use std::{
     cell::{Cell, RefCell},
     cmp::Reverse,
     fmt,
-    net::IpAddr,
     sync::Arc,
 };
 
-use http::HeaderValue;
-use model::{
-    Revision,
-    api::{FailedRequest, ListFailedRequests},
-};
+use model::api::{FailedRequest, ListFailedRequests};
 use parking_lot::Mutex;
 
 use self::store::{Failure, FailureStore};
-pub use self::trail::Trail;
-use super::{Outcome, traffic::Labels};
+use super::{Outcome, record::Trail};
 
 /// A worker stores this many failures per tick at once, so that a script finds the id that it has
 /// just got. Further failures are stored in batches.
@@ -32,8 +25,6 @@ const UNBATCHED_MAX: usize = 8;
 const BATCH: usize = 256;
 /// The maximum number of failures that a worker holds while the store is busy.
 const PENDING_MAX: usize = 16 * BATCH;
-/// The maximum number of unused trails of a worker.
-const SPARE_MAX: usize = 1_024;
 
 /// The recent failed requests of all workers.
 #[derive(Default)]
@@ -54,11 +45,9 @@ impl fmt::Debug for Failures {
     }
 }
 
-/// Lends trails to the requests of one worker, and collects their failures.
+/// Collects the failed requests of one worker.
 #[derive(Debug)]
 pub struct FailureRecorder {
-    #[expect(clippy::vec_box, reason = "requests move their trails, and reuse the boxes")]
-    spare: RefCell<Vec<Box<Trail>>>,
     pending: RefCell<Vec<Arc<Failure>>>,
     /// The number of failures since the last tick.
     count: Cell<usize>,
@@ -68,36 +57,14 @@ pub struct FailureRecorder {
 impl FailureRecorder {
     /// Creates a recorder that adds its failures to `to`.
     pub fn new(to: Arc<Failures>) -> Self {
-        Self { spare: RefCell::default(), pending: RefCell::default(), count: Cell::new(0), to }
+        Self { pending: RefCell::default(), count: Cell::new(0), to }
     }
 
-    /// Begins the trail of a request.
-    #[inline]
-    pub fn begin(&self, id: &HeaderValue, client: IpAddr, revision: Revision) -> Box<Trail> {
-        let Some(mut trail) = self.spare.borrow_mut().pop() else {
-            return Box::new(Trail::new(None, id, client, revision));
-        };
-        *trail = Trail::new(Some(&mut trail), id, client, revision);
-        trail
-    }
-
-    /// Ends the trail of a request, and keeps a copy if the request has failed.
-    #[inline]
-    pub fn end(&self, trail: Box<Trail>, labels: &Labels, outcome: &Outcome) {
-        if outcome.status.as_u16() >= 400 || outcome.reason.is_some() || labels.grpc_status != 0 {
-            self.keep(&trail, outcome, labels);
-        }
-        let mut spare = self.spare.borrow_mut();
-        if spare.len() < SPARE_MAX {
-            spare.push(trail);
-        }
-    }
-
-    #[cold]
-    fn keep(&self, trail: &Trail, outcome: &Outcome, labels: &Labels) {
+    /// Keeps a copy of the redacted trail of a request that has failed.
+    pub fn keep(&self, trail: &Trail, outcome: &Outcome) {
         let mut pending = self.pending.borrow_mut();
         if pending.len() < PENDING_MAX {
-            pending.push(Arc::new(Failure::new(trail.clone(), *outcome, labels)));
+            pending.push(Arc::new(Failure::new(trail.clone(), *outcome)));
         }
         self.count.set(self.count.get() + 1);
         if self.count.get() <= UNBATCHED_MAX || pending.len() >= BATCH {
@@ -123,37 +90,42 @@ impl FailureRecorder {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use http::StatusCode;
+    use http::{HeaderMap, HeaderValue, StatusCode};
+    use model::{Name, Revision};
 
     use super::*;
-    use crate::message::reason::Reason;
+    use crate::{
+        message::reason::Reason,
+        observe::record::{ExchangeRecord, TrailBuffers},
+    };
 
     /// Ends a request with this id, route, consumer and result.
     fn send(recorder: &FailureRecorder, [id, route, consumer]: [&str; 3], result: (u16, Option<Reason>, u8)) {
-        let mut trail = recorder.begin(&id.parse().unwrap(), [192, 0, 2, 1].into(), Revision(7));
-        trail.set_route(route);
-        trail.set_consumer(consumer);
-        let (status, reason) = (StatusCode::from_u16(result.0).unwrap(), result.1);
-        let outcome =
-            Outcome { status, reason, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO, cost: None };
-        let mut labels = Labels::default();
-        labels.read_grpc_status(
+        let mut trail = Trail::default();
+        TrailBuffers::default().begin(&mut trail, &id.parse().unwrap(), [192, 0, 2, 1].into(), Revision(7));
+        if let Ok(route) = Name::new(route) {
+            trail.set_route(&route, Default::default());
+        }
+        if let Ok(consumer) = Name::new(consumer) {
+            trail.set_consumer(&consumer);
+        }
+        trail.read_grpc_status(
             &[("grpc-status".parse().unwrap(), u16::from(result.2).into())].into_iter().collect(),
         );
-        recorder.end(trail, &labels, &outcome);
+        let (status, reason) = (StatusCode::from_u16(result.0).unwrap(), result.1);
+        let outcome = Outcome { status, reason, ..Outcome::default() };
+        if trail.has_failed(&outcome) {
+            recorder.keep(&trail, &outcome);
+        }
     }
 
-    /// Returns a failed request, whose trail `write` has filled.
-    fn fail(write: impl FnOnce(&mut Trail)) -> FailedRequest {
-        let mut trail =
-            Trail::new(None, &HeaderValue::from_static("own"), [192, 0, 2, 1].into(), Revision(7));
-        write(&mut trail);
-        let status = StatusCode::BAD_GATEWAY;
-        let outcome =
-            Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO, cost: None };
-        Failure::new(trail, outcome, &Labels::default()).describe()
+    /// Returns a failed request, whose record `write` has filled.
+    fn fail(write: impl FnOnce(&mut ExchangeRecord)) -> FailedRequest {
+        let mut record = ExchangeRecord::example();
+        write(&mut record);
+        record.trail.redact();
+        Failure::new(record.trail, Outcome { status: StatusCode::BAD_GATEWAY, ..Outcome::default() })
+            .describe()
     }
 
     /// Returns the sorted ids of the requests that match a filter in JSON.
@@ -191,24 +163,22 @@ mod tests {
     }
 
     #[test]
-    fn values_of_path_parameters_are_not_kept() {
-        for (path, expected) in [
-            ("/cart;jsessionid=hush", "/cart;jsessionid="),
-            ("/a;x;id=hush;v=hush/b=1/;id=hush/", "/a;x;id=/b=1/;id=/"),
-            ("/a%3bid%3Dhush/b%3Bid=hush", "/a%3bid%3D/b%3Bid="),
-            ("/a=1;x//..;/%3", "/a=1;x//..;/%3"),
-        ] {
-            let (head, ()) = http::Request::get(path).body(()).unwrap().into_parts();
-            assert_eq!(fail(|trail| trail.read_head(&head, false)).url.unwrap(), expected);
+    fn credentials_in_the_url_are_not_kept() {
+        for (host, url) in [("a", "http://a/é;id=/b"), ("ana:hush@a", "/é;id=/b")] {
+            let request = fail(|record| {
+                record.trail.set_head("GET", host, "/é;id=hush/b");
+                record.trail.set_policy(&Name::new("keys").unwrap());
+            });
+            assert_eq!((request.url.as_deref(), request.policy.as_deref()), (Some(url), Some("keys")));
         }
     }
 
     #[test]
     fn other_ids_are_kept_once_and_only_if_valid() {
-        let request = fail(|trail| {
-            for id in ["client", "own", "two words", "", "target", "client"] {
-                trail.add_id(&HeaderValue::from_static(id));
-                trail.set_route("orders");
+        let request = fail(|record| {
+            for id in ["client", "id", "two words", "", "target", "client"] {
+                record.trail.add_id(&HeaderValue::from_static(id));
+                record.trail.set_consumer(&Name::new("acme").unwrap());
             }
         });
         assert_eq!(request.other_ids, ["client", "target"]);
@@ -216,13 +186,14 @@ mod tests {
 
     #[test]
     fn each_hedge_is_an_attempt_with_its_own_result() {
-        let request = fail(|trail| {
-            for target in ["a", "b", "c"] {
-                trail.begin_attempt(target);
-            }
+        let request = fail(|record| {
+            record.attempt("a", &mut HeaderMap::new());
+            let trail = &mut record.trail;
+            trail.add_hedge("b");
+            trail.add_hedge("c");
             trail.end_attempt_at("b", Err(Reason::InvalidResponse));
             trail.end_attempt_at("a", Ok(StatusCode::NOT_FOUND));
-            trail.cancel_attempts();
+            trail.end_race("a", false);
             trail.end_attempt(Ok(StatusCode::NOT_FOUND));
         });
         let results: Vec<_> = request.attempts.iter().map(|one| (one.status, one.reason.is_some())).collect();

@@ -260,7 +260,7 @@ impl Tap {
     fn copy(&self, line: &Line<'_>) -> Option<QueuedRequest> {
         let mut json = Vec::new();
         line.write_json(Fields::ALL, &[], usize::MAX, &mut json);
-        let capture = line.entry.capture.as_ref().filter(|_| self.filter.shows_content());
+        let capture = line.details.capture.as_ref().filter(|_| self.filter.shows_content());
         let messages = capture.map(|capture| capture.messages(&self.filter));
         let bytes = messages.iter().flatten().map(CapturedMessage::bytes).sum::<usize>();
         let mut memory = self.memory.reserve(None);
@@ -300,20 +300,20 @@ mod tests {
     use http::StatusCode;
 
     use super::*;
-    use crate::observe::{Outcome, access::Entry};
+    use crate::observe::{Outcome, record::ExchangeRecord};
 
     #[test]
     fn a_tap_that_nobody_reads_keeps_within_its_memory_and_ends() {
         let taps = Taps::new(false, Vec::new());
         let tap = taps.begin("a", &TapFilter { body_bytes: usize::MAX, ..TapFilter::default() }).unwrap();
-        let mut entry = Entry::example();
-        entry.capture = taps.capture(&HeaderMap::new(), true);
-        entry.capture.as_ref().unwrap().copy_response_body(&vec![b'a'; 1 << 20]);
+        let mut record = ExchangeRecord::example();
+        record.details_mut().capture = taps.capture(&HeaderMap::new(), true);
+        record.send(&vec![b'a'; 1 << 20]);
         let (status, duration) = (StatusCode::OK, Duration::ZERO);
         let outcome = Outcome { status, reason: None, bytes_in: 0, bytes_out: 0, duration, cost: None };
         for _ in 0..1_000 {
             tap.rate.store(0, Relaxed);
-            taps.record(&Line::new(&entry, &outcome));
+            taps.record(&Line::new(&record, &outcome).unwrap());
         }
         let waiting = tap.seen.len();
         assert!((200..=MEMORY_BYTES / TapFilter::BODY_BYTES_MAX).contains(&waiting), "{waiting}");

@@ -10,11 +10,11 @@ use std::{
 
 use ahash::HashMap;
 use base::clock;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use model::Name;
-use traffic::{Batch, Epoch, RESPOND, Record, Recorder, Variant};
+use traffic::{Batch, Epoch, RESPOND, Record, Recorder};
 
-use super::Outcome;
+use super::{Outcome, record::Trail};
 use crate::{message::reason::Reason, support::timer};
 
 pub use traffic::Verdict;
@@ -34,7 +34,7 @@ pub struct Traffic(Option<WorkerRecorder>);
 struct WorkerRecorder {
     recorder: RefCell<Recorder>,
     route_ids: RefCell<NameIds>,
-    /// The ids of upstreams and policies.
+    /// The ids of upstreams.
     key_ids: RefCell<NameIds>,
     to: SyncSender<Batch>,
     given_at_ms: Cell<u64>,
@@ -79,42 +79,6 @@ pub struct RouteLabel {
     id: u32,
 }
 
-/// The parts of a request's record that are known before the request ends.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Labels {
-    /// The route of the request.
-    pub route: RouteLabel,
-    /// Whether the gateway has served the request.
-    pub verdict: Verdict,
-    /// The version that has got the request, if the route has a canary.
-    pub side: Variant,
-    /// True if the route has answered with its `respond`.
-    pub is_fixed_response: bool,
-    /// True for a gRPC call that has lasted until the client's deadline.
-    pub is_past_deadline: bool,
-    consumer: u32,
-    upstream: u32,
-    policy: u32,
-    pub(super) grpc_status: u8,
-}
-
-impl Labels {
-    /// Returns the labels of a request that was refused before it had a route.
-    pub fn refused() -> Self {
-        Self { verdict: Verdict::Refused, ..Self::default() }
-    }
-
-    /// Records the gRPC status in the headers or trailers of a response, if they have one.
-    pub fn read_grpc_status(&mut self, headers: &HeaderMap) {
-        if let Some(status) = headers.get("grpc-status") {
-            // A non-numeric status counts as "unknown", as in gRPC clients.
-            const UNKNOWN: u8 = 2;
-            let status = status.to_str().ok().and_then(|status| status.parse().ok());
-            self.grpc_status = status.unwrap_or(UNKNOWN);
-        }
-    }
-}
-
 impl Traffic {
     /// Creates a recorder that sends its batches to `to`. With `None`, nothing is counted.
     pub fn new(to: Option<SyncSender<Batch>>) -> Self {
@@ -129,74 +93,45 @@ impl Traffic {
         }))
     }
 
-    /// Records the route of a request.
-    pub fn route(&self, labels: &mut Labels, route: &Name) {
-        if let Some(counting) = &self.0 {
-            let mut recorder = counting.recorder.borrow_mut();
-            let id = counting.route_ids.borrow_mut().get(route, &mut recorder, Recorder::route_id);
-            labels.route = RouteLabel { epoch: recorder.epoch(), id };
-        }
-    }
-
-    /// Returns the route that was recorded for a request, if it is still known. This is slow.
-    pub fn route_name(&self, labels: &Labels) -> Option<Name> {
-        let ids = self.0.as_ref()?.route_ids.borrow();
-        let mut routes = ids.by_address.values().filter(|(_, id)| *id == labels.route.id);
-        let (name, _) = routes.next().filter(|_| ids.epoch == labels.route.epoch)?;
-        // Routes beyond the limit of names share one id.
-        routes.all(|(other, _)| other == name).then(|| name.clone())
-    }
-
-    /// Records the consumer that sent a request, after its route.
-    pub fn consumer(&self, labels: &mut Labels, consumer: &Name) {
-        if let Some(counting) = &self.0 {
-            labels.consumer = counting.recorder.borrow_mut().consumer_id(consumer.as_str());
-        }
-    }
-
-    /// Records the upstream that the route of a request has chosen.
-    pub fn upstream(&self, labels: &mut Labels, upstream: &Name) {
-        if let Some(counting) = &self.0 {
-            labels.upstream = counting.key_id(upstream, &mut counting.recorder.borrow_mut());
-        }
-    }
-
-    /// Records the policy that has refused a request, after its route.
-    pub fn policy(&self, labels: &mut Labels, policy: &Name) {
-        if let Some(counting) = &self.0 {
-            labels.policy = counting.key_id(policy, &mut counting.recorder.borrow_mut());
-        }
+    /// Returns the label under which the requests and attempts of a route count.
+    pub fn route_label(&self, route: &Name) -> RouteLabel {
+        let Some(counting) = &self.0 else { return RouteLabel::default() };
+        let mut recorder = counting.recorder.borrow_mut();
+        let id = counting.route_ids.borrow_mut().get(route, &mut recorder, Recorder::route_id);
+        RouteLabel { epoch: recorder.epoch(), id }
     }
 
     /// Counts a finished request. Its `latency` is the time from the end of the request to the response head,
     /// which a slow client can't change.
-    pub fn count(&self, labels: &Labels, outcome: &Outcome, latency: Duration) {
+    pub fn count(&self, trail: &Trail, outcome: &Outcome, latency: Duration) {
         let Some(counting) = &self.0 else { return };
         let Outcome { status, reason, bytes_in, bytes_out, cost, .. } = outcome;
         let code = match reason {
             Some(reason) => u8::try_from(reason.index() + 1).map_or(0, |number| RESPOND_CODE + number),
-            None if labels.is_fixed_response && status.as_u16() >= 400 => RESPOND_CODE,
+            None if trail.is_fixed_response && status.as_u16() >= 400 => RESPOND_CODE,
             None => 0,
         };
-        let record = Record {
-            ended_ms: counting.unix_ms.get(),
-            duration_us: u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
-            bytes_in: *bytes_in,
-            bytes_out: *bytes_out,
-            cost: cost.unwrap_or_default(),
-            route: labels.route.id,
-            consumer: labels.consumer,
-            upstream: labels.upstream,
-            policy: labels.policy,
-            verdict: labels.verdict,
-            side: labels.side,
-            status: status.as_u16(),
-            code,
-            grpc_status: labels.grpc_status,
-            is_past_deadline: labels.is_past_deadline,
-            is_incomplete: matches!(reason, Some(Reason::ResponseIncomplete | Reason::ResponseTimeout)),
-        };
-        counting.record(|recorder| recorder.record(labels.route.epoch, record));
+        counting.record(|recorder| {
+            let record = Record {
+                ended_ms: counting.unix_ms.get(),
+                duration_us: u64::try_from(latency.as_micros()).unwrap_or(u64::MAX),
+                bytes_in: *bytes_in,
+                bytes_out: *bytes_out,
+                cost: cost.unwrap_or_default(),
+                route: trail.route_label.id,
+                consumer: trail.get(&trail.consumer).map_or(0, |name| recorder.consumer_id(name)),
+                upstream: trail.get(&trail.upstream).map_or(0, |name| recorder.key_id(name)),
+                policy: trail.get(&trail.policy).map_or(0, |name| recorder.key_id(name)),
+                verdict: trail.verdict,
+                side: trail.side,
+                status: status.as_u16(),
+                code,
+                grpc_status: trail.grpc_status,
+                is_past_deadline: trail.is_past_deadline,
+                is_incomplete: matches!(reason, Some(Reason::ResponseIncomplete | Reason::ResponseTimeout)),
+            };
+            recorder.record(trail.route_label.epoch, record);
+        });
     }
 
     /// Counts a request that was sent to this target. `status` is `None` if there was no response.
@@ -212,7 +147,7 @@ impl Traffic {
         let response =
             status.map(|status| (status.as_u16(), u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)));
         counting.record(|recorder| {
-            let upstream = counting.key_id(upstream, recorder);
+            let upstream = counting.key_ids.borrow_mut().get(upstream, recorder, Recorder::key_id);
             recorder.record_attempt((route.epoch, route.id), upstream, target, response);
         });
     }
@@ -229,10 +164,6 @@ impl Traffic {
 }
 
 impl WorkerRecorder {
-    fn key_id(&self, name: &Name, recorder: &mut Recorder) -> u32 {
-        self.key_ids.borrow_mut().get(name, recorder, Recorder::key_id)
-    }
-
     fn record(&self, add: impl FnOnce(&mut Recorder)) {
         let mut recorder = self.recorder.borrow_mut();
         add(&mut recorder);
@@ -275,11 +206,12 @@ mod tests {
     fn no_request_is_lost_while_the_receiver_is_behind() {
         let (sender, receiver) = sync_channel(1);
         let traffic = Traffic::new(Some(sender));
-        let mut labels = Labels::default();
-        traffic.route(&mut labels, &Name::new("orders").unwrap());
-        traffic.consumer(&mut labels, &Name::new("acme").unwrap());
+        let mut trail = Trail::default();
+        let route = Name::new("orders").unwrap();
+        trail.set_route(&route, traffic.route_label(&route));
+        trail.set_consumer(&Name::new("acme").unwrap());
         for _ in 0..3 {
-            traffic.count(&labels, &outcome(Some(Reason::RequestTimeout)), Duration::ZERO);
+            traffic.count(&trail, &outcome(Some(Reason::RequestTimeout)), Duration::ZERO);
             let counting = traffic.0.as_ref().unwrap();
             counting.try_send_batch(&mut counting.recorder.borrow_mut());
         }
@@ -297,11 +229,11 @@ mod tests {
         let (sender, receiver) = sync_channel(1);
         let traffic = Traffic::new(Some(sender));
         for status in ["0", "13", "5", "?"] {
-            let mut labels = Labels::default();
-            labels.read_grpc_status(
+            let mut trail = Trail::default();
+            trail.read_grpc_status(
                 &[("grpc-status".parse().unwrap(), status.parse().unwrap())].into_iter().collect(),
             );
-            traffic.count(&labels, &outcome(None), Duration::ZERO);
+            traffic.count(&trail, &outcome(None), Duration::ZERO);
         }
         drop(traffic);
         let mut sum = Counts::default();

@@ -9,7 +9,6 @@ use gateway_core::{
         tap::{Tap, TapBatch, TapError},
     },
 };
-use http::HeaderName;
 use model::{
     Name,
     api::{FailedRequest, ListFailedRequests, TapFilter},
@@ -47,10 +46,7 @@ impl Gateway {
         let opening = self.server.taps.clone().open(id.to_owned(), filter.clone());
         let (plan, has_headers) = (self.plan.load_full(), filter.headers);
         let read = move |tap: &Tap| {
-            // A policy can read keys and tokens from a header with any name.
-            let policies = plan.policies.values().take_while(|_| has_headers);
-            let credentials: Vec<HeaderName> =
-                policies.flat_map(|policy| policy.declaration.credential_headers()).collect();
+            let credentials = if has_headers { plan.credential_headers() } else { Vec::new() };
             tap.read(&credentials)
         };
         async move {

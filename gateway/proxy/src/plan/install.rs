@@ -75,6 +75,10 @@ impl Plan {
             next.sinks = self.sinks.install(config, self.catalog.log_fields(), &mut violations);
         }
         let has_reordered_policies = next.install_policies(config, &mut violations);
+        if !next.sinks.headers.is_empty() {
+            let of_policies = next.credential_headers();
+            next.sinks.hide_credentials(&of_policies);
+        }
         next.install_routes(config, &mut violations);
         for (name, entry) in routes_with_secrets(config, &changed_secrets) {
             next.put_route(name, entry, config, &mut violations);

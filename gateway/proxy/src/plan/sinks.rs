@@ -10,6 +10,7 @@ use gateway_core::{
             sinks::{LineRule, SinkRules, TraceRule},
         },
         queue::Queue,
+        redact,
     },
     support::{memory::Memory, violations::Violations},
 };
@@ -53,6 +54,8 @@ pub(crate) struct Sinks {
     pub(crate) trace_percent: Option<f64>,
     /// The request headers that any sink wants.
     pub(crate) headers: Arc<[HeaderName]>,
+    /// The `headers` that hold credentials.
+    pub(crate) hidden_headers: Arc<[HeaderName]>,
 }
 
 /// A sink that is ready to use.
@@ -118,7 +121,20 @@ impl Sinks {
         headers.sort_by(|one, other| one.as_str().cmp(other.as_str()));
         headers.dedup();
         let wants_requests = trace_percent.is_some() || lines().next().is_some();
-        Self { all, webhooks, wants_requests, trace_percent, headers: headers.into() }
+        Self {
+            all,
+            webhooks,
+            wants_requests,
+            trace_percent,
+            headers: headers.into(),
+            hidden_headers: Arc::default(),
+        }
+    }
+
+    /// Finds the wanted headers that hold credentials. Policies read credentials from `of_policies`.
+    pub(crate) fn hide_credentials(&mut self, of_policies: &[HeaderName]) {
+        let hidden = self.headers.iter().filter(|name| redact::is_credential(name, of_policies));
+        self.hidden_headers = hidden.cloned().collect();
     }
 }
 

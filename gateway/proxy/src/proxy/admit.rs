@@ -87,24 +87,23 @@ impl<'a> Flow<'a> {
         if self.services.sampler.grouped.is_due() {
             self.services.sampler.count(&wanted, Some(&route.name));
         }
+        let (services, record) = (self.services, &mut self.ending.record);
         match route.access_log {
-            LogRule::OfNode => {}
-            LogRule::Off if !self.plan.sinks.wants_requests && !self.services.taps.is_active() => {
-                self.ending.record.entry = None;
+            LogRule::Off if !self.plan.sinks.wants_requests && !services.taps.is_active() => {
+                record.details = None;
             }
-            LogRule::Off => self.ending.record.log(false),
-            LogRule::On if self.ending.record.is_off() => {
-                self.ending.record.entry =
-                    Some(self.services.entry(self.plan, self.connection, head, self.id));
-                self.ending.record.log(true);
+            LogRule::On if record.details.is_none() => {
+                services.add_details(record, self.plan, self.connection, headers);
             }
-            LogRule::On => self.ending.record.log(true),
+            _ => {}
         }
-        if let Some(condition) = route.log_condition() {
-            self.ending.record.only_if(condition);
+        if let Some(details) = &mut record.details {
+            if route.access_log != LogRule::OfNode {
+                details.is_logged = route.access_log == LogRule::On;
+            }
+            details.condition = route.log_condition().cloned();
         }
-        self.ending.record.route(&route.name);
-        self.services.client.traffic.route(&mut self.ending.labels, &route.name);
+        record.trail.set_route(&route.name, services.client.traffic.route_label(&route.name));
         let counts = &self.plan.route_counts;
         self.counted.counts = Some(counts.for_worker(self.plan, route, self.services.client.number));
         Ok((matched, path))
@@ -112,7 +111,8 @@ impl<'a> Flow<'a> {
 
     /// Returns the error response for a request that could not be routed.
     fn unrouted_error(&mut self, head: &Head<'_>, why: Unrouted) -> ErrorResponse {
-        self.ending.record.client(client_address(self.services, self.connection, head.headers).nearest());
+        let client = client_address(self.services, self.connection, head.headers);
+        self.ending.record.trail.client = Some(client.nearest());
         if self.services.sampler.unrouted.is_due() {
             self.sample(head, None);
         }

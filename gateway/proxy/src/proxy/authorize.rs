@@ -84,21 +84,24 @@ impl Flow<'_> {
         let outcome = self.services.run_policies(policies, &mut exchange).await;
         self.side = remaining.side.get();
         if let Err(Refused { policy: Some(policy), .. }) = &outcome {
-            self.ending.record.rejected_by(policy);
-            self.services.client.traffic.policy(&mut self.ending.labels, policy);
+            self.ending.record.trail.set_policy(policy);
         }
-        if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref()) {
-            self.ending.record.authenticated_by(policy);
+        if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref())
+            && let Some(details) = &mut self.ending.record.details
+        {
+            details.auth = Some(policy.as_str().into());
         }
         self.ending.record.take_policy_fields(&mut exchange.hooks.log_fields);
         self.ending.cost = exchange.hooks.cost().cloned();
         for id in &exchange.hooks.accepted_ids {
-            self.ending.record.add_id(id);
+            self.ending.record.trail.add_id(id);
         }
         if let Some(facts) = route.expression_facts() {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
         }
-        self.ending.record_consumer(exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref()));
+        if let Some(consumer) = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref()) {
+            self.ending.record.trail.set_consumer(consumer);
+        }
         let mut outcome = outcome.map_err(|refused| Rejection::Refusal(refused.refusal));
         if let Some(conditions) = route.conditions().filter(|_| matches!(outcome, Ok(None))) {
             let found = Box::pin(self.services.find_candidates(conditions, &mut exchange)).await;

@@ -16,16 +16,11 @@ use gateway_core::{
         grpc::Call,
         reason::Reason,
     },
-    observe::{
-        Outcome,
-        access::ExchangeRecord,
-        traffic::{Labels, Verdict},
-    },
+    observe::{Outcome, record::ExchangeRecord, traffic::Verdict},
     support::{guard::Guard, timer},
 };
 use http::{HeaderValue, StatusCode};
 use http_body::{Body, Frame, SizeHint};
-use model::Name;
 use panics::{Operation, Panic};
 use policy::CostReport;
 
@@ -50,9 +45,7 @@ pub(crate) struct Ending {
     pub(crate) status: StatusCode,
     /// Why the gateway itself refused or failed the request, if it did.
     pub(crate) reason: Option<Reason>,
-    /// The entry for the access log, and the trail.
     pub(crate) record: ExchangeRecord,
-    pub(crate) labels: Labels,
     /// How much of the request's body has arrived.
     pub(crate) upload: Option<Rc<Progress>>,
     /// Permits of concurrency limits, which the exchange holds until it ends.
@@ -101,7 +94,6 @@ impl Ending {
             status: StatusCode::REQUEST_TIMEOUT,
             reason: has_client.then_some(Reason::ClientGone),
             record: ExchangeRecord::default(),
-            labels: Labels::default(),
             upload: None,
             guards: Vec::new(),
             cost: None,
@@ -123,8 +115,8 @@ impl Ending {
 
     #[cold]
     fn report(&mut self, mut panic: Panic) {
-        if let Some(route) = self.services.client.traffic.route_name(&self.labels) {
-            panic = panic.label("route", route.as_str());
+        if let Some(route) = self.record.trail.route() {
+            panic = panic.label("route", route);
         }
         panic.report(Operation::Request);
         self.reason = Some(Reason::Panic);
@@ -140,15 +132,8 @@ impl Ending {
     /// the error only translates an error of the target.
     pub(super) fn replace_verdict(&mut self, status: StatusCode, reason: Reason) {
         if !reason.is_reported_by_target() {
-            self.labels.verdict = if status.is_server_error() { Verdict::Failed } else { Verdict::Refused };
-        }
-    }
-
-    /// Records the consumer that sent the request.
-    pub(super) fn record_consumer(&mut self, consumer: Option<&Name>) {
-        if let Some(consumer) = consumer {
-            self.record.consumer(consumer);
-            self.services.client.traffic.consumer(&mut self.labels, consumer);
+            self.record.trail.verdict =
+                if status.is_server_error() { Verdict::Failed } else { Verdict::Refused };
         }
     }
 }
@@ -161,7 +146,7 @@ impl Drop for Ending {
         if std::thread::panicking() {
             // The task of the connection or stream reports the panic.
             (self.status, self.reason) = (StatusCode::INTERNAL_SERVER_ERROR, Some(Reason::Panic));
-            self.labels.verdict = Verdict::Failed;
+            self.record.trail.verdict = Verdict::Failed;
         }
         let duration = timer::refresh().saturating_duration_since(self.began);
         let metrics = &self.services.metrics;
@@ -180,15 +165,10 @@ impl Drop for Ending {
             duration,
             cost: self.cost.as_ref().and_then(CostReport::get),
         };
-        self.labels.is_past_deadline = self.call.as_ref().is_some_and(|call| call.is_past_deadline(duration));
+        self.record.trail.is_past_deadline =
+            self.call.as_ref().is_some_and(|call| call.is_past_deadline(duration));
         let latency = self.latency.unwrap_or_else(|| self.measure_latency());
-        self.services.client.traffic.count(&self.labels, &outcome, latency);
-        if let Some(trail) = self.record.trail.take() {
-            self.services.failures.end(trail, &self.labels, &outcome);
-        }
-        if let Some(entry) = self.record.entry.take() {
-            self.services.record(&entry, &outcome);
-        }
+        self.services.end_record(&mut self.record, &outcome, latency);
         self.connection.end_exchange();
     }
 }
@@ -255,7 +235,7 @@ impl Body for ClientBody {
         match &frame {
             Some(Ok(frame)) => match frame.trailers_ref() {
                 Some(trailers) => {
-                    exchange.labels.read_grpc_status(trailers);
+                    exchange.record.trail.read_grpc_status(trailers);
                     // A gRPC response reports an error of the request body in its trailers.
                     if let Some(error) = exchange.upload.as_deref().and_then(Progress::error) {
                         exchange.reason.get_or_insert(error.reason);
@@ -268,7 +248,7 @@ impl Body for ClientBody {
                     if exchange.call.is_some()
                         && let Some(trailers) = body.embedded_trailers()
                     {
-                        exchange.labels.read_grpc_status(trailers);
+                        exchange.record.trail.read_grpc_status(trailers);
                     }
                 }
             },

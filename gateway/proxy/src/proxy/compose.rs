@@ -122,7 +122,7 @@ impl Flow<'_> {
             plan: self.plan,
             composition,
             route,
-            route_label: self.ending.labels.route,
+            route_label: self.ending.record.trail.route_label,
             id: self.id,
             client,
             caller: caller.as_deref(),
@@ -176,9 +176,9 @@ impl Flow<'_> {
     fn record(&mut self, composition: &Composition, composed: &Composed) {
         let Composed { response, steps } = composed;
         self.count(composition, steps, response.is_ok());
-        if response.is_err() || !self.ending.record.is_off() {
+        if response.is_err() || self.ending.record.details.is_some() {
             let lines = composition.steps.iter().zip(steps).map(|(step, report)| log_line(step, report));
-            self.ending.record.steps(lines.collect());
+            self.ending.record.trail.steps = lines.collect();
         }
         // As for other routes, the time measures the targets only if the client has sent no body.
         let is_latency_sample = match response {

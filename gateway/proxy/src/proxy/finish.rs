@@ -30,7 +30,7 @@ impl Flow<'_> {
         let is_refused = outcome.is_err() && !is_failure;
         let (mut response, mut reason, mut problem) = self.outcome_to_response(outcome, form);
         if reason.is_some() {
-            self.ending.labels.verdict = if is_refused { Verdict::Refused } else { Verdict::Failed };
+            self.ending.record.trail.verdict = if is_refused { Verdict::Refused } else { Verdict::Failed };
         }
         self.ending.guards = self.hooks.take_guards();
         while let Some(hook) = self.hooks.next(&mut response) {
@@ -54,7 +54,7 @@ impl Flow<'_> {
                 (response, reason, problem) = self.outcome_to_response(Ok(response), form);
                 self.hooks.add_headers_again(&mut response);
                 (self.is_from_policy, is_failure) = (true, false);
-                self.ending.labels.verdict = Verdict::Admitted;
+                self.ending.record.trail.verdict = Verdict::Admitted;
             }
             self.hooks.log_fields.take_from(&mut facts.log_fields.borrow_mut());
         }
@@ -75,7 +75,7 @@ impl Flow<'_> {
         if response.status().as_u16() >= 400
             && let Some(id) = response.headers().get(X_REQUEST_ID)
         {
-            self.ending.record.add_id(id);
+            self.ending.record.trail.add_id(id);
         }
         if self.hooks.is_response_shared() {
             self.watch_access(response.body_mut());
@@ -90,7 +90,7 @@ impl Flow<'_> {
         ending.call = call;
         if ending.call.is_some() {
             // A trailers-only gRPC response has its status in the headers.
-            ending.labels.read_grpc_status(response.headers());
+            ending.record.trail.read_grpc_status(response.headers());
         }
         match (upload, &ending.stream) {
             // The rest of the body is not read, and the client is asked to stop sending (RFC 9113,

@@ -245,7 +245,7 @@ impl Flow<'_> {
         // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
         let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
         let caller = Caller::client(self.connection, address, version)
-            .for_route(self.ending.labels.route)
+            .for_route(self.ending.record.trail.route_label)
             .with_delivery(self.hooks.delivery());
         let forwarded = {
             let record = &mut self.ending.record;

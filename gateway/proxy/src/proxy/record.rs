@@ -1,18 +1,18 @@
-//! Collects data about a request, and passes it to the access log, sinks and taps when the request
-//! ends.
+//! Begins the record of a request, and passes it to all its readers when the request ends.
+
+use std::time::Duration;
 
 use gateway_core::{
     client::{connection::Connection, upload::Upload},
     message::path,
     observe::{
         Outcome,
-        access::{Entry, Line},
-        failures::Trail,
+        access::Line,
+        record::{Details, ExchangeRecord},
         trace::Trace,
     },
 };
-use http::{HeaderValue, request::Parts};
-use model::route::Scheme;
+use http::{HeaderMap, request::Parts};
 
 use super::{client_address, services::Services};
 use crate::plan::Plan;
@@ -24,67 +24,68 @@ impl Services {
         self.taps.records_all_requests() || plan.sinks.wants_requests
     }
 
-    /// Begins the trail of a client's request, which is kept if the request fails.
-    #[inline]
-    pub(super) fn begin_trail(
+    /// Adds the details for a log line to a record, and returns them.
+    pub(crate) fn add_details<'r>(
         &self,
+        record: &'r mut ExchangeRecord,
         plan: &Plan,
         connection: &Connection,
-        head: &Parts,
-        id: &HeaderValue,
-    ) -> Box<Trail> {
-        let mut trail = self.failures.begin(id, connection.peer.ip(), plan.revision());
-        trail.read_head(head, connection.arrival().scheme(&head.headers) == Scheme::Https);
-        trail
+        headers: &HeaderMap,
+    ) -> &'r mut Details {
+        record.trail.client = Some(client_address(self, connection, headers).nearest());
+        let details = record.details.get_or_insert_default();
+        details.is_logged = self.logs_requests();
+        details.read_headers(headers, &plan.sinks.headers, &plan.sinks.hidden_headers);
+        details
     }
 
-    /// Returns the log entry for a client's request.
-    pub(super) fn entry(
-        &self,
-        plan: &Plan,
-        connection: &Connection,
-        head: &Parts,
-        id: &HeaderValue,
-    ) -> Box<Entry> {
-        let client = client_address(self, connection, &head.headers).nearest();
-        let mut entry = Box::new(Entry::new(client, id.clone(), plan.revision(), self.logs_requests()));
-        let is_https = connection.arrival().scheme(&head.headers) == Scheme::Https;
-        entry.read_head(head, is_https, &plan.sinks.headers);
-        entry
-    }
-
-    /// Begins the record of a request, with its trace and with the copies for taps.
+    /// Adds all details to the record of a new request, including its trace and the copies for taps.
     #[inline(never)]
-    pub(super) fn begin_record(
+    pub(super) fn begin_details(
         &self,
+        record: &mut ExchangeRecord,
         plan: &Plan,
         connection: &Connection,
         (head, upload): (&mut Parts, Option<&Upload>),
-        id: &HeaderValue,
-    ) -> Box<Entry> {
-        let mut entry = self.entry(plan, connection, head, id);
+    ) {
+        let details = self.add_details(record, plan, connection, &head.headers);
         if self.taps.is_active() {
             // Requests to the gateway's own routes carry passwords and tokens.
             let is_own = path::normalise(head.uri.path()).is_ok_and(|path| plan.catalog.has_path(&path));
-            entry.capture = self.taps.capture(&head.headers, !is_own);
+            details.capture = self.taps.capture(&head.headers, !is_own);
             if let Some((copy, upload)) =
-                entry.capture.as_ref().and_then(|capture| capture.request_body()).zip(upload)
+                details.capture.as_ref().and_then(|capture| capture.request_body()).zip(upload)
             {
                 upload.progress().copy_to(copy);
             }
         }
         if let Some(percent) = plan.sinks.trace_percent {
-            entry.set_trace(Trace::begin(&mut head.headers, connection.trusted, percent));
+            details.trace = Some(Trace::begin(&mut head.headers, connection.trusted, percent));
         }
-        entry
     }
 
-    /// Gives a finished request to the access log, the sinks and the taps.
+    /// Counts a finished request, and publishes its record if anyone wants it.
+    #[inline]
+    pub(crate) fn end_record(&self, record: &mut ExchangeRecord, outcome: &Outcome, latency: Duration) {
+        self.client.traffic.count(&record.trail, outcome, latency);
+        if record.details.is_some() || record.trail.has_failed(outcome) {
+            self.publish(record, outcome);
+        }
+        self.trails.end(&mut record.trail);
+    }
+
+    /// Erases the credentials in a record. Then gives it to the list of failed requests, the access log,
+    /// the sinks and the taps.
     #[inline(never)]
-    pub(crate) fn record(&self, entry: &Entry, outcome: &Outcome) {
-        let line = Line::new(entry, outcome);
-        self.access.write(&line);
-        self.sinks.record(&self.plan().sinks, &self.settings.name, &line);
-        self.taps.record(&line);
+    fn publish(&self, record: &mut ExchangeRecord, outcome: &Outcome) {
+        record.trail.redact();
+        if record.trail.has_failed(outcome) {
+            self.failures.keep(&record.trail, outcome);
+        }
+        if let Some(line) = Line::new(record, outcome) {
+            self.access.write(&line);
+            self.sinks.record(&self.plan().sinks, &self.settings.name, &line);
+            self.taps.record(&line);
+        }
     }
 }

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use gateway_core::{
     client::{connection::Connection, watched::Watched},
     message::{error::ErrorResponse, h1},
-    observe::{Outcome, access::Entry, traffic::Labels},
+    observe::{Outcome, record::ExchangeRecord, traffic::Verdict},
     support::{limits::Limit, socket::Socket},
 };
+use http::HeaderMap;
 use tokio::net::TcpStream;
 
 use super::{
@@ -66,19 +67,13 @@ pub(super) fn refuse_head(connection: &Connection, services: &Services, error: h
     let error = ErrorResponse::from_head(error);
     services.metrics.count_invalid_head(error.status);
     services.metrics.count_refusal(error.reason);
-    let (status, reason) = (error.status, Some(error.reason));
-    let outcome = Outcome { status, reason, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO, cost: None };
-    services.client.traffic.count(&Labels::refused(), &outcome, Duration::ZERO);
-    let id = services.ids.create();
-    let plan = services.plan();
-    let client = connection.peer.ip().to_canonical();
-    services.failures.end(
-        services.failures.begin(&id, client, plan.revision()),
-        &Labels::default(),
-        &outcome,
-    );
+    let (id, plan, mut record) = (services.ids.create(), services.plan(), ExchangeRecord::default());
+    services.trails.begin(&mut record.trail, &id, connection.peer.ip(), plan.revision());
+    record.trail.verdict = Verdict::Refused;
     if services.records_all(&plan) {
-        services.record(&Entry::new(client, id.clone(), plan.revision(), services.logs_requests()), &outcome);
+        services.add_details(&mut record, &plan, connection, &HeaderMap::new());
     }
+    let outcome = Outcome { status: error.status, reason: Some(error.reason), ..Outcome::default() };
+    services.end_record(&mut record, &outcome, Duration::ZERO);
     error.message(&id)
 }

@@ -48,6 +48,7 @@ mod provider_tokens;
 mod proxy;
 mod proxy_protocol;
 mod reasons;
+mod redaction;
 mod resilience;
 mod responses;
 mod retries;

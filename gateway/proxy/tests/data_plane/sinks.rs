@@ -23,13 +23,13 @@ use crate::support::{
 };
 
 /// A receiver of syslog.
-struct Syslog {
-    address: SocketAddr,
+pub(crate) struct Syslog {
+    pub(crate) address: SocketAddr,
     received: Arc<Mutex<String>>,
 }
 
 impl Syslog {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server = Self { address: listener.local_addr().unwrap(), received: Arc::default() };
         let received = server.received.clone();
@@ -44,7 +44,7 @@ impl Syslog {
     }
 
     /// Returns the JSON of all messages.
-    fn messages(&self) -> Vec<Value> {
+    pub(crate) fn messages(&self) -> Vec<Value> {
         let received = self.received.lock().unwrap();
         let (mut rest, mut messages) = (received.as_str(), Vec::new());
         while let Some((length, after)) = rest.split_once(' ') {

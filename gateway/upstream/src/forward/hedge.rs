@@ -15,7 +15,7 @@ use std::{
 
 use gateway_core::{
     client::{connection_auth, upload::RequestBody},
-    observe::access::ExchangeRecord,
+    observe::record::ExchangeRecord,
     support::timer,
 };
 use http::{Request, header};
@@ -117,7 +117,6 @@ struct Race<'r, 'a> {
 struct RunningAttempt<'r, 'a> {
     target: &'a Endpoint,
     attempt: Pin<Box<dyn Future<Output = Result<Box<TargetResponse>, FailedAttempt>> + 'r>>,
-    began: Instant,
     /// Records the response time. `None` for hedges: a hedge that is dropped early would look fast.
     timing: Option<ResponseTimer<'a>>,
     is_hedge: bool,
@@ -147,7 +146,6 @@ impl<'r, 'a> Race<'r, 'a> {
         self.attempts.push(RunningAttempt {
             target: next.endpoint,
             attempt: Box::pin(forwarding.attempt(forwarding.caller, next, request)),
-            began,
             timing: response_times.map(|response_times| ResponseTimer { response_times, began }),
             is_hedge: false,
             _in_flight: None,
@@ -172,12 +170,11 @@ impl<'r, 'a> Race<'r, 'a> {
         }
         forwarding.stats.hedges.add(1);
         let target = self.choice.take(index).endpoint;
-        record.add_hedge(&target.label);
+        record.trail.add_hedge(&target.label);
         let next = NextTarget { endpoint: target, fresh: false };
         self.attempts.push(RunningAttempt {
             target,
             attempt: Box::pin(forwarding.attempt(self.silent_caller, next, request)),
-            began: Instant::now(),
             timing: None,
             is_hedge: true,
             _in_flight: in_flight,
@@ -193,7 +190,7 @@ impl<'r, 'a> Race<'r, 'a> {
         attempted: Result<Box<TargetResponse>, FailedAttempt>,
         record: &mut ExchangeRecord,
     ) -> Option<(&'a Endpoint, Result<Box<TargetResponse>, FailedAttempt>)> {
-        record.end_attempt_at(&running.target.label, attempt_status(&attempted));
+        record.trail.end_attempt_at(&running.target.label, attempt_status(&attempted));
         let (has_meaningful_time, is_final) = match &attempted {
             // A response carries the request only if its status is retryable.
             Ok(answer) => (answer.request.is_none(), answer.request.is_none()),
@@ -215,7 +212,7 @@ impl<'r, 'a> Race<'r, 'a> {
         if won {
             self.forwarding.stats.hedges_won.add(1);
         }
-        record.end_hedged_attempts(&running.target.label, running.began.elapsed(), won);
+        record.trail.end_race(&running.target.label, won);
         Some((running.target, attempted))
     }
 }

@@ -5,7 +5,7 @@ use std::{rc::Rc, sync::Arc};
 use base::random;
 use gateway_core::{
     client::{connection::Connection, connection_auth, replay::Replay, upload::RequestBody},
-    observe::access::ExchangeRecord,
+    observe::record::ExchangeRecord,
     support::task,
 };
 use http::{Request, header};

@@ -9,8 +9,8 @@ use std::{io::Write, net::IpAddr, time::Duration};
 use http::HeaderName;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use super::line::{Field, Fields, Item, Line, truncate};
-use crate::observe::trace;
+use super::line::{Field, Fields, Item, Line};
+use crate::observe::{record::truncate, trace};
 
 impl Line<'_> {
     /// Writes these fields and request headers as JSON. Truncates strings at `text_bytes_max`.
@@ -58,17 +58,17 @@ impl Line<'_> {
         for field in [Reason, Policy, Route, Consumer, Auth, Upstream, Target] {
             self.write_pair(field.name(), field, to);
         }
-        self.entry.policy_fields.texts().for_each(|(name, item)| pair(name, item, to));
+        self.details.policy_fields.texts().for_each(|(name, item)| pair(name, item, to));
         for field in [TargetMs, Retries, Hedges] {
             self.write_pair(field.name(), field, to);
         }
         // Writing to a Vec never fails.
-        if self.entry.hedges > 0 {
-            let _ = write!(to, " hedge_won={}", self.entry.hedge_won);
+        if self.trail.hedges() > 0 {
+            let _ = write!(to, " hedge_won={}", self.trail.hedge_won);
         }
         self.write_pair(Cost.name(), Cost, to);
-        self.entry.policy_fields.numbers().for_each(|(name, item)| pair(name, item, to));
-        for (at, step) in self.entry.steps.iter().enumerate() {
+        self.details.policy_fields.numbers().for_each(|(name, item)| pair(name, item, to));
+        for (at, step) in self.trail.steps.iter().enumerate() {
             let status = step.status.map(|status| status.to_string());
             let result = step.reason.or(status.as_deref()).unwrap_or(step.outcome);
             let before = if at == 0 { " steps=" } else { "," };

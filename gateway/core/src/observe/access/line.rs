@@ -4,15 +4,17 @@
 use std::{cell::OnceCell, net::IpAddr, time::Duration};
 
 use base::clock;
-use compact_str::CompactString;
 use http::HeaderName;
 use traffic::otlp::TraceId;
 
-use super::{Entry, StepLine};
-use crate::{message::reason::Reason, observe::Outcome};
-
-/// The maximum length of a method in a log record, in bytes. Longer ones are truncated.
-const METHOD_BYTES_MAX: usize = 32;
+use super::StepLine;
+use crate::{
+    message::reason::Reason,
+    observe::{
+        Outcome,
+        record::{Details, ExchangeRecord, Trail},
+    },
+};
 
 macro_rules! fields {
     ($($field:ident $name:literal,)*) => {
@@ -47,7 +49,7 @@ macro_rules! fields {
             pub(super) fn each(&self, fields: Fields<'_>, mut visit: impl FnMut(&'static str, Item<'e>)) {
                 $(
                     if matches!(Field::$field, Field::Steps) {
-                        let added = &self.entry.policy_fields;
+                        let added = &self.details.policy_fields;
                         let added = added.texts().chain(added.numbers());
                         for (name, item) in added.filter(|(name, _)| !fields.omitted.contains(name)) {
                             visit(name, item);
@@ -140,22 +142,24 @@ pub(super) enum Item<'e> {
 /// The line of a finished request.
 #[derive(Debug)]
 pub struct Line<'e> {
-    pub(crate) entry: &'e Entry,
+    pub(super) trail: &'e Trail,
+    pub(crate) details: &'e Details,
     pub(super) outcome: &'e Outcome,
     /// The end of the request. The clock is read only if the request is recorded.
     unix_us: OnceCell<u64>,
 }
 
 impl<'e> Line<'e> {
-    /// Combines the record of a request with its outcome.
-    pub fn new(entry: &'e Entry, outcome: &'e Outcome) -> Self {
-        Self { entry, outcome, unix_us: OnceCell::new() }
+    /// Combines the record of a request with its outcome. Returns `None` if it has no details.
+    pub fn new(record: &'e ExchangeRecord, outcome: &'e Outcome) -> Option<Self> {
+        let details = record.details.as_deref()?;
+        Some(Self { trail: &record.trail, details, outcome, unix_us: OnceCell::new() })
     }
 
     /// Creates the line of a request that ended at the Unix epoch.
     #[cfg(test)]
-    pub(super) fn at_epoch(entry: &'e Entry, outcome: &'e Outcome) -> Self {
-        Self { entry, outcome, unix_us: OnceCell::from(0) }
+    pub(super) fn at_epoch(record: &'e ExchangeRecord, outcome: &'e Outcome) -> Self {
+        Self { unix_us: OnceCell::from(0), ..Self::new(record, outcome).unwrap() }
     }
 
     /// Returns the end of the request, in microseconds since 1970.
@@ -171,38 +175,34 @@ impl<'e> Line<'e> {
     /// Returns the value of a field, or `None` if the line lacks it.
     #[inline(always)]
     pub(super) fn get(&self, field: Field) -> Option<Item<'e>> {
-        let (entry, outcome) = (self.entry, self.outcome);
-        let name = |name: &'e Option<CompactString>| name.as_deref().map(Item::Text);
-        let number = |number: u32| Item::Number(number.into());
+        let (trail, details, outcome) = (self.trail, self.details, self.outcome);
         match field {
             Field::Timestamp => Some(Item::Time(self.unix_us())),
-            Field::Client => Some(Item::Address(entry.client)),
-            Field::Method => {
-                Some(Item::Text(truncate(entry.head.as_ref()?.method.as_str(), METHOD_BYTES_MAX)))
-            }
-            Field::Host => name(&entry.head.as_ref()?.host),
-            Field::Path => Some(Item::Text(entry.head.as_ref()?.path.as_str())),
+            Field::Client => trail.client.map(Item::Address),
+            Field::Method => trail.get(&trail.method).map(Item::Text),
+            Field::Host => trail.get(&trail.host).map(Item::Text),
+            Field::Path => (!trail.method.is_empty()).then(|| Item::Text(trail.text(&trail.path))),
             Field::Status => Some(Item::Number(outcome.status.as_u16().into())),
             Field::Reason => outcome.reason.map(Reason::as_str).map(Item::Text),
             Field::Code => outcome.reason.map(Reason::code).map(Item::Text),
-            Field::Policy => name(&entry.policy),
+            Field::Policy => trail.get(&trail.policy).map(Item::Text),
             Field::BytesIn => Some(Item::Number(outcome.bytes_in)),
             Field::BytesOut => Some(Item::Number(outcome.bytes_out)),
             Field::DurationMs => Some(Item::Millis(outcome.duration)),
-            Field::Route => name(&entry.route),
-            Field::Consumer => name(&entry.consumer),
-            Field::Auth => name(&entry.auth),
-            Field::Upstream => name(&entry.upstream),
-            Field::Target => Some(Item::Text(entry.last_attempt.as_ref()?.target.as_str())),
-            Field::TargetMs => Some(Item::Millis(entry.last_attempt.as_ref()?.time())),
-            Field::Retries => Some(number(entry.retries())),
-            Field::Hedges => (entry.hedges > 0).then(|| number(entry.hedges)),
-            Field::HedgeWon => entry.hedge_won.then_some(Item::True),
+            Field::Route => trail.route().map(Item::Text),
+            Field::Consumer => trail.get(&trail.consumer).map(Item::Text),
+            Field::Auth => details.auth.as_deref().map(Item::Text),
+            Field::Upstream => trail.attempts.first().and(trail.get(&trail.upstream)).map(Item::Text),
+            Field::Target => Some(Item::Text(trail.text(&trail.last_attempt()?.target))),
+            Field::TargetMs => Some(Item::Millis(trail.last_attempt()?.time())),
+            Field::Retries => Some(Item::Number(trail.retries().into())),
+            Field::Hedges => Some(trail.hedges() as u64).filter(|hedges| *hedges > 0).map(Item::Number),
+            Field::HedgeWon => trail.hedge_won.then_some(Item::True),
             Field::Cost => outcome.cost.map(Item::Number),
-            Field::Steps => (!entry.steps.is_empty()).then_some(Item::Steps(&entry.steps)),
-            Field::RequestId => entry.id.to_str().ok().map(Item::Text),
-            Field::TraceId => Some(Item::Trace(&entry.trace.as_ref()?.id)),
-            Field::Revision => Some(Item::Number(entry.revision.0)),
+            Field::Steps => (!trail.steps.is_empty()).then_some(Item::Steps(&trail.steps)),
+            Field::RequestId => trail.get(&trail.id).map(Item::Text),
+            Field::TraceId => Some(Item::Trace(&details.trace.as_ref()?.id)),
+            Field::Revision => Some(Item::Number(trail.revision.0)),
         }
     }
 
@@ -214,18 +214,12 @@ impl<'e> Line<'e> {
 
     /// Returns the names and values of the `wanted` headers that the request has.
     pub(super) fn headers(&self, wanted: &[HeaderName]) -> impl Iterator<Item = (&'e str, &'e str)> {
-        let headers = self.entry.headers.iter().filter(move |(name, _)| wanted.contains(name));
+        let headers = self.details.headers.iter().filter(move |(name, _)| wanted.contains(name));
         headers.map(|(name, value)| (name.as_str(), value.as_str()))
     }
 }
 
 /// Returns the duration in milliseconds, with a precision of microseconds.
-pub(super) fn millis(duration: Duration) -> f64 {
+pub(crate) fn millis(duration: Duration) -> f64 {
     duration.as_micros() as f64 / 1e3
-}
-
-/// Truncates a string at a character boundary.
-#[inline]
-pub(super) fn truncate(text: &str, bytes_max: usize) -> &str {
-    &text[..text.floor_char_boundary(bytes_max)]
 }

@@ -4,17 +4,20 @@ mod steps;
 
 use std::time::{Duration, Instant};
 
-use http::{HeaderName, Method, StatusCode};
+use http::{HeaderName, StatusCode};
 use model::event::Event;
 use serde_json::Value;
 use traffic::otlp::{self, Attributes, LogRecord, Span, SpanKind};
 
 use super::{
-    entry::Attempt,
     format,
     line::{Field, Fields, Item, Line, millis},
 };
-use crate::{message::reason::Reason, observe::trace::Trace, support::timer};
+use crate::{
+    message::reason::Reason,
+    observe::{record::Attempt, trace::Trace},
+    support::timer,
+};
 
 /// Returns the body of an OTLP export request with the spans or log records in these buffers.
 pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
@@ -27,14 +30,13 @@ pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
 /// Returns their number.
 pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, to: &mut Vec<u8>) -> usize {
     let now = Now { instant: timer::last(), unix_ns: line.unix_us().saturating_mul(1_000) };
-    let entry = line.entry;
     write_request(line, trace, &now, to);
     let mut count = 1;
-    for (number, attempt) in entry.earlier_attempts.iter().chain(&entry.last_attempt).enumerate() {
-        write_attempt(line, (number, attempt), trace, &now, to);
+    for (number, (first, deciding)) in line.trail.rounds().enumerate() {
+        write_attempt(line, (number, first.began, deciding), trace, &now, to);
         count += 1;
     }
-    count + steps::write_spans(entry, trace, &now, to)
+    count + steps::write_spans(line, trace, &now, to)
 }
 
 /// The request's end, in monotonic and wall-clock time.
@@ -59,8 +61,8 @@ impl Now {
 
 /// Returns the method for the span name and for `http.request.method`. Unknown methods share one
 /// name, because clients could otherwise inflate the cardinality of a receiver's statistics.
-fn method_names(method: Option<&Method>) -> (&str, &str) {
-    match method.map(Method::as_str) {
+fn method_names(method: Option<&str>) -> (&str, &str) {
+    match method {
         Some(
             known @ ("GET" | "HEAD" | "POST" | "PUT" | "PATCH" | "DELETE" | "OPTIONS" | "QUERY" | "TRACE"
             | "CONNECT"),
@@ -86,8 +88,8 @@ fn add_plain(attributes: &mut Attributes<'_>, key: &str, item: Item<'_>) {
 }
 
 fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
-    let (entry, outcome, head) = (line.entry, line.outcome, line.entry.head.as_ref());
-    let (name, method) = method_names(head.map(|head| &head.method));
+    let outcome = line.outcome;
+    let (name, method) = method_names(line.text(Field::Method));
     let route = line.text(Field::Route);
     let words = [name, route.unwrap_or_default()];
     let span = Span {
@@ -104,12 +106,14 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
     };
     span.write(to, |attributes| {
         attributes.text("http.request.method", method);
-        attributes.optional("url.scheme", head.map(|head| if head.is_https { "https" } else { "http" }));
+        attributes.optional("url.scheme", line.trail.scheme());
         attributes.optional("url.path", line.text(Field::Path));
         if let Some(host) = line.text(Field::Host) {
             add_server(attributes, host);
         }
-        add_plain(attributes, "client.address", Item::Address(entry.client));
+        if let Some(client) = line.get(Field::Client) {
+            add_plain(attributes, "client.address", client);
+        }
         attributes.whole("http.response.status_code", outcome.status.as_u16().into());
         attributes.whole("http.request.body.size", outcome.bytes_in);
         attributes.whole("http.response.body.size", outcome.bytes_out);
@@ -122,7 +126,7 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
         if let Some(cost) = outcome.cost {
             attributes.whole("phalanx.cost", cost);
         }
-        for (name, item) in entry.policy_fields.texts() {
+        for (name, item) in line.details.policy_fields.texts() {
             if let Item::Text(text) = item {
                 attributes.text(&["phalanx.", name].concat(), text);
             }
@@ -131,17 +135,18 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
     });
 }
 
-/// Appends the span from the start of an attempt until its response. Attempts count from 0.
+/// Appends the span from the start of an attempt until its response, which may come from a hedge.
+/// Attempts count from 0.
 fn write_attempt(
     line: &Line<'_>,
-    (number, attempt): (usize, &Attempt),
+    (number, began, attempt): (usize, Instant, &Attempt),
     trace: &Trace,
     now: &Now,
     to: &mut Vec<u8>,
 ) {
-    let (name, method) = method_names(line.entry.head.as_ref().map(|head| &head.method));
+    let (name, method) = method_names(line.text(Field::Method));
     let ending = line.outcome.reason.unwrap_or(Reason::ClientGone);
-    let outcome = attempt.end.map_or(Err(ending), |(_, outcome)| outcome);
+    let outcome = attempt.outcome.unwrap_or(Err(ending));
     let error = match &outcome {
         Ok(status) => Some(status).filter(|status| status.as_u16() >= 500).map(StatusCode::as_str),
         Err(reason) => Some(reason.as_str()),
@@ -152,11 +157,11 @@ fn write_attempt(
         name: &[name],
         kind: SpanKind::Client,
         is_error: error.is_some(),
-        ..now.span(trace, attempt.began, attempt.end.map(|(at, _)| at))
+        ..now.span(trace, began, attempt.ended)
     };
     span.write(to, |attributes| {
         attributes.text("http.request.method", method);
-        add_server(attributes, &attempt.target);
+        add_server(attributes, line.trail.text(&attempt.target));
         if let Ok(status) = outcome {
             attributes.whole("http.response.status_code", status.as_u16().into());
         }
@@ -172,7 +177,7 @@ fn write_attempt(
 pub(super) fn write_line(line: &Line<'_>, fields: Fields<'_>, headers: &[HeaderName], to: &mut Vec<u8>) {
     let word = |field| line.text(field).filter(|_| fields.has(field)).unwrap_or("-");
     let status = if fields.has(Field::Status) { line.outcome.status.as_str() } else { "-" };
-    let trace = line.entry.trace.as_ref().filter(|_| fields.has(Field::TraceId));
+    let trace = line.details.trace.as_ref().filter(|_| fields.has(Field::TraceId));
     let record = LogRecord {
         time_ns: line.unix_us().saturating_mul(1_000),
         is_error: line.is_error(),

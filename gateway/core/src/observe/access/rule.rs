@@ -124,7 +124,7 @@ impl Facts for LineFacts<'_, '_> {
             None => {
                 let field = *self.policy_fields.iter().find(|field| field.name() == name.as_str())?;
                 let zero = matches!(field, LogField::Number(_)).then_some(Item::Number(0));
-                (self.line.entry.policy_fields.get(field), zero)
+                (self.line.details.policy_fields.get(field), zero)
             }
         };
         Some(match item.or(default) {
@@ -145,7 +145,7 @@ mod tests {
     use http::StatusCode;
 
     use super::*;
-    use crate::observe::{Outcome, access::Entry};
+    use crate::observe::{Outcome, record::ExchangeRecord};
 
     fn takes(condition: &Condition, status: u16, bytes_in: u64) -> bool {
         let status = StatusCode::from_u16(status).unwrap();
@@ -157,7 +157,7 @@ mod tests {
             duration: Default::default(),
             cost: None,
         };
-        condition.takes(&Line::new(&Entry::example(), &outcome))
+        condition.takes(&Line::at_epoch(&ExchangeRecord::example(), &outcome))
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub struct LineRule {
 impl SinkRules {
     /// Appends the spans of a request if the sink wants them. Returns their number.
     pub fn write_spans(&self, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
-        match self.traces.as_ref().zip(line.entry.trace.as_ref()) {
+        match self.traces.as_ref().zip(line.details.trace.as_ref()) {
             Some((rule, trace)) if trace.is_sampled(rule.percent) || rule.always.takes(line) => {
                 otlp::write_spans(line, trace, to)
             }

@@ -8,7 +8,7 @@ use model::Name;
 use serde::Serialize;
 use traffic::otlp::SpanId;
 
-use super::{Entry, ExchangeRecord};
+use crate::observe::record::{ExchangeRecord, Trail};
 
 /// The maximum number of requests of a step that have spans of their own.
 const SPANS_MAX: usize = 20;
@@ -41,6 +41,14 @@ pub struct StepLine {
     pub trace: Option<StepTrace>,
 }
 
+impl StepLine {
+    /// Returns the memory that the record needs, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let failure = self.trace.as_ref().and_then(|trace| trace.failure.as_deref());
+        size_of::<Self>() + self.step.len() + failure.map_or(0, str::len)
+    }
+}
+
 /// The fields of a step that only its span has.
 #[derive(Debug, Clone)]
 pub struct StepTrace {
@@ -54,7 +62,7 @@ pub struct StepTrace {
 
 /// A request of a step that has a span.
 #[derive(Debug)]
-pub(super) struct StepRequest {
+pub(crate) struct StepRequest {
     pub(super) span: SpanId,
     /// The index of the step.
     pub(super) step: usize,
@@ -75,38 +83,12 @@ pub(super) struct RequestEnd {
 }
 
 impl ExchangeRecord {
-    /// Records the steps of a composition.
-    pub fn steps(&mut self, steps: Vec<StepLine>) {
-        for line in &steps {
-            if let Some((trail, trace)) = self.trail.as_mut().zip(line.trace.as_ref()) {
-                let names = (line.upstream.as_str(), &*line.step);
-                trail.add_step(names, (trace.began, trace.ended), (line.status, line.reason));
-            }
-        }
-        if let Some(entry) = &mut self.entry {
-            entry.steps = steps;
-        }
-    }
-
-    /// Creates an empty entry for one step of this request. Returns no entry if the request has no
-    /// line in the log.
-    pub fn for_step(&self) -> Self {
-        let empty =
-            |entry: &Entry| Box::new(Entry::new(entry.client, entry.id.clone(), entry.revision, false));
-        Self { entry: self.entry.as_deref().map(empty), trail: None }
-    }
-
-    /// Returns the number of retries.
-    pub fn retries(&self) -> u32 {
-        self.entry.as_ref().map_or(0, |entry| entry.retries())
-    }
-
     /// Begins the span of a step's request, and propagates it in `headers`. Returns the number for
     /// [`end_step_request`](Self::end_step_request), or `None` if the request has no span.
     pub fn begin_step_request(&self, step: usize, method: &Method, headers: &mut HeaderMap) -> Option<usize> {
-        let entry = self.entry.as_ref()?;
-        let trace = entry.trace.as_ref()?;
-        let mut requests = entry.step_requests.borrow_mut();
+        let details = self.details.as_ref()?;
+        let trace = details.trace.as_ref()?;
+        let mut requests = details.step_requests.borrow_mut();
         let count = requests.iter().filter(|request| request.step == step).count();
         let has_span = count < SPANS_MAX;
         let span = trace.span_of_step(step, has_span.then_some(count));
@@ -118,16 +100,12 @@ impl ExchangeRecord {
         })
     }
 
-    /// Ends the span of a request of a step. `attempts` is the entry from [`for_step`](Self::for_step).
-    pub fn end_step_request(&self, number: usize, attempts: &Self, outcome: Result<u16, &'static str>) {
-        let Some(entry) = &self.entry else { return };
-        if let Some(request) = entry.step_requests.borrow_mut().get_mut(number) {
-            let target = attempts
-                .entry
-                .as_ref()
-                .and_then(|attempts| Some(attempts.last_attempt.as_ref()?.target.clone()));
-            request.end =
-                Some(RequestEnd { at: Instant::now(), outcome, target, retries: attempts.retries() });
+    /// Ends the span of a request of a step. `sent` is the trail of that request.
+    pub fn end_step_request(&self, number: usize, sent: &Trail, outcome: Result<u16, &'static str>) {
+        let Some(details) = &self.details else { return };
+        if let Some(request) = details.step_requests.borrow_mut().get_mut(number) {
+            let target = sent.last_attempt().map(|attempt| sent.text(&attempt.target).into());
+            request.end = Some(RequestEnd { at: Instant::now(), outcome, target, retries: sent.retries() });
         }
     }
 }

@@ -100,15 +100,12 @@ impl<'b> Message<'b> {
 mod tests {
     use std::time::Duration;
 
-    use http::{Method, StatusCode};
+    use http::StatusCode;
     use model::event::{Action, Subject};
     use serde_json::Value;
 
     use super::*;
-    use crate::observe::{
-        Outcome,
-        access::{Entry, entry::RequestHead},
-    };
+    use crate::observe::{Outcome, record::ExchangeRecord};
 
     /// Checks the length and the header of a message, and returns its JSON.
     fn read(message: &[u8], header: &str) -> Value {
@@ -125,11 +122,10 @@ mod tests {
         let names: Vec<HeaderName> = (0..16).map(|at| format!("{at:064}").parse().unwrap()).collect();
         // A control character needs six bytes in JSON.
         for text in ["/a".to_owned(), "a".repeat(600), "\u{1}".repeat(2_048)] {
-            let (host, path) = (Some(text.as_str().into()), text.as_str().into());
-            let head = Some(RequestHead { method: Method::GET, host, path, is_https: false });
-            let headers = names.iter().map(|name| (name.clone(), text.clone())).collect();
-            let (entry, mut message) = (Entry { head, headers, ..Entry::example() }, Vec::new());
-            write_line("gw 1\n", &Line::at_epoch(&entry, &outcome), Fields::ALL, &names, &mut message);
+            let (mut record, mut message) = (ExchangeRecord::example(), Vec::new());
+            record.trail.set_head("GET", &text, &text);
+            record.details_mut().headers = names.iter().map(|name| (name.clone(), text.clone())).collect();
+            write_line("gw 1\n", &Line::at_epoch(&record, &outcome), Fields::ALL, &names, &mut message);
             let fields = read(&message, "<131>1 1970-01-01T00:00:00.000Z gw1 phalanx - access - ");
             assert!(fields["status"] == 502 && text.starts_with(fields["path"].as_str().unwrap()));
         }

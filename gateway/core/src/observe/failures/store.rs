@@ -17,10 +17,9 @@ use model::{
 };
 use traffic::{NONE, Record, TARGET_ERROR};
 
-use super::trail::{Trail, TrailAttempt};
 use crate::{
     message::reason::Reason,
-    observe::{Outcome, traffic::Labels},
+    observe::{Outcome, access::millis, record::Trail},
     support::timer,
 };
 
@@ -33,14 +32,14 @@ const OVERHEAD_BYTES: usize = 96;
 /// When the memory is full, requests of this age go first. Otherwise the groups of past incidents
 /// would leave little room for new ones.
 const STALE_AFTER: Duration = Duration::from_secs(3_600);
+/// The maximum number of attempts that the admin API shows for a request.
+const ATTEMPTS_MAX: usize = 32;
 
 /// A request that has failed.
 #[derive(Debug)]
 pub(super) struct Failure {
     trail: Trail,
     outcome: Outcome,
-    grpc_status: u8,
-    is_past_deadline: bool,
     ended: Instant,
     /// The end of the request, in milliseconds since the Unix epoch.
     pub(super) at_ms: u64,
@@ -48,10 +47,8 @@ pub(super) struct Failure {
 
 impl Failure {
     /// Creates the record of a request that has just ended.
-    pub(super) fn new(mut trail: Trail, outcome: Outcome, labels: &Labels) -> Self {
-        let (grpc_status, is_past_deadline) = (labels.grpc_status, labels.is_past_deadline);
-        trail.erase_parameter_values();
-        Self { trail, outcome, grpc_status, is_past_deadline, ended: timer::last(), at_ms: clock::unix_ms() }
+    pub(super) fn new(trail: Trail, outcome: Outcome) -> Self {
+        Self { trail, outcome, ended: timer::last(), at_ms: clock::unix_ms() }
     }
 
     fn bytes(&self) -> usize {
@@ -59,27 +56,27 @@ impl Failure {
     }
 
     /// Returns the route, the consumer and the reason, as traffic statistics name them.
-    fn names(&self) -> [&[u8]; 3] {
-        let [route, consumer] = [&self.trail.route, &self.trail.consumer]
-            .map(|span| if span.is_empty() { NONE.as_bytes() } else { self.trail.bytes(span) });
-        [route, consumer, self.outcome.reason.map_or(TARGET_ERROR, Reason::as_str).as_bytes()]
+    fn names(&self) -> [&str; 3] {
+        let trail = &self.trail;
+        let [route, consumer] = [&trail.route, &trail.consumer].map(|span| trail.get(span).unwrap_or(NONE));
+        [route, consumer, self.outcome.reason.map_or(TARGET_ERROR, Reason::as_str)]
     }
 
     /// True if the request's group matches the filter.
     fn is_selected(&self, filter: &ListFailedRequests) -> bool {
         let mut names = [&filter.route, &filter.consumer, &filter.reason].into_iter().zip(self.names());
-        names.all(|(wanted, name)| wanted.as_ref().is_none_or(|wanted| wanted.as_bytes() == name))
+        names.all(|(wanted, name)| wanted.as_deref().is_none_or(|wanted| wanted == name))
             && filter.status.as_deref().is_none_or(|wanted| self.has_status(wanted))
     }
 
     fn has_status(&self, pattern: &str) -> bool {
-        let (status, grpc_status) = (self.outcome.status.as_u16(), self.grpc_status);
+        let (status, grpc_status) = (self.outcome.status.as_u16(), self.trail.grpc_status);
         match StatusPattern::parse(pattern) {
             Some(StatusPattern::Class(class)) if grpc_status != 0 => {
                 let is_error = Record {
                     status,
                     grpc_status,
-                    is_past_deadline: self.is_past_deadline,
+                    is_past_deadline: self.trail.is_past_deadline,
                     ..Record::default()
                 }
                 .is_error();
@@ -92,42 +89,60 @@ impl Failure {
     /// Returns the request for the admin API, without the id of the node.
     pub(super) fn describe(&self) -> FailedRequest {
         let Self { trail, outcome, .. } = self;
+        let text = |span| trail.get(span).map(str::to_owned);
+        let path = trail.text(&trail.path);
+        let url = match trail.scheme().zip(trail.get(&trail.host)) {
+            Some((scheme, host)) => Some(format!("{scheme}://{host}{path}")),
+            None => text(&trail.path),
+        };
         FailedRequest {
-            request_id: trail.text(&trail.id).unwrap_or_default(),
-            other_ids: trail.other_ids().map(|id| String::from_utf8_lossy(id).into_owned()).collect(),
+            request_id: trail.text(&trail.id).to_owned(),
+            other_ids: trail.other_ids().map(str::to_owned).collect(),
             node_id: NodeId::default(),
             at_ms: self.at_ms,
             duration_ms: millis(outcome.duration),
             revision: trail.revision,
-            client: trail.client.to_canonical().to_string(),
-            method: trail.text(&trail.method),
-            url: trail.text(&trail.url),
-            route: trail.text(&trail.route),
-            consumer: trail.text(&trail.consumer),
-            upstream: trail.text(&trail.upstream),
+            client: trail.client.map(|client| client.to_string()).unwrap_or_default(),
+            method: text(&trail.method),
+            url,
+            route: text(&trail.route),
+            consumer: text(&trail.consumer),
+            upstream: text(&trail.upstream),
             status: outcome.status.as_u16(),
-            grpc_status: (self.grpc_status != 0).then_some(self.grpc_status),
+            grpc_status: (trail.grpc_status != 0).then_some(trail.grpc_status),
             reason: outcome.reason.map(|reason| reason.as_str().to_owned()),
-            policy: trail.text(&trail.policy),
+            policy: text(&trail.policy),
             bytes_in: outcome.bytes_in,
             bytes_out: outcome.bytes_out,
-            attempts: trail.attempts.iter().map(|attempt| self.describe_attempt(attempt)).collect(),
+            attempts: self.describe_attempts(),
         }
     }
 
-    fn describe_attempt(&self, attempt: &TrailAttempt) -> RequestAttempt {
-        let until = |end: Instant| end.saturating_duration_since(attempt.began);
-        let name = self.trail.text(&attempt.name);
-        let (target, step) = if attempt.is_step { (None, name) } else { (name, None) };
-        RequestAttempt {
-            upstream: self.trail.text(&attempt.upstream).unwrap_or_default(),
-            target,
-            step,
-            start_ms: millis(self.outcome.duration.saturating_sub(until(self.ended))),
-            duration_ms: millis(until(attempt.ended.unwrap_or(self.ended))),
-            status: attempt.status,
-            reason: attempt.reason.map(str::to_owned),
-        }
+    /// Returns the attempts at targets, or the steps of a composition that have begun.
+    fn describe_attempts(&self) -> Vec<RequestAttempt> {
+        let trail = &self.trail;
+        let timed = |upstream: &str, began: Instant, ended: Option<Instant>| RequestAttempt {
+            upstream: upstream.to_owned(),
+            start_ms: millis(self.outcome.duration.saturating_sub(self.ended.duration_since(began))),
+            duration_ms: millis(ended.unwrap_or(self.ended).duration_since(began)),
+            ..RequestAttempt::default()
+        };
+        let attempts = trail.attempts.iter().map(|attempt| RequestAttempt {
+            target: Some(trail.text(&attempt.target).to_owned()),
+            status: attempt.outcome.and_then(Result::ok).map(u16::from),
+            reason: attempt.outcome.and_then(Result::err).map(|reason| reason.as_str().to_owned()),
+            ..timed(trail.text(&trail.upstream), attempt.began, attempt.ended)
+        });
+        let steps = trail.steps.iter().filter_map(|step| {
+            let times = step.trace.as_ref()?;
+            Some(RequestAttempt {
+                step: Some(step.step.to_string()),
+                status: step.status,
+                reason: step.reason.map(str::to_owned),
+                ..timed(step.upstream.as_str(), times.began, times.ended)
+            })
+        });
+        attempts.chain(steps).take(ATTEMPTS_MAX).collect()
     }
 }
 
@@ -163,7 +178,7 @@ impl Group {
 
 impl FailureStore {
     pub(super) fn add(&mut self, failure: Arc<Failure>) {
-        let key = self.hasher.hash_one((failure.names(), failure.outcome.status, failure.grpc_status));
+        let key = self.hasher.hash_one((failure.names(), failure.outcome.status, failure.trail.grpc_status));
         let (group, bytes, now) = (self.groups.entry(key).or_default(), failure.bytes(), failure.ended);
         group.failures.push_back(failure);
         group.bytes += bytes;
@@ -199,16 +214,13 @@ impl FailureStore {
         let mut found = Vec::new();
         for Group { failures, .. } in self.groups.values() {
             if failures.front().is_some_and(|failure| failure.is_selected(filter)) {
-                let matching = failures.iter().rev().filter(|failure| {
-                    filter.id.as_ref().is_none_or(|id| failure.trail.has_id(id.as_bytes()))
-                });
+                let matching = failures
+                    .iter()
+                    .rev()
+                    .filter(|failure| filter.id.as_ref().is_none_or(|id| failure.trail.has_id(id)));
                 found.extend(matching.take(filter.items_max()).cloned());
             }
         }
         found
     }
-}
-
-fn millis(duration: Duration) -> f64 {
-    duration.as_micros() as f64 / 1e3
 }

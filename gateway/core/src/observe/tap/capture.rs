@@ -2,19 +2,15 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use http::{HeaderMap, HeaderName, header};
-use model::{
-    api::{TapFilter, TappedMessage},
-    credential,
-};
+use http::{HeaderMap, HeaderName};
+use model::api::{TapFilter, TappedMessage};
 
 use crate::{
     message::{body_copy::BodyCopy, decoding::BodyEncoding},
+    observe::redact,
     support::memory::Memory,
 };
 
-/// The placeholder for a redacted credential.
-const HIDDEN: &str = "<hidden>";
 /// A compressed body is not shown if it expands to more than this many bytes.
 const DECODED_BYTES_MAX: usize = 256 << 10;
 
@@ -90,8 +86,8 @@ impl CapturedMessage {
     pub(super) fn show(self, body_bytes: usize, credentials: &[HeaderName]) -> TappedMessage {
         let mut shown = TappedMessage { body_cut: self.is_cut, ..TappedMessage::default() };
         for (name, value) in self.headers {
-            let value = if credentials.contains(&name) { HIDDEN.to_owned() } else { hide(&name, value) };
-            shown.headers.entry(name.as_str().to_owned()).or_default().push(value);
+            let value = redact::header(&name, &value, redact::is_credential(&name, credentials));
+            shown.headers.entry(name.as_str().to_owned()).or_default().push(value.into_owned());
         }
         if self.body.is_empty() {
             return shown;
@@ -103,22 +99,6 @@ impl CapturedMessage {
             None => shown.body_binary = true,
         }
         shown
-    }
-}
-
-/// Returns the value of a header with credentials redacted.
-fn hide(name: &HeaderName, value: String) -> String {
-    // Browsers can't set other headers for a WebSocket, so web pages put tokens into its protocols.
-    let is_credential = credential::is_credential(name.as_str());
-    let scheme = value.split_once(' ').map_or("", |(scheme, _)| scheme);
-    if is_credential || ["basic", "bearer"].iter().any(|known| known.eq_ignore_ascii_case(scheme)) {
-        return HIDDEN.to_owned();
-    }
-    // As in log lines, the query of a URL is left out. So is its fragment, in which OAuth sends tokens.
-    let is_url = value.starts_with('/') || value.contains("://") || name == header::LOCATION;
-    match value.find(['?', '#']).filter(|_| is_url) {
-        Some(at) => [&value[..=at], HIDDEN].concat(),
-        None => value,
     }
 }
 
@@ -134,22 +114,6 @@ fn as_text(bytes: &[u8]) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn credentials_are_hidden_in_any_header() {
-        for (name, value, shown) in [
-            ("authorization", "anything", HIDDEN),
-            ("set-cookie", "a=b", HIDDEN),
-            ("x-other", "Bearer abc", HIDDEN),
-            ("sec-websocket-protocol", "chat, abc", HIDDEN),
-            ("referer", "https://a.example/b?code=1", "https://a.example/b?<hidden>"),
-            ("location", "done#access_token=1", "done#<hidden>"),
-            ("sec-ch-ua-mobile", "?0", "?0"),
-            ("accept", "text/html", "text/html"),
-        ] {
-            assert_eq!(hide(&HeaderName::from_static(name), value.to_owned()), shown);
-        }
-    }
 
     #[test]
     fn only_text_is_shown() {

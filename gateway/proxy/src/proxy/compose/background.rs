@@ -5,7 +5,7 @@ use std::{pin::Pin, rc::Rc, sync::Arc};
 use gateway_core::{
     client::{client_address::ClientAddress, connection::Connection, upload::RequestBody},
     message::error::X_REQUEST_ID,
-    observe::access::ExchangeRecord,
+    observe::record::ExchangeRecord,
     support::timer,
 };
 use http::{HeaderMap, HeaderName, Request};

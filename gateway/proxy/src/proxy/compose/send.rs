@@ -6,7 +6,7 @@ use bytes::Bytes;
 use gateway_core::{
     client::{client_address::ClientAddress, connection::Connection, upload},
     message::{header_map::AppendLine, headers, reason::Reason},
-    observe::{access::ExchangeRecord, traffic::RouteLabel},
+    observe::{record::ExchangeRecord, traffic::RouteLabel},
     support::{delivery::Delivery, memory::Memory, timer},
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
@@ -59,7 +59,7 @@ pub(super) struct Upstreams<'f> {
     /// The client's body, if a step forwards it.
     pub(super) client_body: Option<Bytes>,
     pub(super) budget: Budget,
-    /// The entry of the request in the access log.
+    /// The record of the client's request.
     pub(super) record: &'f ExchangeRecord,
     /// Set if a policy of the route must know whether any step reaches a target.
     pub(super) delivery: Option<Delivery>,
@@ -84,14 +84,14 @@ impl Targets for Upstreams<'_> {
             tokio::task::yield_now().await;
         }
         self.connection.wait_if_half_closed().await;
-        let mut sending = StepRequestState { step, end_ms, record: self.record.for_step(), span: None };
+        let mut sending = StepRequestState { step, end_ms, record: ExchangeRecord::default(), span: None };
         let response = Box::pin(self.exchange(call, &mut sending)).await;
         let StepRequestState { record, span, .. } = sending;
         if let Some(span) = span {
             let status = response.as_ref().map(|response| response.status().as_u16());
-            self.record.end_step_request(span, &record, status.map_err(StepFailure::logged_reason));
+            self.record.end_step_request(span, &record.trail, status.map_err(StepFailure::logged_reason));
         }
-        Received { response, retries: record.retries() }
+        Received { response, retries: record.trail.retries() }
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), StepFailure> {

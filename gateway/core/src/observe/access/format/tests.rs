@@ -1,6 +1,6 @@
 use std::time::SystemTime;
 
-use http::{HeaderMap, Method, StatusCode, header};
+use http::{HeaderMap, StatusCode, header};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -9,7 +9,8 @@ use crate::{
     message::reason::Reason,
     observe::{
         Outcome,
-        access::{Entry, ExchangeRecord, LogField, entry::RequestHead, syslog},
+        access::{LogField, syslog},
+        record::ExchangeRecord,
     },
 };
 
@@ -22,22 +23,23 @@ const OUTCOME: Outcome = Outcome {
     cost: None,
 };
 
-/// Returns an entry in which everything that a client can choose is this text.
-fn entry_with(text: &str) -> Entry {
-    let head =
-        RequestHead { method: Method::GET, host: Some(text.into()), path: text.into(), is_https: false };
-    Entry { head: Some(head), headers: vec![(header::USER_AGENT, text.to_owned())], ..Entry::example() }
+/// Returns a record in which everything that a client can choose is this text.
+fn record_with(text: &str) -> ExchangeRecord {
+    let mut record = ExchangeRecord::example();
+    record.trail.set_head("GET", text, text);
+    record.details_mut().headers.push((header::USER_AGENT, text.to_owned()));
+    record
 }
 
-fn as_text(entry: &Entry) -> String {
+fn as_text(record: &ExchangeRecord) -> String {
     let mut text = Vec::new();
-    Line::at_epoch(entry, &OUTCOME).write_text(&mut text);
+    Line::at_epoch(record, &OUTCOME).write_text(&mut text);
     String::from_utf8(text).unwrap()
 }
 
-fn as_json(entry: &Entry, fields: Fields<'_>) -> String {
+fn as_json(record: &ExchangeRecord, fields: Fields<'_>) -> String {
     let mut text = Vec::new();
-    Line::at_epoch(entry, &OUTCOME).write_json(fields, &[header::USER_AGENT], usize::MAX, &mut text);
+    Line::at_epoch(record, &OUTCOME).write_json(fields, &[header::USER_AGENT], usize::MAX, &mut text);
     String::from_utf8(text).unwrap()
 }
 
@@ -47,14 +49,14 @@ fn is_printable(text: &str) -> bool {
 
 #[test]
 fn a_line_has_the_chosen_fields_that_have_values() {
-    let entry = entry_with("/a b\n\"é=");
+    let record = record_with("/a b\n\"é=");
     assert_eq!(
-        as_text(&entry),
+        as_text(&record),
         "1970-01-01T00:00:00.000Z 192.0.2.1 GET /a%20b%0A%22%C3%A9%3D /a%20b%0A%22%C3%A9%3D 404 in=0 out=7 \
          ms=1.5 reason=no_route retries=0 id=id"
     );
     let line: Value =
-        serde_json::from_str(&as_json(&entry_with("/a"), Fields::ALL.without(Field::Host))).unwrap();
+        serde_json::from_str(&as_json(&record_with("/a"), Fields::ALL.without(Field::Host))).unwrap();
     let expected = json!({
         "timestamp": "1970-01-01T00:00:00.000Z", "client": "192.0.2.1", "method": "GET", "path": "/a",
         "status": 404, "reason": "no_route", "code": Reason::NoRoute.code(), "bytes_in": 0, "bytes_out": 7,
@@ -62,24 +64,24 @@ fn a_line_has_the_chosen_fields_that_have_values() {
     });
     assert_eq!(line, expected);
     let none = Field::ALL.iter().fold(Fields::ALL, |fields, field| fields.without(*field));
-    assert_eq!(as_json(&Entry::example(), none), "{}");
+    assert_eq!(as_json(&ExchangeRecord::example(), none), "{}");
 }
 
 #[test]
 fn fields_of_policies_are_escaped_and_can_be_omitted() {
-    let mut entry = Entry::example();
-    entry.policy_fields.set_number(LogField::Number("rank"), 3);
-    entry.policy_fields.set_text(LogField::Text("tenant"), "old");
-    entry.policy_fields.set_text(LogField::Text("tenant"), "a\nb".to_owned());
-    assert!(as_text(&entry).ends_with(" tenant=a%0Ab retries=0 rank=3 id=id"));
-    assert!(as_json(&entry, Fields::ALL).contains(r#""retries":0,"tenant":"a\nb","rank":3,"request_id""#));
-    assert!(as_json(&entry, Fields::ALL.omitting(&["tenant"])).contains(r#""retries":0,"rank":3,"#));
+    let mut record = ExchangeRecord::example();
+    record.details_mut().policy_fields.set_number(LogField::Number("rank"), 3);
+    record.details_mut().policy_fields.set_text(LogField::Text("tenant"), "old");
+    record.details_mut().policy_fields.set_text(LogField::Text("tenant"), "a\nb".to_owned());
+    assert!(as_text(&record).ends_with(" tenant=a%0Ab retries=0 rank=3 id=id"));
+    assert!(as_json(&record, Fields::ALL).contains(r#""retries":0,"tenant":"a\nb","rank":3,"request_id""#));
+    assert!(as_json(&record, Fields::ALL.omitting(&["tenant"])).contains(r#""retries":0,"rank":3,"#));
 }
 
 #[test]
 fn a_reported_cost_is_logged_even_if_it_is_zero() {
-    let (entry, outcome) = (Entry::example(), Outcome { cost: Some(0), ..OUTCOME });
-    let (line, mut text, mut json) = (Line::at_epoch(&entry, &outcome), Vec::new(), Vec::new());
+    let (record, outcome) = (ExchangeRecord::example(), Outcome { cost: Some(0), ..OUTCOME });
+    let (line, mut text, mut json) = (Line::at_epoch(&record, &outcome), Vec::new(), Vec::new());
     line.write_text(&mut text);
     line.write_json(Fields::ACCESS_LOG, &[], usize::MAX, &mut json);
     assert!(text.ends_with(b" retries=0 cost=0 id=id"));
@@ -88,44 +90,52 @@ fn a_reported_cost_is_logged_even_if_it_is_zero() {
 
 #[test]
 fn hedges_and_attacks_are_logged_and_hedges_are_not_retries() {
-    let mut entry = Entry { attempts: 3, hedges: 1, hedge_won: true, ..Entry::example() };
-    entry.policy_fields.set_number(LogField::Number("waf"), 942_100);
-    entry.policy_fields.set_number(LogField::Number("score"), 5);
-    assert!(as_text(&entry).ends_with(" retries=1 hedges=1 hedge_won=true waf=942100 score=5 id=id"));
+    let mut record = ExchangeRecord::example();
+    record.attempt("a", &mut HeaderMap::new());
+    record.attempt("b", &mut HeaderMap::new());
+    record.trail.add_hedge("c");
+    record.trail.end_race("c", true);
+    record.details_mut().policy_fields.set_number(LogField::Number("waf"), 942_100);
+    record.details_mut().policy_fields.set_number(LogField::Number("score"), 5);
+    assert!(as_text(&record).ends_with(" retries=1 hedges=1 hedge_won=true waf=942100 score=5 id=id"));
     let fields = r#""retries":1,"hedges":1,"hedge_won":true,"waf":942100,"score":5"#;
-    assert!(as_json(&entry, Fields::ALL).contains(fields));
+    assert!(as_json(&record, Fields::ALL).contains(fields));
 }
 
 #[test]
 fn a_line_has_the_last_attempt_even_if_it_is_still_running() {
-    let mut record = ExchangeRecord { entry: Some(Box::new(Entry::example())), trail: None };
-    let upstream = model::Name::new("u").unwrap();
-    record.attempt(&upstream, "first", &mut HeaderMap::new());
-    record.end_hedged_attempts("hedge", Duration::from_secs(3_600), true);
-    assert!(as_text(record.entry.as_ref().unwrap()).contains(" target=hedge target_ms=3600000.0 "));
-    record.attempt(&upstream, "second", &mut HeaderMap::new());
-    let text = as_text(&record.entry.unwrap());
+    let mut record = ExchangeRecord::example();
+    record.attempt("first", &mut HeaderMap::new());
+    record.trail.add_hedge("hedge");
+    record.trail.add_hedge("slow");
+    let hedge = &mut record.trail.attempts[1];
+    hedge.ended = Some(hedge.began + Duration::from_secs(3_600));
+    record.trail.end_race("hedge", true);
+    assert!(as_text(&record).contains(" target=hedge target_ms=3600000.0 "));
+    record.attempt("second", &mut HeaderMap::new());
+    let text = as_text(&record);
     assert!(text.contains(" target=second target_ms=") && !text.contains("3600000"), "{text}");
 }
 
 proptest! {
     #[test]
     fn no_value_can_end_a_line_or_begin_a_field(text in "([\\x00-\\xa0\\u{2028}\\u{1f600}]|\",\"route\":\"| route=){0,20}") {
-        let entry = entry_with(&text);
-        let (line, harmless) = (as_text(&entry), as_text(&entry_with("a")));
+        let record = record_with(&text);
+        let (line, harmless) = (as_text(&record), as_text(&record_with("a")));
         prop_assert!(is_printable(&line) && !line.contains('"'));
         prop_assert_eq!(line.matches('=').count(), harmless.matches('=').count());
         prop_assert_eq!(line.split_whitespace().count(), harmless.split_whitespace().count());
 
-        let line = as_json(&entry, Fields::ALL);
+        let line = as_json(&record, Fields::ALL);
         prop_assert!(is_printable(&line));
         let read: Value = serde_json::from_str(&line).unwrap();
-        prop_assert!(read["path"] == text && read["host"] == text && read["headers"]["user-agent"] == text);
+        prop_assert!(read["path"] == text && read["headers"]["user-agent"] == text);
+        prop_assert_eq!(read["host"].as_str().unwrap_or_default(), text.as_str());
         prop_assert!(read.get("route").is_none());
 
         let mut message = Vec::new();
         let headers = [header::USER_AGENT];
-        syslog::write_line(&text, &Line::at_epoch(&entry, &OUTCOME), Fields::ALL, &headers, &mut message);
+        syslog::write_line(&text, &Line::at_epoch(&record, &OUTCOME), Fields::ALL, &headers, &mut message);
         let message = String::from_utf8(message).unwrap();
         prop_assert!(is_printable(&message));
         prop_assert_eq!(message.splitn(9, ' ').last(), Some(&*line));

@@ -4,21 +4,21 @@ use traffic::otlp::{Span, SpanKind};
 
 use super::{Now, add_server, method_names};
 use crate::observe::{
-    access::{Entry, StepLine, StepTrace, steps::StepRequest},
+    access::{Line, StepLine, StepRequest, StepTrace},
     trace::Trace,
 };
 
 /// Appends the spans, and returns their number.
-pub(super) fn write_spans(entry: &Entry, trace: &Trace, now: &Now, to: &mut Vec<u8>) -> usize {
-    let requests = entry.step_requests.borrow();
+pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) -> usize {
+    let requests = line.details.step_requests.borrow();
     let mut count = requests.len();
-    for (at, step) in entry.steps.iter().enumerate() {
+    for (at, step) in line.trail.steps.iter().enumerate() {
         if let Some(traced) = &step.trace {
             write_step((at, step, traced), trace, now, to);
             count += 1;
         }
     }
-    requests.iter().for_each(|request| write_request(request, entry, trace, now, to));
+    requests.iter().for_each(|request| write_request(request, line, trace, now, to));
     count
 }
 
@@ -46,15 +46,16 @@ fn write_step(
     });
 }
 
-fn write_request(request: &StepRequest, entry: &Entry, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
+fn write_request(request: &StepRequest, line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
     let end = request.end.as_ref();
     let error = end.and_then(|end| match end.outcome {
         Ok(status) => (status >= 500).then(|| status.to_string()),
         Err(reason) => Some(reason.to_owned()),
     });
     // If the client disconnected, the steps were cancelled and have no spans.
-    let parent = if entry.steps.is_empty() { trace.request } else { trace.span_of_step(request.step, None) };
-    let (name, method) = method_names(Some(&request.method));
+    let parent =
+        if line.trail.steps.is_empty() { trace.request } else { trace.span_of_step(request.step, None) };
+    let (name, method) = method_names(Some(request.method.as_str()));
     let span = Span {
         span_id: request.span,
         parent: Some(parent),
@@ -88,27 +89,30 @@ mod tests {
     use model::Name;
 
     use super::*;
-    use crate::observe::access::ExchangeRecord;
+    use crate::observe::{
+        Outcome,
+        record::{ExchangeRecord, Trail},
+    };
 
     /// Sends 25 requests of a step. Returns the number of spans, their bytes as hexadecimal digits, and
     /// the span in the `traceparent` of each request.
     fn traced(steps: Vec<StepLine>) -> (usize, String, Vec<String>) {
         let mut of_client = HeaderMap::new();
-        let trace = Some(Trace::begin(&mut of_client, false, 100.0));
-        let mut record =
-            ExchangeRecord { entry: Some(Box::new(Entry { trace, ..Entry::example() })), trail: None };
+        let mut record = ExchangeRecord::example();
+        record.details_mut().trace = Some(Trace::begin(&mut of_client, false, 100.0));
         let send = |_| {
             let mut headers = of_client.clone();
             if let Some(span) = record.begin_step_request(0, &Method::GET, &mut headers) {
-                record.end_step_request(span, &ExchangeRecord::default(), Ok(500));
+                record.end_step_request(span, &Trail::default(), Ok(500));
             }
             headers["traceparent"].to_str().unwrap().split('-').nth(2).unwrap().to_owned()
         };
         let parents = (0..25).map(send).collect();
-        record.steps(steps);
-        let (entry, mut spans) = (record.entry.unwrap(), Vec::new());
+        record.trail.steps = steps;
+        let outcome = Outcome::default();
+        let (line, mut spans) = (Line::at_epoch(&record, &outcome), Vec::new());
         let now = Now { instant: Instant::now(), unix_ns: 1 << 60 };
-        let count = write_spans(&entry, entry.trace.as_ref().unwrap(), &now, &mut spans);
+        let count = write_spans(&line, line.details.trace.as_ref().unwrap(), &now, &mut spans);
         (count, hex(&spans), parents)
     }
 

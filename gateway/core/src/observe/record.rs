@@ -1,0 +1,126 @@
+//! The record of a request. Traffic statistics, the list of failed requests, the access log, sinks,
+//! traces and taps all read it (docs/adr/0127).
+
+mod trail;
+
+use std::{cell::RefCell, sync::Arc};
+
+use compact_str::CompactString;
+use http::{HeaderMap, HeaderName};
+
+pub(crate) use self::trail::Attempt;
+pub use self::trail::{Trail, TrailBuffers};
+use super::{
+    access::{Condition, PolicyFields, StepRequest},
+    redact,
+    tap::Capture,
+    trace::Trace,
+};
+use crate::support::timer;
+
+/// The maximum length of a header's value in a log record, in bytes. Longer values are truncated.
+const HEADER_BYTES_MAX: usize = 512;
+
+/// The record of a running request.
+#[derive(Debug, Default)]
+pub struct ExchangeRecord {
+    /// The facts that every request records.
+    pub trail: Trail,
+    /// `None` if no log, sink or tap wants the request.
+    pub details: Option<Box<Details>>,
+}
+
+/// The part of a record that only logs, sinks and taps need.
+#[derive(Debug, Default)]
+pub struct Details {
+    /// True if the request goes to the node's access log, and not only to sinks and taps.
+    pub is_logged: bool,
+    /// The log of the node gets the line only if this is true when the request ends.
+    pub condition: Option<Arc<Condition>>,
+    /// The request headers that sinks want, without credentials.
+    pub(crate) headers: Vec<(HeaderName, String)>,
+    /// The policy that has authenticated the caller.
+    pub auth: Option<CompactString>,
+    /// The composition step requests that have spans. Concurrent steps append to this list.
+    pub(crate) step_requests: RefCell<Vec<StepRequest>>,
+    pub(crate) policy_fields: PolicyFields,
+    /// The trace context, if a sink wants traces.
+    pub trace: Option<Trace>,
+    /// Headers and bodies for taps.
+    pub capture: Option<Box<Capture>>,
+}
+
+impl Details {
+    /// Records the `wanted` headers of the request. The `hidden` ones among them hold credentials.
+    pub fn read_headers(&mut self, headers: &HeaderMap, wanted: &[HeaderName], hidden: &[HeaderName]) {
+        for name in wanted.iter().filter(|name| headers.contains_key(*name)) {
+            let mut joined = String::new();
+            for value in headers.get_all(name) {
+                let value = String::from_utf8_lossy(value.as_bytes());
+                let separator = if joined.is_empty() { "" } else { ", " };
+                joined.extend([separator, &*redact::header(name, &value, hidden.contains(name))]);
+            }
+            joined.truncate(joined.floor_char_boundary(HEADER_BYTES_MAX));
+            self.headers.push((name.clone(), joined));
+        }
+    }
+}
+
+impl ExchangeRecord {
+    /// Records the headers of the response, and takes the fields that policies have set.
+    #[inline]
+    pub fn respond(&mut self, headers: &HeaderMap, fields: &mut PolicyFields) {
+        self.take_policy_fields(fields);
+        if let Some(capture) = self.details.as_mut().and_then(|details| details.capture.as_mut()) {
+            capture.read_response_head(headers);
+        }
+    }
+
+    /// Records a part of the response body.
+    #[inline]
+    pub fn send(&self, part: &[u8]) {
+        if let Some(capture) = self.details.as_ref().and_then(|details| details.capture.as_ref()) {
+            capture.copy_response_body(part);
+        }
+    }
+
+    /// Takes the fields that policies have set until now.
+    #[inline]
+    pub fn take_policy_fields(&mut self, fields: &mut PolicyFields) {
+        if let Some(details) = &mut self.details {
+            details.policy_fields.take_from(fields);
+        }
+    }
+
+    /// Records a new attempt at this target, and propagates its span id in `headers`.
+    #[inline]
+    pub fn attempt(&mut self, target: &str, headers: &mut HeaderMap) {
+        let is_first = self.trail.attempts.is_empty();
+        // A plain request does not read the clock.
+        let began = if is_first && self.details.is_none() { timer::last() } else { timer::refresh() };
+        self.trail.add_attempt(target, false, began);
+        if !is_first && let Some(trace) = self.details.as_ref().and_then(|details| details.trace.as_ref()) {
+            trace.replace_parent(trace.span_of_attempt(self.trail.retries() as usize), headers);
+        }
+    }
+
+    /// Creates a record with details for tests.
+    #[cfg(test)]
+    pub(crate) fn example() -> Self {
+        let (mut trail, id) = (Trail::default(), http::HeaderValue::from_static("id"));
+        TrailBuffers::default().begin(&mut trail, &id, [192, 0, 2, 1].into(), model::Revision(7));
+        Self { trail, details: Some(Box::default()) }
+    }
+
+    /// Returns the details of an [`example`](Self::example).
+    #[cfg(test)]
+    pub(crate) fn details_mut(&mut self) -> &mut Details {
+        self.details.as_mut().unwrap()
+    }
+}
+
+/// Truncates a string at a character boundary.
+#[inline]
+pub(crate) fn truncate(text: &str, bytes_max: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes_max)]
+}

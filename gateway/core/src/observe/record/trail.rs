@@ -1,0 +1,327 @@
+//! The facts that every running request records. A trail has no query, no bodies and no headers
+//! except ids, so viewers may read it.
+
+use std::{
+    cell::RefCell,
+    mem,
+    net::IpAddr,
+    ops::Range,
+    time::{Duration, Instant},
+};
+
+use http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts};
+use model::{Name, Revision};
+use traffic::{Variant, Verdict};
+
+use crate::{
+    message::{forwarded, reason::Reason},
+    observe::{Outcome, access::StepLine, redact, traffic::RouteLabel},
+    support::timer,
+};
+
+/// The maximum lengths of the texts that a client chooses, in bytes. Longer texts are truncated.
+const METHOD_BYTES_MAX: usize = 32;
+const HOST_BYTES_MAX: usize = 255;
+const PATH_BYTES_MAX: usize = 2_048;
+/// The maximum number of unused buffers of a worker.
+const SPARE_MAX: usize = 1_024;
+
+/// The position of a text in the buffer of a trail. It is empty if the text is missing.
+type Span = Range<usize>;
+
+/// The facts about a request. All texts are in one buffer, which the next request reuses. Names are
+/// copied, because a clone would contend on a reference count that all workers share.
+#[derive(Debug, Clone, Default)]
+pub struct Trail {
+    texts: String,
+    /// The address of the client. `None` if the gateway itself has made the request.
+    pub client: Option<IpAddr>,
+    /// The revision of the config that has served the request.
+    pub(crate) revision: Revision,
+    pub(crate) id: Span,
+    /// The ids from the client and the target. Each id ends with a space.
+    other_ids: Span,
+    /// Empty if the request head was invalid.
+    pub(crate) method: Span,
+    pub(crate) host: Span,
+    pub(crate) path: Span,
+    is_https: bool,
+    pub(crate) route: Span,
+    pub(crate) consumer: Span,
+    /// The policy that has refused the request.
+    pub(crate) policy: Span,
+    pub(crate) upstream: Span,
+    /// The attempts at targets. Hedges follow the attempt that they race against.
+    pub(crate) attempts: Vec<Attempt>,
+    /// True if the response has come from a hedge.
+    pub(crate) hedge_won: bool,
+    /// The steps of a composition, if it has failed or the request has details.
+    pub steps: Vec<StepLine>,
+    /// The id of the route in the traffic statistics.
+    pub route_label: RouteLabel,
+    /// Whether the gateway has served the request.
+    pub verdict: Verdict,
+    /// The version that has got the request, if the route has a canary.
+    pub side: Variant,
+    /// True if the route has answered with its `respond`.
+    pub is_fixed_response: bool,
+    /// True for a gRPC call that has lasted until the client's deadline.
+    pub is_past_deadline: bool,
+    pub(crate) grpc_status: u8,
+}
+
+/// An attempt at a target.
+#[derive(Debug, Clone)]
+pub(crate) struct Attempt {
+    pub(crate) target: Span,
+    pub(crate) is_hedge: bool,
+    /// True if the attempt has ended a race of hedges: it has responded first, or failed last.
+    ends_race: bool,
+    pub(crate) began: Instant,
+    /// `None` if the attempt ends with the request.
+    pub(crate) ended: Option<Instant>,
+    /// The status of the response, or the reason why there is none. `None` if the request or another
+    /// attempt has ended first.
+    pub(crate) outcome: Option<Result<StatusCode, Reason>>,
+}
+
+impl Attempt {
+    /// Returns the time until the response began, or until now.
+    pub(crate) fn time(&self) -> Duration {
+        self.ended.unwrap_or_else(timer::last).saturating_duration_since(self.began)
+    }
+
+    fn end(&mut self, outcome: Result<StatusCode, Reason>) {
+        self.outcome = Some(outcome);
+        // The statistics of the target have just read the clock.
+        let is_success = outcome.is_ok_and(|status| status.as_u16() < 400);
+        self.ended = Some(if is_success { timer::last() } else { timer::refresh() });
+    }
+}
+
+/// The unused buffers for the trails of one worker.
+#[derive(Debug, Default)]
+pub struct TrailBuffers(RefCell<Vec<(String, Vec<Attempt>)>>);
+
+impl TrailBuffers {
+    /// Begins the trail of a client's request in spare buffers.
+    #[inline]
+    pub fn begin(&self, trail: &mut Trail, id: &HeaderValue, client: IpAddr, revision: Revision) {
+        (trail.texts, trail.attempts) = self.0.borrow_mut().pop().unwrap_or_default();
+        trail.id = trail.push(as_text(id));
+        (trail.client, trail.revision) = (Some(client.to_canonical()), revision);
+    }
+
+    /// Takes back the buffers of a trail. Its texts must not be read afterwards.
+    #[inline]
+    pub fn end(&self, trail: &mut Trail) {
+        let mut spare = self.0.borrow_mut();
+        if spare.len() < SPARE_MAX {
+            trail.texts.clear();
+            trail.attempts.clear();
+            spare.push((mem::take(&mut trail.texts), mem::take(&mut trail.attempts)));
+        }
+    }
+}
+
+/// Returns the value of a header, or an empty string if it is not UTF-8.
+fn as_text(value: &HeaderValue) -> &str {
+    std::str::from_utf8(value.as_bytes()).unwrap_or_default()
+}
+
+impl Trail {
+    /// Records the method, and the URL without its query.
+    #[inline]
+    pub fn read_head(&mut self, head: &Parts, is_https: bool) {
+        let host = head.headers.get(header::HOST).map_or("", as_text);
+        self.set_head(head.method.as_str(), host, head.uri.path());
+        self.is_https = is_https;
+    }
+
+    #[inline]
+    pub(crate) fn set_head(&mut self, method: &str, host: &str, path: &str) {
+        self.method = self.push(super::truncate(method, METHOD_BYTES_MAX));
+        self.host = self.push(super::truncate(host, HOST_BYTES_MAX));
+        self.path = self.push(super::truncate(path, PATH_BYTES_MAX));
+    }
+
+    /// Erases the credentials in the URL. Call this before the trail is shown or stored.
+    pub fn redact(&mut self) {
+        // A truncated host may have lost its `@`.
+        if redact::has_user(self.text(&self.host)) || self.host.len() == HOST_BYTES_MAX {
+            self.host = self.overwrite(self.host.clone(), "");
+        }
+        let path = redact::path(self.text(&self.path));
+        if path.len() < self.path.len() {
+            let kept = path.into_owned();
+            self.path = self.overwrite(self.path.clone(), &kept);
+        }
+    }
+
+    /// Replaces a text by a shorter one. The other texts stay in their positions.
+    fn overwrite(&mut self, span: Span, text: &str) -> Span {
+        let padding = " ".repeat(span.len() - text.len());
+        self.texts.replace_range(span.clone(), &[text, padding.as_str()].concat());
+        span.start..span.start + text.len()
+    }
+
+    #[inline]
+    fn push(&mut self, text: &str) -> Span {
+        let start = self.texts.len();
+        self.texts.push_str(text);
+        start..self.texts.len()
+    }
+
+    /// Returns a text, which is empty if it is missing.
+    #[inline]
+    pub(crate) fn text(&self, span: &Span) -> &str {
+        self.texts.get(span.clone()).unwrap_or_default()
+    }
+
+    /// Returns a text, or `None` if it is missing.
+    #[inline]
+    pub(crate) fn get(&self, span: &Span) -> Option<&str> {
+        (!span.is_empty()).then(|| self.text(span))
+    }
+
+    /// Returns the scheme of the request, or `None` if its head was invalid.
+    pub(crate) fn scheme(&self) -> Option<&'static str> {
+        (!self.method.is_empty()).then_some(if self.is_https { "https" } else { "http" })
+    }
+
+    /// Returns the name of the request's route.
+    pub fn route(&self) -> Option<&str> {
+        self.get(&self.route)
+    }
+
+    /// True if the request was refused or has failed.
+    #[inline]
+    pub fn has_failed(&self, outcome: &Outcome) -> bool {
+        outcome.status.as_u16() >= 400 || outcome.reason.is_some() || self.grpc_status != 0
+    }
+
+    /// Returns the size of the buffers, in bytes.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        let steps: usize = self.steps.iter().map(StepLine::bytes).sum();
+        self.texts.capacity() + self.attempts.capacity() * size_of::<Attempt>() + steps
+    }
+
+    /// Returns the ids that the client and the target have given to the request.
+    pub(crate) fn other_ids(&self) -> impl Iterator<Item = &str> {
+        self.text(&self.other_ids).split_terminator(' ')
+    }
+
+    /// True if the gateway, the client or the target has given this id to the request.
+    pub(crate) fn has_id(&self, id: &str) -> bool {
+        self.text(&self.id) == id || self.other_ids().any(|other| other == id)
+    }
+
+    /// Records an id from the client or the target, by which a failed request can be found.
+    pub fn add_id(&mut self, id: &HeaderValue) {
+        if forwarded::is_id(id) && !self.has_id(as_text(id)) {
+            let start = self.texts.len();
+            self.texts.extend_from_within(self.other_ids.clone());
+            self.texts.extend([as_text(id), " "]);
+            self.other_ids = start..self.texts.len();
+        }
+    }
+
+    /// Records the route of the request, and its id in the traffic statistics.
+    #[inline]
+    pub fn set_route(&mut self, route: &Name, label: RouteLabel) {
+        (self.route, self.route_label) = (self.push(route.as_str()), label);
+    }
+
+    /// Records the consumer that sent the request.
+    pub fn set_consumer(&mut self, consumer: &Name) {
+        self.consumer = self.push(consumer.as_str());
+    }
+
+    /// Records the policy that has refused the request.
+    pub fn set_policy(&mut self, policy: &Name) {
+        self.policy = self.push(policy.as_str());
+    }
+
+    /// Records the upstream that the route has chosen.
+    #[inline]
+    pub fn set_upstream(&mut self, upstream: &Name) {
+        self.upstream = self.push(upstream.as_str());
+    }
+
+    /// Records the gRPC status in the headers or trailers of a response, if they have one.
+    pub fn read_grpc_status(&mut self, headers: &HeaderMap) {
+        if let Some(status) = headers.get("grpc-status") {
+            // A non-numeric status counts as "unknown", as in gRPC clients.
+            const UNKNOWN: u8 = 2;
+            self.grpc_status = as_text(status).parse().unwrap_or(UNKNOWN);
+        }
+    }
+
+    #[inline]
+    pub(super) fn add_attempt(&mut self, target: &str, is_hedge: bool, began: Instant) {
+        let target = self.push(target);
+        self.attempts.push(Attempt { target, is_hedge, ends_race: false, began, ended: None, outcome: None });
+    }
+
+    /// Records an additional attempt that began while another one was running.
+    pub fn add_hedge(&mut self, target: &str) {
+        self.add_attempt(target, true, timer::refresh());
+    }
+
+    /// Ends the last attempt with the status of the response, or the reason why there is none. Does
+    /// nothing after a race of hedges.
+    #[inline]
+    pub fn end_attempt(&mut self, outcome: Result<StatusCode, Reason>) {
+        if let Some(attempt) = self.attempts.last_mut().filter(|attempt| attempt.ended.is_none()) {
+            attempt.end(outcome);
+        }
+    }
+
+    fn latest_attempt_at(&mut self, target: &str) -> Option<&mut Attempt> {
+        let index = self.attempts.iter().rposition(|attempt| self.text(&attempt.target) == target)?;
+        self.attempts.get_mut(index)
+    }
+
+    /// Ends the latest attempt at this target. Other attempts may still run.
+    pub fn end_attempt_at(&mut self, target: &str, outcome: Result<StatusCode, Reason>) {
+        if let Some(attempt) = self.latest_attempt_at(target) {
+            attempt.end(outcome);
+        }
+    }
+
+    /// Ends a race of hedges with the target that has responded first, or failed last. The attempts
+    /// that still run end without a result.
+    pub fn end_race(&mut self, target: &str, hedge_won: bool) {
+        if let Some(attempt) = self.latest_attempt_at(target) {
+            attempt.ends_race = true;
+        }
+        for attempt in &mut self.attempts {
+            attempt.ended.get_or_insert_with(timer::last);
+        }
+        self.hedge_won = hedge_won;
+    }
+
+    /// Returns the first attempt and each retry. Each comes with the attempt that has decided its
+    /// result, which is the same one unless a hedge has.
+    pub(crate) fn rounds(&self) -> impl DoubleEndedIterator<Item = (&Attempt, &Attempt)> {
+        self.attempts.chunk_by(|_, next| next.is_hedge).filter_map(|race| {
+            let first = race.first()?;
+            Some((first, race.iter().find(|attempt| attempt.ends_race).unwrap_or(first)))
+        })
+    }
+
+    /// Returns the attempt that has responded, or else the last one.
+    pub(crate) fn last_attempt(&self) -> Option<&Attempt> {
+        self.rounds().next_back().map(|(_, deciding)| deciding)
+    }
+
+    /// Returns the number of hedges.
+    pub(crate) fn hedges(&self) -> usize {
+        self.attempts.iter().filter(|attempt| attempt.is_hedge).count()
+    }
+
+    /// Returns the number of attempts after the first one, without hedges.
+    pub fn retries(&self) -> u32 {
+        self.attempts.iter().skip(1).map(|attempt| u32::from(!attempt.is_hedge)).sum()
+    }
+}

@@ -1,0 +1,113 @@
+//! Hides credentials in the records of requests. The access log, sinks, traces, taps and the list of
+//! failed requests all follow these rules (docs/adr/0127).
+
+use std::borrow::Cow;
+
+use http::{HeaderName, header};
+use model::credential;
+
+/// The placeholder for a redacted credential.
+const HIDDEN: &str = "<hidden>";
+
+/// True if the header holds a credential, judging by its name. `of_policies` are the headers from
+/// which policies read keys and tokens.
+pub fn is_credential(name: &HeaderName, of_policies: &[HeaderName]) -> bool {
+    of_policies.contains(name) || credential::is_credential(name.as_str())
+}
+
+/// True for an invalid host with user information, which may include a password.
+pub(super) fn has_user(host: &str) -> bool {
+    host.contains('@')
+}
+
+/// Returns a path without the values of its parameters, such as `;jsessionid=…`.
+pub(super) fn path(path: &str) -> Cow<'_, str> {
+    if !path.contains(';') && !path.contains("%3") {
+        return path.into();
+    }
+    path.split('/').map(without_parameter_values).collect::<Vec<_>>().join("/").into()
+}
+
+/// Cuts a path segment before the value of its first parameter: `a;id=7;v=1` becomes `a;id=`.
+/// Encoded delimiters count too, because a target may decode them.
+fn without_parameter_values(segment: &str) -> &str {
+    let bytes = segment.as_bytes();
+    let skip_past = |from: usize, plain: u8, encoded: &[u8]| {
+        (from + 1..=bytes.len()).find(|&end| {
+            bytes[end - 1] == plain || bytes[end.saturating_sub(3)..end].eq_ignore_ascii_case(encoded)
+        })
+    };
+    let value_start = skip_past(0, b';', b"%3B").and_then(|name_start| skip_past(name_start, b'=', b"%3D"));
+    &segment[..value_start.unwrap_or(segment.len())]
+}
+
+/// Returns the value of a header without credentials. `is_credential` is the result of
+/// [`is_credential()`] for its name.
+pub(super) fn header<'v>(name: &HeaderName, value: &'v str, is_credential: bool) -> Cow<'v, str> {
+    let scheme = value.split_once(' ').map_or("", |(scheme, _)| scheme);
+    let has_scheme = ["basic", "bearer"].iter().any(|known| known.eq_ignore_ascii_case(scheme));
+    if is_credential || has_scheme || name == header::HOST && has_user(value) {
+        return HIDDEN.into();
+    }
+    let is_path = value.trim_start_matches('<').starts_with('/');
+    if !is_path && !value.contains("://") && name != header::LOCATION {
+        return value.into();
+    }
+    // The fragment is left out like the query, because OAuth sends tokens in it.
+    let (urls, query) = value.split_at(value.find(['?', '#']).unwrap_or(value.len()));
+    let mut shown = urls.split(' ').map(url).collect::<Vec<_>>().join(" ");
+    if let Some(delimiter) = query.get(..1) {
+        shown.extend([delimiter, HIDDEN]);
+    }
+    shown.into()
+}
+
+/// Returns a URL without its user information and the values of its path parameters.
+fn url(url: &str) -> Cow<'_, str> {
+    let Some((scheme, rest)) = url.split_once("://") else { return path(url) };
+    let (authority, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let user = if has_user(authority) { "<hidden>@" } else { "" };
+    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    path(&[scheme, "://", user, host, rest].concat()).into_owned().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_of_path_parameters_are_left_out() {
+        for (sent, expected) in [
+            ("/cart;jsessionid=hush", "/cart;jsessionid="),
+            ("/a;x;id=hush;v=hush/b=1/;id=hush/", "/a;x;id=/b=1/;id=/"),
+            ("/a%3bid%3Dhush/b%3Bid=hush", "/a%3bid%3D/b%3Bid="),
+            ("/a=1;x//..;/%3", "/a=1;x//..;/%3"),
+            ("/é;é=é", "/é;é="),
+        ] {
+            assert_eq!(path(sent), expected);
+        }
+    }
+
+    #[test]
+    fn credentials_are_hidden_in_any_header() {
+        let of_policies = [HeaderName::from_static("x-badge")];
+        for (name, value, shown) in [
+            ("authorization", "anything", HIDDEN),
+            ("set-cookie", "a=b", HIDDEN),
+            ("x-other", "Bearer abc", HIDDEN),
+            ("x-badge", "abc", HIDDEN),
+            ("sec-websocket-protocol", "chat, abc", HIDDEN),
+            ("host", "ana:hush@a.example", HIDDEN),
+            ("referer", "https://a.example/b?code=1", "https://a.example/b?<hidden>"),
+            ("referer", "https://ana:hush@a.example/@b;id=hush", "https://<hidden>@a.example/@b;id="),
+            ("location", "done#access_token=1", "done#<hidden>"),
+            ("location", "cart;jsessionid=hush?a=1", "cart;jsessionid=?<hidden>"),
+            ("link", "</a;id=hush/b>; rel=next", "</a;id=/b>; rel=next"),
+            ("sec-ch-ua-mobile", "?0", "?0"),
+            ("accept", "text/html;q=1", "text/html;q=1"),
+        ] {
+            let name = HeaderName::from_static(name);
+            assert_eq!(header(&name, value, is_credential(&name, &of_policies)), shown);
+        }
+    }
+}
