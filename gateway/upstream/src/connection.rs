@@ -2,7 +2,6 @@
 //! they wait for the next request.
 
 pub mod breaker;
-pub(crate) mod coalesce;
 pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod http2_pool;

@@ -27,7 +27,6 @@ use super::{Client, Destination};
 use crate::{
     connection::{
         breaker::ConnectionPermit,
-        coalesce::Coalescing,
         http1::Http1Connection,
         http2,
         http2_pool::Http2Connection,
@@ -338,7 +337,7 @@ async fn begin_http2(
     let spec = &upstream.transport.http2;
     let settings = PeerSettings::unknown(pool.http2.streams_max.clone(), spec.streams_max as usize);
     let builder = http2::builder(&client.limits, spec);
-    let stream = SettingsListener::new(Coalescing::new(stream), settings.clone());
+    let stream = SettingsListener::new(stream, settings.clone());
     let handshake = builder.handshake(TokioIo::new(stream));
     let (sender, connection) = handshake.await.map_err(ConnectError::Http)?;
     let connection_settings = settings.clone();
