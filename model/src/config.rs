@@ -14,6 +14,7 @@ use crate::{
     Policy, Requirement, Revision, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
     claims::{self, Claims},
     key::{Keys, StoredKey},
+    removed,
     requirement::RoutePolicies,
     rollout::Canaries,
 };
@@ -155,7 +156,7 @@ impl Config {
     /// configuration from disk or a snapshot.
     pub fn insert(&mut self, kind: Kind, name: Name, stored: StoredObject) {
         self.remove(kind, &name);
-        let unreadable = with_objects!([&mut self], kind, map => insert(map, &name, &stored),
+        let unreadable = with_objects!([&mut self], kind, map => insert(map, kind, &name, &stored),
             keys => self.insert_key(&name, &stored));
         match unreadable {
             Ok(()) => self.change_indexes(kind, &name, Claims::insert, Aliases::insert),
@@ -252,12 +253,14 @@ impl Config {
 
 fn insert<T: DeserializeOwned + Send + Sync + 'static>(
     map: &mut Objects<T>,
+    kind: Kind,
     name: &Name,
     stored: &StoredObject,
 ) -> Result<(), String> {
     // Unknown fields are ignored here: they come from a newer version. Documents that people write
     // are parsed strictly (see `document`).
-    let spec: T = serde_json::from_slice(&stored.doc).map_err(|error| error.to_string())?;
+    let spec: T = serde_json::from_slice(&stored.doc)
+        .or_else(|error| removed::parse_without(kind, &stored.doc).ok_or_else(|| error.to_string()))?;
     let StoredObject { created, changed, doc } = stored.clone();
     map.insert(name.clone(), Entry { created, changed, doc, spec: Arc::new(spec) });
     Ok(())

@@ -23,7 +23,7 @@ pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{
     Certificate, Change, Config, Consumer, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Op,
     Policy, Requirement, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream, Violation, credential,
-    kind::DOCUMENT_KINDS, violation::VIOLATIONS_MAX,
+    kind::DOCUMENT_KINDS, removed, violation::VIOLATIONS_MAX,
 };
 
 /// The version of the document format.
@@ -89,7 +89,15 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         Kind::Requirement => reader::read::<Requirement>(path, value).map(drop),
         Kind::FloatingIp => reader::read::<FloatingIp>(path, value).map(drop),
     };
-    read.map_err(|(violations, rest)| InvalidObject { violations, rest: canonical(&rest) })?;
+    let mut violations: Vec<_> = removed::find(kind, value).map(|feature| feature.violation(path)).collect();
+    if let Err((mut others, rest)) = read {
+        others.retain(|other| violations.iter().all(|removed| removed.path != other.path));
+        violations.append(&mut others);
+        return Err(InvalidObject { violations, rest: canonical(&rest) });
+    }
+    if !violations.is_empty() {
+        return Err(InvalidObject { violations, rest: doc });
+    }
     // The placeholder needs no JSON escapes, so a substring search rules out most objects.
     if std::str::from_utf8(&doc).is_ok_and(|text| text.contains(credential::HIDDEN)) {
         return Err(InvalidObject { violations: credential::hidden(path, value), rest: doc });

@@ -40,6 +40,7 @@ pub mod policy;
 pub mod purge;
 pub mod rare;
 mod redacted;
+pub mod removed;
 pub mod requirement;
 pub mod revocation;
 pub mod rollout;

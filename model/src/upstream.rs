@@ -24,7 +24,7 @@ use crate::{Kind, TextOrSecret, defaults::is_default, pattern, policy::Reference
 pub use balance::{Balance, HashKey, Hashing};
 pub use condition::Condition;
 pub use health::{Active, FailureRate, GrpcCheck, Health, HttpCheck, Passive, TcpCheck};
-pub use hedge::{After, Hedge};
+pub use hedge::Hedge;
 pub use http2::Http2;
 pub use limits::Limits;
 pub use protocol::Protocol;

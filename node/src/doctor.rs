@@ -73,9 +73,10 @@ struct CheckContext<'a> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 13] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 14] = [
     members::check,
     config::check,
+    config::check_removed_features,
     floating_ips::check,
     names::check,
     targets::check,

@@ -85,7 +85,7 @@ pub(crate) struct UpstreamSpec {
     #[arg(long, value_name = "CONDITIONS", value_delimiter = ',')]
     retry_on: Vec<String>,
     /// Also send a request to another target if there is no response after this time, such as
-    /// `50ms` or `p95` (a percentile).
+    /// `50ms`.
     #[arg(long, value_name = "DURATION")]
     hedge_after: Option<String>,
     /// Maximum number of other targets for --hedge-after.
@@ -357,7 +357,7 @@ mod tests {
     fn options_set_the_fields_of_an_upstream() {
         let spec = built(
             "--to https://a --to https://b:8443 --balance least_requests --protocol auto --http2-streams-max 10 --http2-ping-interval 30s --tls-sni c --retries 1 \
-             --retry-on connect,5xx,429 --hedge-after p95 --hedge-max 1 --attempt-timeout 2s --request-timeout 10s --eject-after 3 --health-path /healthz \
+             --retry-on connect,5xx,429 --hedge-after 50ms --hedge-max 1 --attempt-timeout 2s --request-timeout 10s --eject-after 3 --health-path /healthz \
              --health-interval 2s",
         );
         let want = json!({
@@ -367,7 +367,7 @@ mod tests {
             "protocol": "auto",
             "http2": {"streams_max": 10, "ping_interval": "30s"},
             "retry": {"attempts": 1, "on": ["connect", "5xx", 429]},
-            "hedge": {"after": "p95", "max": 1},
+            "hedge": {"after": "50ms", "max": 1},
             "timeout": {"attempt": "2s", "request": "10s"},
             "health": {"passive": {"failures": 3}, "active": {"http": {"path": "/healthz"}, "interval": "2s"}},
         });

@@ -2,7 +2,6 @@
 //! body.
 
 pub(crate) mod budget;
-pub(crate) mod histogram;
 
 use std::{
     rc::Rc,

@@ -6,14 +6,12 @@ use super::{Violations, health, text, transport};
 use crate::{
     TextOrSecret, Upstream,
     upstream::{
-        ATTEMPTS_MAX, After, BODY_BYTES_MAX, Backoff, HEADERS_MAX, HEDGES_MAX, Hedge, LIMIT_MAX, LIST_MAX,
-        Limits, MIN_PER_S_MAX, Retry, TARGETS_MAX, Timeout,
+        ATTEMPTS_MAX, BODY_BYTES_MAX, Backoff, HEADERS_MAX, HEDGES_MAX, Hedge, LIMIT_MAX, LIST_MAX, Limits,
+        MIN_PER_S_MAX, Retry, TARGETS_MAX, Timeout,
     },
 };
 
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-const PERCENTS: RangeInclusive<u8> = 50..=99;
-const FLOOR: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(60);
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 pub(super) const TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(1)..=TIMEOUT_MAX;
 /// One day: the maximum total timeout of a request, and the maximum idle timeout of a stream.
@@ -88,20 +86,10 @@ fn check_retry(retry: &Retry, violations: &mut Violations) {
 
 fn check_hedge(hedge: &Hedge, upstream: &Upstream, violations: &mut Violations) {
     let Timeout { response, attempt, .. } = upstream.timeout;
-    let is_too_late = |after: Duration| after >= response || (!attempt.is_zero() && after >= attempt);
-    match hedge.after {
-        After::Time(after) if after.is_zero() || is_too_late(after) => {
-            violations.add(
-                "hedge.after",
-                "must be at least 1ms, and less than timeout.response and timeout.attempt",
-            );
-        }
-        After::Percentile(percent) if !PERCENTS.contains(&percent) => {
-            violations.add("hedge.after", format!("is p{percent}, but must be from p50 to p99"));
-        }
-        After::Time(_) | After::Percentile(_) => {}
+    if hedge.after.is_zero() || hedge.after >= response || (!attempt.is_zero() && hedge.after >= attempt) {
+        violations
+            .add("hedge.after", "must be at least 1ms, and less than timeout.response and timeout.attempt");
     }
-    violations.check_range("hedge.floor", hedge.floor, FLOOR, "from 1ms to 1m");
     if !(1..=HEDGES_MAX).contains(&hedge.max) {
         violations.add("hedge.max", format!("is {}, but must be from 1 to {HEDGES_MAX}", hedge.max));
     } else if hedge.max > upstream.retry.attempts {

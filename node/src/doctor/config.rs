@@ -1,13 +1,14 @@
-//! Checks whether the data plane uses the newest config.
+//! Checks whether the data plane uses the newest config, and whether it supports all parts of it.
 
 use std::time::{Duration, Instant};
 
 use model::{
-    Revision,
+    Kind, Revision,
     api::{FoundProblem, ProblemKind},
+    removed,
 };
 
-use super::{CheckContext, Doctor};
+use super::{CheckContext, Doctor, NAMED_MAX};
 use crate::{cluster::member::Member, node::Node};
 
 /// How long a node may take to use a new revision.
@@ -63,6 +64,18 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     };
     let clients = "are served with an outdated config by this node";
     vec![FoundProblem::new(ProblemKind::ConfigStuck, "", what, clients, next)]
+}
+
+/// Finds the stored objects that use a feature which a release has removed.
+pub(super) fn check_removed_features(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let config = visit.member.consensus.config().borrow().clone();
+    let objects = config.upstreams.iter().map(|(name, entry)| (Kind::Upstream, name, &entry.doc));
+    let found = objects.filter_map(|(kind, name, doc)| removed::find_stored(kind, name, doc));
+    let problems = found.take(NAMED_MAX).map(|(violation, clients)| {
+        let what = format!("{} uses a feature that was removed", violation.path);
+        FoundProblem::new(ProblemKind::ConfigStuck, violation.path, what, clients, violation.message)
+    });
+    problems.collect()
 }
 
 /// Returns where the installation of the newest config has panicked, if it has.

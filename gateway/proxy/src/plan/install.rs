@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use aws_lc_rs::hmac;
 use gateway_core::{support::violations::Violations, tls};
-use model::{Config, Entry, Name, Violation, objects::Diff};
+use model::{Config, Entry, Kind, Name, Violation, objects::Diff};
 use policy::{BuildContext, Catalog, GroupedPolicy};
 use upstream::compiled::CompiledUpstream;
 
@@ -172,6 +172,7 @@ impl Plan {
                     self.put_upstream(name, None);
                 }
                 Diff::Put(name, _, entry) => {
+                    warn_of_removed_feature(Kind::Upstream, name, &entry.doc);
                     let old = self.upstreams.get(name).map(|old| &**old);
                     match self.compile_upstream(name, &entry.spec, old) {
                         Ok(upstream) => self.put_upstream(name, Some(Arc::new(upstream))),
@@ -380,6 +381,13 @@ impl Plan {
             }
         }
         renewed
+    }
+}
+
+/// Logs what to change if a stored object uses a feature that a release has removed.
+fn warn_of_removed_feature(kind: Kind, name: &Name, doc: &[u8]) {
+    if let Some((violation, clients)) = model::removed::find_stored(kind, name, doc) {
+        tracing::warn!(%violation, clients, "the config uses a removed feature");
     }
 }
 

@@ -236,29 +236,6 @@ async fn a_total_timeout_only_counts_against_the_first_target() {
 }
 
 #[tokio::test]
-async fn the_delay_can_be_a_percentile_of_response_times() {
-    let fast = Origin::with_body("fast").await;
-    let listener = ManualTarget::start().await;
-    let spec = json!({"hedge": {"after": "p90", "floor": "1ms"}});
-    let gateway = start_with_targets(&[listener.address(), fast.address], spec);
-    let mut client = gateway.client().await;
-    client.write(GET).await;
-    let mut target = listener.next_request().await;
-    for _ in 0..9 {
-        target.write(ok("first")).await;
-        assert_eq!(client.response().await.body, "first");
-        client.write(GET).await;
-        target.head().await;
-    }
-    target.write(ok("first")).await;
-    assert_eq!(client.response().await.body, "first");
-    assert_eq!(count(&gateway, "hedges_total"), 0.0, "of so few none is the slowest");
-    client.write(GET).await;
-    assert_eq!(client.response().await.body, "fast");
-    assert_eq!(count(&gateway, "hedges_won_total"), 1.0);
-}
-
-#[tokio::test]
 async fn only_interim_responses_of_the_first_target_are_forwarded() {
     let (first, second) = (ManualTarget::start().await, ManualTarget::start().await);
     let gateway = start_with_targets(&[first.address(), second.address()], json!({}));

@@ -13,7 +13,7 @@ use gateway_core::support::{
 use tokio::sync::Notify;
 
 use super::stats::ByWorker;
-use crate::retry::{budget::Budget, histogram::ResponseTimes};
+use crate::retry::budget::Budget;
 
 /// The state of one upstream, for as long as the upstream exists.
 #[derive(Debug, Default)]
@@ -24,8 +24,6 @@ pub struct UpstreamState {
     in_flight: AtomicU32,
     /// The budget for retries.
     pub(crate) budget: Budget,
-    /// Recent response times. Recorded only if hedging needs them.
-    pub(crate) response_times: OnceLock<Box<ResponseTimes>>,
     /// The counts for its metrics.
     pub stats: ByWorker,
     /// Notified when the first target of the upstream is resolved.

@@ -10,16 +10,14 @@ use std::{
     future::poll_fn,
     pin::{Pin, pin},
     task::Poll,
-    time::Instant,
 };
 
 use gateway_core::{
     client::{connection_auth, upload::RequestBody},
     observe::record::ExchangeRecord,
-    support::timer,
 };
 use http::{Request, header};
-use model::upstream::{After, Hedge};
+use model::upstream::Hedge;
 use smallvec::SmallVec;
 
 use super::{Forwarding, NextTarget, attempt_status, repeat::Repeat};
@@ -29,7 +27,7 @@ use crate::{
     client::caller::Caller,
     compiled::{CompiledUpstream, state::InFlight},
     endpoint::Endpoint,
-    retry::{self, FailureKind, histogram::ResponseTimes},
+    retry::{self, FailureKind},
 };
 
 /// Returns the upstream's hedging rule if the request may be hedged. It must be safe to send twice
@@ -56,27 +54,16 @@ pub(super) async fn race<'a>(
     request: Box<Request<RequestBody>>,
     record: &mut ExchangeRecord,
 ) -> (&'a Endpoint, Result<Box<TargetResponse>, FailedAttempt>) {
-    let (response_times, delay) = match hedge.after {
-        After::Time(time) => (None, Some(time)),
-        After::Percentile(percent) => {
-            let response_times: &ResponseTimes =
-                forwarding.upstream.state.response_times.get_or_init(Box::default);
-            let time = response_times.percentile(percent, timer::now_ms());
-            (Some(response_times), time.map(|time| time.max(hedge.floor)))
-        }
-    };
     // Only interim responses of the first target are forwarded to the client.
     let silent_caller =
         Caller::gateway(forwarding.caller.connection).with_delivery(forwarding.caller.delivery);
     let head = retry::without_body(&request);
     let mut race =
         Race { forwarding, silent_caller: &silent_caller, choice, head, attempts: SmallVec::new() };
-    race.first(first, request, response_times);
+    race.first(first, request);
     let retries_max = forwarding.upstream.spec.retry.attempts;
-    let mut hedges_left =
-        delay.map_or(0, |_| hedge.max.min(retries_max.saturating_sub(forwarding.retries.get())));
-    let delay = delay.unwrap_or_default();
-    let mut due = pin!(tokio::time::sleep(delay));
+    let mut hedges_left = hedge.max.min(retries_max.saturating_sub(forwarding.retries.get()));
+    let mut due = pin!(tokio::time::sleep(hedge.after));
     loop {
         tokio::select! {
             biased;
@@ -95,7 +82,7 @@ pub(super) async fn race<'a>(
                     HedgeOutcome::NotYet => hedges_left,
                     HedgeOutcome::Impossible => 0,
                 };
-                due.as_mut().reset(tokio::time::Instant::now() + delay);
+                due.as_mut().reset(tokio::time::Instant::now() + hedge.after);
             }
         }
     }
@@ -117,8 +104,6 @@ struct Race<'r, 'a> {
 struct RunningAttempt<'r, 'a> {
     target: &'a Endpoint,
     attempt: Pin<Box<dyn Future<Output = Result<Box<TargetResponse>, FailedAttempt>> + 'r>>,
-    /// Records the response time. `None` for hedges: a hedge that is dropped early would look fast.
-    timing: Option<ResponseTimer<'a>>,
     is_hedge: bool,
     /// Counts a hedge at the upstream, if that limits requests. The first attempt is already
     /// counted.
@@ -134,19 +119,12 @@ enum HedgeOutcome {
 }
 
 impl<'r, 'a> Race<'r, 'a> {
-    fn first(
-        &mut self,
-        next: NextTarget<'a>,
-        request: Box<Request<RequestBody>>,
-        response_times: Option<&'a ResponseTimes>,
-    ) {
-        let began = Instant::now();
+    fn first(&mut self, next: NextTarget<'a>, request: Box<Request<RequestBody>>) {
         let forwarding = self.forwarding;
         forwarding.current_target.set(Some(next.endpoint));
         self.attempts.push(RunningAttempt {
             target: next.endpoint,
             attempt: Box::pin(forwarding.attempt(forwarding.caller, next, request)),
-            timing: response_times.map(|response_times| ResponseTimer { response_times, began }),
             is_hedge: false,
             _in_flight: None,
         });
@@ -175,7 +153,6 @@ impl<'r, 'a> Race<'r, 'a> {
         self.attempts.push(RunningAttempt {
             target,
             attempt: Box::pin(forwarding.attempt(self.silent_caller, next, request)),
-            timing: None,
             is_hedge: true,
             _in_flight: in_flight,
         });
@@ -186,21 +163,17 @@ impl<'r, 'a> Race<'r, 'a> {
     /// attempts may still succeed.
     fn evaluate_attempt(
         &mut self,
-        mut running: RunningAttempt<'r, 'a>,
+        running: RunningAttempt<'r, 'a>,
         attempted: Result<Box<TargetResponse>, FailedAttempt>,
         record: &mut ExchangeRecord,
     ) -> Option<(&'a Endpoint, Result<Box<TargetResponse>, FailedAttempt>)> {
         record.trail.end_attempt_at(&running.target.label, attempt_status(&attempted));
-        let (has_meaningful_time, is_final) = match &attempted {
+        let is_final = match &attempted {
             // A response carries the request only if its status is retryable.
-            Ok(answer) => (answer.request.is_none(), answer.request.is_none()),
+            Ok(answer) => answer.request.is_none(),
             // A client error would occur at every target.
-            Err(failed) => (failed.why == FailureKind::Timeout, failed.why == FailureKind::Client),
+            Err(failed) => failed.why == FailureKind::Client,
         };
-        if !has_meaningful_time && let Some(timing) = running.timing.take() {
-            // The attempt has failed early, so its time is not recorded.
-            std::mem::forget(timing);
-        }
         if !is_final && !self.attempts.is_empty() {
             if let Ok(answer) = attempted {
                 answer.discard();
@@ -242,19 +215,6 @@ async fn first_finished(
         finished.map_or(Poll::Pending, Poll::Ready)
     })
     .await
-}
-
-/// Records how long an attempt took when it is dropped: after its response, or because another
-/// attempt won or the client left.
-struct ResponseTimer<'a> {
-    response_times: &'a ResponseTimes,
-    began: Instant,
-}
-
-impl Drop for ResponseTimer<'_> {
-    fn drop(&mut self) {
-        self.response_times.record(self.began.elapsed(), timer::now_ms());
-    }
 }
 
 #[cfg(test)]

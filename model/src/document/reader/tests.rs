@@ -83,7 +83,7 @@ fn messages_contain_no_rust_terms() {
     let upstream = json!({
         "targets": [{"address": "a:1", "weight": 1, "priority": 0}], "protocol": "http2", "balance": "p2c",
         "health": {"passive": {"failures": 5, "eject": "10s"}, "active": {"path": "/", "interval": "5s"}},
-        "retry": {"attempts": 2, "on": ["503"], "budget": {"percent": 20}}, "hedge": {"after": "p95"},
+        "retry": {"attempts": 2, "on": ["503"], "budget": {"percent": 20}}, "hedge": {"after": "50ms"},
         "tls": {"sni": "a"}, "http2": {"stream_window": "1MiB"}, "timeout": {"connect": "1s"}, "limits": {"requests": 1},
     });
     let route = json!({
