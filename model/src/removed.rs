@@ -4,7 +4,7 @@
 //! is safe.
 
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{Kind, Name, Violation};
 
@@ -22,7 +22,15 @@ pub(crate) struct Feature {
     effect: Option<&'static str>,
 }
 
-static FEATURES: [Feature; 2] = [
+static FEATURES: [Feature; 3] = [
+    Feature {
+        kind: Kind::Policy,
+        field: &["type"],
+        is_used: |kind| *kind == "body-digest",
+        message: "the policy type body-digest was removed in version 0.2.0: remove the policy from its routes \
+                  and delete it, and let the target check Content-Digest",
+        effect: Some("get 503 on the routes with this policy"),
+    },
     Feature {
         kind: Kind::Upstream,
         field: &["hedge", "after"],
@@ -55,6 +63,11 @@ pub(crate) fn find(kind: Kind, object: &Value) -> impl Iterator<Item = &'static 
     FEATURES.iter().filter(move |feature| feature.kind == kind && feature.is_in(object))
 }
 
+/// True if a release has removed this type of policy.
+pub fn is_policy_type(name: &str) -> bool {
+    find(Kind::Policy, &json!({"type": name})).next().is_some()
+}
+
 /// Returns the error and the effect on clients, if a stored object has a removed feature that
 /// affects clients.
 pub fn find_stored(kind: Kind, name: &Name, doc: &[u8]) -> Option<(Violation, &'static str)> {
@@ -79,8 +92,6 @@ pub(crate) fn parse_without<T: DeserializeOwned>(kind: Kind, doc: &[u8]) -> Opti
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::{Change, Config, Op, document};
 
@@ -109,6 +120,14 @@ mod tests {
                 "{found:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_new_policy_of_a_removed_type_is_refused() {
+        let policy = json!({"type": "body-digest", "required": true});
+        let found = document::read_object(Kind::Policy, "p", &policy).unwrap_err().violations;
+        assert_eq!((found.len(), found[0].path.as_str()), (1, "p.type"));
+        assert!(is_policy_type("body-digest") && !is_policy_type("body-limit"));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub(crate) mod build_context;
 pub(crate) mod grouped;
 pub(crate) mod policy_type;
+mod removed;
 pub(crate) mod route;
 pub(crate) mod start_context;
 

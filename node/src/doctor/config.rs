@@ -69,8 +69,10 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 /// Finds the stored objects that use a feature which a release has removed.
 pub(super) fn check_removed_features(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let config = visit.member.consensus.config().borrow().clone();
-    let objects = config.upstreams.iter().map(|(name, entry)| (Kind::Upstream, name, &entry.doc));
-    let found = objects.filter_map(|(kind, name, doc)| removed::find_stored(kind, name, doc));
+    let policies = config.policies.iter().map(|(name, entry)| (Kind::Policy, name, &entry.doc));
+    let upstreams = config.upstreams.iter().map(|(name, entry)| (Kind::Upstream, name, &entry.doc));
+    let found =
+        policies.chain(upstreams).filter_map(|(kind, name, doc)| removed::find_stored(kind, name, doc));
     let problems = found.take(NAMED_MAX).map(|(violation, clients)| {
         let what = format!("{} uses a feature that was removed", violation.path);
         FoundProblem::new(ProblemKind::ConfigStuck, violation.path, what, clients, violation.message)

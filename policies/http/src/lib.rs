@@ -2,7 +2,6 @@
 
 #![warn(clippy::too_many_lines)]
 
-mod body_digest;
 mod compress;
 mod cors;
 mod error_pages;
@@ -22,7 +21,6 @@ pub fn register(catalog: Catalog) -> Catalog {
         .with::<compress::Compress>()
         .with::<error_pages::ErrorPages>()
         .with::<ip::Ip>()
-        .with::<body_digest::BodyDigest>()
         .with::<fault::FaultInjection>()
 }
 

@@ -45,7 +45,7 @@ mod tests {
             "cors request-id grpc-web compress error-pages ip client-certificate api-key token-issuer basic \
              jwt introspect login any-of forward-auth signature \
              authorize body-limit rate-limit quota added ext-proc cache waf \
-             body-digest validate transform soap transcode concurrency fault"
+             validate transform soap transcode concurrency fault"
         );
     }
 

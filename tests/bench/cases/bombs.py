@@ -10,9 +10,7 @@ import itertools
 import json
 import string
 import time
-from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
-from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
@@ -140,9 +138,8 @@ def measure(title, bytes_max, bombs, path="/in", policy=None, set_up=None, **fie
         """Returns the path, the headers and the body of a request."""
         body = body.encode() if isinstance(body, str) else body
         sent.update(kind=kind, response=body)
-        digest = {"content-digest": f"sha-256=:{b64encode(sha256(body).digest()).decode()}:"}
         encoding = {"content-encoding": "gzip"} if body.startswith(b"\x1f\x8b") else {}
-        headers = HEADERS | {"content-type": kind} | digest | encoding
+        headers = HEADERS | {"content-type": kind} | encoding
         return ("/out", HEADERS) if is_response else (path, headers, body)
 
     origin, factors = Backend(respond), []
@@ -319,11 +316,4 @@ def waf(options):
     yield measure("waf, rule set", bytes_max, [*bombs, response], policy=policy, set_up=set_up)
 
 
-@part
-def body_digest(_options):
-    text = Bomb("a text", JSON, fill(MIB, "", "a"))
-    bombs = [text, text._replace(name="response: a text", is_response=True)]
-    yield measure("body-digest", MIB, bombs, policy={"type": "body-digest", "response": True})
-
-
-PARTS = [transcode, validate, transform, compose, waf, body_digest]
+PARTS = [transcode, validate, transform, compose, waf]

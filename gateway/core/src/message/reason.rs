@@ -108,8 +108,6 @@ reasons! {
     AuthUnavailable "auth_unavailable" "unavailable",
     AttackFound "attack_found" "denied",
     RequestUnclear "request_unclear" "invalid",
-    DigestMissing "digest_missing" "invalid",
-    DigestWrong "digest_wrong" "invalid",
     OperationUnknown "operation_unknown" "not_found",
     ContractBroken "contract_broken" "invalid",
     TransformFailed "transform_failed" "transform_failed",
@@ -142,6 +140,7 @@ reasons! {
     ResponseIncomplete "response_incomplete" "response_incomplete",
     StepFailed "step_failed" "step_failed",
     // Problems of the gateway itself.
+    PolicyRemoved "policy_removed" "unavailable",
     Internal "internal" "unavailable",
     Panic "panic" "internal",
 }

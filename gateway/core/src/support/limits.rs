@@ -53,7 +53,7 @@ model::declare_settings! {
         /// Memory for the policy `compress`, for all workers together. Above it, responses are not
         /// compressed
         pub compression_bytes_max: usize = setting(Memory, size(), "256MiB").named("compression_memory"),
-        /// Memory for bodies that must be read whole, by policies such as `body-digest` and
+        /// Memory for bodies that must be read whole, by policies such as `validate` and
         /// `transform` and by [compositions](compose.md), and for the values that are built from
         /// them, for all workers together. Large heads of HTTP/2 requests count too. Responses that
         /// policies read have a second budget of this size. The clients of one network (an IPv4

@@ -7,6 +7,7 @@ use gateway_core::{message::secrets, support::Map as PersistentMap};
 use model::{Config, Name, Violation, document};
 use serde_json::{Map, Value};
 
+use super::removed::RemovedPolicy;
 use crate::{BuildResult, Catalog, GroupedPolicy, Policy, StateMap, stats::PolicyStats};
 
 /// Why a policy is compiled.
@@ -108,6 +109,9 @@ impl<'a> BuildContext<'a> {
     /// Compiles a policy of any type, or returns the errors in its config.
     pub fn build(self, name: &Name, policy: &model::Policy) -> BuildResult {
         let Some(kind) = self.catalog.get(&policy.kind) else {
+            if model::removed::is_policy_type(&policy.kind) {
+                return Ok(Arc::new(RemovedPolicy(name.clone())));
+            }
             let known: Vec<&str> = self.catalog.iter().map(|kind| kind.name).collect();
             let message = document::unknown_word(&policy.kind, &known);
             return Err(vec![Violation { path: format!("policies.{name}.type"), message }]);

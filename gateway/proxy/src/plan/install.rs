@@ -221,6 +221,7 @@ impl Plan {
                     self.policies.remove(name);
                 }
                 Diff::Put(name, old, entry) => {
+                    warn_of_removed_feature(Kind::Policy, name, &entry.doc);
                     let is_retyped = old.is_some_and(|old| old.spec.kind != entry.spec.kind);
                     if is_retyped {
                         // The counters of the earlier type must not be reused.

@@ -264,11 +264,16 @@ async fn a_target_that_answers_early_and_reads_late_gets_the_whole_body() {
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(1).unwrap();
     // The policy reads the body first. It is larger than any send buffer.
-    let (policy, length) = (json!({"type": "body-digest", "max": "16MiB"}), 8 << 20);
-    let gateway = with_policy(listener.local_addr().unwrap(), policy);
+    let length = 8 << 20;
+    let objects = [
+        (Kind::Upstream, "u", json!({"targets": [{"address": listener.local_addr().unwrap().to_string()}]})),
+        (Kind::Policy, "size", json!({"type": "body-limit", "max": "16MiB"})),
+        (Kind::Policy, "p", json!({"type": "authorize", "allow": [{"when": "raw_body.size() > 0"}]})),
+        (Kind::Route, "r", json!({"policies": ["size", "p"], "upstream": "u"})),
+    ];
+    let gateway = start(settings(), &objects);
     let mut client = gateway.client().await;
-    let digest = "Content-Digest: sha-256=:La6x82CVtEsxhBCz9Oi12Yncx7sCPRQmxJLasKMFPnQ=:";
-    client.write(format!("POST / HTTP/1.1\r\nHost: a\r\n{digest}\r\nContent-Length: {length}\r\n\r\n")).await;
+    client.write(format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n")).await;
     client.write(vec![0; length]).await;
     let (mut target, _) = listener.accept().await.unwrap();
     target.read_u8().await.unwrap();

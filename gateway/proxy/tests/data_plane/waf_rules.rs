@@ -214,6 +214,26 @@ async fn the_beginning_of_a_larger_response_is_inspected() {
 }
 
 #[tokio::test]
+async fn a_response_that_breaks_off_is_not_made_complete() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let objects = [
+        (Kind::RuleSet, "own", rule_set(RULES)),
+        (Kind::Upstream, "u", json!({"targets": [{"address": listener.local_addr().unwrap().to_string()}]})),
+        (Kind::Policy, "p", json!({"type": "waf", "rules": "own", "responses": true, "shadow": false})),
+        (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+    ];
+    tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await.unwrap();
+        let _ = client.read(&mut [0; 4096]).await.unwrap();
+        let response = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 8\r\n\r\nabc";
+        client.write_all(response).await.unwrap();
+    });
+    let gateway = start(settings(), &objects);
+    let response = gateway.send(format!("GET / HTTP/1.1\r\nHost: a\r\n{CLIENT}\r\n")).await;
+    assert!(!response.contains("content-length: 3") && !response.ends_with("0\r\n\r\n"), "{response}");
+}
+
+#[tokio::test]
 async fn shadow_mode_inspects_streams_without_holding_them_back() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let objects = [

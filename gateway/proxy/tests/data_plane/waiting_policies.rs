@@ -3,10 +3,7 @@
 use crate::support::{Origin, TestGateway, header, settings, start, unused_address, wait_until};
 use model::Kind;
 use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
-};
+use tokio::net::TcpListener;
 
 fn target(address: std::net::SocketAddr) -> Value {
     json!({"targets": [{"address": address.to_string()}]})
@@ -178,26 +175,6 @@ async fn a_service_behind_its_own_policy_is_not_asked_forever() {
 }
 
 #[tokio::test]
-async fn a_response_that_breaks_off_is_not_made_complete() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move {
-        let (mut client, _) = listener.accept().await.unwrap();
-        let _ = client.read(&mut [0; 4096]).await.unwrap();
-        client.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\nabc").await.unwrap();
-    });
-    let objects = [
-        (Kind::Upstream, "u", target(address)),
-        (Kind::Policy, "p", json!({"type": "body-digest", "response": true})),
-        (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
-    ];
-    let gateway = start(settings(), &objects);
-    let response = gateway.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-    assert!(!response.contains("content-digest") && !response.contains("content-length: 3"), "{response}");
-    assert!(!response.ends_with("0\r\n\r\n"), "{response}");
-}
-
-#[tokio::test]
 async fn without_the_service_nobody_passes() {
     let origin = Origin::with_body("hello").await;
     let closed = unused_address();
@@ -211,36 +188,31 @@ async fn without_the_service_nobody_passes() {
 #[tokio::test]
 async fn a_body_is_checked_before_the_target_gets_it() {
     let origin = Origin::with_body("hello").await;
-    let policy = json!({"type": "body-digest", "required": true, "response": true, "max": 8});
-    let gateway = with_policy(&origin, origin.address, policy);
+    let rule = json!({"when": "raw_body.size() == 0 || string(raw_body) == 'hello'"});
+    let objects = [
+        (Kind::Upstream, "u", target(origin.address)),
+        (Kind::Policy, "size", json!({"type": "body-limit", "max": 8})),
+        (Kind::Policy, "p", json!({"type": "authorize", "allow": [rule]})),
+        (Kind::Route, "r", json!({"upstream": "u", "policies": ["size", "p"]})),
+    ];
+    let gateway = start(settings(), &objects);
     let mut client = gateway.client().await;
-    let digest = "sha-256=:LPJNul+wow4m6DsqxbninhsWHlwfp0JecwQzYpOLmCQ=:";
     client
-        .write(format!(
-            "POST / HTTP/1.1\r\nHost: a\r\nContent-Digest: {digest}\r\nTransfer-Encoding: chunked\r\n\r\n\
-             2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n"
-        ))
+        .write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n")
         .await;
-    let answer = client.response().await;
-    assert_eq!((&*answer.body, header(&answer.head, "content-digest")), ("hello", Some(digest)));
+    assert_eq!(client.response().await.body, "hello");
     assert_eq!(origin.last().body, "5\r\nhello\r\n0\r\n\r\n", "in one piece now");
 
     // A refused body is read already, so the connection can be used again.
-    client
-        .write(format!(
-            "POST / HTTP/1.1\r\nHost: a\r\nContent-Digest: {digest}\r\nContent-Length: 2\r\n\r\nno"
-        ))
-        .await;
+    client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nno").await;
     let answer = client.response().await;
-    assert_eq!((answer.status, header(&answer.head, "connection")), (400, None), "{}", answer.body);
+    assert_eq!((answer.status, header(&answer.head, "connection")), (403, None), "{}", answer.body);
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.body, "hello");
 
-    for (request, want) in [
-        (format!("Content-Digest: {digest}\r\nContent-Length: 5\r\n\r\nhullo"), "400"),
-        ("Content-Length: 5\r\n\r\nhello".to_owned(), "400"),
-        (format!("Content-Digest: {digest}\r\nContent-Length: 9\r\n\r\nhello you"), "413"),
-    ] {
+    for (request, want) in
+        [("Content-Length: 5\r\n\r\nhullo", "403"), ("Content-Length: 9\r\n\r\nhello you", "413")]
+    {
         let response =
             gateway.send(format!("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{request}")).await;
         assert_eq!(crate::support::status(&response), want, "{response}");

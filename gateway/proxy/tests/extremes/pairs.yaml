@@ -41,7 +41,6 @@ policies:
   - {type: concurrency, limit: 100}
   - {type: waf, shadow: false}
   - {type: waf, shadow: false, rules: a1, responses: true}
-  - {type: body-digest, response: true}
   - {type: validate, schema: api, responses: true}
   - {type: transform, request: {edit: {remove: [b1]}}, response: {edit: {remove: [b1]}}}
   - {type: transform, response: {status: "size(body) > 0 ? 200 : 404", headers: {set: {x-by: "{caller.consumer}"}}}}

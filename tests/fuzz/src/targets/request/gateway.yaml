@@ -45,7 +45,7 @@ policies:
   firewall: {type: waf, shadow: false}
   rule-set: {type: waf, rules: rules, shadow: true}
   size: {type: body-limit, max: 1KiB}
-  digest: {type: body-digest, response: true}
+  body-rule: {type: authorize, deny: [{when: "raw_body.size() == 7"}]}
   validate: {type: validate, schema: openapi}
   transcode: {type: transcode, schema: protos}
   grpc-web: {type: grpc-web}
@@ -69,7 +69,7 @@ routes:
   shop: {match: [{path: {prefix: /shop}}], policies: [firewall], upstream: plain}
   blog: {match: [{path: {prefix: /blog}}], policies: [rule-set], upstream: plain}
   raw: {match: [{path: {prefix: /raw}}], raw_path: true, upstream: plain}
-  uploads: {match: [{path: {prefix: /uploads}}], policies: [size, digest], upstream: plain}
+  uploads: {match: [{path: {prefix: /uploads}}], policies: [size, body-rule], upstream: plain}
   orders: {match: [{path: {prefix: /orders}}], policies: [validate], upstream: plain}
   items: {match: [{path: {prefix: /items}}], policies: [transcode], upstream: grpc}
   grpc: {match: [{path: {prefix: /shop.Shop}}], policies: [grpc-web], upstream: grpc}
