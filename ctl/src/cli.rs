@@ -421,7 +421,7 @@ mod tests {
             "cluster token issue",
             "certificate add shop --chain shop.pem --key shop.key --default --wait all",
             "certificate expiry",
-            "tcp-route add db --listener postgres --to 10.0.1.11:5432 --idle-timeout 2h",
+            "tcp-route add db --listener postgres --to 10.0.1.11:5432 --set idle_timeout=2h",
             "tcp-route explain db.example --listener proxy-tls",
             "apply -f - --prune --dry-run --wait all",
             "cache purge --tag a --tag b --url https://api.example/x --soft --wait all",

@@ -178,9 +178,6 @@ pub(crate) struct CertificateSpec {
     /// Name of the TSIG key at --acme-dns-server.
     #[arg(long, value_name = "NAME", requires = "acme_dns_server")]
     acme_dns_key: Option<String>,
-    /// Algorithm of the TSIG key: hmac-sha256 (the default) or hmac-sha512.
-    #[arg(long, value_name = "NAME", requires = "acme_dns_server")]
-    acme_dns_algorithm: Option<String>,
     /// Prove control of the hosts by DNS-01, with a webhook that changes the TXT records.
     #[arg(long, value_name = "URL", group = "acme_dns", requires = "acme")]
     acme_dns_webhook: Option<String>,
@@ -200,12 +197,6 @@ pub(crate) struct CertificateSpec {
     /// Require client certificates (mTLS) that a CA in this file (PEM) has signed.
     #[arg(long, value_name = "FILE")]
     client_ca: Option<String>,
-    /// Also accept clients without a certificate, so that a policy can require one for some routes.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    client_optional: Option<bool>,
-    /// Send the client's whole certificate to targets, in the header Client-Cert.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    forward_certificate: Option<bool>,
 }
 
 impl Spec for CertificateSpec {
@@ -219,7 +210,7 @@ Examples:
     const SET: &'static str = "\
 Examples:
   gwctl certificate set shop --chain fullchain.pem --key privkey.pem --wait all
-  gwctl certificate set shop --client-ca partners.pem";
+  gwctl certificate set shop --client-ca partners.pem --set client.mode=optional";
     const COLUMNS: &'static [&'static str] = &["HOSTS", "EXPIRES", "DEFAULT", "SUBJECT"];
     const OPTIONAL_COLUMNS: &'static [&'static str] = &["SUBJECT"];
 
@@ -252,16 +243,9 @@ Examples:
         }
         field::put_option(spec, &["acme", "dns", "server"], &self.acme_dns_server);
         field::put_option(spec, &["acme", "dns", "key"], &self.acme_dns_key);
-        field::put_option(spec, &["acme", "dns", "algorithm"], &self.acme_dns_algorithm);
         field::put_option(spec, &["acme", "dns", "webhook"], &self.acme_dns_webhook);
         field::put_option(spec, &["acme", "dns", "secret"], &self.acme_dns_secret);
-        let mode = |optional| if optional { "optional" } else { "required" };
-        field::put_option(spec, &["client", "mode"], self.client_optional.map(mode));
-        field::put_option(spec, &["client", "forward_certificate"], self.forward_certificate);
-        match spec["client"].is_object() && spec["client"]["ca"].is_null() {
-            true => Err(Failure::usage("--client-optional and --forward-certificate need --client-ca")),
-            false => Ok(()),
-        }
+        Ok(())
     }
 
     fn check(spec: &Value) -> Result<(), Failure> {

@@ -82,18 +82,9 @@ pub(crate) struct SinkSpec {
     /// Send access logs, of all requests or only of those for which an expression is true.
     #[arg(long, value_name = "WHEN", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     logs: Option<String>,
-    /// Add these request headers to each log record. Separate several with commas.
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    log_headers: Vec<String>,
-    /// Leave these fields out of each log record. Separate several with commas.
-    #[arg(long, value_name = "FIELD", value_delimiter = ',')]
-    omit: Vec<String>,
     /// Send the audit log.
     #[arg(long)]
     audit: bool,
-    /// Size of each node's memory buffer for unsent data. The default is 16MiB.
-    #[arg(long, value_name = "SIZE")]
-    buffer: Option<String>,
     /// Size of each node's disk buffer for unsent data, such as 1GiB. It survives a restart.
     #[arg(long, value_name = "SIZE")]
     spool: Option<String>,
@@ -110,7 +101,7 @@ Examples:
     const SET: &'static str = "\
 Examples:
   gwctl sink set tracing --traces 10
-  gwctl sink set siem --log-headers user-agent --omit client";
+  gwctl sink set siem --add logs.headers=user-agent --add logs.omit=client";
     const COLUMNS: &'static [&'static str] = &["UPSTREAM", "GETS"];
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
@@ -134,10 +125,7 @@ Examples:
             }
             Some(when) => field::put(spec, &["logs", "when"], json!(when)),
         }
-        field::put_option(spec, &["logs", "headers"], &self.log_headers);
-        field::put_option(spec, &["logs", "omit"], &self.omit);
         field::put_option(spec, &["audit"], self.audit.then_some(true));
-        field::put_option(spec, &["buffer"], &self.buffer);
         field::put_option(spec, &["spool"], &self.spool);
         Ok(())
     }

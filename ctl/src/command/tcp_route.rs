@@ -62,13 +62,6 @@ pub(crate) struct TcpRouteSpec {
     /// db:90 --upstream db2:10`.
     #[arg(long, group = "where", value_name = "NAME[:WEIGHT]")]
     upstream: Vec<String>,
-    /// Close a connection if no byte was sent in either direction for this time, such as `1h`. `0s`
-    /// means never.
-    #[arg(long, value_name = "DURATION")]
-    idle_timeout: Option<String>,
-    /// Maximum number of concurrent connections on each node.
-    #[arg(long, value_name = "N")]
-    connections_max: Option<u32>,
 }
 
 impl Spec for TcpRouteSpec {
@@ -80,15 +73,13 @@ Examples:
   gwctl tcp-route add mail --host mail.example --to 10.0.1.12:993";
     const SET: &'static str = "\
 Examples:
-  gwctl tcp-route set db --idle-timeout 2h
+  gwctl tcp-route set db --set idle_timeout=2h
   gwctl tcp-route set db --upstream db:90 --upstream db-new:10";
     const COLUMNS: &'static [&'static str] = &["LISTENERS", "HOSTS", "GOES TO"];
 
     fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
         field::put_option(spec, &["listeners"], &self.listener);
         field::put_option(spec, &["hosts"], &self.host);
-        field::put_option(spec, &["idle_timeout"], &self.idle_timeout);
-        field::put_option(spec, &["connections_max"], self.connections_max);
         let (action, value) = match &self.upstream[..] {
             _ if !self.to.is_empty() => ("upstream", json!(name)),
             [] => return Ok(()),
@@ -188,14 +179,13 @@ mod tests {
 
     #[test]
     fn options_set_the_fields_of_a_tcp_route() {
-        let flags = "--listener postgres --to 10.0.1.11:5432 --to tcp://db2:5432 --connections-max 100";
-        let route = json!({"listeners": ["postgres"], "upstream": "db", "connections_max": 100});
+        let flags = "--listener postgres --to 10.0.1.11:5432 --to tcp://db2:5432";
+        let route = json!({"listeners": ["postgres"], "upstream": "db"});
         let upstream = json!({"targets": [{"address": "10.0.1.11:5432"}, {"address": "db2:5432"}]});
         assert_eq!(change(flags, json!({})), Ok((route.clone(), upstream)));
-        let (changed, _) = change("--host db.example --upstream u --idle-timeout 2h", route).unwrap();
+        let (changed, _) = change("--host db.example --upstream u", route).unwrap();
         let want = json!({
-            "listeners": ["postgres"], "hosts": ["db.example"], "upstream": "u", "idle_timeout": "2h",
-            "connections_max": 100,
+            "listeners": ["postgres"], "hosts": ["db.example"], "upstream": "u",
         });
         assert_eq!(changed, want);
         assert_eq!(TcpRouteSpec::cells(&changed), ["postgres", "db.example", "u"]);

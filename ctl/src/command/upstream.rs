@@ -56,68 +56,29 @@ pub(crate) struct UpstreamSpec {
     #[arg(long, value_name = "URL")]
     to: Vec<String>,
     /// Load balancing algorithm, which chooses a target for each request.
-    #[arg(long, value_parser = STRATEGIES, conflicts_with = "hash_by")]
+    #[arg(long, value_parser = STRATEGIES)]
     balance: Option<String>,
-    /// Send requests with the same key to the same target: `header:NAME`, `cookie:NAME`,
-    /// `query:NAME` or `address`.
-    #[arg(long, value_name = "KEY")]
-    hash_by: Option<String>,
     /// Protocol of the targets. gRPC needs `http2`; `auto` lets TLS targets choose.
     #[arg(long, value_parser = PROTOCOLS)]
     protocol: Option<String>,
-    /// Maximum number of concurrent requests on one HTTP/2 connection.
-    #[arg(long, value_name = "N")]
-    http2_streams_max: Option<u32>,
-    /// Send a PING frame on HTTP/2 connections with open requests after this idle time, to
-    /// detect dead targets.
-    #[arg(long, value_name = "DURATION")]
-    http2_ping_interval: Option<String>,
-    /// Server name for TLS, if it differs from the address. Targets must have a certificate for it.
-    #[arg(long, value_name = "NAME")]
-    tls_sni: Option<String>,
     /// File with the CA certificates (PEM) to trust for TLS, instead of the system's.
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<String>,
     /// Maximum number of retries of a failed request.
     #[arg(long, value_name = "N")]
     retries: Option<u32>,
-    /// Failures that are retried, such as `connect,reset,timeout,gateway_error,429`.
-    #[arg(long, value_name = "CONDITIONS", value_delimiter = ',')]
-    retry_on: Vec<String>,
-    /// Also send a request to another target if there is no response after this time, such as
-    /// `50ms`.
-    #[arg(long, value_name = "DURATION")]
-    hedge_after: Option<String>,
-    /// Maximum number of other targets for --hedge-after.
-    #[arg(long, value_name = "N")]
-    hedge_max: Option<u32>,
     /// Timeout for connecting to a target.
     #[arg(long, value_name = "DURATION")]
     connect_timeout: Option<String>,
     /// Timeout for the response headers, after the request was sent.
     #[arg(long, value_name = "DURATION")]
     response_timeout: Option<String>,
-    /// Timeout for one attempt, up to the response headers.
-    #[arg(long, value_name = "DURATION")]
-    attempt_timeout: Option<String>,
     /// Timeout for the whole request, with all attempts and the response body.
     #[arg(long, value_name = "DURATION")]
     request_timeout: Option<String>,
-    /// Eject a target after this number of consecutive failures. 0 means never.
-    #[arg(long, value_name = "N")]
-    eject_after: Option<u32>,
-    /// How long a target stays ejected.
-    #[arg(long, value_name = "DURATION")]
-    eject_for: Option<String>,
     /// Check targets with GET requests for this path, such as `/healthz`.
     #[arg(long, value_name = "PATH")]
     health_path: Option<String>,
-    /// Interval between health checks of a target.
-    #[arg(long, value_name = "DURATION")]
-    health_interval: Option<String>,
-    /// Timeout for one health check.
-    #[arg(long, value_name = "DURATION")]
-    health_timeout: Option<String>,
 }
 
 impl UpstreamSpec {
@@ -137,6 +98,7 @@ Examples:
     const SET: &'static str = "\
 Examples:
   gwctl upstream set orders --retries 2 --request-timeout 10s
+  gwctl upstream set orders --set hedge.after=50ms --set health.active.interval=5s
   gwctl upstream set orders --add targets=10.0.1.13:8080
   gwctl upstream set orders --set targets.10.0.1.11:8080.weight=3";
     const COLUMNS: &'static [&'static str] = &["TARGETS", "PROTOCOL", "BALANCE", "HEALTH CHECK"];
@@ -145,46 +107,18 @@ Examples:
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
         set_targets(spec, &self.to)?;
         field::put_option(spec, &["balance"], &self.balance);
-        field::put_option(spec, &["balance"], self.hash_by.as_deref().map(hash_by).transpose()?);
         field::put_option(spec, &["protocol"], &self.protocol);
-        field::put_option(spec, &["http2", "streams_max"], self.http2_streams_max);
-        field::put_option(spec, &["http2", "ping_interval"], &self.http2_ping_interval);
-        field::put_option(spec, &["tls", "sni"], &self.tls_sni);
         field::put_option(spec, &["tls", "ca"], self.tls_ca.as_deref().map(read).transpose()?);
         field::put_option(spec, &["retry", "attempts"], self.retries);
-        let conditions: Vec<Value> = self.retry_on.iter().map(|on| parse_retry_condition(on)).collect();
-        field::put_option(spec, &["retry", "on"], conditions);
-        field::put_option(spec, &["hedge", "after"], &self.hedge_after);
-        field::put_option(spec, &["hedge", "max"], self.hedge_max);
         field::put_option(spec, &["timeout", "connect"], &self.connect_timeout);
         field::put_option(spec, &["timeout", "response"], &self.response_timeout);
-        field::put_option(spec, &["timeout", "attempt"], &self.attempt_timeout);
         field::put_option(spec, &["timeout", "request"], &self.request_timeout);
-        field::put_option(spec, &["health", "passive", "failures"], self.eject_after);
-        field::put_option(spec, &["health", "passive", "eject"], &self.eject_for);
         field::put_option(spec, &["health", "active", "http", "path"], &self.health_path);
-        field::put_option(spec, &["health", "active", "interval"], &self.health_interval);
-        field::put_option(spec, &["health", "active", "timeout"], &self.health_timeout);
         if self.health_path.is_some() {
             // An upstream can only have one kind of health check.
             let active = field::object(field::object(spec, "health"), "active");
             field::drop_field(active, "tcp");
             field::drop_field(active, "grpc");
-        }
-        for (flag, is_given, needed, pointer) in [
-            ("--hedge-max", self.hedge_max.is_some(), "--hedge-after", "/hedge/after"),
-            ("--health-interval", self.health_interval.is_some(), "--health-path", "/health/active"),
-            ("--health-timeout", self.health_timeout.is_some(), "--health-path", "/health/active"),
-        ] {
-            let needed_is_there = match spec.pointer(pointer) {
-                Some(Value::Object(active)) => {
-                    ["http", "tcp", "grpc"].iter().any(|way| active.contains_key(*way))
-                }
-                other => other.is_some(),
-            };
-            if is_given && !needed_is_there {
-                return Err(Failure::usage(format!("{flag} needs {needed}")));
-            }
         }
         Ok(())
     }
@@ -224,25 +158,6 @@ Examples:
             check.to_owned(),
         ]
     }
-}
-
-/// Parses a retry condition. Status codes become JSON numbers.
-fn parse_retry_condition(text: &str) -> Value {
-    text.parse::<u16>().map_or_else(|_| json!(text), |status| json!(status))
-}
-
-fn hash_by(text: &str) -> Result<Value, Failure> {
-    let by = match text.split_once(':') {
-        None if text == "address" => json!("address"),
-        Some((kind @ ("header" | "cookie" | "query"), name)) if !name.is_empty() => {
-            json!({ kind: name })
-        }
-        _ => {
-            let failure = Failure::usage(format!("--hash-by {text:?}: not a key"));
-            return Err(failure.hint("write header:NAME, cookie:NAME, query:NAME or address"));
-        }
-    };
-    Ok(json!({ "maglev": { "by": by } }))
 }
 
 /// Sets the targets of an upstream, and turns on TLS for `https` URLs. Existing targets keep their
@@ -356,55 +271,26 @@ mod tests {
     #[test]
     fn options_set_the_fields_of_an_upstream() {
         let spec = built(
-            "--to https://a --to https://b:8443 --balance least_requests --protocol auto --http2-streams-max 10 --http2-ping-interval 30s --tls-sni c --retries 1 \
-             --retry-on connect,5xx,429 --hedge-after 50ms --hedge-max 1 --attempt-timeout 2s --request-timeout 10s --eject-after 3 --health-path /healthz \
-             --health-interval 2s",
+            "--to https://a --to https://b:8443 --balance least_requests --protocol auto --retries 1 \
+             --request-timeout 10s --health-path /healthz",
         );
         let want = json!({
             "targets": [{"address": "a:443"}, {"address": "b:8443"}],
-            "tls": {"sni": "c"},
+            "tls": {},
             "balance": "least_requests",
             "protocol": "auto",
-            "http2": {"streams_max": 10, "ping_interval": "30s"},
-            "retry": {"attempts": 1, "on": ["connect", "5xx", 429]},
-            "hedge": {"after": "50ms", "max": 1},
-            "timeout": {"attempt": "2s", "request": "10s"},
-            "health": {"passive": {"failures": 3}, "active": {"http": {"path": "/healthz"}, "interval": "2s"}},
+            "retry": {"attempts": 1},
+            "timeout": {"request": "10s"},
+            "health": {"active": {"http": {"path": "/healthz"}}},
         });
         let spec = spec.unwrap();
         assert_eq!(spec, want);
-        let read: model::Upstream = serde_json::from_value(spec).unwrap();
-        assert_eq!(read.retry.on.len(), 3);
-    }
-
-    #[test]
-    fn hash_keys_are_parsed() {
-        for (key, by) in [
-            ("address", json!("address")),
-            ("header:x-user", json!({"header": "x-user"})),
-            ("cookie:cart", json!({"cookie": "cart"})),
-            ("query:id", json!({"query": "id"})),
-        ] {
-            let spec = built(&format!("--to a:1 --hash-by {key}")).unwrap();
-            assert_eq!(spec["balance"], json!({"maglev": {"by": by}}));
-        }
-        for bad in [
-            "--to a:1 --hash-by header:",
-            "--to a:1 --hash-by user",
-            "--to a:1 --balance p2c --hash-by address",
-        ] {
-            assert!(built(bad).is_err(), "{bad}");
-        }
+        serde_json::from_value::<model::Upstream>(spec).unwrap();
     }
 
     #[test]
     fn contradicting_options_are_refused() {
-        for bad in [
-            "--to https://a --to http://b",
-            "--to a:1 --health-interval 2s",
-            "--to a:1 --hedge-max 2",
-            "--to a:1 --tls-ca /no/such/file",
-        ] {
+        for bad in ["--to https://a --to http://b", "--to a:1 --tls-ca /no/such/file"] {
             assert!(built(bad).is_err(), "{bad}");
         }
     }

@@ -113,8 +113,8 @@ fn mistyped_names_are_errors_with_a_suggestion() {
 fn a_short_health_interval_needs_no_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());
-    gwctl.must("upstream add u --to 127.0.0.1:1 --health-path /up --health-interval 500ms");
-    gwctl.must("upstream set u --health-timeout 200ms");
+    gwctl.must("upstream add u --to 127.0.0.1:1 --health-path /up --set health.active.interval=500ms");
+    gwctl.must("upstream set u --set health.active.timeout=200ms");
 }
 
 #[test]

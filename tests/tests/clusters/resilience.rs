@@ -86,7 +86,12 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
     let program = cluster.nodes[0].program.clone();
     let (mut dying, staying) = (Target::start(&program, "dying"), Target::start(&program, "staying"));
     let to = format!("--to {} --to {}", dying.address, staying.address);
-    gwctl(&cluster, &format!("upstream add u {to} --retries 2 --eject-after 3 --eject-for 1s"));
+    gwctl(
+        &cluster,
+        &format!(
+            "upstream add u {to} --retries 2 --set health.passive.failures=3 --set health.passive.eject=1s"
+        ),
+    );
     gwctl(&cluster, "route add all --upstream u --wait all");
     let proxy = cluster.nodes[0].proxy;
     until("both targets respond", || (responding_target(proxy) != responding_target(proxy)).then_some(()));
@@ -124,7 +129,9 @@ fn health_checks_remove_a_dead_target() {
     let to = format!("--to {} --to {}", dying.address, staying.address);
     gwctl(
         &cluster,
-        &format!("upstream add u {to} --retries 0 --eject-after 0 --health-path / --health-interval 1s"),
+        &format!(
+            "upstream add u {to} --retries 0 --set health.passive.failures=0 --health-path / --set health.active.interval=1s"
+        ),
     );
     gwctl(&cluster, "route add all --upstream u --wait all");
     dying.kill();
@@ -210,7 +217,7 @@ fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
     let (cluster, slow, fast) = (Cluster::form(1), Origin::start(), Origin::start());
     fast.hold_none();
     let to = format!("--to http://{} --to http://{}", slow.address, fast.address);
-    gwctl(&cluster, &format!("upstream add u {to} --hedge-after 20ms --eject-after 1"));
+    gwctl(&cluster, &format!("upstream add u {to} --set hedge.after=20ms --set health.passive.failures=1"));
     gwctl(&cluster, "route add all --upstream u --wait all");
     let proxy = cluster.nodes[0].proxy;
     let upstream_metric =

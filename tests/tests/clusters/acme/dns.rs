@@ -157,7 +157,7 @@ fn order(cluster: &Cluster, authority: &Authority, flags: &str) {
 
 fn update_flags(secret: &str) -> String {
     format!(
-        "--acme-dns-server {NAME_SERVER} --acme-dns-key acme --acme-dns-algorithm hmac-sha512 \
+        "--acme-dns-server {NAME_SERVER} --acme-dns-key acme --set acme.dns.algorithm=hmac-sha512 \
          --acme-dns-secret {secret}"
     )
 }
