@@ -19,9 +19,10 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use model::api::{CommonParameters, NoBody, Operation};
+use resolver::Resolver;
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
 use serde::de::DeserializeOwned;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 
 use self::{addresses::Addresses, context::Context, progress::Progress};
@@ -306,7 +307,7 @@ impl Client {
                 let host = host(address).ok_or_else(|| unreachable("not HOST:PORT".into()))?;
                 let name = ServerName::try_from(host.to_owned()).map_err(|e| unreachable(e.to_string()))?;
                 let connect = async {
-                    let stream = TcpStream::connect(address).await?;
+                    let stream = Resolver::system().connect(address).await?;
                     stream.set_nodelay(true)?;
                     tls.connect(name, stream).await
                 };

@@ -26,10 +26,7 @@ use model::{
     },
 };
 
-pub(crate) use self::{
-    sources::RawSettings,
-    values::{Bootstrap, HttpProxy},
-};
+pub(crate) use self::{sources::RawSettings, values::Bootstrap};
 use crate::{os::descriptors::Descriptors, tokens::JoinSecret};
 
 /// The default of the `log` setting. openraft warns about every failed call, many times a second
@@ -78,9 +75,6 @@ model::declare_settings! {
         pub(crate) rate_limit_keys: usize = setting(Memory, number_in(1_000..=16_777_216), "262144"),
         pub(crate) options: gateway::Options = group(),
         pub(crate) limits: gateway::Limits = group(),
-        /// HTTP proxy for requests to ACME authorities, and for nothing else:
-        /// `http://[USER:PASSWORD@]HOST:PORT`
-        pub(crate) acme_proxy: Option<HttpProxy> = optional(Proxies, values::http_proxy()),
         /// How long the node continues to accept connections after a SIGTERM, while `/readyz`
         /// already answers 503. Make this longer than the time between two health checks of your
         /// load balancer

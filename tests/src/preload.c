@@ -1,4 +1,4 @@
-// Preloaded into gwnode by tests: a clock that is wrong, and a disk that is slow.
+// Preloaded into gwnode by tests: a clock that is wrong, a disk that is slow, and no getaddrinfo.
 //   PHALANX_TEST_CLOCK_FILE  a file with the seconds that the clock is ahead
 //   PHALANX_TEST_SYNC_FILE   a file with the milliseconds that every sync takes
 //   PHALANX_TEST_FULL_FILE   while this file exists, the disk is full: files can't be written
@@ -29,6 +29,12 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
   int result = real(clock, now);
   if (result == 0 && clock == CLOCK_REALTIME) now->tv_sec += clock_ahead_s();
   return result;
+}
+
+// The static binaries of a release can crash in this function, so no code may call it.
+int getaddrinfo(const char *host, const char *service, const void *hints, void *found) {
+  fprintf(stderr, "getaddrinfo was called for %s\n", host ? host : service);
+  abort();
 }
 
 static int is_full(int file) {

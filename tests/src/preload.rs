@@ -26,12 +26,17 @@ impl Preload {
         Self { library, sync_file: folder.join("sync-ms"), full_file: folder.join("full") }
     }
 
+    /// Returns the value for `LD_PRELOAD`. A program with it aborts if it calls `getaddrinfo`.
+    pub fn library(&self) -> String {
+        self.library.display().to_string()
+    }
+
     /// Loads the library into a node at its next start, and sets its clock this many seconds ahead.
     pub fn load(&self, node: &mut Node, clock_ahead_s: i64) {
         self.set_clock(node, clock_ahead_s);
         let clock_file = self.clock_file(node);
         let mut set = |name: &str, value: String| drop(node.environment.insert(name.to_owned(), value));
-        set("LD_PRELOAD", self.library.display().to_string());
+        set("LD_PRELOAD", self.library());
         set("PHALANX_TEST_CLOCK_FILE", clock_file.display().to_string());
         set("PHALANX_TEST_SYNC_FILE", self.sync_file.display().to_string());
         set("PHALANX_TEST_FULL_FILE", self.full_file.display().to_string());

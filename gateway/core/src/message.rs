@@ -29,6 +29,7 @@ pub mod reading;
 pub mod reason;
 pub mod redirect;
 pub mod refusal;
+pub mod retry_after;
 pub mod secrets;
 pub mod vary;
 pub mod websocket;

@@ -12,7 +12,6 @@ pub mod lease;
 pub mod limits;
 pub mod memory;
 pub mod packed;
-pub mod race;
 pub mod rate_limits;
 pub mod socket;
 pub mod stripes;

@@ -105,11 +105,13 @@ pub use gateway_core::{
         path::normalise as normalise_path,
         reason::{AddedReason, Reason},
         refusal::{Form, Refusal},
+        retry_after::retry_after,
     },
     observe::{
         access::{LogField, PolicyFields},
         metrics::Registry,
     },
+    outside::{HttpClient, RequestOptions},
     support::{DIAGNOSTIC, delivery::Delivery, guard::Guard, helper, memory::Memory, violations::Violations},
 };
 

@@ -11,6 +11,7 @@ use base::{clock, log_writer::LogWriter};
 use gateway_core::{
     message::error::Error,
     observe::metrics::{Exported, Registry, counter, gauge},
+    outside::HttpClient,
     support::memory::Memory,
     tls::tickets::Tickets,
 };
@@ -269,7 +270,7 @@ fn start_policy_types(
     let mut node = StartContext {
         limits: &settings.limits,
         workers: settings.worker_count(),
-        dns_servers: &settings.options.dns_servers,
+        http_client: HttpClient::new(settings.options.connector()),
         data: settings.data.as_deref(),
         shutdown,
         token_source: None,

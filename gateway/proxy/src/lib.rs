@@ -23,6 +23,7 @@ pub use gateway_core::{
         matcher::{Arrival, Head},
         path,
         reason::{AddedReason, Reason},
+        retry_after::retry_after,
     },
     observe::{
         access::{AccessLog, Destination},
@@ -31,11 +32,11 @@ pub use gateway_core::{
         samples::{MatchedNames, RecentRequest, Samples},
         tap::{TapBatch, TapError},
     },
+    outside,
     support::{
         lease::{Lease, Moment},
         limits::{Http2Limits, Limits},
         packed::{pack, unpack},
-        race::first_success,
         rate_limits::{KeyName, Pushers, QuotaPeriod, RateLimits},
     },
     tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate},
@@ -47,7 +48,6 @@ pub use upstream::{
         diagnosis::{FailingName, FailingTarget, TargetFault},
     },
     names::{DnsAnswers, DnsQuery, LookupFailure, Names, Resolution},
-    retry::retry_after,
 };
 
 pub use gateway::{Gateway, Installed, trial};

@@ -19,7 +19,9 @@ use std::{
 
 use gateway_core::{
     client::upload::{Progress, RequestBody},
-    message::{body::ResponseBody, error::ErrorResponse, grpc::Call, reason::Reason},
+    message::{
+        body::ResponseBody, error::ErrorResponse, grpc::Call, reason::Reason, retry_after::retry_after,
+    },
     observe::record::ExchangeRecord,
     support::timer,
 };
@@ -329,9 +331,7 @@ impl<'a> Forwarding<'a> {
         let response = &answer.response;
         let backoff = &self.upstream.spec.retry.backoff;
         let mut wait = retry::backoff(backoff, self.retries.get());
-        if !has_untried_targets
-            && let Some(requested) = retry::retry_after(response.headers(), SystemTime::now())
-        {
+        if !has_untried_targets && let Some(requested) = retry_after(response.headers(), SystemTime::now()) {
             if requested > backoff.max || !self.has_time_for(requested) {
                 return None;
             }

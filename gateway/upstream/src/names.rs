@@ -7,7 +7,7 @@
 mod answers;
 mod failure;
 mod lookup;
-pub mod resolver;
+mod query;
 pub(crate) mod schedule;
 
 use std::{
@@ -29,8 +29,8 @@ use tokio::sync::{mpsc, watch};
 use self::{failure::LookupStatus, schedule::Schedule};
 
 pub use answers::DnsAnswers;
-pub use failure::LookupFailure;
 pub use lookup::{DnsMetrics, start};
+pub use resolver::LookupFailure;
 
 /// A DNS query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -3,10 +3,7 @@
 
 pub(crate) mod budget;
 
-use std::{
-    rc::Rc,
-    time::{Duration, SystemTime},
-};
+use std::{rc::Rc, time::Duration};
 
 use base::random;
 use bytes::Bytes;
@@ -14,7 +11,7 @@ use gateway_core::{
     client::{replay::Replay, upload::RequestBody},
     message::{grpc::GRPC_STATUS, reason::Reason},
 };
-use http::{HeaderMap, Method, Request, StatusCode, header};
+use http::{HeaderMap, Method, Request, StatusCode};
 use model::upstream::{Backoff, Condition, Retry};
 
 /// A request extension with the original method, if a policy has set the method for the target. The
@@ -227,16 +224,6 @@ pub(crate) fn backoff(backoff: &Backoff, retry: u32) -> Duration {
     random::duration_below(longest_backoff(backoff, retry))
 }
 
-/// Returns the delay in the `Retry-After` header (RFC 9110, section 10.2.3).
-pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
-    let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
-    if let Ok(seconds) = text.parse() {
-        return Some(Duration::from_secs(seconds));
-    }
-    let date = httpdate::parse_http_date(text).ok()?;
-    Some(date.duration_since(now).unwrap_or_default())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -282,20 +269,5 @@ mod tests {
             assert!(waits.iter().any(|wait| *wait > most / 2) && waits.iter().any(|wait| *wait < most / 2));
         }
         assert_eq!(backoff(&Backoff { base: Duration::ZERO, ..config }, 0), Duration::ZERO);
-    }
-
-    #[test]
-    fn retry_after_is_a_number_of_seconds_or_a_date() {
-        let now = httpdate::parse_http_date("Sun, 06 Nov 1994 08:49:37 GMT").unwrap();
-        let parse = |text: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::RETRY_AFTER, text.parse().unwrap());
-            retry_after(&headers, now).map(|wait| wait.as_secs())
-        };
-        assert_eq!(parse("120"), Some(120));
-        assert_eq!(parse("Sun, 06 Nov 1994 08:50:37 GMT"), Some(60));
-        assert_eq!(parse("Sun, 06 Nov 1994 08:40:37 GMT"), Some(0));
-        assert_eq!(parse("soon"), None);
-        assert_eq!(retry_after(&HeaderMap::new(), now), None);
     }
 }

@@ -45,7 +45,7 @@ fn list_settings() -> Vec<Value> {
             "help": argument.get_help().map(ToString::to_string),
         })
     };
-    command.get_arguments().map(describe).collect()
+    command.get_arguments().filter(|argument| !argument.is_hide_set()).map(describe).collect()
 }
 
 /// Each part of a node registers its metrics when it starts, so this runs a cluster of one node.

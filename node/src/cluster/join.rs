@@ -23,6 +23,7 @@ use cluster_proto::peer::{JoinReply, JoinRequest, join_client::JoinClient};
 use hyper_util::rt::TokioIo;
 use model::{Code, cluster::Secret};
 use parking_lot::Mutex;
+use resolver::Resolver;
 use rustls::CertificateError;
 use rustls_pki_types::{ServerName, UnixTime};
 use serde::{Deserialize, Serialize};
@@ -207,7 +208,7 @@ async fn connect(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream
 async fn connect_checked(address: &str, check: Box<ServerCheck>) -> io::Result<TlsStream<TcpStream>> {
     let config = identity::client_checked_by(check).map_err(io::Error::other)?;
     let name = ServerName::try_from(ANY_NAME).expect("it is a DNS name");
-    let stream = TcpStream::connect(address).await?;
+    let stream = Resolver::system().connect(address).await?;
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 

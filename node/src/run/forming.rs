@@ -14,6 +14,7 @@ use model::{
     api::{JoinResult, NewCluster},
     cluster::ClusterChange,
 };
+use resolver::Resolver;
 use tokio::net::TcpListener;
 
 use super::{Runner, member::MemberParts};
@@ -185,8 +186,11 @@ impl Runner {
     /// leader verifies it before admitting the node.
     async fn own_address_towards(&self, member: &str) -> Option<String> {
         let peer = self.node.settings.peer;
-        let mut addresses = tokio::net::lookup_host(member).await.ok()?;
-        let own = address_towards(addresses.find(|address| address.is_ipv4() || peer.is_ipv6())?)?;
+        let mut addresses = Resolver::system().resolve(member).await.ok()?;
+        // Gossip needs addresses of the family of its socket.
+        addresses.sort_by_key(|address| address.is_ipv4() != peer.is_ipv4());
+        let mut usable = addresses.into_iter().filter(|address| address.is_ipv4() || peer.is_ipv6());
+        let own = usable.find_map(address_towards)?;
         Some(SocketAddr::new(own, peer.port()).to_string())
     }
 

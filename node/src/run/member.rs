@@ -75,7 +75,7 @@ impl Runner {
         let handles = acme::Handles {
             consensus: member.consensus.clone(),
             cluster: node.clone(),
-            dns_servers: node.settings.options.dns_servers.clone(),
+            connector: node.settings.options.connector(),
         };
         *node.member.write().await = Some(member);
         self.spawn_restarted(move |_| acme::order_and_renew(handles.clone()));

@@ -171,7 +171,7 @@ pub(super) async fn start(
         clocks::add_responders(&mut responders);
         counters::add_responders(&mut responders, &counters.view());
         purges::add_responders(&mut responders, &node.purged);
-        acme::add_responders(&mut responders, &challenges, node.settings.acme_proxy.clone());
+        acme::add_responders(&mut responders, &challenges, node.settings.options.connector());
         let parts = MemberParts { storage, port, counters, health, responders };
         Runner {
             node,

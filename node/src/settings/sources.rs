@@ -9,6 +9,11 @@ use toml::Value;
 
 use super::Settings;
 
+/// A setting that no longer exists. It is refused, because a node that ignored it could not renew its
+/// certificates.
+const ACME_PROXY: &str = "acme_proxy";
+const ACME_PROXY_ERROR: &str = "was replaced: write http_proxy instead";
+
 /// A setting with its names on the command line and in the environment.
 struct Declared {
     setting: Declaration,
@@ -78,6 +83,9 @@ fn read_file(path: &Path) -> anyhow::Result<toml::Table> {
 
 /// Returns the name and the raw values of a setting in the file.
 fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), String> {
+    if key == ACME_PROXY {
+        return Err(ACME_PROXY_ERROR.to_owned());
+    }
     let settings = || DECLARED.iter().map(|declared| &declared.setting);
     let setting = settings().find(|setting| setting.name == key).ok_or_else(|| {
         model::document::unknown_field(key, &settings().map(|setting| setting.name).collect::<Vec<_>>())
@@ -97,7 +105,8 @@ fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), St
 
 impl clap::Args for RawSettings {
     fn augment_args(command: Command) -> Command {
-        command.args(DECLARED.iter().map(|Declared { setting, flag, variable }| {
+        let replaced = Arg::new(ACME_PROXY).long("acme-proxy").env("PHALANX_ACME_PROXY").hide(true);
+        command.arg(replaced).args(DECLARED.iter().map(|Declared { setting, flag, variable }| {
             Arg::new(setting.name)
                 .long(flag.as_str())
                 .env(variable.as_str())
@@ -121,7 +130,8 @@ impl clap::FromArgMatches for RawSettings {
         let names = DECLARED.iter().map(|declared| declared.setting.name);
         let input =
             names.filter_map(|name| Some((name, matches.get_many::<String>(name)?.cloned().collect())));
-        Ok(Self { input: input.collect(), errors: Vec::new() })
+        let error = matches.contains_id(ACME_PROXY).then(|| format!("{ACME_PROXY}: {ACME_PROXY_ERROR}"));
+        Ok(Self { input: input.collect(), errors: error.into_iter().collect() })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

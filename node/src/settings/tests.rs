@@ -209,16 +209,14 @@ fn http2_limits_are_checked() {
 }
 
 #[test]
-fn the_credentials_of_a_proxy_are_decoded_and_never_shown() {
-    let proxy = super::HttpProxy::parse("http://ann:a+%40@proxy.example:3128").unwrap();
-    assert_eq!(
-        format!("{proxy:?}"),
-        "HttpProxy { uri: http://proxy.example:3128/, authorization: Some(Sensitive) }"
-    );
-    assert_eq!(proxy.authorization.unwrap(), "Basic YW5uOmErQA==");
-    for invalid in ["proxy.example:3128", "socks5://proxy.example", "http://proxy.example/path", ""] {
-        assert!(super::HttpProxy::parse(invalid).is_none(), "{invalid}");
-    }
+fn errors_of_proxy_settings_have_no_password_and_name_the_new_setting() {
+    let given = flags("--http-proxy socks5://ann:hush@proxy.example --no-proxy a.example,a:1");
+    let error = given.check().unwrap_err().to_string();
+    assert!(error.contains("http_proxy: must be http://") && !error.contains("hush"), "{error}");
+    assert!(error.contains("no_proxy: \"a:1\" is not a domain"), "{error}");
+    let expected = ["acme_proxy: was replaced: write http_proxy instead"];
+    assert_errors(flags("--acme-proxy http://proxy.example"), &expected);
+    assert_errors(over_file(flags(""), "acme_proxy = 'http://proxy.example'"), &expected);
 }
 
 #[test]

@@ -7,9 +7,7 @@ use std::{
 
 use backup_keys::PublicKey;
 use base::secret::{self, Form};
-use base64::{Engine, engine::general_purpose::STANDARD};
 use gateway::Destination;
-use http::{HeaderValue, Uri};
 use model::{
     Name,
     settings::parse::{Parser, from_str, one_of, path, size, text},
@@ -45,39 +43,6 @@ impl Bootstrap {
             &[("none", Self::None), ("init", Self::Init), ("join", Self::Join), ("auto", Self::Auto)],
         )
     }
-}
-
-/// A forward proxy that tunnels connections with CONNECT.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HttpProxy {
-    /// The address, without credentials.
-    pub(crate) uri: Uri,
-    /// The value of `Proxy-Authorization`.
-    pub(crate) authorization: Option<HeaderValue>,
-}
-
-impl HttpProxy {
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let uri: Uri = text.trim().parse().ok()?;
-        let authority = uri.authority().filter(|_| uri.scheme_str() == Some("http") && uri.path() == "/")?;
-        let (credentials, address) = authority.as_str().rsplit_once('@').unwrap_or(("", authority.as_str()));
-        let mut authorization = None;
-        if !credentials.is_empty() {
-            // Unlike in a form, `+` is not a space.
-            let encoded = STANDARD.encode(base::percent::decode_form(&credentials.replace('+', "%2B")));
-            let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
-            value.set_sensitive(true);
-            authorization = Some(value);
-        }
-        Some(Self { uri: format!("http://{address}").parse().ok()?, authorization })
-    }
-}
-
-/// The URL of a forward proxy. The error does not repeat the URL, which may contain a password.
-pub(super) fn http_proxy() -> Parser<HttpProxy> {
-    let expected =
-        "must be http://HOST:PORT, or http://USER:PASSWORD@HOST:PORT with percent-encoded credentials";
-    Parser::new("URL", move |text| HttpProxy::parse(text).ok_or_else(|| expected.to_owned()))
 }
 
 /// A directory whose path leaves room for the name of the admin socket.

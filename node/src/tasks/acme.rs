@@ -23,7 +23,7 @@ mod target;
 use std::{sync::Arc, time::Duration};
 
 use base::clock;
-use gateway::Challenges;
+use gateway::{Challenges, outside::Connector};
 use model::orders::OrderChange;
 use raft::Role;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
@@ -41,7 +41,7 @@ pub(crate) use self::{
     session::Handles,
     target::{Target, is_provisional},
 };
-use crate::{cluster::questions::Responders, settings::HttpProxy};
+use crate::cluster::questions::Responders;
 
 /// How often the certificates are checked, besides after changes.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -54,10 +54,10 @@ const PROVISIONAL_S: u64 = 3 * 86_400;
 pub(crate) fn add_responders(
     responders: &mut Responders,
     challenges: &Arc<Challenges>,
-    proxy: Option<HttpProxy>,
+    connector: Connector,
 ) {
     order::add_responder(responders, challenges);
-    relay::add_responder(responders, proxy);
+    relay::add_responder(responders, connector);
 }
 
 /// Starts jobs while this node is the leader. Running jobs continue after a change of leader.

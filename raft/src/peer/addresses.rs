@@ -5,9 +5,8 @@
 //! also sends its address directly to the others, and they pass it on. A connection is tried at all
 //! known addresses of a member. The server's public key proves that it is the right member.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -20,8 +19,6 @@ pub(crate) const SUGGESTED_MAX: usize = 6;
 /// How often the other members' addresses are also tried for an unreachable member. This is
 /// throttled, because the member is dialled many times per second.
 const TRY_ALL_INTERVAL: Duration = Duration::from_secs(3);
-/// How long to wait for an address before the next one is tried as well.
-const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Member addresses learned outside the replicated state. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -110,35 +107,6 @@ pub(crate) fn is_host_port(address: &str) -> bool {
     address.len() <= ADDRESS_BYTES_MAX && port.is_some_and(|port: u16| port != 0)
 }
 
-/// Connects to the first of these addresses that answers. The next address is tried when the one
-/// before fails, or after a short while.
-///
-/// # Errors
-/// The error of the first address that failed, if none answers.
-pub(crate) async fn connect_to_any<T, F>(
-    addresses: Vec<String>,
-    connect: impl Fn(String) -> F,
-) -> io::Result<T>
-where
-    F: Future<Output = io::Result<T>>,
-{
-    let (mut rest, mut tries) = (addresses.into_iter(), FuturesUnordered::new());
-    let mut first_error = None;
-    loop {
-        if let Some(address) = rest.next() {
-            tries.push(connect(address));
-        } else if tries.is_empty() {
-            return Err(first_error.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()));
-        }
-        let wait = if rest.len() == 0 { Duration::MAX } else { HEAD_START };
-        match tokio::time::timeout(wait, tries.next()).await {
-            Ok(Some(Ok(connected))) => return Ok(connected),
-            Ok(Some(Err(error))) => drop(first_error.get_or_insert(error)),
-            Ok(None) | Err(_) => {}
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -163,21 +131,5 @@ mod tests {
         addresses.set_listed(vec!["a:1".to_owned(), "e:1".to_owned()]);
         assert_eq!(addresses.candidates(NodeId(4), "a:1"), ["a:1", "e:1"]);
         assert_eq!(addresses.candidates(NodeId(4), "a:1"), ["a:1"], "not with every call");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_address_that_does_not_answer_delays_the_next_one_only_briefly() {
-        let connect = |address: String| async move {
-            match address.as_str() {
-                "silent" => std::future::pending().await,
-                "refused" => Err(io::Error::from(io::ErrorKind::ConnectionRefused)),
-                _ => Ok(address),
-            }
-        };
-        let addresses = |list: &[&str]| list.iter().map(ToString::to_string).collect();
-        let any = connect_to_any(addresses(&["silent", "refused", "good"]), connect).await;
-        assert_eq!(any.unwrap(), "good");
-        let none = connect_to_any(addresses(&["refused", "refused"]), connect).await;
-        assert_eq!(none.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     }
 }

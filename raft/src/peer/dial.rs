@@ -5,6 +5,7 @@ use std::{io, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use model::NodeId;
+use resolver::{Resolver, first_success};
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -15,7 +16,7 @@ use tower::util::BoxCloneSyncService;
 use crate::{
     Error,
     peer::{
-        addresses::{Addresses, connect_to_any},
+        addresses::Addresses,
         directory::{Directory, PeerCertificate},
         handshakes::Direction,
         peers::server_name,
@@ -25,6 +26,8 @@ use crate::{
 /// Time limit for connecting to a member, including the TLS handshake. That takes two round trips,
 /// and a second more for each lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long to wait for an address of a member before the next one is tried as well.
+const HEAD_START: Duration = Duration::from_millis(250);
 /// If a member does not answer a ping for this long, the connection is closed, and the next call
 /// connects again.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -73,7 +76,7 @@ impl TlsDial {
         name: ServerName<'static>,
         address: String,
     ) -> io::Result<TlsStream<TcpStream>> {
-        let tcp = TcpStream::connect(&address).await?;
+        let tcp = Resolver::system().connect(&address).await?;
         tcp.set_nodelay(true)?;
         self.directory.ips.record(to, Direction::Outgoing, tcp.peer_addr()?.ip());
         let stream = self.tls.connect(name, tcp).await?;
@@ -109,9 +112,13 @@ impl Dial for TlsDial {
             // In its own task, because tonic only drives a connection attempt while a call waits for
             // it. Calls with a short timeout would never get a connection to a distant member.
             let attempt = AbortOnDropHandle::new(tokio::spawn(async move {
-                let connecting = connect_to_any(addresses, |address| dial.connect(to, name.clone(), address));
-                let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
-                stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(TokioIo::new)
+                let attempts: Vec<_> =
+                    addresses.into_iter().map(|address| dial.connect(to, name.clone(), address)).collect();
+                let stream = tokio::time::timeout(CONNECT_TIMEOUT, first_success(attempts, HEAD_START)).await;
+                let stream = stream.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
+                stream.map(TokioIo::new).map_err(|errors: Vec<io::Error>| {
+                    errors.into_iter().next().unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into())
+                })
             }));
             async move { attempt.await.unwrap_or_else(|error| Err(io::Error::other(error))) }
         }));

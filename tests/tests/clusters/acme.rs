@@ -107,7 +107,7 @@ fn write_certificate(dir: &Path) -> String {
     let ca_key = rcgen::KeyPair::generate().unwrap();
     let ca_pem = ca.self_signed(&ca_key).unwrap().pem();
     let (leaf, key) = (
-        rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(),
+        rcgen::CertificateParams::new(["127.0.0.1".to_owned(), "ca.invalid".to_owned()]).unwrap(),
         rcgen::KeyPair::generate().unwrap(),
     );
     let signed = leaf.signed_by(&key, &rcgen::Issuer::new(ca, ca_key)).unwrap();

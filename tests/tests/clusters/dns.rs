@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use phalanx_tests::{Cluster, Origin, dns::Dns, gwnode, http, until};
+use phalanx_tests::{Cluster, Origin, Preload, dns::Dns, gwnode, http, node::free_port, until};
 use serde_json::{Value, json};
 
 /// Returns a name server with long TTLs, and a node that uses it.
@@ -117,4 +117,33 @@ fn restarted_and_new_nodes_have_addresses_while_the_dns_is_down() {
     cluster.leader();
     cluster.join();
     until("the new node has asked the first one", || (status(&cluster, 1) == 200).then_some(()));
+}
+
+#[test]
+fn no_name_is_resolved_by_the_c_library() {
+    let folder = tempfile::tempdir().unwrap();
+    let library = Preload::build(folder.path()).library();
+    let by_name = |address: SocketAddr| format!("localhost:{}", address.port());
+    let environment = BTreeMap::from([("LD_PRELOAD".to_owned(), library.clone())]);
+    let mut cluster = Cluster::form_of(gwnode(), environment, 1);
+    let (address, token) = (by_name(cluster.nodes[0].peer), cluster.token());
+    let node = cluster.add();
+    let request = json!({"address": address, "token": token, "advertise": by_name(node.peer)});
+    node.admin.must("POST", "/v1/cluster/join", &request);
+    until("the new node is ready", || cluster.admin(1).is_ready().then_some(()));
+
+    let authority = by_name(free_port());
+    let spec = json!({"hosts": ["a.example"], "acme": {"directory": format!("https://{authority}/dir")}});
+    cluster.admin(0).must("PUT", "/v1/certificates/shop", &spec);
+    until("the order fails", || {
+        let problems = cluster.admin(0).must("GET", "/v1/problems", &Value::Null).to_string();
+        problems.find(&format!("can't connect to {authority}"))
+    });
+
+    let mut gwctl = cluster.gwctl_command();
+    gwctl.env("LD_PRELOAD", library).env("PHALANX_ADDRESS", by_name(cluster.nodes[0].admin_tls));
+    gwctl.env("PHALANX_CA", cluster.formed["ca_certificate"].as_str().unwrap());
+    gwctl.env("PHALANX_TOKEN", cluster.formed["admin_token"].as_str().unwrap());
+    let output = gwctl.args(["route", "list"]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

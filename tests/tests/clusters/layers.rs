@@ -30,9 +30,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("waf", &[]),
     (
         "gateway-core",
-        &["base", "expression", "formats", "limits", "model", "panics", "send-batch", "traffic"],
+        &["base", "expression", "formats", "limits", "model", "panics", "resolver", "send-batch", "traffic"],
     ),
-    ("upstream", &["base", "gateway-core", "limits", "model", "panics"]),
+    ("upstream", &["base", "gateway-core", "limits", "model", "panics", "resolver"]),
     ("policy", &["base", "expression", "gateway-core", "model", "panics"]),
     (
         "gateway",
@@ -46,12 +46,13 @@ const LAYERS: &[(&str, &[&str])] = &[
             "model",
             "panics",
             "policy",
+            "resolver",
             "traffic",
             "upstream",
         ],
     ),
     ("testkit", &["base", "gateway", "gateway-core", "model", "policy"]),
-    ("policies-auth", &["base", "expression", "gateway-core", "model", "panics", "policy", "upstream"]),
+    ("policies-auth", &["base", "expression", "gateway-core", "model", "panics", "policy"]),
     ("policies-cache", &["base", "expression", "gateway-core", "model", "panics", "policy", "cache"]),
     ("policies-ext-proc", &["model", "policy"]),
     ("policies-http", &["base", "expression", "gateway-core", "model", "panics", "policy"]),
@@ -92,9 +93,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("journal", &[]),
     ("send-batch", &[]),
     ("panics", &["base"]),
-    ("raft", &["base", "cluster-proto", "journal", "model", "panics"]),
+    ("resolver", &[]),
+    ("raft", &["base", "cluster-proto", "journal", "model", "panics", "resolver"]),
     ("announcer", &["base", "floating"]),
-    ("ctl", &["backup-keys", "base", "import", "model", "waf", "yaml"]),
+    ("ctl", &["backup-keys", "base", "import", "model", "resolver", "waf", "yaml"]),
     (
         "node",
         &[
@@ -110,6 +112,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "panics",
             "policy",
             "raft",
+            "resolver",
             "traffic",
             "yaml",
         ],
@@ -168,12 +171,13 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Libraries that only some crates may use.
-const OWNED: [(&str, &[&str]); 8] = [
+const OWNED: [(&str, &[&str]); 9] = [
     ("openraft", &["raft"]),
     ("openraft-rt-tokio", &["raft"]),
     ("sled", &["raft"]),
     ("bincode", &["raft"]),
     ("chitchat", &["fuzz", "node"]),
+    ("hickory-resolver", &["resolver"]),
     ("tonic", &["cluster-proto", "node", "raft"]),
     ("prost", &["cluster-proto", "fuzz", "journal", "policies-ext-proc", "raft", "traffic"]),
     // `waf` only implements the traits with which quick-xml reads. A test below checks that.
@@ -195,6 +199,7 @@ const OWNED: [(&str, &[&str]); 8] = [
             "policies-waf",
             "policy",
             "raft",
+            "resolver",
             "testkit",
             "upstream",
             "waf",

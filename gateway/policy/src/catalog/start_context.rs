@@ -1,8 +1,10 @@
 //! The context that a policy type gets when a data plane starts.
 
-use std::{net::SocketAddr, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
-use gateway_core::{message::oauth::TokenSource, observe::metrics::Registry, support::limits::Limits};
+use gateway_core::{
+    message::oauth::TokenSource, observe::metrics::Registry, outside::HttpClient, support::limits::Limits,
+};
 use model::Name;
 use tokio::sync::watch;
 
@@ -14,8 +16,8 @@ pub struct StartContext<'a> {
     pub limits: &'a Limits,
     /// The number of worker threads.
     pub workers: usize,
-    /// The DNS servers. If the list is empty, those of the system are used.
-    pub dns_servers: &'a [SocketAddr],
+    /// The client for requests to servers that are not upstreams, such as identity providers.
+    pub http_client: HttpClient,
     /// The data directory of the node. `None`: nothing may be stored.
     pub data: Option<&'a Path>,
     /// Its sender is dropped when the data plane stops. Threads of the type must end then.

@@ -3,13 +3,17 @@
 use std::net::{IpAddr, SocketAddr};
 
 use base::cidr::Cidr;
-use gateway_core::client::proxy_protocol::ProxyProtocol;
+use gateway_core::{
+    client::proxy_protocol::ProxyProtocol,
+    outside::{Connector, HttpProxy, ProxyException},
+};
 use model::settings::{
     Heading::{Node, Proxies, Tls},
     Reader, list, optional,
     parse::{Parser, from_str, number_in, one_of, switch, text},
     setting,
 };
+use resolver::Resolver;
 
 /// The default port of name servers.
 const DNS_PORT: u16 = 53;
@@ -21,7 +25,7 @@ model::declare_settings! {
         /// [targets in the same zone](load-balancing.md#failover-priorities-and-zones), and
         /// [voters](#voters) are spread over the zones
         pub zone: Option<String> = optional(Node, text("ZONE")),
-        /// Name servers for the [names of targets](load-balancing.md#dns-service-discovery):
+        /// Name servers for the [names](#name-resolution) of targets and outside servers:
         /// `10.0.0.2` or `10.0.0.2:5353`. A list: repeat the flag, or use commas [default: from
         /// `/etc/resolv.conf`]
         pub dns_servers: Vec<SocketAddr> = list(Node, name_server()),
@@ -40,6 +44,12 @@ model::declare_settings! {
         /// The [PROXY header](tls.md#proxy-protocol) with which trusted proxies begin each
         /// connection: `off`, `v1`, `v2` or `any`
         pub proxy_protocol: Option<ProxyProtocol> = setting(Proxies, proxy_protocol(), "off"),
+        /// [HTTP proxy](#outbound-http-proxy) for TLS connections to identity providers, ACME
+        /// authorities, DNS webhooks and sinks: `http://[USER:PASSWORD@]HOST:PORT`
+        pub http_proxy: Option<HttpProxy> = optional(Proxies, proxy_url()),
+        /// Hosts that are reached without `http_proxy`: domains with all names below them, IP
+        /// addresses and networks. A list: repeat the flag, or use commas
+        pub no_proxy: Vec<ProxyException> = list(Proxies, proxy_exception()),
         /// Let clients resume TLS sessions with tickets, on any node: `on` or `off`
         pub tls_tickets: bool = setting(Tls, switch(), "on"),
         /// Accept HTTP/2 without TLS on `proxy`, by prior knowledge: `on` or `off`
@@ -49,6 +59,14 @@ model::declare_settings! {
         pub title_case_headers: bool = setting(Tls, switch(), "off"),
     }
     check = check;
+}
+
+impl Options {
+    /// Returns the way to outside servers.
+    pub fn connector(&self) -> Connector {
+        let resolver = Resolver::new(self.dns_servers.clone());
+        Connector { resolver, proxy: self.http_proxy.clone(), exceptions: self.no_proxy.clone() }
+    }
 }
 
 fn check(options: &Options, reader: &mut Reader) {
@@ -62,6 +80,20 @@ fn name_server() -> Parser<SocketAddr> {
         let text = text.trim();
         let address = text.parse().map(|ip: IpAddr| SocketAddr::new(ip, DNS_PORT)).or_else(|_| text.parse());
         address.map_err(|_| format!("{text:?} is not ADDRESS or ADDRESS:PORT, for example 10.0.0.2"))
+    })
+}
+
+/// The URL of a forward proxy. The error does not repeat the URL, which may contain a password.
+fn proxy_url() -> Parser<HttpProxy> {
+    let expected =
+        "must be http://HOST:PORT, or http://USER:PASSWORD@HOST:PORT with percent-encoded credentials";
+    Parser::new("URL", move |text| HttpProxy::parse(text).ok_or_else(|| expected.to_owned()))
+}
+
+fn proxy_exception() -> Parser<ProxyException> {
+    Parser::new("DOMAIN|CIDR", |text| {
+        let expected = "a domain or a network, for example corp.example or 10.0.0.0/8";
+        ProxyException::parse(text).ok_or_else(|| format!("{text:?} is not {expected}"))
     })
 }
 

@@ -32,6 +32,7 @@ mod health;
 mod hedges;
 mod http2_settings;
 mod http2_upstreams;
+mod http_proxy;
 mod http_rules;
 mod http_versions;
 mod https_redirect;

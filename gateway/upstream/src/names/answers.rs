@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak, atomic::Ordering::AcqRel};
 
-use super::{DnsQuery, Names, Resolution, ResolvedAddress, WatchedName, resolver::ADDRESSES_MAX};
+use super::{DnsQuery, Names, Resolution, ResolvedAddress, WatchedName, query::ADDRESSES_MAX};
 
 /// DNS names with their addresses.
 pub type DnsAnswers = Vec<(DnsQuery, Arc<[ResolvedAddress]>)>;

@@ -2,21 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use hickory_resolver::net::NetError;
+use resolver::LookupFailure;
 
-use super::{Resolution, WatchedName, resolver::NO_ADDRESSES};
+use super::{Resolution, WatchedName};
 
 /// A lookup that takes longer counts as failed. With its retries, the resolver gives up much later.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-
-/// Why a lookup has failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LookupFailure {
-    /// The name server says that the name has no address.
-    NoAddress,
-    /// The name server does not answer, or answers with this error.
-    Server(String),
-}
 
 /// The state of the lookups of a name.
 #[derive(Debug, Default)]
@@ -34,15 +25,11 @@ impl WatchedName {
     /// Awaits a lookup of this name, and records whether it fails.
     pub(super) async fn observe<T>(
         &self,
-        lookup: impl Future<Output = Result<T, NetError>>,
-    ) -> Result<T, NetError> {
+        lookup: impl Future<Output = Result<T, LookupFailure>>,
+    ) -> Result<T, LookupFailure> {
         self.status.lock().running_since = Some(Instant::now());
         let result = lookup.await;
-        let failure = result.as_ref().err().map(|error| match error {
-            NetError::Message(NO_ADDRESSES) => LookupFailure::NoAddress,
-            _ if error.is_no_records_found() => LookupFailure::NoAddress,
-            _ => LookupFailure::Server(error.to_string()),
-        });
+        let failure = result.as_ref().err().cloned();
         *self.status.lock() = LookupStatus { running_since: None, failure };
         result
     }

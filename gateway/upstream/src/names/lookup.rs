@@ -1,7 +1,6 @@
 //! The thread that resolves names, and resolves them again when their schedule says so.
 
 use std::{
-    cell::RefCell,
     net::SocketAddr,
     rc::Rc,
     sync::{Arc, Weak},
@@ -12,12 +11,13 @@ use base::backoff::Backoff;
 use futures::{StreamExt, stream::FuturesUnordered};
 use gateway_core::{message::error::Error, observe::metrics::Registry};
 use prometheus::{IntCounter, IntGauge};
+use resolver::Resolver;
 use tokio::{
     sync::{Semaphore, mpsc, watch},
     time::Instant,
 };
 
-use super::{Names, Resolution, WatchedName, resolver::Resolver};
+use super::{Names, Resolution, WatchedName, query};
 
 /// How many queries follow the failure of an address, unless the addresses change. A record often
 /// changes some seconds after its server has stopped.
@@ -78,7 +78,7 @@ pub fn start(
 /// The state that all queries share.
 struct LookupContext {
     names: Arc<Names>,
-    resolver: RefCell<Resolver>,
+    resolver: Resolver,
     query_slots: Semaphore,
     metrics: DnsMetrics,
 }
@@ -89,13 +89,7 @@ async fn run(
     servers: Vec<SocketAddr>,
     metrics: DnsMetrics,
 ) {
-    let resolver = match Resolver::new(servers) {
-        Ok(resolver) => RefCell::new(resolver),
-        Err(error) => {
-            tracing::error!(%error, "can't resolve names of targets, because the DNS configuration is invalid");
-            return;
-        }
-    };
+    let resolver = Resolver::preferring_ipv4(servers);
     let resolving =
         Rc::new(LookupContext { names, resolver, query_slots: Semaphore::new(QUERIES_MAX), metrics });
     let mut watched = FuturesUnordered::new();
@@ -135,12 +129,10 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedName>)
 /// Resolves the name once. Returns the maximum time until the next query.
 async fn resolve(resolving: &LookupContext, watched: &WatchedName, failures: &mut u32) -> Duration {
     let Ok(_slot) = resolving.query_slots.acquire().await else { return BACKOFF.max };
-    resolving.resolver.borrow_mut().refresh();
-    let handle = resolving.resolver.borrow().handle();
     let (before, _) = watched.resolution();
     let name = watched.query.name();
     resolving.metrics.lookups.inc();
-    match watched.observe(Box::pin(handle.resolve(&watched.query, &before))).await {
+    match watched.observe(Box::pin(query::resolve(&resolving.resolver, &watched.query, &before))).await {
         Ok(found) => {
             if *failures > 0 {
                 resolving.metrics.failing.dec();

@@ -70,7 +70,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     let handles = acme::Handles {
         consensus: member.consensus.clone(),
         cluster: node.clone(),
-        dns_servers: node.settings.options.dns_servers.clone(),
+        connector: node.settings.options.connector(),
     };
     // The response names the members and the accounts that miss the deadline.
     let (_, still_active) = tokio::join!(

@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use model::{NodeId, cluster::Cluster};
-use tokio::{net::lookup_host, sync::watch, time::sleep};
+use resolver::Resolver;
+use tokio::{sync::watch, time::sleep};
 
 use super::{seal::Keyring, transport::Members};
 
@@ -70,7 +71,8 @@ impl Directory {
     async fn keep_resolved(&self, cluster: &Cluster, id: NodeId, name: &str) {
         let is_usable = |address: &SocketAddr| address.is_ipv4() == self.local.is_ipv4();
         loop {
-            let found = lookup_host(name).await.ok().and_then(|mut found| found.find(is_usable));
+            let found =
+                Resolver::system().resolve(name).await.unwrap_or_default().into_iter().find(is_usable);
             let mut addresses = self.members.load().addresses.clone();
             if found.is_some() && addresses.insert(id, found) != Some(found) {
                 self.publish(cluster, addresses);

@@ -17,9 +17,8 @@ use crate::tokens;
 fn node(address: SocketAddr) -> Node {
     Node {
         name: String::new(),
-        // Only the system's resolver reads this short form, so the test includes a look-up. Unlike
-        // `localhost`, it needs no /etc/hosts.
-        address: address.to_string().replace("127.0.0.1", "127.1"),
+        // With a name, the test includes a look-up. This one needs no /etc/hosts.
+        address: address.to_string().replace("127.0.0.1", "localhost"),
         admin: String::new(),
         public_key: String::new(),
         version: String::new(),

@@ -8,15 +8,12 @@ use std::{mem, sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
 use futures::future::join_all;
-use hickory_resolver::proto::rr::Name;
+use gateway::outside::HttpClient;
 use model::AcmeDns;
+use resolver::{Resolver, proto::rr::Name};
 use tokio::{runtime::Handle, time::timeout};
 
-use self::{
-    lookup::{Resolver, Txt},
-    update::Updater,
-    webhook::Webhook,
-};
+use self::{lookup::Txt, update::Updater, webhook::Webhook};
 use super::session::Handles;
 
 /// How long to wait for the name servers, before the authority checks anyway.
@@ -40,7 +37,7 @@ enum Provider {
 }
 
 impl Provider {
-    fn new(handles: &Handles, dns: &AcmeDns, resolver: &Resolver) -> anyhow::Result<Self> {
+    fn new(handles: &Handles, dns: &AcmeDns) -> anyhow::Result<Self> {
         let config = handles.cluster.config();
         let read = |name: &model::Name| {
             let secret = config.secrets.get(name).with_context(|| format!("there is no secret {name}"))?;
@@ -49,11 +46,13 @@ impl Provider {
         let secret = dns.secret.as_ref().map(read).transpose()?;
         Ok(match (&dns.webhook, &dns.server, &dns.key, secret.as_deref()) {
             (Some(url), _, _, secret) => {
-                Self::Webhook(Box::new(Webhook::new(url, secret, &handles.dns_servers)?))
+                let client = HttpClient::new(handles.connector.clone());
+                Self::Webhook(Box::new(Webhook::new(url, secret, client)?))
             }
             (None, Some(server), Some(key), Some(secret)) => {
                 let key = update::Key::new(key, secret, dns.algorithm.unwrap_or_default())?;
-                Self::Update(Box::new(Updater { server: server.clone(), key, resolver: resolver.clone() }))
+                let resolver = handles.connector.resolver.clone();
+                Self::Update(Box::new(Updater { server: server.clone(), key, resolver }))
             }
             _ => bail!("acme.dns needs a webhook, or a server with a key and a secret"),
         })
@@ -89,15 +88,14 @@ impl Records {
     /// # Errors
     /// If the secret is missing or malformed.
     pub(super) fn new(handles: &Handles, dns: &AcmeDns) -> anyhow::Result<Self> {
-        let resolver = Resolver::new(&handles.dns_servers);
-        let provider = Arc::new(Provider::new(handles, dns, &resolver)?);
-        Ok(Self { provider, resolver, published: Vec::new() })
+        let provider = Arc::new(Provider::new(handles, dns)?);
+        Ok(Self { provider, resolver: handles.connector.resolver.clone(), published: Vec::new() })
     }
 
     /// Adds the value for a host. A wildcard has the same record name as its parent.
     pub(super) async fn publish(&mut self, host: &str, value: String) -> anyhow::Result<()> {
         let name = Name::from_ascii(format!("_acme-challenge.{}.", host.trim_start_matches("*.")))?;
-        let txt = self.resolver.locate(name, value).await?;
+        let txt = lookup::locate(&self.resolver, name, value).await?;
         // The record may exist even if the response is lost.
         self.published.push(txt.clone());
         let added = self.provider.apply(Action::Add, &txt).await;
@@ -120,7 +118,7 @@ impl Records {
     }
 
     async fn wait_for(&self, server: &Name, txt: &Txt) {
-        while let Err(error) = self.resolver.confirm(server, txt).await {
+        while let Err(error) = lookup::confirm(&self.resolver, server, txt).await {
             tracing::debug!(%server, error = format!("{error:#}"), "waiting for a name server");
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -2,7 +2,6 @@
 //! wait that the authority asks for (RFC 8555, section 6.6), and sends nothing during a wait.
 
 use std::{
-    net::SocketAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -10,6 +9,7 @@ use std::{
 use base::{clock, hex};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use gateway::outside::Connector;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use instant_acme::{Account, AccountBuilder, BodyWrapper, BytesResponse, Error, HttpClient, Problem};
@@ -40,8 +40,8 @@ pub(super) const LOOKUP_INTERVAL_S: u64 = 6 * 3_600;
 pub(crate) struct Handles {
     pub(crate) consensus: Consensus,
     pub(crate) cluster: Arc<dyn Cluster>,
-    /// The setting `dns_servers`.
-    pub(crate) dns_servers: Vec<SocketAddr>,
+    /// The way to name servers and to the DNS webhook.
+    pub(crate) connector: Connector,
 }
 
 impl Handles {
@@ -153,7 +153,7 @@ impl Session {
             }
         };
         let attempts: Vec<_> = nodes.into_iter().map(send).collect();
-        let found = gateway::first_success(attempts, HEAD_START).await;
+        let found = resolver::first_success(attempts, HEAD_START).await;
         let (node, response) = found.map_err(|errors| errors.join("; "))?;
         self.node.get_or_init(|| node);
         Ok(response)

@@ -7,7 +7,6 @@ mod own_tokens;
 mod store;
 
 use std::{
-    net::SocketAddr,
     rc::Rc,
     sync::{Arc, Weak},
     time::Duration,
@@ -21,13 +20,12 @@ use base::{
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::credential::hide_in_urls;
-use policy::{Error, Registry, StartContext};
+use policy::{Error, HttpClient, Registry, StartContext};
 use prometheus::{IntCounterVec, IntGaugeVec, Opts};
 use tokio::{
     sync::{Notify, Semaphore, oneshot},
     task::JoinHandle,
 };
-use upstream::names::resolver::Resolver;
 
 use self::{
     document::Documents,
@@ -99,7 +97,7 @@ impl Providers {
         node.token_source = Some(providers.clone());
         node.state.insert(providers);
         let metrics = ProviderMetrics::new(node.registry)?;
-        let (servers, mut shutdown) = (node.dns_servers.to_vec(), node.shutdown.clone());
+        let (client, mut shutdown) = (node.http_client.clone(), node.shutdown.clone());
         let directory = node.data.map(|data| data.join("keys"));
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Worker)?;
@@ -107,7 +105,7 @@ impl Providers {
         let work = move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = run(tasks, servers, Store::new(directory), metrics) => {}
+                    () = run(tasks, client, Store::new(directory), metrics) => {}
                     _ = shutdown.changed() => {}
                 }
             });
@@ -125,20 +123,9 @@ struct Fetcher {
     metrics: ProviderMetrics,
 }
 
-async fn run(mut tasks: ProviderTasks, servers: Vec<SocketAddr>, store: Store, metrics: ProviderMetrics) {
-    let resolver = match Resolver::new(servers) {
-        Ok(resolver) => resolver,
-        Err(error) => {
-            tracing::error!(%error, "can't reach identity providers, because the DNS configuration is invalid");
-            return;
-        }
-    };
-    let fetcher = Rc::new(Fetcher {
-        client: Client::new(resolver),
-        slots: Semaphore::new(FETCHES_MAX),
-        store,
-        metrics,
-    });
+async fn run(mut tasks: ProviderTasks, client: HttpClient, store: Store, metrics: ProviderMetrics) {
+    let fetcher =
+        Rc::new(Fetcher { client: Client::new(client), slots: Semaphore::new(FETCHES_MAX), store, metrics });
     let (mut providers, mut requests) = (FuturesUnordered::new(), FuturesUnordered::new());
     let mut own_tokens = FuturesUnordered::new();
     loop {

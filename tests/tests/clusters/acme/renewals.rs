@@ -1,7 +1,5 @@
 //! Nothing unrelated holds up an order, and orders follow the wishes of the authority.
 
-use std::net::SocketAddr;
-
 use phalanx_tests::{Cluster, node::free_port, until};
 use serde_json::{Value, json};
 
@@ -16,7 +14,7 @@ fn start_authority(cluster: &Cluster) -> Authority {
 }
 
 /// Adds a certificate whose authority is at `address`.
-fn add(cluster: &Cluster, authority: &Authority, address: SocketAddr, name: &str, host: &str) {
+fn add(cluster: &Cluster, authority: &Authority, address: &str, name: &str, host: &str) {
     let acme = json!({"directory": format!("https://{address}/dir"), "ca": authority.ca});
     let spec = json!({"hosts": [host], "acme": acme});
     cluster.admin(0).must("PUT", &format!("/v1/certificates/{name}?wait=all"), &spec);
@@ -55,10 +53,10 @@ fn orders_run_side_by_side_through_any_node_and_a_wait_outlasts_all_processes() 
     let mut cluster = Cluster::form(3);
     let authority = start_authority(&cluster);
     let front = Front::start(&authority, false);
-    // Nothing listens at this address. Only the proxy of one follower leads to the authority.
-    let (address, follower) = (free_port(), cluster.others(cluster.leader())[0]);
+    // This name does not resolve. Only the proxy of one follower leads to the authority.
+    let (address, follower) = ("ca.invalid", cluster.others(cluster.leader())[0]);
     let proxy = format!("http://ann:hush@{}", start_proxy(front.address));
-    cluster.nodes[follower].environment.insert("PHALANX_ACME_PROXY".to_owned(), proxy);
+    cluster.nodes[follower].environment.insert("PHALANX_HTTP_PROXY".to_owned(), proxy);
     cluster.nodes[follower].stop();
     cluster.nodes[follower].start();
     until("all nodes are ready", || (0..3).all(|index| cluster.admin(index).is_ready()).then_some(()));
@@ -95,7 +93,7 @@ fn a_certificate_is_replaced_when_its_renewal_information_says_so() {
     let cluster = Cluster::form(1);
     let authority = start_authority(&cluster);
     let front = Front::start(&authority, true);
-    add(&cluster, &authority, front.address, "shop", "a.example");
+    add(&cluster, &authority, &front.address.to_string(), "shop", "a.example");
     until("an order names the certificate that it replaces", || {
         front.orders("a.example").into_iter().find(|order| order["replaces"].is_string())
     });

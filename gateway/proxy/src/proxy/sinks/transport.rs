@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use gateway_core::{
-    message::reason::Reason,
+    message::{reason::Reason, retry_after::retry_after},
     observe::{
         access::otlp,
         queue::{Chunk, Content},
@@ -21,7 +21,7 @@ use model::sink::SinkType;
 use policy::outbound::Outbound;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use traffic::otlp::Rejected;
-use upstream::{forward::stream::open_for_gateway, retry::retry_after};
+use upstream::forward::stream::open_for_gateway;
 
 use crate::{plan::sinks::CompiledSink, proxy::services::Services};
 

@@ -1,25 +1,26 @@
 //! Changes TXT records by DNS UPDATE (RFC 2136), signed with TSIG (RFC 8945). hickory signs only
 //! with its whole DNSSEC feature, so this module computes the MACs.
 
-use std::net::SocketAddr;
-
 use anyhow::{Context, anyhow, bail, ensure};
 use aws_lc_rs::hmac;
 use base::clock;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use hickory_resolver::proto::{
-    op::{Header, Message, OpCode, Query},
-    rr::{
-        DNSClass, Name, RData, Record, RecordType,
-        rdata::{TSIG, TXT},
-    },
-    serialize::binary::{BinDecodable, BinDecoder},
-};
 use model::TsigAlgorithm;
+use resolver::{
+    Resolver,
+    proto::{
+        op::{Header, Message, OpCode, Query},
+        rr::{
+            DNSClass, RData, Record, RecordType,
+            rdata::{TSIG, TXT},
+        },
+        serialize::binary::{BinDecodable, BinDecoder},
+    },
+};
 
 use super::{
     Action,
-    lookup::{Resolver, Txt, code_name, exchange},
+    lookup::{Txt, code_name, exchange},
 };
 
 /// The TTL of the records, in seconds. It is short, because the next attempt has other values.
@@ -44,28 +45,9 @@ pub(super) struct Updater {
 impl Updater {
     pub(super) async fn send(&self, action: Action, txt: &Txt) -> anyhow::Result<()> {
         let (request, mac) = self.key.sign(&encode_update(action, txt)?, clock::unix_s())?;
-        let mut failure = anyhow!("{} has no addresses", self.server);
-        for address in self.addresses().await? {
-            match exchange(address, &request).await {
-                Ok(response) => {
-                    let checked = self.key.check_response(&response, &mac);
-                    return checked
-                        .with_context(|| format!("update the zone {} at {}", txt.zone, self.server));
-                }
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
-    }
-
-    async fn addresses(&self) -> anyhow::Result<Vec<SocketAddr>> {
-        if let Ok(address) = self.server.parse::<SocketAddr>() {
-            return Ok(vec![address]);
-        }
-        let (host, port) = self.server.rsplit_once(':').context("acme.dns.server has no port")?;
-        let (mut host, port) = (Name::from_ascii(host)?, port.parse::<u16>()?);
-        host.set_fqdn(true);
-        self.resolver.addresses(&host, port).await
+        let response = exchange(&self.resolver, &self.server, &request).await?;
+        let checked = self.key.check_response(&response, &mac);
+        checked.with_context(|| format!("update the zone {} at {}", txt.zone, self.server))
     }
 }
 

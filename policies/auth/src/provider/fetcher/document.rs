@@ -99,7 +99,6 @@ mod tests {
         io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
         net::TcpListener,
     };
-    use upstream::names::resolver::Resolver;
 
     use super::*;
 
@@ -120,7 +119,7 @@ mod tests {
         });
         let source = KeySource::new(&issuer);
         let last = Documents { keys_url: Some(keys_url), ..Documents::default() };
-        let client = Client::new(Resolver::new(vec![address]).unwrap());
+        let client = Client::default();
         assert_eq!(fetch(&source, &last, &client).await.unwrap().keys, body);
     }
 

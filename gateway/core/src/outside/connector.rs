@@ -1,0 +1,134 @@
+//! Opens TCP connections to outside servers, directly or through the HTTP proxy.
+
+use std::{io, net::IpAddr};
+
+use base::{address::without_brackets, cidr::Cidr};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use http::{HeaderValue, Uri};
+use resolver::Resolver;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+
+use crate::message::oauth::is_loopback;
+
+/// The maximum size of a proxy's response to CONNECT, in bytes.
+const HEAD_BYTES_MAX: usize = 8 << 10;
+
+/// The way to outside servers: the settings `dns_servers`, `http_proxy` and `no_proxy`.
+#[derive(Debug, Clone, Default)]
+pub struct Connector {
+    /// Resolves the names of servers and of the proxy.
+    pub resolver: Resolver,
+    /// The proxy for TLS connections.
+    pub proxy: Option<HttpProxy>,
+    /// The hosts that are reached without the proxy.
+    pub exceptions: Vec<ProxyException>,
+}
+
+impl Connector {
+    /// Returns the proxy for a connection to `HOST:PORT`, or `None` if the connection is direct.
+    /// Connections without TLS are always direct: the proxy could read them, and most proxies allow
+    /// CONNECT only for HTTPS.
+    pub fn proxy_for(&self, address: &str, is_tls: bool) -> Option<&HttpProxy> {
+        let host = without_brackets(address.rsplit_once(':')?.0).trim_end_matches('.').to_ascii_lowercase();
+        let is_exception = is_loopback(&host) || self.exceptions.iter().any(|one| one.matches(&host));
+        self.proxy.as_ref().filter(|_| is_tls && !is_exception)
+    }
+
+    /// Connects to `HOST:PORT`. With a proxy, only the proxy resolves the host. The caller must limit
+    /// the time, and start TLS if `is_tls` is set.
+    pub async fn connect(&self, address: &str, is_tls: bool) -> io::Result<TcpStream> {
+        let Some(proxy) = self.proxy_for(address, is_tls) else {
+            return self.resolver.connect(address).await;
+        };
+        let tunnel = proxy.open_tunnel(&self.resolver, address).await;
+        tunnel.map_err(|error| io::Error::other(format!("http_proxy: {error}")))
+    }
+}
+
+/// A forward proxy that tunnels connections with CONNECT.
+#[derive(Debug, Clone)]
+pub struct HttpProxy {
+    /// `HOST:PORT`.
+    address: String,
+    /// The value of `Proxy-Authorization`. It is marked as sensitive, so `Debug` does not show it.
+    authorization: Option<HeaderValue>,
+}
+
+impl HttpProxy {
+    /// Parses `http://[USER:PASSWORD@]HOST[:PORT]`, with percent-encoded credentials.
+    pub fn parse(text: &str) -> Option<Self> {
+        let uri: Uri = text.trim().parse().ok()?;
+        let authority = uri.authority().filter(|_| uri.scheme_str() == Some("http") && uri.path() == "/")?;
+        let mut authorization = None;
+        if let Some((credentials, _)) = authority.as_str().rsplit_once('@') {
+            // Unlike in a form, `+` is not a space.
+            let encoded = STANDARD.encode(base::percent::decode_form(&credentials.replace('+', "%2B")));
+            let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
+            value.set_sensitive(true);
+            authorization = Some(value);
+        }
+        let (host, address) = (authority.host(), authority.as_str().rsplit('@').next()?);
+        let port = if address == host { 80 } else { authority.port_u16()? };
+        Some(Self { address: format!("{host}:{port}"), authorization })
+    }
+
+    /// Opens a tunnel to `HOST:PORT` (RFC 9110, section 9.3.6).
+    async fn open_tunnel(&self, resolver: &Resolver, address: &str) -> io::Result<TcpStream> {
+        let mut request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n");
+        if let Some(authorization) = self.authorization.as_ref().and_then(|value| value.to_str().ok()) {
+            request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
+        }
+        request.push_str("\r\n");
+        let mut stream = resolver.connect(&self.address).await?;
+        stream.write_all(request.as_bytes()).await?;
+        // One byte at a time, because the bytes after the head belong to the tunnel.
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            if head.len() == HEAD_BYTES_MAX {
+                return Err(io::Error::other("the response to CONNECT is too large"));
+            }
+            head.push(stream.read_u8().await?);
+        }
+        let status = String::from_utf8_lossy(&head).split_whitespace().nth(1).map(str::parse::<u16>);
+        match status {
+            Some(Ok(200..=299)) => Ok(stream),
+            Some(Ok(status)) => Err(io::Error::other(format!("the proxy answers CONNECT with {status}"))),
+            _ => Err(io::Error::other("the response to CONNECT is not HTTP")),
+        }
+    }
+}
+
+/// An entry of the setting `no_proxy`.
+#[derive(Debug, Clone)]
+pub enum ProxyException {
+    /// A name in lower case, and all names below it.
+    Domain(String),
+    /// The hosts that are written as an IP address of this network. Names are not resolved for this.
+    Network(Cidr),
+}
+
+impl ProxyException {
+    /// Parses an IP address, a network, or a domain with an optional `.` or `*.` before it.
+    pub fn parse(text: &str) -> Option<Self> {
+        let text = text.trim();
+        if let Ok(network) = text.parse() {
+            return Some(Self::Network(network));
+        }
+        let domain = text.trim_start_matches("*.").trim_matches('.');
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        (!domain.is_empty() && domain.bytes().all(is_valid))
+            .then(|| Self::Domain(domain.to_ascii_lowercase()))
+    }
+
+    fn matches(&self, host: &str) -> bool {
+        match self {
+            Self::Domain(domain) => {
+                host.strip_suffix(domain.as_str()).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+            }
+            Self::Network(network) => host.parse::<IpAddr>().is_ok_and(|ip| network.contains(ip)),
+        }
+    }
+}

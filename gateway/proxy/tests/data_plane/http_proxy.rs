@@ -1,0 +1,84 @@
+//! The gateway's own requests take `http_proxy`, and requests of routes don't.
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+};
+
+use gateway::{Settings, outside::HttpProxy};
+use model::Kind;
+use serde_json::json;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+};
+use tokio_rustls::TlsAcceptor;
+
+use crate::{
+    jwt::{jwk, new_key, send, sign},
+    support::{
+        Origin, ok, settings, start,
+        tls::{self, Ca},
+    },
+};
+
+/// A name that only the proxy can reach.
+const HOST: &str = "outside.invalid";
+
+/// An HTTP proxy with the server `HOST` behind it, which has a certificate of `ca`.
+struct Proxy {
+    address: SocketAddr,
+    ca: Ca,
+    /// The heads of the CONNECT requests.
+    tunnels: Arc<Mutex<Vec<String>>>,
+}
+
+impl Proxy {
+    /// `origin` answers the requests to `HOST`.
+    async fn start(origin: SocketAddr) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = Self { address: listener.local_addr().unwrap(), ca: Ca::new(), tunnels: Arc::default() };
+        let acceptor = TlsAcceptor::from(Arc::new(tls::server(&proxy.ca, &[HOST], rustls::ALL_VERSIONS)));
+        let tunnels = proxy.tunnels.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                while stream.read_line(&mut head).await.unwrap() > "\r\n".len() {}
+                tunnels.lock().unwrap().push(head);
+                stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+                let mut client = acceptor.accept(stream.into_inner()).await.unwrap();
+                let mut server = TcpStream::connect(origin).await.unwrap();
+                tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+            }
+        });
+        proxy
+    }
+
+    fn settings(&self) -> Settings {
+        let mut settings = settings();
+        settings.options.http_proxy = HttpProxy::parse(&format!("http://ann:hush@{}", self.address));
+        settings
+    }
+
+    fn assert_used(&self) {
+        let head = self.tunnels.lock().unwrap()[0].clone();
+        assert!(head.starts_with(&format!("CONNECT {HOST}:443 ")), "{head}");
+        assert!(head.contains("Basic YW5uOmh1c2g="), "{head}");
+    }
+}
+
+#[tokio::test]
+async fn the_keys_of_an_identity_provider_come_through_the_proxy() {
+    let (key, issuer) = (new_key(), format!("https://{HOST}"));
+    // It serves as the discovery document and as the key set.
+    let document = json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys"), "keys": [jwk("k", &key)]});
+    let provider = Origin::with_response(move |_| ok(&document.to_string())).await;
+    let proxy = Proxy::start(provider.address).await;
+    let policy = json!({"type": "jwt", "issuer": issuer, "audience": ["api"], "tls": {"ca": proxy.ca.pem}});
+    let route = json!({"policies": ["staff"], "respond": {"status": 200}});
+    let gateway = start(proxy.settings(), &[(Kind::Policy, "staff", policy), (Kind::Route, "r", route)]);
+    let now_s = base::clock::unix_s();
+    let claims = json!({"iss": issuer, "aud": "api", "sub": "ann", "iat": now_s, "exp": now_s + 600});
+    assert_eq!(send(&gateway, &sign(&key, "k", &claims)).await, 200);
+    proxy.assert_used();
+}

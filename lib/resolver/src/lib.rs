@@ -1,0 +1,157 @@
+//! Resolves all host names of `gwnode` and `gwctl`, and connects to hosts.
+//!
+//! The C library must not do this. Its `getaddrinfo` loads the NSS modules of the machine, and a
+//! static binary crashes if they belong to another glibc
+//! ([ADR 0129](../../../docs/adr/0129-one-resolver-and-one-http-client.md)). So never pass a name to
+//! `TcpStream::connect` or to `bind`: use [`Resolver::connect`].
+
+mod race;
+mod sources;
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, LazyLock},
+    time::{Duration, Instant},
+};
+
+pub use hickory_resolver::proto;
+use hickory_resolver::{
+    config::LookupIpStrategy,
+    net::{DnsError, NetError},
+    proto::rr::{Name, Record, RecordType},
+};
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+
+pub use self::race::first_success;
+use self::sources::Sources;
+
+/// The maximum number of addresses of a host that a connection tries.
+const ATTEMPTS_MAX: usize = 16;
+/// The delay before the next address is tried in parallel (RFC 8305, section 5).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// The TTL of the addresses in `/etc/hosts`.
+const HOSTS_TTL: Duration = Duration::from_secs(86_400);
+
+/// Why a lookup has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LookupFailure {
+    /// The name server says that the name has no address.
+    #[error("the name has no addresses")]
+    NoAddress,
+    /// The name server does not answer, or answers with this error.
+    #[error("{0}")]
+    Server(String),
+}
+
+impl From<NetError> for LookupFailure {
+    fn from(error: NetError) -> Self {
+        if error.is_no_records_found() { Self::NoAddress } else { Self::Server(error.to_string()) }
+    }
+}
+
+/// A DNS client that follows `/etc/hosts` and `/etc/resolv.conf`, and notices when they change.
+///
+/// It has no cache, so a host that has just got its name or a new address is found at once. Clones
+/// share their statistics about the name servers.
+#[derive(Debug, Clone)]
+pub struct Resolver {
+    /// Replaces the name servers and search domains of `/etc/resolv.conf`, unless it is empty.
+    servers: Vec<SocketAddr>,
+    strategy: LookupIpStrategy,
+    /// `None` until the first lookup.
+    sources: Arc<Mutex<Option<Arc<Sources>>>>,
+}
+
+impl Default for Resolver {
+    fn default() -> Self {
+        Self::new(Vec::new())
+    }
+}
+
+impl Resolver {
+    /// Uses these name servers, or those of the machine if the list is empty.
+    pub fn new(servers: Vec<SocketAddr>) -> Self {
+        Self { servers, strategy: LookupIpStrategy::Ipv4AndIpv6, sources: Arc::default() }
+    }
+
+    /// Like [`Self::new`], but returns IPv6 addresses only for hosts without IPv4 addresses.
+    pub fn preferring_ipv4(servers: Vec<SocketAddr>) -> Self {
+        Self { strategy: LookupIpStrategy::Ipv4thenIpv6, ..Self::new(servers) }
+    }
+
+    /// Returns the resolver for the names of nodes. It uses the name servers of the machine, so that
+    /// the setting `dns_servers` can't split a cluster.
+    pub fn system() -> &'static Self {
+        static SYSTEM: LazyLock<Resolver> = LazyLock::new(Resolver::default);
+        &SYSTEM
+    }
+
+    /// Returns the addresses of a host name, IPv4 first, and how long they are valid.
+    pub async fn lookup_ips(&self, host: &str) -> Result<(Vec<IpAddr>, Duration), LookupFailure> {
+        let (name, sources) = (parse_name(host)?, self.sources()?);
+        let listed = sources.find_in_hosts(&name, self.strategy);
+        if !listed.is_empty() {
+            return Ok((listed, HOSTS_TTL));
+        }
+        let answer = Box::pin(sources.dns.lookup_ip(name)).await?;
+        Ok((answer.iter().collect(), answer.valid_until().saturating_duration_since(Instant::now())))
+    }
+
+    /// Returns the records of the answer to a query. For a negative answer, returns only the SOA
+    /// record of the zone, if the name server has sent it.
+    pub async fn lookup_records(&self, name: &str, kind: RecordType) -> Result<Vec<Record>, LookupFailure> {
+        let (name, sources) = (parse_name(name)?, self.sources()?);
+        match Box::pin(sources.dns.lookup(name, kind)).await {
+            Ok(answer) => Ok(answer.answers().to_vec()),
+            Err(NetError::Dns(DnsError::NoRecordsFound(negative))) => {
+                Ok(negative.soa.into_iter().map(|soa| soa.into_record_of_rdata()).collect())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the addresses for `HOST:PORT`, IPv4 first. The host may be an IP address.
+    pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(address) = address.parse::<SocketAddr>() {
+            return Ok(vec![address]);
+        }
+        let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+        let (host, port) = parts.ok_or_else(|| io::Error::other(format!("{address:?} is not HOST:PORT")))?;
+        match self.lookup_ips(host).await {
+            Ok((ips, _)) => Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()),
+            Err(failure) => Err(io::Error::other(format!("can't resolve the name {host}: {failure}"))),
+        }
+    }
+
+    /// Connects to the first address of `HOST:PORT` that accepts. The caller must limit the time.
+    pub async fn connect(&self, address: &str) -> io::Result<TcpStream> {
+        let addresses = self.resolve(address).await?;
+        let attempts: Vec<_> = addresses.into_iter().take(ATTEMPTS_MAX).map(TcpStream::connect).collect();
+        first_success(attempts, ATTEMPT_DELAY).await.map_err(|errors| {
+            // A refusal says more than the error for an address family that this machine lacks.
+            let error =
+                errors.into_iter().max_by_key(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+            error.unwrap_or_else(|| io::Error::other(LookupFailure::NoAddress))
+        })
+    }
+
+    /// Returns the sources of names, after reading the machine's files again if they have changed.
+    fn sources(&self) -> Result<Arc<Sources>, LookupFailure> {
+        let mut sources = self.sources.lock();
+        if let Some(current) = sources.as_ref().filter(|known| known.is_current()) {
+            return Ok(current.clone());
+        }
+        Ok(sources.insert(Arc::new(Sources::read(&self.servers, self.strategy)?)).clone())
+    }
+}
+
+/// Parses a name from its raw labels, which may contain any character (RFC 2181, section 11), such
+/// as the `_` in container names. hickory's string parser would reject those under IDNA rules.
+fn parse_name(name: &str) -> Result<Name, NetError> {
+    Ok(Name::from_ascii(name)?)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,90 @@
+//! The sources of names: the hosts file, and the name servers.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::SystemTime,
+};
+
+use hickory_resolver::{
+    Hosts, TokioResolver,
+    config::{
+        ConnectionConfig, LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
+    },
+    net::{NetError, runtime::TokioRuntimeProvider},
+    proto::{
+        op::Query,
+        rr::{Name, RecordType},
+    },
+    system_conf::read_system_conf,
+};
+
+/// The files that configure names on this machine. Changes take effect without a restart.
+const SYSTEM_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
+
+/// The sources of names, as the machine's files configured them at one time.
+#[derive(Debug)]
+pub(crate) struct Sources {
+    pub(crate) dns: TokioResolver,
+    pub(crate) hosts: Arc<Hosts>,
+    /// The modification times of the files when they were read.
+    modified: [Option<SystemTime>; SYSTEM_FILES.len()],
+}
+
+impl Sources {
+    /// Reads the machine's files. `servers` replaces `/etc/resolv.conf`, unless it is empty.
+    pub(crate) fn read(servers: &[SocketAddr], strategy: LookupIpStrategy) -> Result<Self, NetError> {
+        let modified = read_modified();
+        let (config, mut options) = if servers.is_empty() {
+            read_system_conf().unwrap_or_else(|error| {
+                tracing::debug!(%error, "can't read /etc/resolv.conf; using the DNS server on this machine");
+                // The default of the C library, see resolv.conf(5).
+                (config_for(&[SocketAddr::from(([127, 0, 0, 1], 53))]), ResolverOpts::default())
+            })
+        } else {
+            (config_for(servers), ResolverOpts::default())
+        };
+        options.cache_size = 0;
+        options.ip_strategy = strategy;
+        options.use_hosts_file = ResolveHosts::Never;
+        let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+        let mut dns = builder.with_options(options).build()?;
+        let hosts = Arc::new(Hosts::from_system().unwrap_or_default());
+        dns.set_hosts(hosts.clone());
+        Ok(Self { dns, hosts, modified })
+    }
+
+    /// True if the files have not changed since they were read.
+    pub(crate) fn is_current(&self) -> bool {
+        self.modified == read_modified()
+    }
+
+    /// Returns the addresses of a name in the hosts file, IPv4 first. hickory alone would also wait
+    /// for the name servers, to try the search domains and the other address family.
+    pub(crate) fn find_in_hosts(&self, name: &Name, strategy: LookupIpStrategy) -> Vec<IpAddr> {
+        let mut ips = Vec::new();
+        for kind in [RecordType::A, RecordType::AAAA] {
+            if (ips.is_empty() || strategy == LookupIpStrategy::Ipv4AndIpv6)
+                && let Some(found) = self.hosts.lookup_static_host(&Query::query(name.clone(), kind))
+            {
+                ips.extend(found.answers().iter().filter_map(|record| record.data.ip_addr()));
+            }
+        }
+        ips
+    }
+}
+
+fn read_modified() -> [Option<SystemTime>; SYSTEM_FILES.len()] {
+    SYSTEM_FILES.map(|file| std::fs::metadata(file).and_then(|file| file.modified()).ok())
+}
+
+fn config_for(servers: &[SocketAddr]) -> ResolverConfig {
+    let servers = servers.iter().map(|server| {
+        let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
+            connection.port = server.port();
+            connection
+        });
+        NameServerConfig::new(server.ip(), true, connections.into())
+    });
+    ResolverConfig::from_parts(None, Vec::new(), servers.collect())
+}
