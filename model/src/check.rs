@@ -25,6 +25,7 @@ mod upstream;
 use std::{fmt, ops::RangeBounds};
 
 pub use self::floating_ip::{floating_ips_of_members, member_addresses};
+pub use self::references::upstreams_only_for_sinks;
 pub(crate) use self::references::{forwarded_secrets, references_of};
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;

@@ -93,7 +93,8 @@ impl Gateway {
             (0..settings.worker_count()).map(|_| Default::default()).collect();
         let (names, unresolved) = Names::new();
         let changes = names.changes();
-        let context = CompileContext::new(names.clone(), settings.options.zone.clone());
+        let mut context = CompileContext::new(names.clone(), settings.options.zone.clone());
+        context.connector = Arc::new(settings.options.connector());
         let tls = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
         let listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string()).chain(tls);
         let mut initial = Plan::with_context(catalog, Tickets::new(settings.options.tls_tickets), context);

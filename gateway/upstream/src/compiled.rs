@@ -11,7 +11,7 @@ pub mod token;
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
-use gateway_core::message::oauth::TokenSource;
+use gateway_core::{message::oauth::TokenSource, outside::Connector};
 use model::{Drains, Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
 
@@ -176,6 +176,10 @@ pub struct CompileContext {
     pub drains: Drains,
     /// Gets the access tokens of upstreams. Without it, upstreams that need a token refuse requests.
     pub tokens: Option<Arc<dyn TokenSource>>,
+    /// The way to outside servers, with the HTTP proxy of this node.
+    pub connector: Arc<Connector>,
+    /// The upstreams that may connect through the HTTP proxy.
+    pub proxied: BTreeSet<Name>,
 }
 
 impl CompileContext {
@@ -188,6 +192,8 @@ impl CompileContext {
             secrets: Objects::default(),
             drains: Drains::default(),
             tokens: None,
+            connector: Arc::default(),
+            proxied: BTreeSet::new(),
         }
     }
 }

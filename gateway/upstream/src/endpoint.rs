@@ -11,6 +11,8 @@ pub(crate) mod state;
 
 use std::{net::SocketAddr, sync::Arc};
 
+use gateway_core::outside::Connector;
+
 use self::{draw::WeightedChoice, levels::LevelShares, maglev::Table, state::TargetState};
 
 /// One address of a target, to which requests can be sent.
@@ -22,8 +24,10 @@ pub struct Endpoint {
     /// `host:port` for the `Host` header and TLS: the target as in the config, or the host and port
     /// from an SRV record.
     pub authority: Box<str>,
-    /// The address to connect to.
+    /// The address to connect to. It has no meaning with `tunnel`.
     pub address: SocketAddr,
+    /// Connects to `authority` through the HTTP proxy. Only for the upstreams of sinks.
+    pub(crate) tunnel: Option<Arc<Connector>>,
     /// The relative share of requests. 0 if the endpoint only gets requests with its sticky cookie.
     pub weight: u32,
     /// Health and load, kept when the config changes.

@@ -185,6 +185,26 @@ pub(crate) fn forwarded_secrets(
     secrets
 }
 
+/// Returns the upstreams that sinks use, and no other object.
+pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) -> BTreeSet<Name> {
+    let mut upstreams: BTreeSet<Name> =
+        config.sinks.values().map(|sink| sink.spec.upstream.clone()).collect();
+    if upstreams.is_empty() {
+        return upstreams;
+    }
+    let suspects: BTreeSet<(Kind, Name)> =
+        upstreams.iter().map(|name| (Kind::Upstream, name.clone())).collect();
+    let of_policy = |policy: &Policy| policy_references(policy, catalog, &suspects);
+    for kind in referring_kinds(Kind::Upstream).iter().filter(|kind| **kind != Kind::Sink) {
+        for_each_reference(config, *kind, None, &of_policy, |_, references| {
+            for reference in references.iter().filter(|reference| reference.kind == Kind::Upstream) {
+                upstreams.remove(&reference.name);
+            }
+        });
+    }
+    upstreams
+}
+
 /// Formats the error for a missing object, with a hint on how to create it or with a similar name
 /// from `config`.
 fn missing_object_message(kind: Kind, name: &Name, config: Option<&Config>) -> String {

@@ -1,6 +1,7 @@
 //! Creates the next Plan from the current one. Only the differences between their configs are
 //! compiled.
 
+mod proxied;
 mod stale;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -40,7 +41,8 @@ impl Plan {
     /// Creates the Plan of `config`, and reuses everything that has not changed. The time is
     /// proportional to the changes, with two exceptions: all routes are examined if a policy or
     /// upstream was deleted, a policy has a new type or stage, or a requirement or secret has changed.
-    /// All upstreams are examined if a certificate, secret or drain has changed.
+    /// All upstreams are examined if a certificate, secret or drain has changed. With `http_proxy`,
+    /// a change of a route, policy or sink examines the references of all of these.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
         let mut violations = Violations::default();
@@ -163,6 +165,7 @@ impl Plan {
 
     /// Returns `true` if an upstream was deleted.
     fn install_upstreams(&mut self, config: &Config, violations: &mut Violations) -> bool {
+        let rerouted = self.select_proxied_upstreams(config);
         let mut has_removed_upstream = false;
         let old = self.config.upstreams.clone();
         for item in old.diff(&config.upstreams) {
@@ -180,6 +183,9 @@ impl Plan {
                     }
                 }
             }
+        }
+        if !rerouted.is_empty() {
+            self.recompile(|upstream| rerouted.contains(&upstream.name));
         }
         has_removed_upstream
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use gateway::{Settings, outside::HttpProxy};
-use model::Kind;
+use model::{Kind, Name};
 use serde_json::json;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional},
@@ -19,6 +19,7 @@ use crate::{
     support::{
         Origin, ok, settings, start,
         tls::{self, Ca},
+        wait_until,
     },
 };
 
@@ -81,4 +82,37 @@ async fn the_keys_of_an_identity_provider_come_through_the_proxy() {
     let claims = json!({"iss": issuer, "aud": "api", "sub": "ann", "iat": now_s, "exp": now_s + 600});
     assert_eq!(send(&gateway, &sign(&key, "k", &claims)).await, 200);
     proxy.assert_used();
+}
+
+#[tokio::test]
+async fn sinks_take_the_proxy_but_routes_do_not() {
+    let receiver = Origin::with_body("").await;
+    let proxy = Proxy::start(receiver.address).await;
+    let upstream = json!({"targets": [{"address": format!("{HOST}:443")}], "tls": {"ca": proxy.ca.pem}});
+    let gateway = start(
+        proxy.settings(),
+        &[
+            (Kind::Upstream, "outside", upstream),
+            (Kind::Sink, "chat", json!({"type": "webhook", "upstream": "outside", "path": "/hook"})),
+            (
+                Kind::Sink,
+                "traces",
+                json!({"type": "otlp", "upstream": "outside", "traces": {"percent": 100}}),
+            ),
+            (Kind::Route, "r", json!({"respond": {"status": 200}})),
+        ],
+    );
+    let has_received =
+        |start: &str| receiver.requests.lock().unwrap().iter().any(|request| request.head.starts_with(start));
+    let posted = gateway.inner.post_to_webhook(Name::new("chat").unwrap(), "{}".to_owned());
+    assert_eq!(posted.await, Ok(()));
+    assert!(has_received("POST /hook "));
+    proxy.assert_used();
+    assert_eq!(send(&gateway, "any").await, 200);
+    wait_until(|| has_received("POST /v1/traces ")).await;
+    assert_eq!(gateway.metric("phalanx_dns_lookups_total"), Some(0.0), "only the proxy resolves the name");
+
+    gateway.put(&[(Kind::Route, "r", json!({"upstream": "outside"}))]).await;
+    assert_eq!(send(&gateway, "any").await, 503);
+    assert!(!has_received("GET "));
 }

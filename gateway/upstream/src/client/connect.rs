@@ -140,7 +140,8 @@ impl ConnectError {
         );
         let text = match self {
             _ if is_expired => "the target's certificate has expired".to_owned(),
-            Self::Refused(error) => error.kind().to_string(),
+            // An error of the HTTP proxy has a message of its own.
+            Self::Refused(error) if error.get_ref().is_none() => error.kind().to_string(),
             _ => self.to_string(),
         };
         ConnectFailure { reason: self.reason(), is_expired, text }
@@ -317,7 +318,10 @@ async fn socket(client: &Client, address: SocketAddr) -> io::Result<TcpSocket> {
 
 async fn open(to: Destination<'_>) -> Result<TcpStream, ConnectError> {
     let opening = async {
-        let stream = socket(to.client, to.target.address).await?.connect(to.target.address).await?;
+        let stream = match &to.target.tunnel {
+            None => socket(to.client, to.target.address).await?.connect(to.target.address).await?,
+            Some(connector) => Box::pin(connector.connect(&to.target.authority, true)).await?,
+        };
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
         Ok(stream)

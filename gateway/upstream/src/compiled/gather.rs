@@ -51,10 +51,17 @@ pub(crate) fn gather(
         let is_other_zone = context.zone.is_some() && target.zone != context.zone;
         let rank = Rank { priority: target.priority, srv_priority: 0, is_other_zone };
         let query = match host {
+            TargetHost::Address(_) | TargetHost::Dns(..)
+                if context.proxied.contains(upstream)
+                    && context.connector.proxy_for(&target.address, spec.tls.is_some()).is_some() =>
+            {
+                collector.add(tunneled_endpoint(target, rank, context));
+                continue;
+            }
             TargetHost::Address(address) => {
                 let (label, weight) = (Box::<str>::from(target.address.as_str()), target.weight.into());
                 let (authority, state) = (label.clone(), TargetState::new().into());
-                collector.add(Endpoint { label, authority, address, weight, state, rank });
+                collector.add(Endpoint { label, authority, address, tunnel: None, weight, state, rank });
                 continue;
             }
             TargetHost::Dns(host, _) => DnsQuery::Host(host),
@@ -105,6 +112,20 @@ impl Collector<'_> {
     }
 }
 
+/// Returns the endpoint for a target behind the HTTP proxy, which resolves its name. Its label differs
+/// from that of a direct endpoint, so a route never inherits its connections.
+fn tunneled_endpoint(target: &Target, rank: Rank, context: &CompileContext) -> Endpoint {
+    Endpoint {
+        label: format!("{}/http_proxy", target.address).into(),
+        authority: target.address.as_str().into(),
+        address: ([0, 0, 0, 0], 0).into(),
+        tunnel: Some(context.connector.clone()),
+        weight: target.weight.into(),
+        state: TargetState::new().into(),
+        rank,
+    }
+}
+
 /// Returns the endpoint for one address of a target's DNS name.
 fn resolved_endpoint(target: &Target, mut rank: Rank, resolved: &ResolvedAddress) -> Option<Endpoint> {
     let weight = u32::from(target.weight);
@@ -119,5 +140,5 @@ fn resolved_endpoint(target: &Target, mut rank: Rank, resolved: &ResolvedAddress
     };
     let address = (resolved.ip, port).into();
     let label = format!("{}/{address}", target.address).into();
-    Some(Endpoint { label, authority, address, weight, state: TargetState::new().into(), rank })
+    Some(Endpoint { label, authority, address, tunnel: None, weight, state: TargetState::new().into(), rank })
 }

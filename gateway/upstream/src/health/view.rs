@@ -63,7 +63,7 @@ impl<'u> Row<'u> {
     }
 
     fn address(&self) -> Option<SocketAddr> {
-        self.endpoint.map(|endpoint| endpoint.address)
+        self.endpoint.filter(|endpoint| endpoint.tunnel.is_none()).map(|endpoint| endpoint.address)
     }
 
     /// True if the row has this IP address and port, or this DNS name.
