@@ -102,6 +102,8 @@ enum Step {
 enum Suite {
     /// Check the checksums, signature and SBOM of a whole release, and start its image archive
     Files,
+    /// Look up names with the static binaries, on another glibc with NSS modules; needs root or sudo
+    Names,
     /// Kill, freeze and partition nodes in containers, under traffic
     Containers,
     /// Install, upgrade and remove the packages and the archive on clean Debian systems; needs root or sudo
@@ -197,6 +199,7 @@ fn run_tests(sh: &Shell, suites: &[Suite], dist: &Path, tag: &str, chart: &Path)
                 tools::install(sh, &[Tool::Python])?;
                 sh.cmd(scripts.join("files")).arg(dist).run()?;
             }
+            Suite::Names => sh.cmd(scripts.join("names")).arg(dist).run()?,
             Suite::Containers => crate::nextest::run_in_containers(sh, tag)?,
             Suite::Packages => sh.cmd(scripts.join("packages")).arg(dist).run()?,
             Suite::Chart => {
