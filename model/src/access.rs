@@ -41,14 +41,14 @@ impl Config {
 }
 
 /// True if the only change is additional entries in `deny`, which is a deny list in every policy
-/// type.
+/// type. A policy in shadow mode denies nothing.
 fn only_denies_more(mut old: Policy, mut new: Policy) -> bool {
     let take = |policy: &mut Policy| match policy.body.remove("deny") {
         Some(Value::Array(entries)) => entries.iter().map(Value::to_string).collect(),
         _ => Vec::new(),
     };
     let (before, after) = (take(&mut old), take(&mut new));
-    old == new && !after.is_empty() && is_subset(&before, &after)
+    old == new && !new.is_shadow() && !after.is_empty() && is_subset(&before, &after)
 }
 
 fn is_subset<T: Ord>(part: &[T], whole: &[T]) -> bool {
@@ -105,5 +105,16 @@ mod tests {
             assert!(!config.only_revokes_access(&op, 99), "{op:?}");
         }
         assert!(config.only_revokes_access(&delete(Kind::Revocation, "a"), 100));
+    }
+
+    #[test]
+    fn a_longer_deny_list_in_shadow_mode_revokes_nothing() {
+        for is_shadow in [false, true] {
+            let policy = |deny: &str| {
+                serde_json::from_str(&format!(r#"{{"type":"ip","shadow":{is_shadow},"deny":[{deny}]}}"#))
+                    .unwrap()
+            };
+            assert_eq!(only_denies_more(policy(""), policy(r#""10.0.0.1""#)), !is_shadow);
+        }
     }
 }

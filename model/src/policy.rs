@@ -21,6 +21,11 @@ pub struct Policy {
 }
 
 impl Policy {
+    /// True if the policy has `shadow: true`, so that it refuses nothing and protects nothing.
+    pub fn is_shadow(&self) -> bool {
+        self.body.get("shadow").is_some_and(|value| *value == true)
+    }
+
     /// Returns the first field that contains this string value, at any depth.
     pub(crate) fn field_with(&self, text: &str) -> Option<&str> {
         fn contains(value: &Value, text: &str) -> bool {

@@ -13,7 +13,7 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use http::{HeaderName, HeaderValue};
 use model::{Code, Kind, Name, Violation, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Declaration, Error, Explain, LogField, Policy, PolicyType, Reason,
+    BodyUse, BuildContext, BuildResult, Declaration, Error, Explain, LogField, Policy, PolicyType, Reason,
     Refusal, Stage, StartContext, StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
@@ -36,22 +36,13 @@ pub struct Spec {
     secret: Name,
     /// The header with the signature. By default, `X-Hub-Signature-256`.
     header: Option<String>,
-    /// The maximum size of a body. Larger ones get 413.
-    #[serde(default = "max_default", with = "model::size::Text")]
-    max: u64,
-}
-
-fn max_default() -> u64 {
-    1 << 20
 }
 
 /// A compiled `webhook-signature` policy. The struct also implements [`PolicyType`].
 #[derive(Debug)]
 pub struct WebhookSignature {
-    name: Name,
     key: hmac::Key,
     header: HeaderName,
-    bytes_max: usize,
     counters: Counters,
 }
 
@@ -68,8 +59,8 @@ impl PolicyType for WebhookSignature {
     const EXPLAIN: Explain = Explain::Unable("it needs the body of the request");
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let error = |field, message| vec![Violation { path: format!("policies.{name}.{field}"), message }];
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let error = |field: &str, message| vec![Violation { path: field.to_owned(), message }];
         let header = spec.header.as_deref().unwrap_or("x-hub-signature-256");
         let Ok(header) = header.parse() else {
             return Err(error("header", format!("{header:?} is not the name of a header")));
@@ -78,11 +69,9 @@ impl PolicyType for WebhookSignature {
             return Err(error("secret", format!("there is no secret {}", spec.secret)));
         };
         Ok(Arc::new(Self {
-            name: name.clone(),
             key: hmac::Key::new(hmac::HMAC_SHA256, secret.spec.value.0.as_bytes()),
             header,
-            bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
-            counters: context.state::<Deliveries>().counters(name),
+            counters: context.state::<Deliveries>().counters(context.name),
         }))
     }
 
@@ -109,24 +98,15 @@ impl PolicyType for WebhookSignature {
 }
 
 impl Policy for WebhookSignature {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let Some(signature) = exchange.headers.get(&self.header) else {
+        let Some(signature) = exchange.headers.get(&self.header).cloned() else {
             return Err(self.refuse(exchange, "missing"));
         };
-        if let Some(body) = &*exchange.body {
-            // Refuses a large `Content-Length` before the client sends the body.
-            body.limit(self.bytes_max as u64).map_err(Refusal::body_too_large)?;
+        if let Some(wait) = exchange.load_body(BodyUse::Raw)? {
+            return Ok(wait);
         }
-        let body = match exchange.body_content(self.bytes_max) {
-            Content::Unread => return Ok(Verdict::ReadBody(self.bytes_max)),
-            Content::TooLarge(bytes_max) => return Err(Refusal::body_too_large(bytes_max as u64)),
-            Content::Whole(body) => body,
-        };
-        if !self.is_valid(signature, &body) {
+        let body = exchange.raw_body().unwrap_or_default();
+        if !self.is_valid(&signature, &body) {
             return Err(self.refuse(exchange, "invalid"));
         }
         self.counters.accepted.inc();
@@ -157,7 +137,7 @@ impl WebhookSignature {
 
 #[cfg(test)]
 mod tests {
-    use policy::Upload;
+    use policy::{CompiledPolicy, Upload, host::CompileResult};
     use testkit::Kit;
 
     use super::*;
@@ -169,38 +149,38 @@ mod tests {
     const BODY: &str = "Hello, World!";
     const VALID: &str = "sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
 
-    fn compile(fields: &str) -> BuildResult {
+    fn compile(fields: &str) -> CompileResult {
         let config = testkit::config(&[(Kind::Secret, "github", SECRET)]);
         KIT.policy_in(&config, &format!(r#"{{"type": "webhook-signature", {fields}}}"#))
     }
 
-    fn deliver(policy: &dyn Policy, signature: &str, body: &'static str) -> Result<(), Refusal> {
+    fn deliver(policy: &CompiledPolicy, signature: &str, body: &str) -> Result<(), Refusal> {
         testkit::run(policy, |exchange| {
             exchange.headers.insert("x-hub-signature-256", signature.parse().unwrap());
-            *exchange.body = Some(Upload::from_bytes(body.into()));
+            *exchange.body = Some(Upload::from_bytes(body.to_owned().into()));
         })
     }
 
     #[test]
     fn a_signature_is_valid_only_for_its_body() {
         let policy = compile(r#""secret": "github""#).unwrap();
-        assert_eq!(deliver(&*policy, VALID, BODY), Ok(()));
-        assert_eq!(deliver(&*policy, VALID, "Hello, World?").unwrap_err().reason, reason());
+        assert_eq!(deliver(&policy, VALID, BODY), Ok(()));
+        assert_eq!(deliver(&policy, VALID, "Hello, World?").unwrap_err().reason, reason());
     }
 
     #[test]
     fn missing_shortened_and_malformed_signatures_are_refused() {
         let policy = compile(r#""secret": "github""#).unwrap();
-        assert_eq!(testkit::run(&*policy, |_| ()).unwrap_err().reason, reason());
+        assert_eq!(testkit::run(&policy, |_| ()).unwrap_err().reason, reason());
         for signature in ["", "sha256=", "sha256=xy", &VALID[..39], &VALID[7..]] {
-            assert_eq!(deliver(&*policy, signature, BODY).unwrap_err().reason, reason(), "{signature}");
+            assert_eq!(deliver(&policy, signature, BODY).unwrap_err().reason, reason(), "{signature}");
         }
     }
 
     #[test]
     fn a_body_above_the_maximum_size_is_refused() {
-        let policy = compile(r#""secret": "github", "max": "12B""#).unwrap();
-        assert_eq!(deliver(&*policy, VALID, BODY), Err(Refusal::body_too_large(12)));
+        let policy = compile(r#""secret": "github""#).unwrap();
+        assert_eq!(deliver(&policy, VALID, &"a".repeat(2 << 20)), Err(Refusal::body_too_large(1 << 20)));
     }
 
     #[test]

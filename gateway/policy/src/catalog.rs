@@ -1,10 +1,13 @@
 //! The list of the policy types that a data plane knows.
 
 pub(crate) mod build_context;
+pub(crate) mod compiled;
+pub(crate) mod compiler;
 pub(crate) mod grouped;
 pub(crate) mod policy_type;
 mod removed;
 pub(crate) mod route;
+pub(crate) mod spec;
 pub(crate) mod start_context;
 
 use std::sync::Arc;
@@ -22,8 +25,9 @@ use model::{
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
+use self::spec::parse_spec;
 use crate::{
-    BuildContext, BuildResult, Explain, PolicyRoute, PolicySpec, PolicyType, RequestUse, Stage, StartContext,
+    BuildContext, BuildResult, Explain, PolicyRoute, PolicyType, RequestUse, Shadow, Stage, StartContext,
     StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
@@ -44,6 +48,7 @@ pub struct Registration {
     pub name: &'static str,
     /// See [`PolicyType::STAGE`].
     pub stage: Stage,
+    shadow: Shadow,
     example: &'static str,
     overridable: &'static [&'static str],
     /// See [`PolicyType::IS_FOR_STEPS`].
@@ -64,7 +69,7 @@ pub struct Registration {
     pub explain: Explain,
     /// Parses the config, and calls [`PolicyType::routes`]. An invalid config has no routes.
     pub routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
-    build: fn(&Name, &model::Policy, BuildContext<'_>) -> BuildResult,
+    build: fn(&model::Policy, BuildContext<'_>) -> BuildResult,
     /// See [`PolicyType::request_use`].
     pub request_use: fn(&Map<String, Value>) -> RequestUse,
     /// See [`PolicyType::check_object`].
@@ -104,6 +109,7 @@ impl Catalog {
         let registration = Registration {
             name: T::NAME,
             stage: T::STAGE,
+            shadow: T::SHADOW,
             example: T::EXAMPLE,
             overridable: T::OVERRIDABLE,
             is_for_steps: T::IS_FOR_STEPS,
@@ -118,14 +124,14 @@ impl Catalog {
                 parse_spec::<T>(name, policy)
                     .map_or_else(|_| Vec::new(), |spec| T::routes(name, &spec, config))
             },
-            build: |name, policy, context| T::build(name, parse_spec::<T>(name, policy)?, context),
+            build: spec::build::<T>,
             request_use: T::request_use,
             check_object: T::check_object,
             start: T::start,
             connect: T::connect,
             endpoints: T::endpoints,
-            schema: T::schema,
-            references: |policy| Some(T::references(&<T::Spec as PolicySpec>::parse("", &policy.body).ok()?)),
+            schema: spec::schema::<T>,
+            references: |policy| Some(T::references(&spec::parse::<T>("", policy).ok()?)),
             credentials: |name, policy| Some(T::credentials(name, &parse_spec::<T>(name, policy).ok()?)),
         };
         let position = self.types.partition_point(|earlier| earlier.stage <= T::STAGE);
@@ -196,12 +202,4 @@ impl PolicyCatalog for Catalog {
     fn credentials(&self, name: &Name, policy: &model::Policy) -> Option<CredentialUse> {
         (self.get(&policy.kind)?.credentials)(name, policy)
     }
-}
-
-/// Parses the config of a policy of the type `T`.
-pub fn parse_spec<T: PolicyType>(
-    name: &Name,
-    policy: &model::Policy,
-) -> Result<T::Spec, Vec<model::Violation>> {
-    <T::Spec as PolicySpec>::parse(&format!("policies.{name}"), &policy.body)
 }

@@ -38,6 +38,11 @@ pub struct Declaration {
     /// The size above which the policy refuses request bodies. Policies that decide by the body read
     /// this much of it.
     pub body_bytes_max: Option<u64>,
+    /// True for a limit that runs before authentication, and not at the position of its type. It must
+    /// not need the caller, and no client may use up the limit of others (docs/adr/0083).
+    pub is_early_limit: bool,
+    /// True for a limit whose refusal refunds the charges of earlier limits.
+    pub refunds_earlier_limits: bool,
 }
 
 impl Declaration {

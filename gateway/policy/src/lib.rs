@@ -6,7 +6,7 @@
 //! ```
 //! use std::sync::Arc;
 //!
-//! use model::{Code, Name};
+//! use model::Code;
 //! use policy::{
 //!     BuildContext, BuildResult, Catalog, Policy, PolicyType, Reason, Refusal, Stage,
 //!     exchange::{Exchange, Verdict},
@@ -22,7 +22,6 @@
 //!
 //! #[derive(Debug)]
 //! struct DenyMethod {
-//!     name: Name,
 //!     method: String,
 //! }
 //!
@@ -31,16 +30,12 @@
 //!     const STAGE: Stage = Stage::Authorize;
 //!     type Spec = Spec;
 //!
-//!     fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
-//!         Ok(Arc::new(Self { name: name.clone(), method: spec.method }))
+//!     fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
+//!         Ok(Arc::new(Self { method: spec.method }))
 //!     }
 //! }
 //!
 //! impl Policy for DenyMethod {
-//!     fn name(&self) -> &Name {
-//!         &self.name
-//!     }
-//!
 //!     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
 //!         if exchange.method.as_str() == self.method {
 //!             return Err(Refusal::new(Code::Denied, Reason::RuleDenied, "This method is not allowed."));
@@ -62,12 +57,13 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`host`] | what only the proxy and tests need to compile and run policies |
 //! | `catalog` | [`PolicyType`], the [`Catalog`] of types, and compiling a policy from its config |
 //! | [`admin`] | operations that a type adds to the admin API |
 //! | [`cluster`] | questions to other nodes, tasks, and changes of the config |
 //! | `policy` | [`Policy`], a compiled policy |
 //! | `credentials` | [`credential_source`], [`csrf`] and [`authenticator`] |
-//! | [`facts`], [`refused`] | the values for expressions; configurable refusals and shadow mode |
+//! | [`facts`], [`refused`] | the values for expressions; configurable refusals |
 //! | `request` | [`exchange`], [`BodyUse`], [`hooks`], [`CostReport`], [`remaining_chain`], [`outbound`] and [`duplex`] |
 //! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
 //! | `identity` | [`caller`], [`directory`], [`known_keys`] and [`revocations`] |
@@ -81,6 +77,7 @@ pub mod cluster;
 mod credentials;
 mod declaration;
 pub mod facts;
+pub mod host;
 mod identity;
 mod policy;
 pub mod refused;
@@ -117,12 +114,12 @@ pub use gateway_core::{
 
 pub use self::{
     catalog::{
-        Catalog, Registration,
+        Catalog,
         build_context::{BuildContext, Purpose},
-        grouped::{GroupedPolicy, build_override},
-        parse_spec,
-        policy_type::{BuildResult, Explain, OneOrList, PolicySpec, PolicyType, Stage, parse_part},
+        compiled::CompiledPolicy,
+        policy_type::{BuildResult, Explain, OneOrList, PolicySpec, PolicyType, Shadow, Stage, parse_part},
         route::PolicyRoute,
+        spec::parse_spec,
         start_context::{InstalledPolicies, StartContext},
     },
     credentials::{authenticator, credential_source, csrf},

@@ -1,7 +1,5 @@
 //! The interface of a compiled policy.
 
-use std::sync::Arc;
-
 use gateway_core::message::{oauth::ProviderOutage, pattern::Address, reason::Reason, refusal::Refusal};
 use model::Name;
 use serde_json::{Map, Value};
@@ -10,14 +8,11 @@ use crate::{
     Declaration,
     authenticator::Authenticator,
     exchange::{Exchange, Verdict},
-    stats::PolicyStats,
 };
 
-/// A policy of the config, compiled. It handles one kind of traffic behavior, such as a rate limit.
+/// A policy of the config. It handles one kind of traffic behavior, such as a rate limit. The chain
+/// counts its decisions, and applies `shadow` to them.
 pub trait Policy: Send + Sync + std::fmt::Debug {
-    /// Returns the name of the policy in the config.
-    fn name(&self) -> &Name;
-
     /// Decides about a request before it is forwarded: passes it on, possibly changed, answers it,
     /// or refuses it. To change the response, the policy registers a hook in [`Exchange::hooks`].
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal>;
@@ -25,17 +20,6 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     /// Declares what the policy reads, adds and removes. The result must always be the same.
     fn declare(&self) -> Declaration {
         Declaration::default()
-    }
-
-    /// Returns the statistics from [`BuildContext::stats`](crate::BuildContext::stats), if the policy has any.
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        None
-    }
-
-    /// True for a limit that runs before authentication, and not at the position of its type. It must
-    /// not need the caller, and no client may use up the limit of others (docs/adr/0083).
-    fn is_early_limit(&self) -> bool {
-        false
     }
 
     /// Returns the interface for `any-of` policies, if the policy checks a credential.

@@ -14,11 +14,6 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{
-    exchange::{Exchange, Verdict},
-    stats::PolicyStats,
-};
-
 /// The maximum length of a refusal's text, in bytes.
 const TEXT_BYTES_MAX: usize = 16_384;
 /// The default content type of a custom body.
@@ -53,40 +48,6 @@ pub struct CustomRefusal {
     detail: Cow<'static, str>,
     form: Form,
     headers: Vec<(HeaderName, HeaderValue)>,
-}
-
-/// Refuses a request. In shadow mode, only counts the refusal and lets the request pass.
-pub fn refuse(
-    stats: &PolicyStats,
-    is_shadow: bool,
-    refusal: impl FnOnce() -> Refusal,
-) -> Result<Verdict, Refusal> {
-    if is_shadow {
-        stats.would_refuse();
-        return Ok(Verdict::Pass);
-    }
-    stats.refuse();
-    Err(refusal())
-}
-
-/// Counts a decision to pass or refuse a request, and returns it.
-pub fn count(stats: &PolicyStats, decision: Result<Verdict, Refusal>) -> Result<Verdict, Refusal> {
-    match &decision {
-        Ok(Verdict::Pass) => stats.admit(),
-        Ok(_) => {}
-        Err(_) => stats.refuse(),
-    }
-    decision
-}
-
-/// Like [`refuse`], for a request that exceeds a limit. Also refunds the charges of earlier limits.
-pub fn refuse_by_limit(
-    exchange: &mut Exchange<'_>,
-    stats: &PolicyStats,
-    is_shadow: bool,
-    refusal: impl FnOnce() -> Refusal,
-) -> Result<Verdict, Refusal> {
-    refuse(stats, is_shadow, refusal).inspect_err(|_| exchange.hooks.refund(exchange.rates))
 }
 
 impl CustomRefusal {

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 
 use crate::StateMap;
 
-/// The statistics of a policy.
+/// The statistics of a policy. The chain counts the decisions about requests. A policy itself counts
+/// only what it decides later, such as about a response.
 #[derive(Debug, Default)]
 pub struct PolicyStats {
     // Separate cache lines, so that threads rarely write to the same one.
@@ -38,14 +39,11 @@ impl PolicyStats {
         self.stripe().admitted.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a refused request.
-    pub fn refuse(&self) {
-        self.stripe().refused.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Counts a request that was admitted only because the policy is in shadow mode.
-    pub fn would_refuse(&self) {
-        self.stripe().would_refuse.fetch_add(1, Ordering::Relaxed);
+    /// Counts a refused message, or one that passes only because the policy is in shadow mode.
+    pub fn refuse(&self, is_shadow: bool) {
+        let Stripe { refused, would_refuse, .. } = self.stripe();
+        let count = if is_shadow { would_refuse } else { refused };
+        count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts why a caller was refused, or would be refused without shadow mode.

@@ -265,7 +265,10 @@ fn start_policy_types(
     let current = Arc::downgrade(plan);
     let policies = InstalledPolicies::new(move |visit| {
         if let Some(plan) = current.upgrade() {
-            plan.load().stats().for_each(|(name, stats)| visit(name, stats));
+            plan.load()
+                .policies
+                .iter()
+                .for_each(|(name, policy)| visit(name, policy.for_groups(&[]).stats()));
         }
     });
     let mut node = StartContext {

@@ -38,10 +38,11 @@ use http::{HeaderMap, HeaderName};
 use imbl::{OrdMap, OrdSet};
 use model::{Config, Consumer, Name, Revision, key::StoredKey};
 use policy::{
-    BuildContext, Catalog, Declaration, GroupedPolicy, Purpose, StateMap,
+    Catalog, Declaration, Purpose, StateMap,
     caller::AccessToken,
     credential_source,
     directory::Directory,
+    host::{Compiler, GroupedPolicy},
     known_keys::{Digest, KnownKey, KnownKeys},
     revocations::Revocations,
     stats::PolicyStats,
@@ -172,12 +173,12 @@ impl Plan {
         }
     }
 
-    /// Returns the context in which this data plane compiles the policies of `config`.
-    pub(crate) fn build_context<'a>(&'a self, config: &'a Config) -> BuildContext<'a> {
-        BuildContext {
+    /// Returns this data plane's compiler for the policies of `config`.
+    pub(crate) fn compiler<'a>(&'a self, config: &'a Config) -> Compiler<'a> {
+        Compiler {
             purpose: if self.is_trial { Purpose::Trial } else { Purpose::Serve },
             node: Some(&self.policy_state),
-            ..BuildContext::check(&self.catalog, config)
+            ..Compiler::check(&self.catalog, config)
         }
     }
 
@@ -246,17 +247,18 @@ impl Plan {
 
     /// Returns the declarations of the policies that run for a request.
     pub(crate) fn declarations<'p>(&'p self, matched: Matched<'p>) -> impl Iterator<Item = &'p Declaration> {
-        matched.policies().filter_map(|name| Some(&self.policies.get(name)?.declaration))
+        matched.policies().filter_map(|name| Some(self.policies.get(name)?.declaration()))
     }
 
     /// Returns the headers from which policies read keys and tokens. They can have any name.
     pub(crate) fn credential_headers(&self) -> Vec<HeaderName> {
-        self.policies.values().flat_map(|policy| policy.declaration.credential_headers()).collect()
+        self.policies.values().flat_map(|policy| policy.declaration().credential_headers()).collect()
     }
 
-    /// Returns the counters of all policies that have them, with the policies' names.
+    /// Returns the counters of all policies that can refuse, with the policies' names.
     pub fn stats(&self) -> impl Iterator<Item = (&Name, &Arc<PolicyStats>)> {
-        self.policies.iter().filter_map(|(name, policy)| Some((name, policy.stats()?)))
+        let policies = self.policies.values().map(|policy| policy.for_groups(&[]));
+        policies.filter(|policy| policy.is_counted()).map(|policy| (policy.name(), policy.stats()))
     }
 }
 

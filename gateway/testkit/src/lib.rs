@@ -9,7 +9,7 @@ use std::{
 };
 
 use base::clock;
-use boon::{Compiler, SchemaIndex, Schemas};
+use boon::{SchemaIndex, Schemas};
 use bytes::Bytes;
 use gateway::Plan;
 use gateway_core::{
@@ -22,10 +22,11 @@ use gateway_core::{
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use model::{Config, Kind, Name};
 use policy::{
-    BuildContext, BuildResult, Catalog, Policy,
+    Catalog, CompiledPolicy,
     caller::Caller,
     exchange::{Environment, Exchange, RoutedRequest, Verdict},
     hooks::{Hooks, ResponseFacts},
+    host::{CompileResult, Compiler},
     outbound::{Outbound, Outcome},
 };
 use serde_json::{Value, json};
@@ -70,10 +71,10 @@ impl Kit {
         Plan::new(self.catalog().clone())
     }
 
-    /// Returns the context for a policy that is not part of a config.
-    pub fn context(&self) -> BuildContext<'_> {
+    /// Returns the compiler for a policy that is not part of a config.
+    pub fn compiler(&self) -> Compiler<'_> {
         static EMPTY: LazyLock<Config> = LazyLock::new(Config::default);
-        BuildContext { config: None, ..BuildContext::check(self.catalog(), &EMPTY) }
+        Compiler { config: None, ..Compiler::check(self.catalog(), &EMPTY) }
     }
 
     /// Compiles this JSON as the policy `p`.
@@ -83,21 +84,21 @@ impl Kit {
     ///
     /// # Panics
     /// If the text is not JSON with a `type`, or if the policy compiles but violates its JSON schema.
-    pub fn policy(&self, doc: &str) -> BuildResult {
-        self.build(self.context(), doc)
+    pub fn policy(&self, doc: &str) -> CompileResult {
+        self.build(self.compiler(), doc)
     }
 
     /// Like [`policy`](Self::policy), for a policy that references objects of this [`config`], such
     /// as a secret.
-    pub fn policy_in(&self, config: &Config, doc: &str) -> BuildResult {
-        self.build(BuildContext::check(self.catalog(), config), doc)
+    pub fn policy_in(&self, config: &Config, doc: &str) -> CompileResult {
+        self.build(Compiler::check(self.catalog(), config), doc)
     }
 
-    fn build(&self, context: BuildContext<'_>, doc: &str) -> BuildResult {
-        let policy = context.build(&Name::new("p").unwrap(), &serde_json::from_str(doc).unwrap())?;
+    fn build(&self, compiler: Compiler<'_>, doc: &str) -> CompileResult {
+        let policy = compiler.build(&Name::new("p").unwrap(), &serde_json::from_str(doc).unwrap())?;
         let document = json!({"version": 1, "policies": {"p": serde_json::from_str::<Value>(doc).unwrap()}});
         let Schema(schemas, index) = self.schema.get_or_init(|| {
-            let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
+            let (mut compiler, mut schemas) = (boon::Compiler::new(), Schemas::new());
             compiler.add_resource("config.json", model::schema::document(&self.catalog().schemas())).unwrap();
             let index = compiler.compile("config.json", &mut schemas).unwrap();
             Schema(schemas, index)
@@ -151,7 +152,7 @@ impl Outbound for Unreachable {
 }
 
 /// Runs the policy on `GET /`, after `prepare`.
-pub fn run(policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Result<(), Refusal> {
+pub fn run(policy: &CompiledPolicy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Result<(), Refusal> {
     let plan = empty_plan();
     run_in(&plan, policy, prepare, |_| ())
 }
@@ -159,7 +160,7 @@ pub fn run(policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Resu
 /// Runs the policy in this Plan. `inspect` gets the exchange afterwards.
 pub fn run_in(
     plan: &Plan,
-    policy: &dyn Policy,
+    policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     inspect: impl FnOnce(&Exchange<'_>),
 ) -> Result<(), Refusal> {
@@ -171,16 +172,16 @@ pub fn run_in(
 pub fn run_under(
     world: &World,
     plan: &Plan,
-    policy: &dyn Policy,
+    policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     inspect: impl FnOnce(&mut Exchange<'_>),
 ) -> Result<(), Refusal> {
     let verdict = with_exchange(world, plan, |exchange| {
         prepare(exchange);
-        let mut verdict = policy.request(exchange);
+        let mut verdict = policy.conclude(policy.inner().request(exchange), exchange);
         while let Ok(Verdict::Wait(wait)) = verdict {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            verdict = runtime.block_on(wait)(exchange);
+            verdict = policy.conclude(runtime.block_on(wait)(exchange), exchange);
         }
         inspect(exchange);
         verdict
@@ -190,7 +191,7 @@ pub fn run_under(
 }
 
 /// Runs the policy on `GET /`, and returns `true` if it waits for something.
-pub fn waits(policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> bool {
+pub fn waits(policy: &CompiledPolicy, prepare: impl FnOnce(&mut Exchange<'_>)) -> bool {
     let plan = empty_plan();
     let verdict = decide(&World::default(), &plan, policy, prepare, |_| ());
     matches!(verdict, Ok(Verdict::Wait(_)))
@@ -199,7 +200,7 @@ pub fn waits(policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> bo
 /// Returns the response that a client gets if the target sends this response, or the policy's own
 /// response.
 pub fn respond(
-    policy: &dyn Policy,
+    policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     response: Response<ResponseBody>,
 ) -> Response<ResponseBody> {
@@ -208,7 +209,7 @@ pub fn respond(
 
 /// Like `respond`, for a problem document of the gateway with this code.
 pub fn respond_to(
-    policy: &dyn Policy,
+    policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     response: Response<ResponseBody>,
     problem: Option<&'static str>,
@@ -218,7 +219,7 @@ pub fn respond_to(
     let inspect = |exchange: &mut Exchange<'_>| std::mem::swap(exchange.hooks, &mut hooks);
     let verdict = decide(&World::default(), &plan, policy, prepare, inspect);
     let (mut response, problem) = match verdict {
-        Ok(Verdict::Respond(response)) => (*response, None),
+        Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => (*response, None),
         Ok(_) => (response, problem),
         Err(refusal) => {
             let error = ErrorResponse::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
@@ -252,13 +253,13 @@ pub fn apply_hooks(hooks: &mut Hooks, response: &mut Response<ResponseBody>, fac
 fn decide(
     world: &World,
     plan: &Plan,
-    policy: &dyn Policy,
+    policy: &CompiledPolicy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     inspect: impl FnOnce(&mut Exchange<'_>),
 ) -> Result<Verdict, Refusal> {
     with_exchange(world, plan, |exchange| {
         prepare(exchange);
-        let verdict = policy.request(exchange);
+        let verdict = policy.conclude(policy.inner().request(exchange), exchange);
         inspect(exchange);
         verdict
     })

@@ -9,12 +9,12 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BuildContext, BuildResult, CompiledPolicy, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
+    Violations,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
     sentence::list,
-    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -49,19 +49,16 @@ enum Otherwise {
 
 #[derive(Debug)]
 pub(crate) struct AnyOf {
-    name: Name,
     members: Vec<Member>,
     /// The credentials and identity headers of all members.
     declaration: Declaration,
     otherwise: Otherwise,
-    /// Counts the requests without a credential. The members count the others.
-    stats: Arc<PolicyStats>,
 }
 
 /// A policy in the list.
 #[derive(Debug)]
 struct Member {
-    policy: Arc<dyn Policy>,
+    policy: Arc<CompiledPolicy>,
     sources: Vec<CredentialSource>,
     /// The credential sources of the other members, which are not verified if this member is
     /// chosen.
@@ -76,24 +73,23 @@ impl PolicyType for AnyOf {
     const STAGE: Stage = Stage::Authenticate;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let path = format!("policies.{name}.policies");
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if spec.policies.is_empty() || spec.policies.len() > POLICIES_MAX {
-            violations.add(path.clone(), format!("needs 1 to {POLICIES_MAX} policies"));
+            violations.add("policies", format!("needs 1 to {POLICIES_MAX} policies"));
         }
         let mut policies = Vec::with_capacity(spec.policies.len());
         for (at, member) in spec.policies.iter().enumerate().take(POLICIES_MAX) {
             match find(member, context) {
                 Ok(_) if spec.policies[..at].contains(member) => {
-                    violations.add(format!("{path}[{at}]"), format!("{member} is in the list already"));
+                    violations.add(format!("policies[{at}]"), format!("{member} is in the list already"));
                 }
                 Ok(policy) => policies.push(policy),
-                Err(problem) => violations.add(format!("{path}[{at}]"), problem),
+                Err(problem) => violations.add(format!("policies[{at}]"), problem),
             }
         }
         violations.into_result()?;
-        let declared: Vec<Declaration> = policies.iter().map(|policy| policy.declare()).collect();
+        let declared: Vec<&Declaration> = policies.iter().map(|policy| policy.declaration()).collect();
         let headers = |except: Option<usize>| -> Vec<HeaderName> {
             let others = declared.iter().enumerate().filter(|(at, _)| Some(*at) != except);
             others.flat_map(|(_, one)| one.identity_headers.clone()).collect()
@@ -107,7 +103,6 @@ impl PolicyType for AnyOf {
             Member { policy: policy.clone(), sources, other_sources, other_headers: headers(Some(at)) }
         });
         Ok(Arc::new(AnyOf {
-            name: name.clone(),
             members: members.collect(),
             declaration: Declaration {
                 credentials,
@@ -117,7 +112,6 @@ impl PolicyType for AnyOf {
                 ..Declaration::default()
             },
             otherwise: spec.otherwise,
-            stats: context.stats(),
         }))
     }
 
@@ -135,18 +129,18 @@ impl PolicyType for AnyOf {
 ///
 /// # Errors
 /// The reason why the policy can't be a member.
-fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<dyn Policy>, String> {
+fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<CompiledPolicy>, String> {
     let spec = context.config.and_then(|config| Some(&config.policies.get(name)?.spec));
     let spec = spec.ok_or_else(|| format!("there is no policy {name}"))?;
-    let (kind, is_shadow) = (&*spec.kind, spec.body.get("shadow"));
-    if is_shadow.is_some_and(|value| *value == true) {
+    let kind = &*spec.kind;
+    if spec.is_shadow() {
         return Err(format!("{name} has `shadow: true`, so any credential for it would open the route"));
     }
     // Nested lists could form a cycle, and can always be written as one list.
     let policy = if kind == AnyOf::NAME { None } else { Some(context.policy(name)) };
     match policy {
         Some(None) => Err(format!("the policy {name} is not valid")),
-        Some(Some(policy)) if policy.authenticator().is_some() => Ok(policy),
+        Some(Some(policy)) if policy.inner().authenticator().is_some() => Ok(policy),
         _ => Err(format!(
             "{name} has the type {kind}, which can't be in this list: name policies that check a credential, such as \
              api-key and jwt"
@@ -154,15 +148,11 @@ fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<dyn Policy>, Strin
     }
 }
 
-fn authenticators(policy: &Arc<dyn Policy>) -> impl Iterator<Item = &dyn Authenticator> {
-    policy.authenticator().into_iter()
+fn authenticators(policy: &Arc<CompiledPolicy>) -> impl Iterator<Item = &dyn Authenticator> {
+    policy.inner().authenticator().into_iter()
 }
 
 impl Policy for AnyOf {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Some(member) = self.select_member(exchange).or_else(|| self.login(exchange)) else {
             return self.decide_without_credential(exchange);
@@ -170,15 +160,11 @@ impl Policy for AnyOf {
         // Strip the headers and credentials that this member does not verify.
         exchange.remove_headers(&member.other_headers);
         credential_source::remove(&member.other_sources, exchange);
-        member.policy.request(exchange)
+        member.policy.delegate(exchange)
     }
 
     fn declare(&self) -> Declaration {
         self.declaration.clone()
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
@@ -187,7 +173,7 @@ impl Policy for AnyOf {
             return Some(format!("the request has no credential in {sources}"));
         };
         let name = member.policy.name();
-        Some(match member.policy.explain(exchange, refused) {
+        Some(match member.policy.inner().explain(exchange, refused) {
             Some(why) => format!("`{name}` decides: {why}"),
             None => format!("`{name}` decides"),
         })
@@ -224,7 +210,7 @@ impl AnyOf {
             return first;
         }
         let fit = |at: &usize| {
-            self.members[*at].policy.authenticator().map_or(Fit::Foreign, |one| one.fit(exchange))
+            self.members[*at].policy.inner().authenticator().map_or(Fit::Foreign, |one| one.fit(exchange))
         };
         // On a tie, the first member wins.
         rivals.rev().max_by_key(fit).unwrap_or(first)
@@ -233,11 +219,8 @@ impl AnyOf {
     fn decide_without_credential(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if self.otherwise == Otherwise::Anonymous {
             exchange.remove_headers(&self.declaration.identity_headers);
-            self.stats.admit();
             return Ok(Verdict::Pass);
         }
-        self.stats.refuse();
-        self.stats.count_reason(Reason::CredentialMissing);
         let mut challenges: Vec<HeaderValue> = Vec::new();
         for challenge in self.members.iter().flat_map(|member| authenticators(&member.policy)) {
             challenges.extend(challenge.challenge().filter(|challenge| !challenges.contains(challenge)));

@@ -12,7 +12,6 @@ use policy::{
     credential_source::{self, CredentialSource, SourceSpec},
     exchange::{Exchange, Verdict},
     sentence::span,
-    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -56,13 +55,13 @@ impl PolicyType for ApiKey {
     const STAGE: Stage = Stage::Authenticate;
     type Spec = WithShared<Spec>;
 
-    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let source = spec.source.compile(&format!("policies.{name}.in"), &mut violations);
+        let source = spec.source.compile("in", &mut violations);
         if let Some(allow) = &spec.allow {
-            allow.check(name, &mut violations);
+            allow.check(&mut violations);
         }
-        let identity = shared.compile(name, context, &mut violations);
+        let identity = shared.compile(context.name, &mut violations);
         let source = violations.require(source)?;
         Ok(Arc::new(ApiKey { sources: [source], allow: spec.allow, identity }))
     }
@@ -77,28 +76,16 @@ impl PolicyType for ApiKey {
 }
 
 impl Policy for ApiKey {
-    fn name(&self) -> &Name {
-        self.identity.name()
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let refusal = |reason| refusal(reason, "The request needs a valid API key.", CHALLENGE);
-        let found = self.identity.check_request(exchange, &self.sources);
-        match found.and_then(|()| self.caller(exchange).map_err(refusal)) {
-            Ok(caller) => {
-                self.identity.admit(exchange, caller, &self.sources);
-                Ok(Verdict::Pass)
-            }
-            Err(refusal) => self.identity.refuse(exchange, refusal),
-        }
+        self.identity.check_request(exchange, &self.sources)?;
+        let caller = self.caller(exchange).map_err(refusal)?;
+        self.identity.admit(exchange, caller, &self.sources);
+        Ok(Verdict::Pass)
     }
 
     fn declare(&self) -> Declaration {
         self.identity.declare(&self.sources)
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(self.identity.stats())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

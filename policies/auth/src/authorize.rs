@@ -15,8 +15,6 @@ use policy::{
     Violations,
     exchange::{Exchange, Verdict},
     facts::body_scope,
-    refused,
-    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -40,9 +38,6 @@ pub(crate) struct Spec {
     /// Accept only requests that match a rule in this list. By default, all that are not denied.
     #[schemars(length(max = ENTRIES_MAX))]
     allow: Option<Vec<RuleSpec>>,
-    /// Only count the requests that would be refused.
-    #[serde(default)]
-    shadow: bool,
 }
 
 /// A rule. A request matches if it matches all fields.
@@ -71,13 +66,10 @@ struct RuleSpec {
 
 #[derive(Debug)]
 pub(crate) struct Authorize {
-    name: Name,
     deny: Box<[Rule]>,
     allow: Option<Box<[Rule]>>,
     /// True if a rule depends on the method.
     reads_method: bool,
-    is_shadow: bool,
-    stats: Arc<PolicyStats>,
 }
 
 #[derive(Debug)]
@@ -98,39 +90,29 @@ impl PolicyType for Authorize {
     const STAGE: Stage = Stage::Authorize;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let path = format!("policies.{name}");
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if spec.deny.is_empty() && spec.allow.is_none() {
-            violations.add(path.clone(), "needs allow or deny, or both".to_owned());
+            violations.add("", "needs allow or deny, or both".to_owned());
         }
         if spec.allow.as_ref().is_some_and(Vec::is_empty) {
-            violations.add(format!("{path}.allow"), "would refuse every request: add a rule".to_owned());
+            violations.add("allow", "would refuse every request: add a rule".to_owned());
         }
         let scope = context.scope_with_secrets(body_scope());
         let mut compile = |rules: Vec<RuleSpec>, field: &str| -> Box<[Rule]> {
-            let path = format!("{path}.{field}");
             if rules.len() > ENTRIES_MAX {
-                violations.add(path.clone(), format!("may have {ENTRIES_MAX} rules at most"));
+                violations.add(field, format!("may have {ENTRIES_MAX} rules at most"));
             }
             let rules = rules.into_iter().enumerate();
             rules
-                .map(|(index, rule)| rule.compile(&format!("{path}[{index}]"), &scope, &mut violations))
+                .map(|(index, rule)| rule.compile(&format!("{field}[{index}]"), &scope, &mut violations))
                 .collect()
         };
         let deny = compile(spec.deny, "deny");
         let allow = spec.allow.map(|rules| compile(rules, "allow"));
         violations.into_result()?;
-        let stats = context.stats();
         let reads_method = deny.iter().chain(allow.iter().flatten()).any(Rule::reads_method);
-        Ok(Arc::new(Authorize {
-            name: name.clone(),
-            deny,
-            allow,
-            reads_method,
-            is_shadow: spec.shadow,
-            stats,
-        }))
+        Ok(Arc::new(Authorize { deny, allow, reads_method }))
     }
 
     fn request_use(fields: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
@@ -292,32 +274,19 @@ impl Rule {
 }
 
 impl Policy for Authorize {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let objection = self.find_for_methods(exchange, |method| self.check(exchange, method).err());
-        let refusal = match objection {
-            Ok(None) => {
-                self.stats.admit();
-                return Ok(Verdict::Pass);
-            }
-            Ok(Some(Objection::Denied(reason, scopes))) => return self.refuse(reason, scopes),
-            Err(TooManyMethods) => return self.refuse(Reason::RuleDenied, &[]),
-            Ok(Some(Objection::AmbiguousBody(ambiguous))) => ambiguous.refusal(),
-            Ok(Some(Objection::UnreadBody(form))) => match exchange.load_body(form) {
-                Ok(Some(wait)) => return Ok(wait),
+        match objection {
+            Ok(None) => Ok(Verdict::Pass),
+            Ok(Some(Objection::Denied(reason, scopes))) => Err(refusal(reason, scopes)),
+            Err(TooManyMethods) => Err(refusal(Reason::RuleDenied, &[])),
+            Ok(Some(Objection::AmbiguousBody(ambiguous))) => Err(ambiguous.refusal()),
+            Ok(Some(Objection::UnreadBody(form))) => match exchange.load_body(form)? {
+                Some(wait) => Ok(wait),
                 // The body is loaded now, so this happens at most once for each form.
-                Ok(None) => return self.request(exchange),
-                Err(refusal) => refusal,
+                None => self.request(exchange),
             },
-        };
-        refused::refuse(&self.stats, self.is_shadow, || refusal)
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
+        }
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
@@ -349,12 +318,6 @@ impl Authorize {
         let named = methods.iter().flatten().filter_map(|method| str::from_utf8(method).ok());
         // Targets usually handle HEAD with their GET handler (RFC 9110, section 9.3.2).
         Ok(named.chain((sent == "HEAD").then_some("GET")).find_map(find))
-    }
-
-    /// Refuses a request, unless the policy is in shadow mode.
-    fn refuse(&self, reason: Reason, scopes: &[Box<str>]) -> Result<Verdict, Refusal> {
-        self.stats.count_reason(reason);
-        refused::refuse(&self.stats, self.is_shadow, || refusal(reason, scopes))
     }
 }
 

@@ -20,7 +20,6 @@ use policy::{
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
     sentence::quoted,
-    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -64,16 +63,16 @@ impl PolicyType for Basic {
     const STAGE: Stage = Stage::Authenticate;
     type Spec = WithShared<Spec>;
 
-    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let identity = Arc::new(shared.compile(name, context, &mut violations));
+        let identity = Arc::new(shared.compile(context.name, &mut violations));
         match (&spec.allow, &spec.users) {
             (Some(_), Some(_)) => {
                 let message = "names consumers, but a policy with users accepts no API keys: for both, write \
                                two policies and combine them with any-of";
-                violations.add(format!("policies.{name}.allow"), message.to_owned());
+                violations.add("allow", message.to_owned());
             }
-            (Some(allow), None) => allow.check(name, &mut violations),
+            (Some(allow), None) => allow.check(&mut violations),
             (None, _) => {}
         }
         let users =
@@ -94,34 +93,19 @@ impl PolicyType for Basic {
 }
 
 impl Policy for Basic {
-    fn name(&self) -> &Name {
-        self.identity.name()
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let checked = self.identity.check_request(exchange, &SOURCES);
-        let (user, password) = match checked.and_then(|()| find(exchange).map_err(refusal)) {
-            Ok(found) => found,
-            Err(refusal) => return self.identity.refuse(exchange, refusal),
-        };
+        self.identity.check_request(exchange, &SOURCES)?;
+        let (user, password) = find(exchange).map_err(refusal)?;
         if let Some(users) = &self.users {
             return self.check_user(exchange, users, user, password);
         }
-        match self.find_consumer(exchange, &user, &password) {
-            Ok(caller) => {
-                self.identity.admit(exchange, caller, &SOURCES);
-                Ok(Verdict::Pass)
-            }
-            Err(reason) => self.identity.refuse(exchange, refusal(reason)),
-        }
+        let caller = self.find_consumer(exchange, &user, &password).map_err(refusal)?;
+        self.identity.admit(exchange, caller, &SOURCES);
+        Ok(Verdict::Pass)
     }
 
     fn declare(&self) -> Declaration {
         self.identity.declare(&SOURCES)
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(self.identity.stats())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -183,7 +167,7 @@ impl Basic {
         }
         let Some(checking) = users.check_hash(user.clone(), password, exchange.client.single()) else {
             let text = "Too many passwords are being checked. Try again later.";
-            return self.identity.refuse(exchange, identity::unavailable(Reason::AuthUnavailable, text));
+            return Err(identity::unavailable(Reason::AuthUnavailable, text));
         };
         let (identity, users) = (self.identity.clone(), users.clone());
         Ok(Verdict::wait(async move {
@@ -202,10 +186,8 @@ fn decide(
     is_right: bool,
 ) -> Result<Verdict, Refusal> {
     let found = users.get(user).filter(|_| is_right).ok_or(Reason::PasswordWrong);
-    match found.and_then(|caller| identity.accept(exchange, caller, &SOURCES)) {
-        Ok(()) => Ok(Verdict::Pass),
-        Err(reason) => identity.refuse(exchange, refusal(reason)),
-    }
+    found.and_then(|caller| identity.accept(exchange, caller, &SOURCES)).map_err(refusal)?;
+    Ok(Verdict::Pass)
 }
 
 /// Returns the user name and the password of a request.

@@ -12,8 +12,6 @@ use policy::{
     credential_source::CredentialSource,
     csrf,
     exchange::{Exchange, Verdict},
-    refused,
-    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -70,7 +68,6 @@ const SOURCES: [CredentialSource; 1] = [CredentialSource::Certificate];
 #[derive(Debug)]
 pub(crate) struct ClientCertificatePolicy {
     name: Name,
-    stats: Arc<PolicyStats>,
     allow: Option<Allow>,
     consumer: Option<ConsumerBy>,
 }
@@ -82,10 +79,10 @@ impl PolicyType for ClientCertificatePolicy {
     const EXPLAIN: Explain = Explain::Unable("it needs the client's certificate");
     type Spec = Spec;
 
-    fn build(name: &Name, mut spec: Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(mut spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if let Some(allow) = &mut spec.allow {
-            check(name, allow, &mut violations);
+            check(allow, &mut violations);
             allow.fingerprints = allow.fingerprints.iter().map(|text| text.to_ascii_lowercase()).collect();
             // An invalid stored subject just matches no client; it must not block the whole config.
             allow.subjects =
@@ -93,8 +90,7 @@ impl PolicyType for ClientCertificatePolicy {
         }
         violations.into_result()?;
         Ok(Arc::new(ClientCertificatePolicy {
-            name: name.clone(),
-            stats: context.stats(),
+            name: context.name.clone(),
             allow: spec.allow,
             consumer: spec.consumer,
         }))
@@ -121,26 +117,25 @@ fn check_subjects(name: &Name, policy: &model::Policy) -> Vec<Violation> {
     violations.collect()
 }
 
-fn check(name: &Name, allow: &Allow, violations: &mut Violations) {
-    let path = format!("policies.{name}.allow");
+fn check(allow: &Allow, violations: &mut Violations) {
     let lists =
         [("subjects", &allow.subjects), ("names", &allow.names), ("fingerprints", &allow.fingerprints)];
     if lists.iter().all(|(_, list)| list.is_empty()) {
         violations
-            .add(path.clone(), "would refuse every request: name subjects, names or fingerprints".to_owned());
+            .add("allow", "would refuse every request: name subjects, names or fingerprints".to_owned());
     }
     for (field, list) in lists.into_iter().filter(|(_, list)| list.len() > ENTRIES_MAX) {
         let message = format!("has {} entries; at most {ENTRIES_MAX} are allowed", list.len());
-        violations.add(format!("{path}.{field}"), message);
+        violations.add(format!("allow.{field}"), message);
     }
     for text in &allow.names {
         if !matches!(text.split_once(':'), Some(("dns" | "uri" | "email", rest)) if !rest.is_empty()) {
-            violations.add(format!("{path}.names"), format!("{text:?} must begin with dns:, uri: or email:"));
+            violations.add("allow.names", format!("{text:?} must begin with dns:, uri: or email:"));
         }
     }
     for text in &allow.fingerprints {
         if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            violations.add(format!("{path}.fingerprints"), format!("{text:?} is not 64 hexadecimal digits"));
+            violations.add("allow.fingerprints", format!("{text:?} is not 64 hexadecimal digits"));
         }
     }
 }
@@ -166,8 +161,12 @@ fn pattern_matches(pattern: &str, name: &str) -> bool {
     }
 }
 
-impl ClientCertificatePolicy {
-    fn decide(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+impl Policy for ClientCertificatePolicy {
+    fn declare(&self) -> Declaration {
+        Declaration { credentials: SOURCES.to_vec(), requires_credential: true, ..Declaration::default() }
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let refuse = |reason| {
             let text = "The request needs a client certificate that is allowed for it.";
             Refusal::new(Code::Denied, reason, text)
@@ -194,26 +193,8 @@ impl ClientCertificatePolicy {
         let (name, consumer) = found.ok_or_else(|| refuse(Reason::ConsumerUnknown))?;
         let mut caller = exchange.caller.clone().unwrap_or_default();
         caller.identify(name, consumer).map_err(refuse)?;
-        exchange.set_caller(caller, self.name());
+        exchange.set_caller(caller, &self.name);
         Ok(Verdict::Pass)
-    }
-}
-
-impl Policy for ClientCertificatePolicy {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn declare(&self) -> Declaration {
-        Declaration { credentials: SOURCES.to_vec(), requires_credential: true, ..Declaration::default() }
-    }
-
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        refused::count(&self.stats, self.decide(exchange))
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -269,9 +250,9 @@ mod tests {
             (format!(r#","allow":{{"fingerprints":["{}"]}}"#, "0".repeat(64)), false),
         ] {
             let built = KIT.policy(&format!(r#"{{"type":"client-certificate"{allow}}}"#)).unwrap();
-            let ran = run(&*built, |exchange| exchange.certificate = Some(certificate));
+            let ran = run(&built, |exchange| exchange.certificate = Some(certificate));
             assert_eq!(ran.is_ok(), passes, "{allow}");
-            let none = run(&*built, |_| ()).unwrap_err();
+            let none = run(&built, |_| ()).unwrap_err();
             assert_eq!((none.code, none.reason), (Code::Denied, Reason::CertificateMissing));
         }
     }
@@ -286,7 +267,7 @@ mod tests {
             ("CN=Acme, Inc.", false),
         ] {
             let doc = format!(r#"{{"type":"client-certificate","allow":{{"subjects":["{subject}"]}}}}"#);
-            let ran = run(&*KIT.policy(&doc).unwrap(), |exchange| exchange.certificate = Some(certificate));
+            let ran = run(&KIT.policy(&doc).unwrap(), |exchange| exchange.certificate = Some(certificate));
             assert_eq!(ran.is_ok(), passes, "{subject}");
             let spec: model::Policy = serde_json::from_str(&doc).unwrap();
             let violations = check_subjects(&Name::new("p").unwrap(), &spec);
@@ -298,7 +279,7 @@ mod tests {
     fn pages_of_other_origins_can_not_open_websockets_with_the_certificate() {
         let certificate = new_certificate("acme", "a.example", "uri:a");
         let built = KIT.policy(r#"{"type":"client-certificate"}"#).unwrap();
-        let ran = run(&*built, |exchange| {
+        let ran = run(&built, |exchange| {
             exchange.certificate = Some(certificate);
             exchange.headers.insert("origin", HeaderValue::from_static("https://evil.example"));
             exchange.headers.insert("sec-websocket-key", HeaderValue::from_static("a"));
@@ -312,7 +293,7 @@ mod tests {
         certificate.info.not_after_s = 1;
         let certificate: &'static _ = Box::leak(Box::new(certificate));
         let built = KIT.policy(r#"{"type":"client-certificate"}"#).unwrap();
-        let refusal = run(&*built, |exchange| exchange.certificate = Some(certificate)).unwrap_err();
+        let refusal = run(&built, |exchange| exchange.certificate = Some(certificate)).unwrap_err();
         assert_eq!(refusal.reason, Reason::CertificateExpired);
     }
 
@@ -332,7 +313,7 @@ mod tests {
             let mut who = None;
             let ran = run_in(
                 &plan,
-                &*built,
+                &built,
                 |exchange| exchange.certificate = Some(certificate),
                 |exchange| {
                     let caller = exchange.caller.as_ref();

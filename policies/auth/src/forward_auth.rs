@@ -23,7 +23,6 @@ use policy::{
     exchange::{Exchange, Verdict},
     facts,
     outbound::Outcome,
-    stats::PolicyStats,
 };
 
 use self::{
@@ -78,10 +77,10 @@ impl PolicyType for ForwardAuthPolicy {
     const EXPLAIN: Explain = Explain::Unable("it would call an upstream: see `gwctl route try`");
     type Spec = WithShared<Spec>;
 
-    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let compiled = spec.compile(&format!("policies.{name}"), &mut violations);
-        let identity = shared.compile(name, context, &mut violations);
+        let compiled = spec.compile(&mut violations);
+        let identity = shared.compile(context.name, &mut violations);
         let (service, decisions) = violations.require(compiled)?;
         Ok(Arc::new(ForwardAuthPolicy(Arc::new(ForwardAuth { identity, service, decisions }))))
     }
@@ -96,10 +95,6 @@ impl PolicyType for ForwardAuthPolicy {
 }
 
 impl Policy for ForwardAuthPolicy {
-    fn name(&self) -> &Name {
-        self.0.identity.name()
-    }
-
     fn declare(&self) -> Declaration {
         let Service { send, take, client_headers, .. } = &self.0.service;
         let sent = send.clone().unwrap_or_else(|| vec![header::AUTHORIZATION, header::COOKIE]);
@@ -111,7 +106,7 @@ impl Policy for ForwardAuthPolicy {
             credentials: credentials.into_iter().map(CredentialSource::Header).collect(),
             // The service decides which credentials it needs.
             requires_credential: false,
-            delegates_authentication: !self.0.identity.is_shadow(),
+            delegates_authentication: true,
             hides_credential: false,
             response_headers: client_headers.clone(),
             ..declaration
@@ -120,13 +115,8 @@ impl Policy for ForwardAuthPolicy {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let policy = self.0.clone();
-        if let Err(refusal) = policy.identity.check_request(exchange, &[]) {
-            return policy.refuse(exchange, refusal);
-        }
-        let readings = match auth_request::readings(exchange) {
-            Ok(readings) => readings,
-            Err(refusal) => return policy.refuse(exchange, refusal),
-        };
+        policy.identity.check_request(exchange, &[])?;
+        let readings = auth_request::readings(exchange)?;
         // Ambiguous requests skip the cache, whose key covers only the literal method and path.
         let decisions = policy.decisions.as_ref().filter(|_| readings.len() == 1);
         let digest = decisions.and_then(|decisions| decisions.digest(exchange));
@@ -135,20 +125,14 @@ impl Policy for ForwardAuthPolicy {
         }
         let mut calls = Vec::new();
         for (method, path) in readings {
-            match policy.service.auth_request(exchange, &method, path) {
-                Ok(request) => calls.push(exchange.outbound.send(&policy.service.upstream, request)),
-                Err(refusal) => return policy.refuse(exchange, refusal),
-            }
+            let request = policy.service.auth_request(exchange, &method, path)?;
+            calls.push(exchange.outbound.send(&policy.service.upstream, request));
         }
         Ok(Verdict::wait(async move {
             let answered = tokio::time::timeout(policy.service.timeout, call_sequentially(calls)).await;
             let outcome = answered.unwrap_or(Err(Reason::ResponseTimeout));
             move |exchange: &mut Exchange<'_>| policy.decide(exchange, outcome, digest)
         }))
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(self.0.identity.stats())
     }
 }
 
@@ -201,16 +185,12 @@ impl ForwardAuth {
                 self.accept(exchange, &approval)
             }
             Ok(mut response) if is_denial(response.status()) => {
-                if self.identity.record_refusal(exchange, Reason::RuleDenied) {
-                    exchange.remove_headers(&self.service.take);
-                    return Ok(Verdict::Pass);
-                }
                 headers::clean_response(response.headers_mut(), false);
-                Ok(Verdict::respond(response))
+                Ok(Verdict::Deny(Reason::RuleDenied, Box::new(response)))
             }
             Ok(_) | Err(_) => {
                 let text = "It can't be checked now whether the request is allowed. Try again later.";
-                self.refuse(exchange, identity::unavailable(Reason::AuthUnavailable, text))
+                Err(identity::unavailable(Reason::AuthUnavailable, text))
             }
         }
     }
@@ -234,16 +214,8 @@ impl ForwardAuth {
         for (name, value) in &approval.taken {
             exchange.headers.append_line(name.clone(), value.clone());
         }
-        match self.identity.accept(exchange, &approval.identity, &[]) {
-            Ok(()) => Ok(Verdict::Pass),
-            Err(reason) => self.refuse(exchange, identity::denied(reason)),
-        }
-    }
-
-    fn refuse(&self, exchange: &mut Exchange<'_>, refusal: Refusal) -> Result<Verdict, Refusal> {
-        // In shadow mode, the request passes.
-        exchange.remove_headers(&self.service.take);
-        self.identity.refuse(exchange, refusal)
+        self.identity.accept(exchange, &approval.identity, &[]).map_err(identity::denied)?;
+        Ok(Verdict::Pass)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Such a policy has a [`WithShared`] as its config, and compiles the shared fields with
 //! `SharedFields::compile`. The resulting [`Identity`] maps a credential's claims to a cacheable
-//! [`ClaimedIdentity`], and accepts or refuses requests.
+//! [`ClaimedIdentity`], and accepts requests.
 
 mod allow;
 mod binding;
@@ -18,12 +18,11 @@ use expression::{Program, Template};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
 use policy::{
-    Declaration, ProviderOutage, Reason, Refusal,
+    Declaration, Reason, Refusal,
     caller::Caller,
     credential_source::{self, CredentialSource},
     csrf,
-    exchange::{Exchange, Verdict},
-    stats::PolicyStats,
+    exchange::Exchange,
 };
 
 use self::claims::ConsumerClaim;
@@ -42,13 +41,11 @@ const RETRY_AFTER: HeaderValue = HeaderValue::from_static("5");
 #[derive(Debug)]
 pub(super) struct Identity {
     name: Name,
-    stats: Arc<PolicyStats>,
     consumer: Option<Program>,
     groups: Option<Program>,
     headers: Vec<(HeaderName, Template)>,
     header_names: Arc<[HeaderName]>,
     hides_credential: bool,
-    is_shadow: bool,
     /// The maximum time since a quorum last confirmed the config. `None` if there is no limit.
     confirmed_within: Option<Duration>,
 }
@@ -59,30 +56,15 @@ impl Identity {
         &self.name
     }
 
-    /// The policy's statistics.
-    pub(super) fn stats(&self) -> &Arc<PolicyStats> {
-        &self.stats
-    }
-
     /// Declares a policy that needs a credential in one of these sources.
     pub(super) fn declare(&self, sources: &[CredentialSource]) -> Declaration {
         Declaration {
             credentials: sources.to_vec(),
-            requires_credential: !self.is_shadow,
+            requires_credential: true,
             hides_credential: self.hides_credential,
             identity_headers: self.header_names.to_vec(),
             ..Declaration::default()
         }
-    }
-
-    /// True in shadow mode, where refusals are only counted.
-    pub(super) fn is_shadow(&self) -> bool {
-        self.is_shadow
-    }
-
-    /// Adapts an outage to this policy. In shadow mode, no request fails.
-    pub(super) fn weigh(&self, outage: ProviderOutage) -> ProviderOutage {
-        ProviderOutage { fails_requests: outage.fails_requests && !self.is_shadow(), ..outage }
     }
 
     /// Checks that a credential may be used for this request, before the credential is verified.
@@ -157,29 +139,6 @@ impl Identity {
             credential_source::forward(sources, exchange);
         }
         exchange.set_caller(caller, &self.name);
-        self.stats.admit();
-    }
-
-    /// Refuses a request. In shadow mode, the request passes without a caller.
-    pub(super) fn refuse(&self, exchange: &mut Exchange<'_>, refusal: Refusal) -> Result<Verdict, Refusal> {
-        match self.record_refusal(exchange, refusal.reason) {
-            true => Ok(Verdict::Pass),
-            false => Err(refusal),
-        }
-    }
-
-    /// Counts a refusal. Returns `true` if the request passes nevertheless, without a caller, because the
-    /// policy is in shadow mode.
-    pub(super) fn record_refusal(&self, exchange: &mut Exchange<'_>, reason: Reason) -> bool {
-        self.stats.count_reason(reason);
-        if self.is_shadow {
-            tracing::debug!(policy = %self.name, reason = reason.as_str(), "the policy would refuse a request");
-            self.stats.would_refuse();
-            exchange.remove_headers(&self.header_names);
-        } else {
-            self.stats.refuse();
-        }
-        self.is_shadow
     }
 }
 

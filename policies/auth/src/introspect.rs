@@ -23,7 +23,6 @@ use policy::{
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
     sentence::{list, quoted, span},
-    stats::PolicyStats,
 };
 
 use self::{
@@ -69,10 +68,10 @@ impl PolicyType for IntrospectPolicy {
     const STAGE: Stage = Stage::Authenticate;
     type Spec = WithShared<Spec>;
 
-    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let identity = shared.compile(name, context, &mut violations);
-        let introspect = spec.compile(name, identity, context, &mut violations);
+        let identity = shared.compile(context.name, &mut violations);
+        let introspect = spec.compile(identity, context, &mut violations);
         Ok(Arc::new(IntrospectPolicy(Arc::new(violations.require(introspect)?))))
     }
 
@@ -90,40 +89,28 @@ impl PolicyType for IntrospectPolicy {
 }
 
 impl Policy for IntrospectPolicy {
-    fn name(&self) -> &Name {
-        self.0.identity.name()
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        match self.0.identity.check_request(exchange, &self.0.sources) {
-            Ok(()) if self.0.needs_discovery(exchange) => {
-                let policy = self.0.clone();
-                let fetching =
-                    policy.provider.fetch_endpoints(exchange.client.single(), &policy.providers.waiting);
-                Ok(Verdict::wait(async move {
-                    fetching.await;
-                    move |exchange: &mut Exchange<'_>| policy.decide(exchange)
-                }))
-            }
-            Ok(()) => self.0.decide(exchange),
-            Err(refusal) => self.0.identity.refuse(exchange, refusal),
+        self.0.identity.check_request(exchange, &self.0.sources)?;
+        if !self.0.needs_discovery(exchange) {
+            return self.0.decide(exchange);
         }
+        let policy = self.0.clone();
+        let fetching = policy.provider.fetch_endpoints(exchange.client.single(), &policy.providers.waiting);
+        Ok(Verdict::wait(async move {
+            fetching.await;
+            move |exchange: &mut Exchange<'_>| policy.decide(exchange)
+        }))
     }
 
     fn declare(&self) -> Declaration {
         self.0.identity.declare(&self.0.sources)
     }
 
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(self.0.identity.stats())
-    }
-
     fn provider_outage(&self) -> Option<ProviderOutage> {
-        let outage = match self.0.endpoint() {
+        match self.0.endpoint() {
             Some(url) => self.0.provider.endpoint_outage(&url),
             None => self.0.provider.fetch_outage(),
-        };
-        outage.map(|outage| self.0.identity.weigh(outage))
+        }
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -163,8 +150,8 @@ impl Introspect {
     fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let token = match credential_source::find(&self.sources, exchange) {
             Ok(token) if token.len() <= TOKEN_BYTES_MAX => token.into_owned(),
-            Ok(_) => return self.refuse(exchange, Reason::TokenMalformed),
-            Err(problem) => return self.refuse(exchange, problem.with_token()),
+            Ok(_) => return Err(token::refusal(Reason::TokenMalformed)),
+            Err(problem) => return Err(token::refusal(problem.with_token())),
         };
         let key = token::digest(&token);
         let last = match self.answers.get(&key) {
@@ -176,7 +163,7 @@ impl Introspect {
         // differ.
         let own_claims = Token::read(&token).and_then(|mut token| token.claims());
         if own_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
-            return self.refuse(exchange, Reason::TokenUnsupported);
+            return Err(token::refusal(Reason::TokenUnsupported));
         }
         let Some(request) = self.introspection_request(&token) else {
             return self.finish_without_provider(exchange, last.as_deref());
@@ -284,10 +271,7 @@ impl Introspect {
             }
             Answer::Accepted { identity, .. } => self.identity.accept(exchange, identity, &self.sources),
         };
-        match outcome {
-            Ok(()) => Ok(Verdict::Pass),
-            Err(reason) => self.refuse(exchange, reason),
-        }
+        outcome.map(|()| Verdict::Pass).map_err(token::refusal)
     }
 
     /// Falls back to the cached answer, if not too old, while the provider is unreachable.
@@ -298,12 +282,8 @@ impl Introspect {
     ) -> Result<Verdict, Refusal> {
         match last {
             Some(answer) => self.finish(exchange, answer),
-            None => self.refuse(exchange, Reason::KeysUnavailable),
+            None => Err(token::refusal(Reason::KeysUnavailable)),
         }
-    }
-
-    fn refuse(&self, exchange: &mut Exchange<'_>, reason: Reason) -> Result<Verdict, Refusal> {
-        self.identity.refuse(exchange, token::refusal(reason))
     }
 
     /// Explains why a request's token was refused.

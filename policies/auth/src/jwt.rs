@@ -24,7 +24,6 @@ use policy::{
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
-    stats::PolicyStats,
 };
 
 use self::spec::Spec;
@@ -44,6 +43,8 @@ struct Jwt {
     rules: Rules,
     identity: Identity,
     providers: Arc<Providers>,
+    /// False in shadow mode, which must not delay clients.
+    waits_for_keys: bool,
 }
 
 /// A shared handle to the policy. A waiting request holds it, because the Plan may be dropped
@@ -78,17 +79,18 @@ impl PolicyType for JwtPolicy {
     const PATHS: &'static [&'static str] = &["/.well-known/oauth-"];
     type Spec = WithShared<Spec>;
 
-    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
         let providers = Providers::from_context(context);
         let mut violations = Violations::default();
         // The cluster issues tokens for consumers.
         let shared = if spec.is_own_issuer() { shared.with_consumer("claims.sub") } else { shared };
-        let identity = shared.compile(name, context, &mut violations);
-        let rules = spec.compile(&format!("policies.{name}"), &providers, context.config, &mut violations);
+        let identity = shared.compile(context.name, &mut violations);
+        let rules = spec.compile(&providers, context.config, &mut violations);
         let rules = violations.require(rules)?;
         let number = NEXT_NUMBER.fetch_add(1, Relaxed);
-        Ok(Arc::new(JwtPolicy(Arc::new(Jwt { number, rules, identity, providers }))))
+        let waits_for_keys = !context.is_shadow || context.is_trial();
+        Ok(Arc::new(JwtPolicy(Arc::new(Jwt { number, rules, identity, providers, waits_for_keys }))))
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {
@@ -109,28 +111,18 @@ impl PolicyType for JwtPolicy {
 }
 
 impl Policy for JwtPolicy {
-    fn name(&self) -> &Name {
-        self.0.identity.name()
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        match self.0.identity.check_request(exchange, &self.0.rules.sources) {
-            Ok(()) => self.0.decide(exchange, 1),
-            Err(refusal) => self.0.identity.refuse(exchange, refusal),
-        }
+        self.0.identity.check_request(exchange, &self.0.rules.sources)?;
+        self.0.decide(exchange, 1)
     }
 
     fn declare(&self) -> Declaration {
         self.0.identity.declare(&self.0.rules.sources)
     }
 
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(self.0.identity.stats())
-    }
-
     fn provider_outage(&self) -> Option<ProviderOutage> {
         let Keys::Provider(provider) = &self.0.rules.keys else { return None };
-        provider.fetch_outage().map(|outage| self.0.identity.weigh(outage))
+        provider.fetch_outage()
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -193,24 +185,24 @@ impl Jwt {
             {
                 (provider, Some(seen), Reason::TokenSignature, Reason::TokenSignature)
             }
-            (Problem::WrongSignature(_), _) => return self.refuse(exchange, Reason::TokenSignature),
-            (Problem::UnknownKey(_), _) => return self.refuse(exchange, Reason::TokenKeyUnknown),
-            (Problem::Refused(reason), _) => return self.refuse(exchange, reason),
+            (Problem::WrongSignature(_), _) => return Err(self.refusal(Reason::TokenSignature)),
+            (Problem::UnknownKey(_), _) => return Err(self.refusal(Reason::TokenKeyUnknown)),
+            (Problem::Refused(reason), _) => return Err(self.refusal(reason)),
         };
         match provider.refresh(seen, exchange.client.single(), &self.providers.waiting) {
             Refresh::Changed if checks < CHECKS_MAX => self.decide(exchange, checks + 1),
-            Refresh::Wait(fetched) if checks < CHECKS_MAX && !self.identity.is_shadow() => {
+            Refresh::Wait(fetched) if checks < CHECKS_MAX && self.waits_for_keys => {
                 let policy = self.clone();
                 Ok(Verdict::wait(async move {
                     let is_fetched = fetched.await;
                     move |exchange: &mut Exchange<'_>| match is_fetched {
                         true => policy.decide(exchange, checks + 1),
-                        false => policy.refuse(exchange, failed),
+                        false => Err(policy.refusal(failed)),
                     }
                 }))
             }
-            Refresh::TooSoon => self.refuse(exchange, too_soon),
-            _ => self.refuse(exchange, failed),
+            Refresh::TooSoon => Err(self.refusal(too_soon)),
+            _ => Err(self.refusal(failed)),
         }
     }
 
@@ -222,15 +214,15 @@ impl Jwt {
         issued_s.is_some_and(|issued_s| issued_s.saturating_add(LEEWAY_S) > provider.fetched_s())
     }
 
-    /// Refuses a request. The response tells the client where to get a token.
-    fn refuse(&self, exchange: &mut Exchange<'_>, reason: Reason) -> Result<Verdict, Refusal> {
+    /// Returns the refusal for a reason. It tells the client where to get a token.
+    fn refusal(&self, reason: Reason) -> Refusal {
         let mut refusal = token::refusal(reason);
         for (_, challenge) in refusal.headers.iter_mut().filter(|(name, _)| *name == header::WWW_AUTHENTICATE)
         {
             let extended = self.rules.metadata.as_deref().and_then(|with| resource::extend(challenge, with));
             *challenge = extended.unwrap_or_else(|| challenge.clone());
         }
-        self.identity.refuse(exchange, refusal)
+        refusal
     }
 
     /// Accepts a request with a valid token, if the caller may use it here.

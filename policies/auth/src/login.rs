@@ -45,7 +45,6 @@ use policy::{
     cluster::{Cluster, ControlPlane},
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
-    stats::PolicyStats,
 };
 use prometheus::proto::MetricType;
 
@@ -89,6 +88,7 @@ struct Login {
     refreshes: Refreshes,
     warnings: Warnings,
     counts: Arc<LoginCounts>,
+    is_shadow: bool,
 }
 
 /// Limits for log lines that unauthenticated clients can cause.
@@ -127,10 +127,10 @@ impl PolicyType for LoginPolicy {
     const PRIVATE_COOKIES: &'static [&'static str] = &[cookies::PREFIX, cookies::SCOPED_PREFIX];
     type Spec = WithShared<Spec>;
 
-    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let identity = shared.compile(name, context, &mut violations);
-        let login = spec.compile(name, identity, context, &mut violations);
+        let identity = shared.compile(context.name, &mut violations);
+        let login = spec.compile(identity, context, &mut violations);
         Ok(Arc::new(LoginPolicy(Arc::new(violations.require(login)?))))
     }
 
@@ -170,14 +170,10 @@ impl PolicyType for LoginPolicy {
 }
 
 impl Policy for LoginPolicy {
-    fn name(&self) -> &Name {
-        self.0.identity.name()
-    }
-
     fn provider_outage(&self) -> Option<ProviderOutage> {
         let provider = &self.0.provider;
         let of_tokens = provider.endpoints().and_then(|all| provider.endpoint_outage(all.token.as_deref()?));
-        of_tokens.or_else(|| provider.fetch_outage()).map(|outage| self.0.identity.weigh(outage))
+        of_tokens.or_else(|| provider.fetch_outage())
     }
 
     fn declare(&self) -> Declaration {
@@ -186,26 +182,24 @@ impl Policy for LoginPolicy {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let login = &self.0;
-        let own =
-            exchange.path.strip_prefix("/.auth/").and_then(|path| path.strip_prefix(self.name().as_str()));
-        match own {
-            Some("/callback") => return login.finish(exchange),
-            Some("/logout") => return login.log_out(exchange),
-            Some("/backchannel-logout") => return login.log_out_by_provider(exchange),
-            _ => {}
+        let own = exchange
+            .path
+            .strip_prefix("/.auth/")
+            .and_then(|path| path.strip_prefix(login.identity.name().as_str()));
+        if let Some(own @ ("/callback" | "/logout" | "/backchannel-logout")) = own {
+            exchange.exempt_decision();
+            return match own {
+                "/callback" => login.finish(exchange),
+                "/logout" => login.log_out(exchange),
+                _ => login.log_out_by_provider(exchange),
+            };
         }
-        if let Err(refusal) = login.identity.check_request(exchange, &login.sources) {
-            return login.identity.refuse(exchange, refusal);
-        }
+        login.identity.check_request(exchange, &login.sources)?;
         match login.session(exchange) {
             Ok(open) if open.session.needs_refresh(exchange.now_s()) => login.refresh(exchange, open),
             Ok(open) => login.admit(exchange, open, false),
             Err(problem) => login.decide_without_session(exchange, problem),
         }
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(self.0.identity.stats())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -284,9 +278,7 @@ impl Login {
     ) -> Result<Verdict, Refusal> {
         let OpenSession { mut session, caller } = open;
         let found = self.identity.read_token(AccessToken { rotating_key: self.newest_key.clone(), ..caller });
-        if let Err(reason) = self.identity.accept(exchange, &found, &[]) {
-            return self.identity.refuse(exchange, identity::denied(reason));
-        }
+        self.identity.accept(exchange, &found, &[]).map_err(identity::denied)?;
         let tokens = session.tokens.as_ref().filter(|_| self.rules.forwards_token);
         let token = tokens.and_then(|tokens| tokens.access.as_ref());
         if let Some(mut value) = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok())
@@ -336,16 +328,14 @@ impl Login {
         exchange: &mut Exchange<'_>,
         problem: SessionProblem,
     ) -> Result<Verdict, Refusal> {
-        if !self.identity.is_shadow() && site::is_navigation(exchange) {
-            self.identity.stats().refuse();
-            self.identity.stats().count_reason(Reason::SessionMissing);
+        if !self.is_shadow && site::is_navigation(exchange) {
             return self.ask_to_log_in(exchange, problem);
         }
         let text = "The request has no login session, or its session has expired. Open a page of this site to log in.";
         let mut refusal = Refusal::new(Code::Unauthenticated, Reason::SessionMissing, text);
         // RFC 9110, section 15.5.2. Browsers show no dialog for a scheme that they don't know.
         refusal.headers.push((header::WWW_AUTHENTICATE, NO_SESSION));
-        self.identity.refuse(exchange, refusal)
+        Err(refusal)
     }
 
     /// Calls `next` with the endpoints of the provider. Waits if they are not known yet. `next` gets empty
@@ -406,9 +396,16 @@ fn redirect(to: &str, cookies: impl IntoIterator<Item = HeaderValue>) -> Result<
 }
 
 /// Answers a request with a response that also sets cookies.
-fn respond(mut response: Response<ResponseBody>, cookies: impl IntoIterator<Item = HeaderValue>) -> Verdict {
+fn respond(response: Response<ResponseBody>, cookies: impl IntoIterator<Item = HeaderValue>) -> Verdict {
+    Verdict::Respond(with_cookies(response, cookies))
+}
+
+fn with_cookies(
+    mut response: Response<ResponseBody>,
+    cookies: impl IntoIterator<Item = HeaderValue>,
+) -> Box<Response<ResponseBody>> {
     for cookie in cookies {
         response.headers_mut().append_line(header::SET_COOKIE, cookie);
     }
-    Verdict::respond(response)
+    Box::new(response)
 }

@@ -15,7 +15,7 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Config, Consumer, Name, policy::CredentialUse, route::PathMatch};
 use policy::{
     BuildContext, BuildResult, Content, Policy, PolicyRoute, PolicyType, Reason, Refusal, ResponseBody,
-    Stage,
+    Shadow, Stage,
     exchange::{Exchange, Verdict},
 };
 use serde::Serialize;
@@ -32,7 +32,6 @@ const FORM_BYTES_MAX: usize = 8 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct TokenIssuer {
-    name: Name,
     issuer: Box<str>,
     audience: Box<[Box<str>]>,
     allow: Option<Allow>,
@@ -45,16 +44,17 @@ impl PolicyType for TokenIssuer {
     const NAME: &'static str = "token-issuer";
     const EXAMPLE: &'static str = "{host: api.example, audience: [shop-api]}";
     const STAGE: Stage = Stage::Authenticate;
+    const SHADOW: Shadow = Shadow::Absent;
     const NEEDS_NO_ROUTE: Option<&'static str> = Some("name a jwt policy that accepts its tokens");
     const PATHS: &'static [&'static str] = &["/.auth/", "/.well-known/oauth-"];
     const OVERRIDABLE: &'static [&'static str] = &["scopes", "lifetime"];
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let name = context.name;
         let terms = spec.compile(name, context.config)?;
         let keys = context.config.map(|config| keys::signing_keys(config, name)).unwrap_or_default();
         Ok(Arc::new(TokenIssuer {
-            name: name.clone(),
             issuer: issuer(&spec.host, name).into(),
             audience: spec.audience.into_iter().map(Box::from).collect(),
             allow: spec.allow,
@@ -141,10 +141,6 @@ enum TokenError {
 }
 
 impl Policy for TokenIssuer {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if exchange.method != Method::POST {
             let mut response = refusal(TokenError::Request("Send a POST request."));

@@ -4,14 +4,12 @@ use std::sync::Arc;
 
 use cache::status::CACHE_STATUS;
 use gateway_core::message::changed_body::ChangeVersion;
-use model::Name;
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, LogField, Policy, PolicyType, Refusal, Stage,
+    BuildContext, BuildResult, Declaration, Error, LogField, Policy, PolicyType, Refusal, Shadow, Stage,
     StartContext, StateMap, Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
     exchange::{Exchange, Verdict},
-    stats::PolicyStats,
 };
 
 use crate::{
@@ -30,19 +28,19 @@ impl PolicyType for CachePolicy {
     const NAME: &'static str = TYPE_NAME;
     const EXAMPLE: &'static str = r#"{ttl: {"200": 30s, "404": 5s}}"#;
     const STAGE: Stage = Stage::Cache;
+    const SHADOW: Shadow = Shadow::Absent;
     const IS_FOR_STEPS: bool = true;
     const ONE_PER_ROUTE: Option<&'static str> = Some("of type cache");
     const LOG_FIELDS: &'static [LogField] = &[OUTCOME];
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let settings = spec.compile(&format!("policies.{name}"), &mut violations);
+        let settings = spec.compile(&mut violations);
         violations.into_result()?;
-        let stats = context.stats();
         let version = ChangeVersion::new(&context.fields_json()).number();
-        let (counts, node) = (stats.extension(), context.state());
-        let cache = Cache { name: name.clone(), version, settings, stats, counts, node };
+        let (counts, node) = (context.stats.extension(), context.state());
+        let cache = Cache { name: context.name.clone(), version, settings, counts, node };
         Ok(Arc::new(CachePolicy(Arc::new(cache))))
     }
 
@@ -64,10 +62,6 @@ impl PolicyType for CachePolicy {
 }
 
 impl Policy for CachePolicy {
-    fn name(&self) -> &Name {
-        &self.0.name
-    }
-
     fn declare(&self) -> Declaration {
         let settings = &self.0.settings;
         let varies_by = settings.owners.iter().filter_map(|owner| match owner {
@@ -86,9 +80,5 @@ impl Policy for CachePolicy {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         self.0.request(exchange)
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.0.stats)
     }
 }

@@ -13,7 +13,7 @@ mod wait;
 use std::sync::Arc;
 
 use model::Name;
-use policy::{LogField, stats::PolicyStats};
+use policy::LogField;
 
 use crate::{
     node::{NodeCache, metrics::CacheCounts},
@@ -30,7 +30,6 @@ pub(crate) struct Cache {
     /// A digest of the settings.
     pub(crate) version: u64,
     pub(crate) settings: Settings,
-    pub(crate) stats: Arc<PolicyStats>,
     pub(crate) counts: Arc<CacheCounts>,
     pub(crate) node: Arc<NodeCache>,
 }

@@ -189,23 +189,23 @@ fn yes() -> bool {
 
 impl Spec {
     /// Reports values that make no sense, or that exceed a limit.
-    fn check(&self, path: &str, violations: &mut Violations) {
+    fn check(&self, violations: &mut Violations) {
         if self.overrides && self.ttl.is_empty() {
             let message = "needs ttl: without it, no response would be stored";
-            violations.add(format!("{path}.override"), message.to_owned());
+            violations.add("override", message.to_owned());
         }
         if !(0.0..=1.0).contains(&self.heuristic) {
-            violations.add(format!("{path}.heuristic"), "must be 0 to 1".to_owned());
+            violations.add("heuristic", "must be 0 to 1".to_owned());
         }
         if self.max > BYTES_MAX {
-            violations.add(format!("{path}.max"), "may be at most 1GiB".to_owned());
+            violations.add("max", "may be at most 1GiB".to_owned());
         }
         if self.partition_after < PARTITION_AFTER_MIN {
-            violations.add(format!("{path}.partition_after"), "must be 5s or more".to_owned());
+            violations.add("partition_after", "must be 5s or more".to_owned());
         }
         if !self.query.ignore.is_empty() && !self.query.only.is_empty() {
             let message = "excludes only: name the parameters that count, or the others";
-            violations.add(format!("{path}.query.ignore"), message.to_owned());
+            violations.add("query.ignore", message.to_owned());
         }
         let lists = [
             ("by", self.by.0.len()),
@@ -214,27 +214,26 @@ impl Spec {
             ("query.only", self.query.only.len()),
         ];
         for (field, _) in lists.into_iter().filter(|(_, length)| *length > LIST_MAX) {
-            violations.add(format!("{path}.{field}"), format!("may have {LIST_MAX} entries at most"));
+            violations.add(field, format!("may have {LIST_MAX} entries at most"));
         }
     }
 
-    /// Compiles the config. Errors are reported below this path.
-    pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Settings {
-        self.check(path, violations);
-        let ttl = self.ttl.compile(&format!("{path}.ttl"), violations);
+    /// Compiles the config.
+    pub(crate) fn compile(self, violations: &mut Violations) -> Settings {
+        self.check(violations);
+        let ttl = self.ttl.compile("ttl", violations);
         let mut name = |text: &str, path: String| changes::header_name(text, path, violations);
         let owners = self.by.0.iter().filter_map(|one| {
             Some(match one {
                 StoredFor::Consumer => Owner::Consumer,
                 StoredFor::Group => Owner::Group,
                 StoredFor::Subject => Owner::Subject,
-                StoredFor::Header(text) => Owner::Header(name(text, format!("{path}.by"))?),
+                StoredFor::Header(text) => Owner::Header(name(text, "by".to_owned())?),
             })
         });
         let owners: Vec<Owner> = owners.collect();
         let tags = self.tags.iter().enumerate();
-        let tags: Vec<HeaderName> =
-            tags.filter_map(|(at, text)| name(text, format!("{path}.tags[{at}]"))).collect();
+        let tags: Vec<HeaderName> = tags.filter_map(|(at, text)| name(text, format!("tags[{at}]"))).collect();
         let rules = Rules {
             ttl,
             overrides: self.overrides,
@@ -242,10 +241,10 @@ impl Spec {
             heuristic: self.heuristic,
             while_revalidate_s: seconds(
                 self.stale.while_revalidate,
-                format!("{path}.stale.while_revalidate"),
+                "stale.while_revalidate".to_owned(),
                 violations,
             ),
-            if_error_s: seconds(self.stale.if_error, format!("{path}.stale.if_error"), violations),
+            if_error_s: seconds(self.stale.if_error, "stale.if_error".to_owned(), violations),
             cookies: match self.set_cookie {
                 SetCookie::Pass => Cookies::Pass,
                 SetCookie::Strip => Cookies::Strip,

@@ -6,7 +6,6 @@ use model::{Config, Kind, Name, policy::Reference, upstream::Protocol};
 use policy::{
     BuildContext, BuildResult, Declaration, Dependence, Policy, PolicyType, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
-    stats::PolicyStats,
 };
 
 use crate::{
@@ -24,8 +23,8 @@ impl PolicyType for ExtProc {
     const STAGE: Stage = Stage::Process;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        Ok(Arc::new(Self(Arc::new(spec.compile(name, context.stats())?))))
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        Ok(Arc::new(Self(Arc::new(spec.compile(context)?))))
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {
@@ -66,10 +65,6 @@ fn upstream_of(policy: &model::Policy) -> Option<&str> {
 }
 
 impl Policy for ExtProc {
-    fn name(&self) -> &Name {
-        &self.0.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         Ok(request::begin(&self.0, exchange))
     }
@@ -77,9 +72,5 @@ impl Policy for ExtProc {
     fn declare(&self) -> Declaration {
         // A processor may read and change anything.
         Declaration { dependence: Dependence::Request, ..Declaration::default() }
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.0.stats)
     }
 }

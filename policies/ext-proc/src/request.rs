@@ -105,10 +105,7 @@ where
         Content::Unread => {
             Ok(Verdict::read_body(bytes_max, move |exchange| with_body(session, exchange, next)))
         }
-        Content::TooLarge(_) => {
-            session.processor.stats.refuse();
-            Err(Refusal::body_too_large(bytes_max as u64))
-        }
+        Content::TooLarge(_) => Err(Refusal::body_too_large(bytes_max as u64)),
     }
 }
 
@@ -178,7 +175,7 @@ fn replace_body(exchange: &mut Exchange<'_>, body: Bytes) -> Result<(), Refusal>
 
 /// Lets the request continue. `is_streamed` is true if a filter still sends its body to the processor.
 fn pass(session: &Session, exchange: &mut Exchange<'_>, is_streamed: bool) -> Verdict {
-    session.processor.stats.admit();
+    session.pass_request();
     let gets_response = session.mode(Direction::Response) != Mode::None;
     // The hooks also replace the error that follows if the filter stops the request.
     if gets_response || is_streamed {
@@ -195,13 +192,13 @@ fn pass(session: &Session, exchange: &mut Exchange<'_>, is_streamed: bool) -> Ve
 
 /// Refuses the request, or answers it with the processor's response.
 fn end(session: &Session, stop: Stop) -> Decision {
-    let stats = &session.processor.stats;
-    match &stop {
-        Stop::Respond(immediate) if immediate.status.as_u16() < 400 => stats.admit(),
-        _ => stats.refuse(),
-    }
     match stop {
         Stop::Refuse(refusal) => Err(*refusal),
-        Stop::Respond(immediate) => Ok(Verdict::respond(session.response(*immediate))),
+        Stop::Respond(immediate) if immediate.status.as_u16() < 400 => {
+            Ok(Verdict::respond(session.response(*immediate)))
+        }
+        Stop::Respond(immediate) => {
+            Ok(Verdict::Deny(Reason::RuleDenied, Box::new(session.response(*immediate))))
+        }
     }
 }

@@ -119,6 +119,14 @@ impl ResponseHook for ProcessResponse {
             (Phase::Body, Mode::Buffered) => {
                 match buffered_body(response, self.session.processor.bytes_max) {
                     Ok(body) => self.session.send_body(Direction::Response, body, true),
+                    Err(_)
+                        if self.session.processor.is_shadow
+                            && matches!(response.body().content(), Ok(_) | Err(Missing::Larger)) =>
+                    {
+                        self.session.processor.stats.refuse(true);
+                        self.session.finish(Direction::Response);
+                        return None;
+                    }
                     Err(stop) => {
                         self.stop = Some(stop);
                         return None;

@@ -82,6 +82,8 @@ struct State {
     stream: Option<DuplexStream>,
     stop: Option<Stop>,
     is_stop_taken: bool,
+    /// True once the chain has let the request pass.
+    has_passed: bool,
     is_finished: [bool; 2],
     timers: [Option<Pin<Box<Sleep>>>; 2],
     wakers: Arc<Wakers>,
@@ -119,6 +121,7 @@ impl Session {
             stream: Some(DuplexStream::new(exchange.outbound, &processor.upstream, head)),
             stop: None,
             is_stop_taken: false,
+            has_passed: false,
             is_finished: [false; 2],
             timers: [None, None],
             wakers: Arc::default(),
@@ -209,6 +212,11 @@ impl Session {
         }
     }
 
+    /// Records that the request passes. From now on, the session applies shadow mode itself.
+    pub(crate) fn pass_request(&self) {
+        self.state.borrow_mut().has_passed = true;
+    }
+
     /// Returns the reason to stop the exchange, but only once. Later waits still fail with it.
     pub(crate) fn take_stop(&self) -> Option<Stop> {
         let state = &mut *self.state.borrow_mut();
@@ -236,10 +244,14 @@ impl State {
     fn poll_stream(&mut self, processor: &Processor) -> Poll<Result<(), Fault>> {
         if let Some(message) = self.decoder.next_message(&self.budget)? {
             if let Some(immediate) = self.conversation.receive(message)? {
-                if immediate.status.as_u16() >= 400 {
+                let is_refusal = immediate.status.as_u16() >= 400;
+                if is_refusal {
                     processor.stats.count_reason(Reason::RuleDenied);
                 }
                 self.stop = Some(Stop::Respond(Box::new(immediate)));
+                if is_refusal {
+                    self.apply_shadow_mode(processor);
+                }
                 self.close();
             }
             return Poll::Ready(Ok(()));
@@ -289,6 +301,14 @@ impl State {
                     .then(|| Stop::unavailable(Reason::ProcessorFailed))
             }
         };
+        self.apply_shadow_mode(processor);
         self.wakers.wake_by_ref();
+    }
+
+    /// In shadow mode, only counts a refusal that comes too late for the chain.
+    fn apply_shadow_mode(&mut self, processor: &Processor) {
+        if processor.is_shadow && self.has_passed && self.stop.take().is_some() {
+            processor.stats.refuse(true);
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use model::{Name, Violation};
-use policy::{Violations, stats::PolicyStats};
+use policy::{BuildContext, Violations, stats::PolicyStats};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -75,6 +75,7 @@ fn max_default() -> u64 {
 pub(crate) struct Processor {
     pub(crate) name: Name,
     pub(crate) stats: Arc<PolicyStats>,
+    pub(crate) is_shadow: bool,
     pub(crate) upstream: Name,
     /// The modes for the request and for the response.
     pub(crate) modes: [Mode; 2],
@@ -84,12 +85,11 @@ pub(crate) struct Processor {
 }
 
 impl Spec {
-    /// Compiles the config of the policy with this name.
-    pub(crate) fn compile(self, name: &Name, stats: Arc<PolicyStats>) -> Result<Processor, Vec<Violation>> {
+    /// Compiles the config.
+    pub(crate) fn compile(self, context: BuildContext<'_>) -> Result<Processor, Vec<Violation>> {
         let Self { upstream, request, response, timeout, max, on_failure } = self;
         let mut violations = Violations::default();
-        let mut error =
-            |field: &str, text: &str| violations.add(format!("policies.{name}.{field}"), text.to_owned());
+        let mut error = |field: &str, text: &str| violations.add(field, text.to_owned());
         if timeout.is_zero() || timeout > TIMEOUT_MAX {
             error("timeout", "must be 1ms to 1m");
         }
@@ -105,6 +105,7 @@ impl Spec {
             );
         }
         violations.into_result()?;
-        Ok(Processor { name: name.clone(), stats, upstream, modes, timeout, bytes_max, on_failure })
+        let (name, stats, is_shadow) = (context.name.clone(), context.stats.clone(), context.is_shadow);
+        Ok(Processor { name, stats, is_shadow, upstream, modes, timeout, bytes_max, on_failure })
     }
 }

@@ -22,9 +22,8 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
-use model::Name;
 use policy::{
-    BuildContext, BuildResult, Error, Policy, PolicyType, Refusal, ResponseBody, Stage, StartContext,
+    BuildContext, BuildResult, Error, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage, StartContext,
     Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
@@ -71,7 +70,6 @@ fn min_size_default() -> u64 {
 
 #[derive(Debug)]
 pub(crate) struct Compress {
-    name: Name,
     settings: Arc<Settings>,
 }
 
@@ -89,31 +87,29 @@ impl PolicyType for Compress {
     const NAME: &'static str = "compress";
     const EXAMPLE: &'static str = "{encodings: [br, gzip], min_size: 1KiB}";
     const STAGE: Stage = Stage::Edge;
+    const SHADOW: Shadow = Shadow::Absent;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let path = format!("policies.{name}");
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if spec.encodings.is_empty() {
-            violations.add(format!("{path}.encodings"), "needs at least one of zstd, br and gzip".to_owned());
+            violations.add("encodings", "needs at least one of zstd, br and gzip".to_owned());
         }
         for (index, encoding) in spec.encodings.iter().enumerate() {
             if spec.encodings[..index].contains(encoding) {
-                violations.add(
-                    format!("{path}.encodings[{index}]"),
-                    format!("{} is in the list twice", encoding.name()),
-                );
+                violations
+                    .add(format!("encodings[{index}]"), format!("{} is in the list twice", encoding.name()));
             }
         }
-        spec.levels.check(&format!("{path}.levels"), &mut violations);
+        spec.levels.check("levels", &mut violations);
         let types = match &spec.types {
-            Some(types) => Types::compile(types, &format!("{path}.types"), &mut violations),
+            Some(types) => Types::compile(types, "types", &mut violations),
             None => Types::default_types(),
         };
         violations.into_result()?;
         let Spec { encodings, levels, min_size, .. } = spec;
         let settings = Arc::new(Settings { encodings, levels, types, min_size, budgets: context.state() });
-        Ok(Arc::new(Compress { name: name.clone(), settings }))
+        Ok(Arc::new(Compress { settings }))
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
@@ -125,10 +121,6 @@ impl PolicyType for Compress {
 }
 
 impl Policy for Compress {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         restore_etags(exchange.headers, &header::IF_MATCH);
         let hook = CompressResponse {

@@ -14,15 +14,13 @@ use gateway_core::message::{
     vary,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use model::{Code, Name};
+use model::Code;
 use policy::{
     BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, ResponseBody, Stage,
     Violations,
     csrf::{self, OriginAccess},
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
-    refused,
-    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -109,8 +107,6 @@ enum Foreign {
 
 #[derive(Debug)]
 pub(crate) struct Cors {
-    name: Name,
-    stats: Arc<PolicyStats>,
     foreign: Foreign,
     settings: Arc<CorsSettings>,
 }
@@ -143,26 +139,24 @@ impl PolicyType for Cors {
     const ONE_PER_ROUTE: Option<&'static str> = Some("of type cors");
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let path = format!("policies.{name}");
+    fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let origins = Origins::compile(&spec.origins, &format!("{path}.origins"), &mut violations);
+        let origins = Origins::compile(&spec.origins, "origins", &mut violations);
         if origins.any && spec.credentials {
             let message = "would permit every web page to act as the visiting user: list the origins that may use credentials";
-            violations.add(format!("{path}.credentials"), message.to_owned());
+            violations.add("credentials", message.to_owned());
         }
         if spec.max_age > MAX_AGE_MAX {
-            violations.add(format!("{path}.max_age"), "must be 1d or less".to_owned());
+            violations.add("max_age", "must be 1d or less".to_owned());
         }
         let is_method = |text: &str| Method::from_bytes(text.as_bytes()).is_ok();
         let is_header = |text: &str| HeaderName::from_bytes(text.as_bytes()).is_ok();
         let mut names = |field: &str, names: &[String], what: &str, is_one: &dyn Fn(&str) -> bool| {
-            let path = format!("{path}.{field}");
             if names.len() > NAMES_MAX {
-                violations.add(path.clone(), format!("has more than {NAMES_MAX}"));
+                violations.add(field, format!("has more than {NAMES_MAX}"));
             }
             for (index, text) in names.iter().enumerate().filter(|(_, text)| !is_one(text)) {
-                violations.add(format!("{path}[{index}]"), format!("{text:?} is not a {what}"));
+                violations.add(format!("{field}[{index}]"), format!("{text:?} is not a {what}"));
             }
             HeaderValue::try_from(names.join(", ")).ok().filter(|value| !value.is_empty())
         };
@@ -172,7 +166,7 @@ impl PolicyType for Cors {
         let any = |names: &[String]| spec.credentials && names.iter().any(|name| name == "*");
         if any(&spec.expose) {
             let message = "\"*\" has no effect with credentials: list the headers that pages may read";
-            violations.add(format!("{path}.expose"), message.to_owned());
+            violations.add("expose", message.to_owned());
         }
         violations.into_result()?;
         let settings = CorsSettings {
@@ -183,12 +177,7 @@ impl PolicyType for Cors {
             credentials: spec.credentials,
             max_age: HeaderValue::from(spec.max_age.as_secs()),
         };
-        Ok(Arc::new(Cors {
-            name: name.clone(),
-            stats: context.stats(),
-            foreign: spec.foreign,
-            settings: Arc::new(settings),
-        }))
+        Ok(Arc::new(Cors { foreign: spec.foreign, settings: Arc::new(settings) }))
     }
 }
 
@@ -202,8 +191,12 @@ impl Allowed {
     }
 }
 
-impl Cors {
-    fn decide(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+impl Policy for Cors {
+    fn declare(&self) -> Declaration {
+        Declaration { response_headers: CORS_HEADERS.to_vec(), ..Declaration::default() }
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let origin = exchange.headers.get(header::ORIGIN);
         let allowed = origin.filter(|origin| self.settings.origins.contains(origin)).cloned();
         let is_unlisted = origin.is_some() && allowed.is_none();
@@ -234,24 +227,6 @@ impl Cors {
             return Ok(Verdict::respond(response));
         }
         Ok(Verdict::Pass)
-    }
-}
-
-impl Policy for Cors {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn declare(&self) -> Declaration {
-        Declaration { response_headers: CORS_HEADERS.to_vec(), ..Declaration::default() }
-    }
-
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        refused::count(&self.stats, self.decide(exchange))
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 }
 

@@ -11,9 +11,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use gateway_core::message::{changed_body::DIGEST_HEADERS, vary};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Refusal, ResponseBody, Stage, Violations,
+    BuildContext, BuildResult, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage, Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };
@@ -67,7 +66,6 @@ enum Of {
 
 #[derive(Debug)]
 pub(crate) struct ErrorPages {
-    name: Name,
     pages: Arc<Pages>,
 }
 
@@ -83,17 +81,17 @@ impl PolicyType for ErrorPages {
     const NAME: &'static str = "error-pages";
     const EXAMPLE: &'static str = r#"{pages: {"404": {html: "<h1>Not found</h1>"}}}"#;
     const STAGE: Stage = Stage::Edge;
+    const SHADOW: Shadow = Shadow::Absent;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
-        let path = format!("policies.{name}.pages");
+    fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if spec.pages.is_empty() || spec.pages.len() > PAGES_MAX {
-            violations.add(path.clone(), format!("must have 1 to {PAGES_MAX}"));
+            violations.add("pages", format!("must have 1 to {PAGES_MAX}"));
         }
         let mut pages = Pages { of: spec.of, by_status: BTreeMap::new(), by_class: [None, None] };
         for (of, page) in spec.pages {
-            let path = format!("{path}.{of}");
+            let path = format!("pages.{of}");
             let page = page.compile(&path, &mut violations);
             match (&of[..], of.parse::<u16>()) {
                 ("4xx", _) => pages.by_class[0] = page,
@@ -104,15 +102,11 @@ impl PolicyType for ErrorPages {
             }
         }
         violations.into_result()?;
-        Ok(Arc::new(ErrorPages { name: name.clone(), pages: Arc::new(pages) }))
+        Ok(Arc::new(ErrorPages { pages: Arc::new(pages) }))
     }
 }
 
 impl Policy for ErrorPages {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let accept = exchange.headers.get_all(header::ACCEPT).iter().cloned().collect();
         exchange.hooks.on_response(ReplaceError { pages: self.pages.clone(), accept });

@@ -23,14 +23,13 @@ use gateway_core::{
 };
 use http::{HeaderValue, Response, StatusCode, header};
 use model::{
-    Code, Name,
+    Code,
     route::{Match, ValueMatch},
 };
 use policy::{
     BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, Purpose, Reason, Refusal,
     ResponseBody, Stage, StartContext, Violations,
     exchange::{Exchange, Verdict},
-    stats::PolicyStats,
 };
 use prometheus::proto::MetricType;
 use schemars::JsonSchema;
@@ -127,12 +126,10 @@ fn all() -> f64 {
 
 #[derive(Debug)]
 pub(crate) struct FaultInjection {
-    name: Name,
     when: CompiledMatch,
     delay: Option<(f64, Duration)>,
     abort: Option<(f64, Abort)>,
     panic: Option<PanicSpec>,
-    stats: Arc<PolicyStats>,
     delays: Arc<Delays>,
 }
 
@@ -153,15 +150,14 @@ impl PolicyType for FaultInjection {
     const OVERRIDABLE: &'static [&'static str] = &["delay", "abort"];
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        panic::trigger_while_compiling(name, context.purpose == Purpose::Check);
-        let path = format!("policies.{name}");
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        panic::trigger_while_compiling(context.name, context.purpose == Purpose::Check);
         let mut violations = Violations::default();
         let Conditions { methods, headers, query } = spec.conditions;
         let when = Match { methods, headers, query, ..Match::ANY };
-        let when = CompiledMatch::compile(&when, None, false, &format!("{path}.match"), &mut violations);
+        let when = CompiledMatch::compile(&when, None, false, "match", &mut violations);
         if spec.delay.is_none() && spec.abort.is_none() && spec.panic.is_none() {
-            violations.add(path.clone(), "needs delay, abort or panic".to_owned());
+            violations.add("", "needs delay, abort or panic".to_owned());
         }
         let percents = [
             ("delay", spec.delay.as_ref().map(|delay| delay.percent)),
@@ -170,20 +166,18 @@ impl PolicyType for FaultInjection {
         ];
         for (field, percent) in percents {
             if percent.is_some_and(|percent| !(0.0..=100.0).contains(&percent)) {
-                violations.add(format!("{path}.{field}.percent"), "must be 0 to 100".to_owned());
+                violations.add(format!("{field}.percent"), "must be 0 to 100".to_owned());
             }
         }
         if spec.delay.as_ref().is_some_and(|delay| delay.duration > DELAY_MAX) {
-            violations.add(format!("{path}.delay.duration"), "must be 5m or less".to_owned());
+            violations.add("delay.duration", "must be 5m or less".to_owned());
         }
-        let abort = spec.abort.and_then(|abort| abort.compile(&format!("{path}.abort"), &mut violations));
+        let abort = spec.abort.and_then(|abort| abort.compile("abort", &mut violations));
         Ok(Arc::new(FaultInjection {
-            name: name.clone(),
             when: violations.require(when)?,
             delay: spec.delay.map(|delay| (delay.percent, delay.duration)),
             abort,
             panic: spec.panic,
-            stats: context.stats(),
             delays: context.state(),
         }))
     }
@@ -234,10 +228,6 @@ fn is_selected(percent: f64) -> bool {
 }
 
 impl Policy for FaultInjection {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn declare(&self) -> Declaration {
         Declaration { is_transparent: true, ..Declaration::default() }
     }
@@ -252,17 +242,13 @@ impl Policy for FaultInjection {
             arrival: exchange.arrival,
         };
         if !self.when.matches_other_conditions(&head, &Reading::default()) {
+            exchange.exempt_decision();
             return Ok(Verdict::Pass);
         }
         if let Some(panic) = self.panic.as_ref().filter(|panic| is_selected(panic.percent)) {
-            self.stats.refuse();
             return Ok(panic.trigger(exchange));
         }
         let abort = self.abort.as_ref().filter(|(percent, _)| is_selected(*percent)).map(|(_, abort)| *abort);
-        match abort {
-            Some(_) => self.stats.refuse(),
-            None => self.stats.admit(),
-        }
         let end = move || abort.map_or(Ok(Verdict::Pass), Abort::response);
         match self.delay {
             Some((percent, duration)) if is_selected(percent) => {
@@ -274,10 +260,6 @@ impl Policy for FaultInjection {
             }
             _ => end(),
         }
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 }
 
@@ -298,7 +280,7 @@ impl Abort {
                 headers.insert(header::CONTENT_TYPE, GRPC);
                 headers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status)));
                 headers.insert(GRPC_MESSAGE, HeaderValue::from_static(MESSAGE));
-                Ok(Verdict::respond(response))
+                Ok(Verdict::Deny(Reason::Fault, Box::new(response)))
             }
         }
     }
@@ -333,17 +315,17 @@ mod tests {
                 .unwrap()
         };
         for _ in 0..100 {
-            let refusal = run(&*with("100"), |_| ()).unwrap_err();
+            let refusal = run(&with("100"), |_| ()).unwrap_err();
             assert_eq!(
                 (refusal.code, refusal.form.unwrap().status.unwrap().as_u16()),
                 (Code::Unavailable, 503)
             );
-            assert_eq!(run(&*with("0"), |_| ()), Ok(()));
+            assert_eq!(run(&with("0"), |_| ()), Ok(()));
         }
         let half = with("50.0");
-        let stopped = (0..1_000).filter(|_| run(&*half, |_| ()).is_err()).count();
+        let stopped = (0..1_000).filter(|_| run(&half, |_| ()).is_err()).count();
         assert!((350..650).contains(&stopped), "{stopped}");
-        assert_eq!(half.stats().unwrap().sums(), [1_000 - stopped as u64, stopped as u64, 0]);
+        assert_eq!(half.stats().sums(), [1_000 - stopped as u64, stopped as u64, 0]);
     }
 
     #[test]
@@ -355,7 +337,7 @@ mod tests {
             let prepare = |exchange: &mut Exchange<'_>| {
                 exchange.headers.insert("x-chaos", HeaderValue::from_static(value));
             };
-            assert_eq!(waits(&*fault, prepare), is_delayed);
+            assert_eq!(waits(&fault, prepare), is_delayed);
         }
     }
 
@@ -363,7 +345,7 @@ mod tests {
     fn grpc_clients_get_a_grpc_status() {
         let doc = r#"{"type": "fault", "abort": {"grpc": "unavailable"}}"#;
         let nothing = http::Response::new(ResponseBody::empty());
-        let response = respond(&*KIT.policy(doc).unwrap(), |_| (), nothing);
+        let response = respond(&KIT.policy(doc).unwrap(), |_| (), nothing);
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(response.headers()[GRPC_STATUS], "14");
         assert_eq!(response.headers()[header::CONTENT_TYPE], GRPC);

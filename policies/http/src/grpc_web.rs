@@ -11,9 +11,8 @@ use gateway_core::message::grpc::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use http_body::Body;
-use model::Name;
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Stage,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };
@@ -44,17 +43,16 @@ static REQUEST_HEADERS: [HeaderName; 6] = [
 pub(crate) struct Spec {}
 
 #[derive(Debug)]
-pub(crate) struct GrpcWeb {
-    name: Name,
-}
+pub(crate) struct GrpcWeb;
 
 impl PolicyType for GrpcWeb {
     const NAME: &'static str = "grpc-web";
     const STAGE: Stage = Stage::Edge;
+    const SHADOW: Shadow = Shadow::Absent;
     type Spec = Spec;
 
-    fn build(name: &Name, Spec {}: Spec, _: BuildContext<'_>) -> BuildResult {
-        Ok(Arc::new(GrpcWeb { name: name.clone() }))
+    fn build(Spec {}: Spec, _: BuildContext<'_>) -> BuildResult {
+        Ok(Arc::new(GrpcWeb))
     }
 }
 
@@ -81,10 +79,6 @@ impl<'t> ContentType<'t> {
 }
 
 impl Policy for GrpcWeb {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let kind = exchange.headers.get(header::CONTENT_TYPE).cloned();
         let kind = kind.as_ref().filter(|_| *exchange.method == Method::POST);

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use base::cidr::Cidr;
-use model::{Code, Name};
+use model::Code;
 use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
-    refused,
-    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -27,8 +25,6 @@ pub(crate) struct Spec {
 
 #[derive(Debug)]
 pub(crate) struct Ip {
-    name: Name,
-    stats: Arc<PolicyStats>,
     allow: Box<[Cidr]>,
     deny: Box<[Cidr]>,
 }
@@ -39,25 +35,20 @@ impl PolicyType for Ip {
     const STAGE: Stage = Stage::Filter;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if spec.allow.is_empty() && spec.deny.is_empty() {
-            violations.add(format!("policies.{name}"), "needs allow or deny, or both".to_owned());
+            violations.add("", "needs allow or deny, or both".to_owned());
         }
-        let allow = violations.parse_each(&format!("policies.{name}.allow"), &spec.allow, str::parse::<Cidr>);
-        let deny = violations.parse_each(&format!("policies.{name}.deny"), &spec.deny, str::parse::<Cidr>);
+        let allow = violations.parse_each("allow", &spec.allow, str::parse::<Cidr>);
+        let deny = violations.parse_each("deny", &spec.deny, str::parse::<Cidr>);
         violations.into_result()?;
-        Ok(Arc::new(Ip {
-            name: name.clone(),
-            stats: context.stats(),
-            allow: allow.into(),
-            deny: deny.into(),
-        }))
+        Ok(Arc::new(Ip { allow: allow.into(), deny: deny.into() }))
     }
 }
 
-impl Ip {
-    fn decide(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+impl Policy for Ip {
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Some(client) = exchange.client.exact() else {
             let text = "Access denied: the client's address could not be determined.";
             return Err(Refusal::new(Code::Denied, Reason::AddressUnreadable, text));
@@ -68,20 +59,6 @@ impl Ip {
             return Err(Refusal::new(Code::Denied, Reason::AddressDenied, text));
         }
         Ok(Verdict::Pass)
-    }
-}
-
-impl Policy for Ip {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        refused::count(&self.stats, self.decide(exchange))
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
@@ -106,14 +83,14 @@ mod tests {
     fn deny_takes_precedence_over_allow() {
         let built = KIT.policy(r#"{"type":"ip","allow":["127.0.0.0/8"],"deny":["127.0.0.2"]}"#).unwrap();
         let from = |address: &str| {
-            run(&*built, |exchange| exchange.client = address.parse::<IpAddr>().unwrap().into())
+            run(&built, |exchange| exchange.client = address.parse::<IpAddr>().unwrap().into())
                 .map_err(|refusal| refusal.code)
         };
         assert_eq!(from("127.0.0.1"), Ok(()));
         assert_eq!(from("::ffff:127.0.0.1"), Ok(()));
         assert_eq!(from("127.0.0.2"), Err(Code::Denied));
         assert_eq!(from("10.0.0.1"), Err(Code::Denied));
-        assert_eq!(built.stats().unwrap().sums(), [2, 2, 0]);
+        assert_eq!(built.stats().sums(), [2, 2, 0]);
     }
 
     #[test]

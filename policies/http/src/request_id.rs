@@ -5,9 +5,9 @@ use std::{slice, sync::Arc};
 
 use gateway_core::message::{changes, error::X_REQUEST_ID, forwarded};
 use http::{HeaderName, HeaderValue, Response};
-use model::Name;
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage,
+    Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };
@@ -39,7 +39,6 @@ fn response_default() -> bool {
 
 #[derive(Debug)]
 pub(crate) struct RequestId {
-    name: Name,
     header: HeaderName,
     accept: bool,
     response: bool,
@@ -49,31 +48,27 @@ impl PolicyType for RequestId {
     const NAME: &'static str = "request-id";
     const EXAMPLE: &'static str = "{header: x-request-id}";
     const STAGE: Stage = Stage::Edge;
+    const SHADOW: Shadow = Shadow::Absent;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+    fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
         let Spec { header, accept, response } = spec;
-        let path = format!("policies.{name}");
         let mut violations = Violations::default();
-        let header = changes::header_name(&header, format!("{path}.header"), &mut violations);
+        let header = changes::header_name(&header, "header".to_owned(), &mut violations);
         let is_default = header.as_ref() == Some(&X_REQUEST_ID);
         if accept && is_default {
             let message = "needs another header: X-Request-Id is only accepted from trusted proxies";
-            violations.add(format!("{path}.accept"), message.to_owned());
+            violations.add("accept", message.to_owned());
         }
         if !response && is_default {
             let message = "the policy would do nothing: targets always get X-Request-Id";
-            violations.add(format!("{path}.response"), message.to_owned());
+            violations.add("response", message.to_owned());
         }
-        Ok(Arc::new(RequestId { name: name.clone(), header: violations.require(header)?, accept, response }))
+        Ok(Arc::new(RequestId { header: violations.require(header)?, accept, response }))
     }
 }
 
 impl Policy for RequestId {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let accepted = self.accept.then(|| exchange.headers.get(&self.header)).flatten();
         let accepted = accepted.filter(|accepted| forwarded::is_id(accepted)).cloned();
@@ -131,8 +126,8 @@ mod tests {
         let text = |value: Option<&HeaderValue>| value.map(|value| value.to_str().unwrap().to_owned());
         let mut target = None;
         let plan = KIT.plan().install(&config(&[])).unwrap();
-        run_in(&plan, &*policy, prepare, |exchange| target = text(exchange.headers.get(header))).unwrap();
-        let response = respond(&*policy, prepare, Response::new(ResponseBody::empty()));
+        run_in(&plan, &policy, prepare, |exchange| target = text(exchange.headers.get(header))).unwrap();
+        let response = respond(&policy, prepare, Response::new(ResponseBody::empty()));
         [target, text(response.headers().get(header))]
     }
 

@@ -4,12 +4,9 @@
 use std::sync::Arc;
 
 use http::header;
-use model::Name;
 use policy::{
     BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, Stage,
     exchange::{Exchange, Verdict},
-    refused,
-    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -25,9 +22,8 @@ pub(crate) struct Spec {
 
 #[derive(Debug)]
 pub(crate) struct BodyLimit {
-    name: Name,
-    stats: Arc<PolicyStats>,
     bytes_max: u64,
+    is_shadow: bool,
 }
 
 impl PolicyType for BodyLimit {
@@ -37,41 +33,27 @@ impl PolicyType for BodyLimit {
     const OVERRIDABLE: &'static [&'static str] = &["max"];
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        Ok(Arc::new(BodyLimit { name: name.clone(), stats: context.stats(), bytes_max: spec.max }))
-    }
-}
-
-impl BodyLimit {
-    fn decide(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let length = exchange.headers.get(header::CONTENT_LENGTH);
-        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-        if length.is_some_and(|length| length > self.bytes_max) {
-            return Err(Refusal::body_too_large(self.bytes_max));
-        }
-        // A body of unknown length is counted while it is forwarded.
-        if let Some(body) = &*exchange.body {
-            body.limit(self.bytes_max).map_err(Refusal::body_too_large)?;
-        }
-        Ok(Verdict::Pass)
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        Ok(Arc::new(BodyLimit { bytes_max: spec.max, is_shadow: context.is_shadow }))
     }
 }
 
 impl Policy for BodyLimit {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn declare(&self) -> Declaration {
         Declaration { body_bytes_max: Some(self.bytes_max), ..Declaration::default() }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        refused::count(&self.stats, self.decide(exchange))
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
+        let length = exchange.headers.get(header::CONTENT_LENGTH);
+        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        if length.is_some_and(|length| length > self.bytes_max) {
+            return Err(Refusal::body_too_large(self.bytes_max));
+        }
+        // A body of unknown length is counted while it is forwarded, and is aborted at the limit.
+        if let Some(body) = exchange.body.as_ref().filter(|_| !self.is_shadow) {
+            body.limit(self.bytes_max).map_err(Refusal::body_too_large)?;
+        }
+        Ok(Verdict::Pass)
     }
 }
 
@@ -87,7 +69,7 @@ mod tests {
     fn what_says_that_it_is_larger_is_refused_at_once() {
         let limit = KIT.policy(r#"{"type": "body-limit", "max": "1KiB"}"#).unwrap();
         let of = |length: &'static str| {
-            run(&*limit, |exchange| {
+            run(&limit, |exchange| {
                 exchange.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static(length));
             })
         };
@@ -96,7 +78,7 @@ mod tests {
         assert_eq!(refusal.form.unwrap().status, Some(StatusCode::PAYLOAD_TOO_LARGE));
         assert_eq!(refusal.detail, "The request body may have at most 1KiB.");
         assert!(of("18446744073709551615").is_err());
-        assert_eq!(limit.stats().unwrap().sums(), [1, 2, 0]);
+        assert_eq!(limit.stats().sums(), [1, 2, 0]);
     }
 
     #[test]

@@ -12,8 +12,7 @@ use model::{Code, Name};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
-    refused::{self, CustomRefusal, RefusalSpec},
-    stats::PolicyStats,
+    refused::{CustomRefusal, RefusalSpec},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -52,9 +51,6 @@ pub(crate) struct Spec {
     scope: Option<Counting>,
     /// What nodes do while they are partitioned from the majority of the cluster.
     on_partition: Option<OnPartition>,
-    /// Only count which requests would be refused, and refuse none.
-    #[serde(default)]
-    shadow: bool,
     /// The response to refused requests.
     #[serde(default)]
     refusal: RefusalSpec,
@@ -92,9 +88,7 @@ fn tolerance_default() -> f64 {
 pub(crate) struct Concurrency {
     name: Name,
     limit: Limit,
-    shadow: bool,
     refused: CustomRefusal,
-    stats: Arc<PolicyStats>,
 }
 
 #[derive(Debug)]
@@ -110,19 +104,16 @@ impl PolicyType for Concurrency {
     const OVERRIDABLE: &'static [&'static str] = &["limit", "shadow", "refusal"];
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let path = format!("policies.{name}");
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let stats = context.stats();
         let limit = match (spec.limit, &spec.adaptive) {
             (Some(limit), None) => {
-                let by =
-                    partition::compile(spec.by.unwrap_or_default(), &format!("{path}.by"), &mut violations);
-                let scope = spec.scope.unwrap_or_default().compile(spec.on_partition, &path, &mut violations);
+                let by = partition::compile(spec.by.unwrap_or_default(), "by", &mut violations);
+                let scope = spec.scope.unwrap_or_default().compile(spec.on_partition, &mut violations);
                 let limit = ConcurrencyLimit::new(limit, scope);
                 if limit.is_none() {
                     let message = format!("must be 1 to {}", ConcurrencyLimit::LIMIT_MAX);
-                    violations.add(format!("{path}.limit"), message);
+                    violations.add("limit", message);
                 }
                 let group = group_with_own_counters(&by, context.group);
                 let on_partition = spec.on_partition.unwrap_or_default();
@@ -131,23 +122,23 @@ impl PolicyType for Concurrency {
             (None, Some(adaptive)) => {
                 let fixed = [spec.by.is_some(), spec.scope.is_some(), spec.on_partition.is_some()];
                 for (field, _) in
-                    ["by", "scope", "on_partition"].iter().zip(fixed).filter(|(_, is_there)| *is_there)
+                    ["by", "scope", "on_partition"].into_iter().zip(fixed).filter(|(_, is_there)| *is_there)
                 {
                     let message =
                         "needs a fixed limit: adaptive limits are found by each node for each route";
-                    violations.add(format!("{path}.{field}"), message.to_owned());
+                    violations.add(field, message.to_owned());
                 }
-                let bounds = adaptive.compile(&format!("{path}.adaptive"), &mut violations);
-                Some(Limit::Adaptive(bounds, stats.extension()))
+                let bounds = adaptive.compile("adaptive", &mut violations);
+                Some(Limit::Adaptive(bounds, context.stats.extension()))
             }
             (Some(_), Some(_)) | (None, None) => {
-                violations.add(path.clone(), "needs either limit or adaptive".to_owned());
+                violations.add("", "needs either limit or adaptive".to_owned());
                 None
             }
         };
-        let refused = spec.refusal.compile(&format!("{path}.refusal"), &mut violations);
+        let refused = spec.refusal.compile("refusal", &mut violations);
         let (limit, refused) = violations.require(limit.zip(refused))?;
-        Ok(Arc::new(Concurrency { name: name.clone(), limit, shadow: spec.shadow, refused, stats }))
+        Ok(Arc::new(Concurrency { name: context.name.clone(), limit, refused }))
     }
 }
 
@@ -169,29 +160,30 @@ impl AdaptiveSpec {
 }
 
 impl Policy for Concurrency {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn declare(&self) -> Declaration {
-        Declaration { is_transparent: true, ..Declaration::default() }
+        let is_early_limit = match &self.limit {
+            Limit::Fixed { by, .. } => {
+                partition::is_by_address(by) && partition::body_use(by) == BodyUse::None
+            }
+            Limit::Adaptive(..) => false,
+        };
+        Declaration {
+            is_transparent: true,
+            is_early_limit,
+            refunds_earlier_limits: true,
+            ..Declaration::default()
+        }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         match &self.limit {
             Limit::Fixed { by, group, limit, on_partition } => {
-                if let Some(refusal) = on_partition.refusal(exchange) {
-                    return self.refuse(exchange, || refusal);
+                on_partition.check(exchange)?;
+                if let Some(wait) = exchange.load_body(partition::body_use(by))? {
+                    return Ok(wait);
                 }
-                match exchange.load_body(partition::body_use(by)) {
-                    Ok(None) => {}
-                    Ok(Some(wait)) => return Ok(wait),
-                    Err(refusal) => return self.refuse(exchange, || refusal),
-                }
-                let key = match Partition::new(&self.name, group.as_ref(), by, exchange) {
-                    Ok(partition) => partition.key(IN_FLIGHT),
-                    Err(ambiguous) => return self.refuse(exchange, || ambiguous.refusal()),
-                };
+                let partition = Partition::new(&self.name, group.as_ref(), by, exchange);
+                let key = partition.map_err(|ambiguous| ambiguous.refusal())?.key(IN_FLIGHT);
                 let acquired = exchange.rates.acquire_in_flight(key, *limit);
                 if acquired.is_none() && exchange.rates.has_room_for_name(false) {
                     let (policy, by) = (self.name.clone(), partition::describe(by, exchange));
@@ -200,37 +192,19 @@ impl Policy for Concurrency {
                 match acquired {
                     Some(Acquired::Counted(permit)) => exchange.hooks.hold(permit),
                     Some(Acquired::Uncounted) => {}
-                    None => return self.refuse(exchange, || self.too_many()),
+                    None => return Err(self.too_many()),
                 }
             }
             Limit::Adaptive(bounds, limits) => match Adaptive::start(limits.get(exchange.route), *bounds) {
                 Some(adaptive) => exchange.hooks.hold(adaptive),
-                None => return self.refuse(exchange, || self.overloaded()),
+                None => return Err(self.overloaded()),
             },
         }
-        self.stats.admit();
         Ok(Verdict::Pass)
-    }
-
-    fn is_early_limit(&self) -> bool {
-        let Limit::Fixed { by, .. } = &self.limit else { return false };
-        partition::is_by_address(by) && partition::body_use(by) == BodyUse::None
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 }
 
 impl Concurrency {
-    fn refuse(
-        &self,
-        exchange: &mut Exchange<'_>,
-        refusal: impl FnOnce() -> Refusal,
-    ) -> Result<Verdict, Refusal> {
-        refused::refuse_by_limit(exchange, &self.stats, self.shadow, refusal)
-    }
-
     fn too_many(&self) -> Refusal {
         let mut refusal = Refusal::new(Code::Exhausted, Reason::TooManyInFlight, "");
         let form = refusal.form.insert(Box::default());

@@ -375,7 +375,7 @@ mod tests {
             ("a\"b\t", "x-team \"a\\\"b\\t\", route all"),
         ] {
             let passes = KIT.policy(r#"{"type":"body-limit","max":"1KiB"}"#).unwrap();
-            let ran = run(&*passes, |exchange| {
+            let ran = run(&passes, |exchange| {
                 exchange.headers.insert("x-team", HeaderValue::from_static(value));
                 let described = describe(&by, exchange);
                 assert_eq!(described.split_once(", request.headers").unwrap().0, words);

@@ -23,8 +23,7 @@ use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,
-    refused::{self, CustomRefusal},
-    stats::PolicyStats,
+    refused::CustomRefusal,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use smallvec::SmallVec;
@@ -62,11 +61,10 @@ pub(crate) struct RateLimit {
     /// The form in which `by` and `cost` need the request body.
     body: BodyUse,
     on_partition: OnPartition,
-    shadow: bool,
+    is_shadow: bool,
     /// Creates the `RateLimit-Policy` header. `None` if responses have no such headers.
     policy_header: Option<fields::PolicyHeader>,
     refused: CustomRefusal,
-    stats: Arc<PolicyStats>,
 }
 
 /// One limit of a policy.
@@ -155,8 +153,8 @@ impl PolicyType for RateLimit {
     const OVERRIDABLE: &'static [&'static str] = &["limit", "limits", "cost", "shadow", "refusal", "headers"];
     type Spec = Spec<Rate>;
 
-    fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
-        Ok(spec.compile(name, context)?.into_policy())
+    fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        Ok(spec.compile(context)?.into_policy())
     }
 
     fn schema(generator: &mut SchemaGenerator) -> Schema {
@@ -174,8 +172,8 @@ impl PolicyType for QuotaType {
     const OVERRIDABLE: &'static [&'static str] = RateLimit::OVERRIDABLE;
     type Spec = Spec<Quota>;
 
-    fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
-        Ok(spec.compile(name, context)?.into_policy())
+    fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        Ok(spec.compile(context)?.into_policy())
     }
 
     fn schema(generator: &mut SchemaGenerator) -> Schema {
@@ -193,32 +191,30 @@ fn with_summary(mut schema: Schema, summary: &str) -> Schema {
 }
 
 impl Policy for RateLimit {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn declare(&self) -> Declaration {
         let names = self.policy_header.iter().flat_map(|_| [fields::RATELIMIT, fields::RATELIMIT_POLICY]);
         let reads = self.by.iter().filter_map(|property| match property {
             Property::Header(name) => Some(name.clone()),
             _ => None,
         });
-        Declaration { reads: reads.collect(), response_headers: names.collect(), ..Declaration::default() }
+        Declaration {
+            reads: reads.collect(),
+            response_headers: names.collect(),
+            // Unauthenticated clients must not make the gateway read bodies.
+            is_early_limit: self.body == BodyUse::None
+                && partition::is_by_address(&self.by)
+                && !self.cost.needs_authentication(),
+            refunds_earlier_limits: true,
+            ..Declaration::default()
+        }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        if let Some(refusal) = self.on_partition.refusal(exchange) {
-            return self.refuse(exchange, || refusal);
+        self.on_partition.check(exchange)?;
+        if let Some(wait) = exchange.load_body(self.body)? {
+            return Ok(wait);
         }
-        match exchange.load_body(self.body) {
-            Ok(None) => {}
-            Ok(Some(wait)) => return Ok(wait),
-            Err(refusal) => return self.refuse(exchange, || refusal),
-        }
-        let (partition, cost) = match self.measure(exchange) {
-            Ok(measured) => measured,
-            Err(refusal) => return self.refuse(exchange, || refusal),
-        };
+        let (partition, cost) = self.measure(exchange)?;
         let mut counted =
             Charges { charges: SmallVec::new(), at_us: exchange.now_us, header: self.cost.response_header() };
         let mut limit_header = self.limit_header();
@@ -239,22 +235,13 @@ impl Policy for RateLimit {
                     self.report_name(limit, &current, exchange);
                     // A used-up quota recovers only at the end of its period.
                     let after_us = current.ends_at_s.map_or(retry_after_us, |_| left_us);
-                    return self.refuse(exchange, || self.refusal(&partition, at, after_us, ""));
+                    return Err(self.refusal(&partition, at, after_us, ""));
                 }
             }
         }
         self.admit(&partition, limit_header, exchange);
         exchange.hooks.on_response(counted);
         Ok(Verdict::Pass)
-    }
-
-    fn is_early_limit(&self) -> bool {
-        // Unauthenticated clients must not make the gateway read bodies.
-        self.body == BodyUse::None && partition::is_by_address(&self.by) && !self.cost.needs_authentication()
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 }
 
@@ -272,12 +259,11 @@ impl RateLimit {
     }
 
     fn limit_header(&self) -> fields::LimitHeader {
-        fields::LimitHeader::new(self.policy_header.is_some() && !self.shadow)
+        fields::LimitHeader::new(self.policy_header.is_some() && !self.is_shadow)
     }
 
-    /// Counts an admitted request, and describes the limits in its response.
+    /// Describes the limits in the response to an admitted request.
     fn admit(&self, partition: &Partition, limit_header: fields::LimitHeader, exchange: &mut Exchange<'_>) {
-        self.stats.admit();
         if let Some(now) = limit_header.value() {
             let policy = self.policy_header.as_ref().and_then(|policy| policy.value(partition));
             if let Some(policy) = policy {
@@ -285,14 +271,6 @@ impl RateLimit {
             }
             exchange.hooks.add_header(fields::RATELIMIT, now);
         }
-    }
-
-    fn refuse(
-        &self,
-        exchange: &mut Exchange<'_>,
-        refusal: impl FnOnce() -> Refusal,
-    ) -> Result<Verdict, Refusal> {
-        refused::refuse_by_limit(exchange, &self.stats, self.shadow, refusal)
     }
 
     /// Creates the response for a request that exceeds the limit at this index.

@@ -33,19 +33,14 @@ pub(super) enum OnPartition {
 }
 
 impl Counting {
-    /// Compiles the scope. Errors are reported at this path of the policy.
-    pub(super) fn compile(
-        self,
-        on_partition: Option<OnPartition>,
-        path: &str,
-        violations: &mut Violations,
-    ) -> Scope {
+    /// Compiles the scope.
+    pub(super) fn compile(self, on_partition: Option<OnPartition>, violations: &mut Violations) -> Scope {
         match (self, on_partition.unwrap_or_default()) {
             (Self::Node, _) => {
                 if on_partition.is_some() {
                     let message =
                         "needs scope: cluster. Nodes that count separately do not depend on each other";
-                    violations.add(format!("{path}.on_partition"), message.to_owned());
+                    violations.add("on_partition", message.to_owned());
                 }
                 Scope::Node
             }
@@ -56,12 +51,12 @@ impl Counting {
 }
 
 impl OnPartition {
-    /// Returns a refusal if this node is isolated and the policy refuses requests in this case.
-    pub(super) fn refusal(self, exchange: &Exchange<'_>) -> Option<Refusal> {
-        let is_refused = self == Self::Deny && exchange.rates.limiter().is_isolated();
-        is_refused.then(|| {
+    /// Refuses a request if this node is isolated and the policy refuses requests in this case.
+    pub(super) fn check(self, exchange: &Exchange<'_>) -> Result<(), Refusal> {
+        if self == Self::Deny && exchange.rates.limiter().is_isolated() {
             let text = "Rate limits can't be checked at the moment. Try again later.";
-            Refusal::new(Code::Unavailable, Reason::CutOff, text)
-        })
+            return Err(Refusal::new(Code::Unavailable, Reason::CutOff, text));
+        }
+        Ok(())
     }
 }

@@ -13,8 +13,7 @@ use policy::{
     Refusal, Stage, StartContext, Violations,
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
-    helper, refused,
-    stats::PolicyStats,
+    helper,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -43,20 +42,14 @@ struct Spec {
     /// How far the signed timestamp may be from the node's clock. By default, 5m. Not for `github`.
     #[serde(default, with = "model::duration::OptionalText")]
     tolerance: Option<Duration>,
-    /// Only count the requests that would be refused.
-    #[serde(default)]
-    shadow: bool,
 }
 
-/// A compiled `signature` policy. It is cheap to clone, for requests that wait for a helper thread.
-#[derive(Debug, Clone)]
+/// A compiled `signature` policy.
+#[derive(Debug)]
 struct Signature {
-    name: Name,
     format: Format,
     keys: Arc<[hmac::Key]>,
     tolerance: Duration,
-    is_shadow: bool,
-    stats: Arc<PolicyStats>,
 }
 
 impl PolicyType for Signature {
@@ -66,11 +59,10 @@ impl PolicyType for Signature {
     const EXPLAIN: Explain = Explain::Unable("it needs the body of the request");
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let Spec { format, secrets, tolerance, shadow } = spec;
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let Spec { format, secrets, tolerance } = spec;
         let mut violations = Violations::default();
-        let mut error =
-            |field: &str, message: String| violations.add(format!("policies.{name}.{field}"), message);
+        let mut error = |field: &str, message: String| violations.add(field, message);
         if !(1..=SECRETS_MAX).contains(&secrets.len()) {
             error("secrets", format!("needs 1 to {SECRETS_MAX} secrets"));
         }
@@ -87,14 +79,7 @@ impl PolicyType for Signature {
             }
         }
         violations.into_result()?;
-        Ok(Arc::new(Self {
-            name: name.clone(),
-            format,
-            keys: keys.into(),
-            tolerance: tolerance.unwrap_or(DEFAULT_TOLERANCE),
-            is_shadow: shadow,
-            stats: context.stats(),
-        }))
+        Ok(Arc::new(Self { format, keys: keys.into(), tolerance: tolerance.unwrap_or(DEFAULT_TOLERANCE) }))
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {
@@ -135,30 +120,21 @@ fn reason(failure: Failure) -> Reason {
 }
 
 impl Policy for Signature {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         // The headers come first, so that no body is buffered for a request that can't pass.
-        let signatures = match self.read_signatures(exchange) {
-            Ok(signatures) => signatures,
-            Err(failure) => return self.fail(failure),
-        };
-        match exchange.load_body(BodyUse::Raw) {
-            Ok(None) => {}
-            Ok(Some(wait)) => return Ok(wait),
-            Err(refusal) => return self.refuse(refusal),
+        let signatures = self.read_signatures(exchange).map_err(refusal)?;
+        if let Some(wait) = exchange.load_body(BodyUse::Raw)? {
+            return Ok(wait);
         }
-        let Some(body) = exchange.raw_body() else { return self.fail(Failure::Wrong) };
+        let body = exchange.raw_body().ok_or_else(|| refusal(Failure::Wrong))?;
         if body.len() * self.keys.len() <= helper::DOCUMENT_BYTES_MAX {
-            return self.decide(signatures.is_valid(&self.keys, &body));
+            return decide(signatures.is_valid(&self.keys, &body));
         }
-        let (policy, keys) = (self.clone(), self.keys.clone());
+        let keys = self.keys.clone();
         Ok(Verdict::wait(async move {
             let is_valid = helper::run(move || signatures.is_valid(&keys, &body)).await;
             move |_: &mut Exchange<'_>| match is_valid {
-                Some(is_valid) => policy.decide(is_valid),
+                Some(is_valid) => decide(is_valid),
                 None => Err(Refusal::new(Code::Unavailable, Reason::Internal, "The node is stopping.")),
             }
         }))
@@ -168,13 +144,9 @@ impl Policy for Signature {
         Declaration {
             reads: self.format.signed_headers(),
             credentials: vec![CredentialSource::Header(self.format.signature_header())],
-            requires_credential: !self.is_shadow,
+            requires_credential: true,
             ..Declaration::default()
         }
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 }
 
@@ -187,28 +159,14 @@ impl Signature {
             _ => Ok(signatures),
         }
     }
+}
 
-    fn decide(&self, is_valid: bool) -> Result<Verdict, Refusal> {
-        if !is_valid {
-            return self.fail(Failure::Wrong);
-        }
-        self.stats.admit();
-        Ok(Verdict::Pass)
-    }
+fn decide(is_valid: bool) -> Result<Verdict, Refusal> {
+    if is_valid { Ok(Verdict::Pass) } else { Err(refusal(Failure::Wrong)) }
+}
 
-    fn fail(&self, failure: Failure) -> Result<Verdict, Refusal> {
-        self.refuse(Refusal::new(
-            Code::Unauthenticated,
-            reason(failure),
-            "The request has no valid signature.",
-        ))
-    }
-
-    /// Refuses a request, unless the policy is in shadow mode.
-    fn refuse(&self, refusal: Refusal) -> Result<Verdict, Refusal> {
-        self.stats.count_reason(refusal.reason);
-        refused::refuse(&self.stats, self.is_shadow, || refusal)
-    }
+fn refusal(failure: Failure) -> Refusal {
+    Refusal::new(Code::Unauthenticated, reason(failure), "The request has no valid signature.")
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub fn standard() -> Catalog {
 
 #[cfg(test)]
 mod tests {
-    use model::{Name, PolicyCatalog};
+    use model::PolicyCatalog;
     use policy::{BuildContext, BuildResult, PolicyType, Stage};
 
     use super::*;
@@ -32,7 +32,7 @@ mod tests {
         const STAGE: Stage = Stage::Limit;
         type Spec = ();
 
-        fn build(_: &Name, (): (), _: BuildContext<'_>) -> BuildResult {
+        fn build((): (), _: BuildContext<'_>) -> BuildResult {
             Err(Vec::new())
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use formats::SoapVersion;
-use model::{Name, Violation, policy::Reference};
+use model::{Violation, policy::Reference};
 use policy::{BuildContext, BuildResult, PolicyType, Stage};
 use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -78,11 +78,9 @@ impl PolicyType for Soap {
         spec.request.iter().flat_map(RequestSpec::references).collect()
     }
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let Spec { version, action, namespaces, request, response } = spec;
-        let wrong = |field: &str, message: String| {
-            vec![Violation { path: format!("policies.{name}.{field}"), message }]
-        };
+        let wrong = |field: &str, message: String| vec![Violation { path: field.to_owned(), message }];
         let version = match version {
             VersionSpec::Text(VersionName::V1_1) | VersionSpec::Number(1.1) => SoapVersion::V1_1,
             VersionSpec::Text(VersionName::V1_2) | VersionSpec::Number(1.2) => SoapVersion::V1_2,
@@ -96,6 +94,6 @@ impl PolicyType for Soap {
         if let Some(response) = &mut response {
             response.unwrap_envelope(version, &namespaces);
         }
-        transform::compile(name, transform::Spec { request, response }, Some(head), context)
+        transform::compile(transform::Spec { request, response }, Some(head), context)
     }
 }

@@ -28,7 +28,6 @@ use policy::{
     BuildContext, BuildResult, Content, Policy, PolicyType, Reason, Refusal, RequestUse, Stage, Upload,
     Violations,
     exchange::{Exchange, Verdict},
-    stats::PolicyStats,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -113,7 +112,6 @@ pub(crate) struct Transcode {
     options: Options,
     style: Style,
     bytes_max: usize,
-    stats: Arc<PolicyStats>,
 }
 
 impl PolicyType for Transcode {
@@ -125,28 +123,25 @@ impl PolicyType for Transcode {
     const ONE_PER_ROUTE: Option<&'static str> = Some("that converts requests to another protocol");
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if spec.max > BYTES_MAX {
             let message = "may be at most 16MiB: the whole body is kept in memory";
-            violations.add(format!("policies.{name}.max"), message.to_owned());
+            violations.add("max", message.to_owned());
         }
         if !spec.base.is_empty() && (!spec.base.starts_with('/') || spec.base.ends_with('/')) {
-            violations.add(
-                format!("policies.{name}.base"),
-                "must begin with a slash, and not end with one".to_owned(),
-            );
+            violations.add("base", "must begin with a slash, and not end with one".to_owned());
         }
         let style = Style { has_defaults: spec.defaults, has_proto_names: spec.proto_names };
         let compiled = compile(&spec.schema, context).unwrap_or_else(|problems| {
             for problem in problems {
-                violations.add(format!("policies.{name}.schema"), problem);
+                violations.add("schema", problem);
             }
             None
         });
         let schema = violations.require(compiled)?;
         Ok(Arc::new(Transcode {
-            name: name.clone(),
+            name: context.name.clone(),
             addresses: Arc::new(addresses::collect(&schema, &spec.base)),
             allows_grpc: spec.grpc,
             schema: Arc::new(schema),
@@ -158,7 +153,6 @@ impl PolicyType for Transcode {
             },
             style,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
-            stats: context.stats(),
         }))
     }
 
@@ -199,24 +193,17 @@ fn compile(name: &Name, context: BuildContext<'_>) -> Result<Option<Schema>, Vec
 type Converted = Result<Option<Vec<u8>>, Refusal>;
 
 impl Policy for Transcode {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if grpc::Call::from_request(exchange.method, exchange.headers).is_some() {
-            self.check_grpc_call(exchange).inspect_err(|_| self.stats.refuse())?;
+            self.check_grpc_call(exchange)?;
             // A rewrite must not change which method is called.
             exchange.new_path = Some(exchange.path.to_owned());
             return Ok(Verdict::Pass);
         }
-        let call = self.find(exchange.method, exchange.path).inspect_err(|_| self.stats.refuse())?;
+        let call = self.find(exchange.method, exchange.path)?;
         let body = match exchange.body_content(self.bytes_max) {
             Content::Unread => return Ok(Verdict::ReadBody(self.bytes_max)),
-            Content::TooLarge(_) => {
-                self.stats.refuse();
-                return Err(Refusal::body_too_large(self.bytes_max as u64));
-            }
+            Content::TooLarge(_) => return Err(Refusal::body_too_large(self.bytes_max as u64)),
             Content::Whole(body) => body,
         };
         let encoding = BodyEncoding::from_headers(exchange.headers);
@@ -237,10 +224,6 @@ impl Policy for Transcode {
             });
             move |exchange: &mut Exchange<'_>| policy.finish(exchange, call, converted)
         }))
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 
     fn operations(&self) -> Box<dyn Iterator<Item = (&str, &[Address])> + '_> {
@@ -313,9 +296,7 @@ impl Transcode {
         converted: Converted,
     ) -> Result<Verdict, Refusal> {
         let too_costly = || refusal(&Exceeded::Work.into(), self.bytes_max);
-        let messages = converted.and_then(|messages| messages.ok_or_else(too_costly));
-        let messages = messages.inspect_err(|_| self.stats.refuse())?;
-        self.stats.admit();
+        let messages = converted.and_then(|messages| messages.ok_or_else(too_costly))?;
         let accepts = |kind| accept::weight(exchange.headers.get_all(header::ACCEPT).iter(), kind);
         let lists = accepts(("application", "json"));
         let format = match () {

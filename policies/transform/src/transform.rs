@@ -47,6 +47,7 @@ pub(crate) struct Transform {
     versions: [ChangeVersion; 4],
     /// Set if requests become SOAP envelopes.
     soap: Option<Arc<SoapRequest>>,
+    is_shadow: bool,
     stats: Arc<PolicyStats>,
 }
 
@@ -57,8 +58,8 @@ impl PolicyType for Transform {
     const IS_FOR_STEPS: bool = true;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        compile(name, spec, None, context)
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        compile(spec, None, context)
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {
@@ -81,53 +82,41 @@ impl PolicyType for Transform {
 }
 
 /// Compiles a policy that transforms messages. With `soap`, requests become envelopes.
-pub(super) fn compile(
-    name: &Name,
-    spec: Spec,
-    soap: Option<SoapRequest>,
-    context: BuildContext<'_>,
-) -> BuildResult {
-    let path = format!("policies.{name}");
+pub(super) fn compile(spec: Spec, soap: Option<SoapRequest>, context: BuildContext<'_>) -> BuildResult {
     let mut violations = Violations::default();
     if spec.request.is_none() && spec.response.is_none() {
-        violations.add(path.clone(), "needs request, response or both".to_owned());
+        violations.add("", "needs request, response or both".to_owned());
     }
-    let stats: Arc<PolicyStats> = context.stats();
     let secrets = context.config.map(|config| config.secrets.clone()).unwrap_or_default();
     let request = spec.request.map(|request| {
-        let path = format!("{path}.request");
         Mapping::compile(
             request.into(),
             &context.scope_with_secrets(facts::request_scope()),
             Some(&secrets),
-            &path,
-            &stats,
+            "request",
+            context.stats,
             &mut violations,
         )
     });
     let response = spec.response.map(|response| {
-        let path = format!("{path}.response");
-        Mapping::compile(response, facts::response_scope(), None, &path, &stats, &mut violations)
+        Mapping::compile(response, facts::response_scope(), None, "response", context.stats, &mut violations)
     });
     violations.into_result()?;
     let description = context.fields_json();
     let versions = ["", "json", "xml", "form"]
         .map(|format| ChangeVersion::new(&[&*description, format.as_bytes()].concat()));
     Ok(Arc::new(Transform {
-        name: name.clone(),
+        name: context.name.clone(),
         request: request.flatten().map(Arc::new),
         response: response.flatten().map(Arc::new),
         versions,
         soap: soap.map(Arc::new),
-        stats,
+        is_shadow: context.is_shadow,
+        stats: context.stats.clone(),
     }))
 }
 
 impl Policy for Transform {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Some(mapping) = &self.request else {
             self.prepare_response(exchange);
@@ -151,7 +140,9 @@ impl Policy for Transform {
             Some(Content::Unread) => return Ok(Verdict::ReadBody(mapping.bytes_max)),
             Some(Content::Whole(body)) => Some(body).filter(|body| !body.is_empty()),
             Some(Content::TooLarge(_)) if mapping.passes_larger => None,
-            Some(Content::TooLarge(_)) => return Err(Refusal::body_too_large(mapping.bytes_max as u64)),
+            Some(Content::TooLarge(_)) => {
+                return self.finish(exchange, Err(MappingError::Larger(mapping.bytes_max)));
+            }
         };
         let input = InputBody::new(exchange.headers, format, mapping.formats.choose(exchange.headers), body);
         if !input.is_long() {
@@ -172,10 +163,6 @@ impl Policy for Transform {
             let outcome = running.await.unwrap_or(Err(MappingError::TooMuchWork));
             move |exchange: &mut Exchange<'_>| rest.finish(exchange, outcome)
         }))
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 
     fn declare(&self) -> Declaration {
@@ -200,14 +187,21 @@ impl Transform {
         exchange: &mut Exchange<'_>,
         outcome: Result<Changes, MappingError>,
     ) -> Result<Verdict, Refusal> {
-        let changes = outcome.map_err(|error| {
-            tracing::debug!(target: DIAGNOSTIC, policy = %self.name, %error, "a request can't be transformed");
-            self.stats.refuse();
-            refusal(error)
-        })?;
+        let error = match outcome {
+            Ok(changes) => return self.apply(exchange, changes),
+            Err(error) => error,
+        };
+        tracing::debug!(target: DIAGNOSTIC, policy = %self.name, %error, "a request can't be transformed");
+        if let Some(mapping) = self.request.as_ref().filter(|_| self.is_shadow) {
+            // The request passes. A client must not escape the removals or the change of the response.
+            self.apply(exchange, mapping.removals())?;
+        }
+        Err(refusal(error))
+    }
+
+    fn apply(&self, exchange: &mut Exchange<'_>, changes: Changes) -> Result<Verdict, Refusal> {
         self.prepare_response(exchange);
         let Changes { body, format, headers, query, .. } = changes;
-        self.stats.admit();
         if let Some(body) = body {
             changed_body::correct_request(exchange.headers, body.len());
             if let Some(format) = format {

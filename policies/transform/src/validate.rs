@@ -18,8 +18,8 @@ use gateway_core::{
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, FieldNames, Policy, PolicyType, Reason,
-    Refusal, RequestUse, Stage, Violations, credential_source,
+    BuildContext, BuildResult, Content, Declaration, FieldNames, Policy, PolicyType, Reason, Refusal,
+    RequestUse, Stage, Violations, credential_source,
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };
@@ -45,9 +45,6 @@ pub(crate) struct Spec {
     schema: Name,
     /// The path before the paths of the description, such as `/v1`. By default, its `servers` name it.
     base: Option<String>,
-    /// Only count the messages that would be refused.
-    #[serde(default)]
-    shadow: bool,
     /// Also check the responses of targets. A wrong one becomes 502.
     #[serde(default)]
     responses: bool,
@@ -78,27 +75,27 @@ impl PolicyType for Validate {
     const READS_RECEIVED_REQUEST: bool = true;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if spec.max > BYTES_MAX {
             let message = "may be at most 16MiB: the whole body is kept in memory";
-            violations.add(format!("policies.{name}.max"), message.to_owned());
+            violations.add("max", message.to_owned());
         }
         let options = Options { base: spec.base, has_responses: spec.responses };
         let compiled = compile(&spec.schema, &options, context).unwrap_or_else(|problems| {
             for problem in problems {
-                violations.add(format!("policies.{name}.schema"), problem);
+                violations.add("schema", problem);
             }
             None
         });
         let contract = violations.require(compiled)?;
         Ok(Arc::new(Validate {
-            name: name.clone(),
+            name: context.name.clone(),
             contract: Arc::new(contract),
-            is_shadow: spec.shadow,
+            is_shadow: context.is_shadow,
             checks_responses: spec.responses,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
-            stats: context.stats(),
+            stats: context.stats.clone(),
         }))
     }
 
@@ -150,10 +147,6 @@ fn compile_files(files: &Files, options: &Options) -> Result<Contract, String> {
 }
 
 impl Policy for Validate {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Some(operation) = self.contract.find(exchange.method.as_str(), exchange.path) else {
             return self.finish(exchange, None, Err(unknown_operation()));
@@ -195,10 +188,6 @@ impl Policy for Validate {
         let reads = self.contract.header_names().into_iter().filter_map(|name| name.parse().ok());
         // In shadow mode, a header with an underscore stays as it would be without the policy.
         Declaration { reads: reads.filter(|_| !self.is_shadow).collect(), ..Declaration::default() }
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 }
 
@@ -314,18 +303,8 @@ impl Validate {
         operation: Option<Operation>,
         outcome: Result<(), Refusal>,
     ) -> Result<Verdict, Refusal> {
-        match outcome {
-            Ok(()) => self.stats.admit(),
-            Err(refusal) if self.is_shadow => {
-                tracing::debug!(target: DIAGNOSTIC, policy = %self.name, reason = %refusal.detail, "a request would be refused");
-                self.stats.would_refuse();
-            }
-            Err(refusal) => {
-                self.stats.refuse();
-                return Err(refusal);
-            }
-        }
-        if let Some(operation) = operation.filter(|_| self.checks_responses) {
+        let is_passing = outcome.is_ok() || self.is_shadow;
+        if let Some(operation) = operation.filter(|_| self.checks_responses && is_passing) {
             let needs_whole_body =
                 !self.is_shadow && has_byte_range(exchange.headers) && operation.needs_whole_response();
             exchange.hooks.on_response(CheckResponse::new(
@@ -335,7 +314,7 @@ impl Validate {
                 needs_whole_body,
             ));
         }
-        Ok(Verdict::Pass)
+        outcome.map(|()| Verdict::Pass)
     }
 }
 

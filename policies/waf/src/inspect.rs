@@ -13,13 +13,12 @@ use std::sync::Arc;
 use ::waf::{Head, Unclear, request::Request};
 use http::{StatusCode, header};
 use model::{
-    Code, Name,
+    Code,
     api::{ReportedFinding, WafOutcome},
 };
 use policy::{
     Content, LogField, Policy, Reason, Refusal,
     exchange::{Exchange, Verdict},
-    stats::PolicyStats,
 };
 
 use self::{
@@ -40,18 +39,10 @@ pub(crate) const RULE: LogField = LogField::Number("waf");
 pub(crate) const SCORE: LogField = LogField::Number("score");
 
 impl Policy for Waf {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         exchange.hooks.settle_charges();
         let inspection = Inspection::new(self, copy_head(exchange));
         self.inspect(exchange, inspection, Part::Head, Self::continue_with_body)
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        Some(&self.stats)
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
@@ -156,14 +147,16 @@ impl Waf {
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         if self.is_shadow && stream::is_stream(length, self.bytes_max) {
             self.inspect_later(exchange, inspection, need);
-            return Ok(self.pass(exchange));
+            self.prepare_response(exchange);
+            return Ok(Verdict::Pass);
         }
         let policy = self.clone();
         Ok(Verdict::read_body(bytes_max, move |exchange| policy.read_body(exchange, inspection, need)))
     }
 
-    /// Lets the body flow, and inspects a copy of it.
+    /// Lets the body flow, and inspects a copy of it. The decision is counted afterwards.
     fn inspect_later(&self, exchange: &mut Exchange<'_>, mut inspection: Inspection, need: BodyNeed) {
+        exchange.exempt_decision();
         let (score, findings) = inspection.findings();
         add_log_fields(exchange, score, &findings);
         let (policy, record) = (Arc::new(self.clone()), self.record(exchange, WafOutcome::Passed, 0));
@@ -176,7 +169,11 @@ impl Waf {
             };
             policy.attacks.add_time(took);
             let (score, findings) = inspection.findings();
-            policy.conclude(&inspection, findings, |outcome| log::Inspection { outcome, score, ..record });
+            let record = |outcome| log::Inspection { outcome, score, ..record };
+            match policy.conclude(&inspection, findings, record) {
+                Some(_) => policy.stats.refuse(policy.is_shadow),
+                None => policy.stats.admit(),
+            }
         });
         match (copy, exchange.body.as_mut()) {
             (Some(copy), Some(body)) => body.filter(copy),
@@ -188,14 +185,14 @@ impl Waf {
     fn finish(&self, exchange: &mut Exchange<'_>, inspection: Inspection) -> Result<Verdict, Refusal> {
         let (score, findings) = inspection.findings();
         add_log_fields(exchange, score, &findings);
-        match self.conclude(&inspection, findings, |outcome| self.record(exchange, outcome, score)) {
-            Some(refusal) => Err(refusal),
-            None => Ok(self.pass(exchange)),
+        let refusal = self.conclude(&inspection, findings, |outcome| self.record(exchange, outcome, score));
+        if refusal.is_none() || self.is_shadow {
+            self.prepare_response(exchange);
         }
+        refusal.map_or(Ok(Verdict::Pass), Err)
     }
 
-    /// Counts a complete inspection, and logs its findings. Returns the refusal, unless the request may
-    /// pass.
+    /// Logs the findings of a complete inspection. Returns the refusal, unless the request is harmless.
     fn conclude(
         &self,
         inspection: &Inspection,
@@ -218,22 +215,16 @@ impl Waf {
         if !findings.is_empty() {
             self.attacks.add(record(outcome), findings);
         }
-        match outcome {
-            WafOutcome::Refused => self.stats.refuse(),
-            WafOutcome::WouldRefuse => self.stats.would_refuse(),
-            WafOutcome::Passed => self.stats.admit(),
-        }
-        refusal.filter(|_| !self.is_shadow)
+        refusal
     }
 
-    /// Lets a request pass, and arranges the inspection of its response.
-    fn pass(&self, exchange: &mut Exchange<'_>) -> Verdict {
+    /// Arranges the inspection of the response.
+    fn prepare_response(&self, exchange: &mut Exchange<'_>) {
         if let (true, Engine::Rules(program)) = (self.inspects_responses, &self.engine) {
             // Another charset could hide a leak from the rules.
             exchange.headers.remove(header::ACCEPT_CHARSET);
             exchange.hooks.on_response(InspectResponse::new(self, program, exchange));
         }
-        Verdict::Pass
     }
 
     /// Returns the outcome for a message that the inspection denies or accepts.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::{Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Error, Explain, LogField, PolicyType, RequestUse, Stage, StartContext,
+    BuildContext, BuildResult, Error, Explain, LogField, PolicyType, RequestUse, Shadow, Stage, StartContext,
     StateMap, Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
@@ -23,15 +23,15 @@ impl PolicyType for Waf {
     const NAME: &'static str = "waf";
     const EXAMPLE: &'static str = "{shadow: true}";
     const STAGE: Stage = Stage::Inspect;
+    const SHADOW: Shadow = Shadow::Required;
     const OVERRIDABLE: &'static [&'static str] = &["shadow", "threshold"];
     const LOG_FIELDS: &'static [LogField] = &[RULE, SCORE];
     const EXPLAIN: Explain = Explain::Run;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let path = format!("policies.{name}");
+    fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let exceptions = spec.check(&path, &mut violations);
+        let exceptions = spec.check(&mut violations);
         if !violations.is_empty() {
             return Err(violations.into_vec());
         }
@@ -45,23 +45,23 @@ impl PolicyType for Waf {
                     RuleSetOptions { paranoia: spec.paranoia.unwrap_or(1), has_responses: spec.responses };
                 Engine::Rules(programs::program(&set.spec, usage).map_err(|problems| {
                     problems.iter().for_each(|problem| {
-                        violations.add(format!("{path}.rules"), format!("{rules}: {problem}"));
+                        violations.add("rules", format!("{rules}: {problem}"));
                     });
                     violations.into_vec()
                 })?)
             }
         };
         Ok(Arc::new(Waf {
-            name: name.clone(),
+            name: context.name.clone(),
             engine,
-            is_shadow: spec.shadow,
+            is_shadow: context.is_shadow,
             threshold: spec.threshold,
             exceptions,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             file_bytes_max: usize::try_from(spec.max_files).unwrap_or(usize::MAX),
             passes_larger: spec.passes_larger(),
             inspects_responses: spec.responses,
-            stats: context.stats(),
+            stats: context.stats.clone(),
             attacks: context.state(),
         }))
     }

@@ -21,8 +21,6 @@ const EXCEPTIONS_MAX: usize = 1_000;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// `true`: log and count findings, and refuse nothing. Begin with this.
-    pub(super) shadow: bool,
     /// The rules, which `gwctl rule-set set` has stored, such as the OWASP Core Rule Set. By default, the
     /// policy finds SQL injection and cross-site scripting.
     pub(super) rules: Option<Name>,
@@ -132,28 +130,28 @@ fn max_files_default() -> u64 {
 
 impl Spec {
     /// Checks the fields, and returns the exceptions.
-    pub(super) fn check(&self, path: &str, violations: &mut Violations) -> Exceptions {
+    pub(super) fn check(&self, violations: &mut Violations) -> Exceptions {
         if self.rules.is_none() {
             let needing = [("paranoia", self.paranoia.is_some()), ("responses", self.responses)];
             for (field, _) in needing.into_iter().filter(|(_, is_set)| *is_set) {
                 let message = "needs `rules`: the name of a rule set, such as the OWASP Core Rule Set";
-                violations.add(format!("{path}.{field}"), message.to_owned());
+                violations.add(field, message.to_owned());
             }
         }
         if self.paranoia.is_some_and(|level| !(1..=PARANOIA_MAX).contains(&level)) {
-            violations.add(format!("{path}.paranoia"), format!("must be from 1 to {PARANOIA_MAX}"));
+            violations.add("paranoia", format!("must be from 1 to {PARANOIA_MAX}"));
         }
         if !(1..=THRESHOLD_MAX).contains(&self.threshold) {
-            violations.add(format!("{path}.threshold"), format!("must be from 1 to {THRESHOLD_MAX}"));
+            violations.add("threshold", format!("must be from 1 to {THRESHOLD_MAX}"));
         }
         if self.max > BYTES_MAX {
-            violations.add(format!("{path}.max"), "may be at most 16MiB".to_owned());
+            violations.add("max", "may be at most 16MiB".to_owned());
         }
         if self.max_files > FILE_BYTES_MAX {
-            violations.add(format!("{path}.max_files"), "may be at most 1GiB".to_owned());
+            violations.add("max_files", "may be at most 1GiB".to_owned());
         }
         if self.except.len() > EXCEPTIONS_MAX {
-            violations.add(format!("{path}.except"), format!("may have {EXCEPTIONS_MAX} exceptions at most"));
+            violations.add("except", format!("may have {EXCEPTIONS_MAX} exceptions at most"));
         }
         let (mut built_in, mut of_rules) = (Vec::new(), Vec::new());
         for (index, spec) in self.except.iter().enumerate() {
@@ -165,7 +163,7 @@ impl Spec {
                 spec.built_in().map(|exception| built_in.push(exception))
             };
             if let Err(message) = added {
-                violations.add(format!("{path}.except[{index}]"), message);
+                violations.add(format!("except[{index}]"), message);
             }
         }
         Exceptions { built_in: built_in.into(), of_rules: of_rules.into() }

@@ -105,7 +105,7 @@ fn split_origin(url: &str) -> Option<(&str, &str)> {
     Some(url.split_at(end))
 }
 
-/// Checks the field `internal_url` of the object at this path.
+/// Checks the field `internal_url`, which has this path.
 pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &mut Violations) {
     let Some(url) = internal_url else { return };
     let has_host = url.parse::<Uri>().is_ok_and(|uri| {
@@ -114,7 +114,7 @@ pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &m
     if !has_host || url.contains('@') || !matches!(split_origin(url), Some((_, "" | "/"))) {
         let message = "must have only a scheme, a host and a port, as http://keycloak:8080; the paths of the \
                        provider stay the same";
-        violations.add(format!("{path}.internal_url"), message.to_owned());
+        violations.add(path, message.to_owned());
     }
 }
 

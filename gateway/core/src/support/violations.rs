@@ -12,10 +12,10 @@ pub struct Violations {
 
 impl Violations {
     /// Adds a violation at `path`.
-    pub fn add(&mut self, path: String, message: String) {
+    pub fn add(&mut self, path: impl Into<String>, message: String) {
         self.count += 1;
         if self.kept.len() < VIOLATIONS_MAX {
-            self.kept.push(Violation { path, message });
+            self.kept.push(Violation { path: path.into(), message });
         }
     }
 

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use expression::Scope;
-use gateway_core::{message::secrets, support::Map as PersistentMap};
-use model::{Config, Name, Violation, document};
+use gateway_core::message::secrets;
+use model::{Config, Name};
 use serde_json::{Map, Value};
 
-use super::removed::RemovedPolicy;
-use crate::{BuildResult, Catalog, GroupedPolicy, Policy, StateMap, stats::PolicyStats};
+use crate::{CompiledPolicy, catalog::compiler::Compiler, stats::PolicyStats};
 
 /// Why a policy is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,52 +22,30 @@ pub enum Purpose {
     Explain,
 }
 
-/// The context in which a policy is compiled: everything besides its own config.
+/// The context in which a policy is compiled: everything besides its own fields.
 #[derive(Debug, Clone, Copy)]
 pub struct BuildContext<'a> {
-    /// The types of policies.
-    pub catalog: &'a Catalog,
-    /// Why the policy is compiled.
-    pub purpose: Purpose,
+    /// The name of the policy.
+    pub name: &'a Name,
     /// The whole config, to look up the objects that the policy references.
     pub config: Option<&'a Config>,
     /// The group for which fields of the policy are overridden.
     pub group: Option<&'a Name>,
-    /// The already compiled policies, for policies that contain others. With `None`, the contained
-    /// policies are compiled again.
-    pub compiled: Option<&'a PersistentMap<Name, Arc<GroupedPolicy>>>,
-    /// The statistics of the previous version of the policy.
-    pub previous_stats: Option<&'a Arc<PolicyStats>>,
-    /// The state of the running data plane. `None` in a check.
-    pub node: Option<&'a StateMap>,
-    /// The fields of the policy, as the config has them.
-    pub fields: Option<&'a Map<String, Value>>,
+    /// Why the policy is compiled.
+    pub purpose: Purpose,
+    /// True if the policy has `shadow: true`. The chain then lets refused requests pass. A policy
+    /// needs this only if it can also stop an exchange later, such as by refusing a response.
+    pub is_shadow: bool,
+    /// The policy's statistics, which survive changes of the policy.
+    pub stats: &'a Arc<PolicyStats>,
+    pub(super) fields: &'a Map<String, Value>,
+    pub(super) compiler: &'a Compiler<'a>,
 }
 
-impl<'a> BuildContext<'a> {
-    /// Creates the context for checking the policies of a config.
-    pub fn check(catalog: &'a Catalog, config: &'a Config) -> Self {
-        Self {
-            catalog,
-            purpose: Purpose::Check,
-            config: Some(config),
-            group: None,
-            compiled: None,
-            previous_stats: None,
-            node: None,
-            fields: None,
-        }
-    }
-
+impl BuildContext<'_> {
     /// True for requests from gwctl. No browser gets the response, so sessions must stay valid.
     pub fn is_trial(self) -> bool {
         matches!(self.purpose, Purpose::Trial | Purpose::Explain)
-    }
-
-    /// Returns the statistics of the policy's previous version, or new ones. Call this once, and
-    /// return the result from [`Policy::stats`].
-    pub fn stats(self) -> Arc<PolicyStats> {
-        self.previous_stats.cloned().unwrap_or_default()
     }
 
     /// Returns the state that [`PolicyType::start`](crate::PolicyType::start) has created. Checks and
@@ -80,7 +57,7 @@ impl<'a> BuildContext<'a> {
     /// Like [`state`](Self::state), but explanations also get the state of the running data plane.
     /// Returns `None` if no data plane runs.
     pub fn node_state<T: Send + Sync + 'static>(self) -> Option<Arc<T>> {
-        self.node?.get()
+        self.compiler.node?.get()
     }
 
     /// Returns the scope in which the policy's expressions may also use `secret('NAME')`. Don't use it
@@ -92,31 +69,11 @@ impl<'a> BuildContext<'a> {
 
     /// Returns the fields of the policy as JSON, from which a policy can derive a version.
     pub fn fields_json(self) -> Vec<u8> {
-        serde_json::to_vec(&self.fields).unwrap_or_default()
+        serde_json::to_vec(self.fields).unwrap_or_default()
     }
 
     /// Returns another policy of the config, or `None` if it is missing or not valid.
-    pub fn policy(self, name: &Name) -> Option<Arc<dyn Policy>> {
-        match self.compiled {
-            Some(compiled) => compiled.get(name).map(|policy| policy.base.clone()),
-            None => {
-                let spec = &self.config?.policies.get(name)?.spec;
-                Self { previous_stats: None, group: None, ..self }.build(name, spec).ok()
-            }
-        }
-    }
-
-    /// Compiles a policy of any type, or returns the errors in its config.
-    pub fn build(self, name: &Name, policy: &model::Policy) -> BuildResult {
-        let Some(kind) = self.catalog.get(&policy.kind) else {
-            if model::removed::is_policy_type(&policy.kind) {
-                return Ok(Arc::new(RemovedPolicy(name.clone())));
-            }
-            let known: Vec<&str> = self.catalog.iter().map(|kind| kind.name).collect();
-            let message = document::unknown_word(&policy.kind, &known);
-            return Err(vec![Violation { path: format!("policies.{name}.type"), message }]);
-        };
-        let context = BuildContext { fields: Some(&policy.body), ..self };
-        panics::with_label("policy", || name.as_str(), || (kind.build)(name, policy, context))
+    pub fn policy(self, name: &Name) -> Option<Arc<CompiledPolicy>> {
+        self.compiler.policy(name)
     }
 }

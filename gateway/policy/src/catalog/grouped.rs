@@ -7,7 +7,9 @@ use model::{Name, PolicyCatalog, Violation};
 use serde_json::{Map, Value};
 
 use crate::{
-    BuildContext, BuildResult, Declaration, Policy, Stage, remaining_chain::Effect, stats::PolicyStats,
+    CompiledPolicy, Declaration, Stage,
+    catalog::compiler::{CompileResult, Compiler},
+    remaining_chain::Effect,
 };
 
 /// Fields that exclude each other: if a group overrides one, the other one is removed.
@@ -16,13 +18,11 @@ const EXCLUSIVE_FIELDS: [(&str, &str); 2] = [("limit", "limits"), ("limits", "li
 /// A policy with its variants for groups.
 #[derive(Debug)]
 pub struct GroupedPolicy {
-    pub(super) base: Arc<dyn Policy>,
+    pub(super) base: Arc<CompiledPolicy>,
     /// The variants, each with its version.
-    by_group: BTreeMap<Name, (Arc<dyn Policy>, u64)>,
+    by_group: BTreeMap<Name, (Arc<CompiledPolicy>, u64)>,
     /// A digest of the config, and of the objects that it references.
     version: u64,
-    /// What the policy reads, adds and removes. Overrides of groups don't change this.
-    pub declaration: Declaration,
     /// When the policy runs.
     pub stage: Stage,
 }
@@ -33,42 +33,42 @@ impl GroupedPolicy {
         name: &Name,
         policy: &model::Policy,
         before: Option<&Self>,
-        context: BuildContext<'_>,
+        compiler: Compiler<'_>,
     ) -> Result<Self, Vec<Violation>> {
-        let previous_stats = before.and_then(|before| before.base.stats());
-        let base = BuildContext { previous_stats, ..context }.build(name, policy)?;
-        let references = context.catalog.references(policy).unwrap_or_default();
-        let changed = references.iter().map(|one| Some(context.config?.get(one.kind, &one.name)?.changed));
+        let previous_stats = before.map(|before| before.base.stats());
+        let base = Compiler { previous_stats, ..compiler }.build(name, policy)?;
+        let references = compiler.catalog.references(policy).unwrap_or_default();
+        let changed = references.iter().map(|one| Some(compiler.config?.get(one.kind, &one.name)?.changed));
         let changed: Vec<_> = changed.collect();
         let version = |overrides: Option<&Map<String, Value>>| {
             ChangeVersion::new(&serde_json::to_vec(&(policy, &changed, overrides)).unwrap_or_default())
                 .number()
         };
         let mut by_group = BTreeMap::new();
-        for (group, entry) in context.config.iter().flat_map(|config| &config.groups) {
+        for (group, entry) in compiler.config.iter().flat_map(|config| &config.groups) {
             if let Some(fields) = entry.spec.policies.get(name) {
-                let context = BuildContext { previous_stats: base.stats(), ..context };
-                let variant = build_override(name, policy, group, fields, context)?;
+                let compiler = Compiler { previous_stats: Some(base.stats()), ..compiler };
+                let variant = build_override(name, policy, group, fields, compiler)?;
                 by_group.insert(group.clone(), (variant, version(Some(fields))));
             }
         }
         // The group, and so the variant, is known only after authentication.
-        let stage = match context.catalog.get(&policy.kind) {
-            Some(kind) if !base.is_early_limit() || !by_group.is_empty() => kind.stage,
+        let stage = match compiler.catalog.get(&policy.kind) {
+            Some(kind) if !base.declaration().is_early_limit || !by_group.is_empty() => kind.stage,
             _ => Stage::EarlyLimit,
         };
-        Ok(Self { declaration: base.declare(), version: version(None), base, by_group, stage })
+        Ok(Self { version: version(None), base, by_group, stage })
     }
 
     /// Returns the variant for the first of these groups that has one.
-    pub fn for_groups(&self, groups: &[Name]) -> &dyn Policy {
+    pub fn for_groups(&self, groups: &[Name]) -> &CompiledPolicy {
         if self.by_group.is_empty() {
-            return &*self.base;
+            return &self.base;
         }
-        self.variant(groups).map_or(&*self.base, |(variant, _)| &**variant)
+        self.variant(groups).map_or(&self.base, |(variant, _)| variant)
     }
 
-    fn variant(&self, groups: &[Name]) -> Option<&(Arc<dyn Policy>, u64)> {
+    fn variant(&self, groups: &[Name]) -> Option<&(Arc<CompiledPolicy>, u64)> {
         groups.iter().find_map(|group| self.by_group.get(group))
     }
 
@@ -76,18 +76,18 @@ impl GroupedPolicy {
     /// transparent.
     pub fn effect(&self, groups: &[Name]) -> Option<Effect> {
         let version = self.variant(groups).map_or(self.version, |(_, version)| *version);
-        let Declaration { dependence, is_transparent, .. } = self.declaration;
+        let Declaration { dependence, is_transparent, .. } = *self.base.declaration();
         (!is_transparent).then_some(Effect { version, dependence })
     }
 
     /// Returns the size above which the policy refuses the bodies of a caller in these groups.
     pub fn body_bytes_max(&self, groups: &[Name]) -> Option<u64> {
-        self.declaration.body_bytes_max.and_then(|_| self.for_groups(groups).declare().body_bytes_max)
+        self.for_groups(groups).declaration().body_bytes_max
     }
 
-    /// Returns the policy's statistics.
-    pub fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        self.base.stats()
+    /// Returns what the policy reads, adds and removes. Overrides of groups don't change this.
+    pub fn declaration(&self) -> &Declaration {
+        self.base.declaration()
     }
 }
 
@@ -98,10 +98,10 @@ pub fn build_override(
     policy: &model::Policy,
     group: &Name,
     fields: &Map<String, Value>,
-    context: BuildContext<'_>,
-) -> BuildResult {
+    compiler: Compiler<'_>,
+) -> CompileResult {
     let path = format!("groups.{group}.policies.{name}");
-    let overridable = context.catalog.get(&policy.kind).map_or(&[][..], |kind| kind.overridable);
+    let overridable = compiler.catalog.get(&policy.kind).map_or(&[][..], |kind| kind.overridable);
     let rejected = fields.keys().filter(|field| !overridable.contains(&field.as_str()));
     let rejected: Vec<Violation> = rejected
         .map(|field| Violation {
@@ -122,7 +122,7 @@ pub fn build_override(
         }
     }
     policy.body.extend(fields.clone());
-    BuildContext { group: Some(group), ..context }.build(name, &policy).map_err(|violations| {
+    Compiler { group: Some(group), ..compiler }.build(name, &policy).map_err(|violations| {
         let at = format!("policies.{name}");
         let moved = violations.into_iter().map(|violation| match violation.path.strip_prefix(&at) {
             Some(rest) => Violation { path: format!("{path}{rest}"), ..violation },

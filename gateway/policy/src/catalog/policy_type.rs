@@ -17,7 +17,7 @@ use crate::{
     cluster::{Cluster, ControlPlane},
 };
 
-/// A compiled policy, or the errors in its config.
+/// A policy, or the errors in its config.
 pub type BuildResult = Result<Arc<dyn Policy>, Vec<Violation>>;
 
 /// A type of policy, such as `rate-limit`. Add it to a [`Catalog`](crate::Catalog) to make it
@@ -32,6 +32,8 @@ pub trait PolicyType: 'static {
     const EXAMPLE: &'static str = "{}";
     /// When policies of this type run.
     const STAGE: Stage;
+    /// Whether such policies can refuse requests, and so have counters and the field `shadow`.
+    const SHADOW: Shadow = Shadow::Optional;
     /// The fields that groups may override.
     const OVERRIDABLE: &'static [&'static str] = &[];
     /// True if steps of a composition can have such policies.
@@ -58,14 +60,15 @@ pub trait PolicyType: 'static {
     const EXPLAIN: Explain =
         if Self::STAGE as u8 <= Stage::Authorize as u8 { Explain::Run } else { Explain::Skip };
 
-    /// The fields of the policy in the config, without `type`.
+    /// The fields of the policy in the config, without `type` and `shadow`.
     type Spec: PolicySpec;
 
     /// Compiles a policy. This also runs for each check of a change, so it must have no side effects.
     ///
     /// # Errors
-    /// All errors in the config, with paths that begin with `policies.NAME`.
-    fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult;
+    /// All errors in the config, each with the path of its field, such as `allow[0]`. An empty path
+    /// stands for the whole policy.
+    fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult;
 
     /// Returns the objects that a policy references. They must exist, and can't be deleted while
     /// referenced. If a referenced secret, policy, schema or rule set changes, the policy is
@@ -137,6 +140,19 @@ impl<T: DeserializeOwned + JsonSchema> PolicySpec for T {
     }
 }
 
+/// Whether a type has the field `shadow`. With `shadow: true`, the chain counts the requests that
+/// a policy refuses, and lets them pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shadow {
+    /// The type never refuses a request of a route. It has neither the field nor counters.
+    Absent,
+    /// The field is `false` by default.
+    Optional,
+    /// The field has no default, because nobody should refuse requests by accident, or wrongly
+    /// believe that they do.
+    Required,
+}
+
 /// When a policy runs. A request passes the stages in this order, and its response in the reverse
 /// order. Within a stage, types run in the order in which they were added to the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,7 +161,7 @@ pub enum Stage {
     Edge,
     /// Refuses clients by their connection, such as their address.
     Filter,
-    /// Limits that protect authentication: see [`Policy::is_early_limit`].
+    /// Limits that protect authentication: see [`Declaration::is_early_limit`](crate::Declaration::is_early_limit).
     EarlyLimit,
     /// Identifies the caller.
     Authenticate,
@@ -175,8 +191,7 @@ impl Stage {
 /// What `route explain` does with a policy. It must not count a request or send one to a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Explain {
-    /// Runs a separate copy of the policy, and shows its decision. If the policy has `shadow: true`, the
-    /// copy first runs with `shadow: false`, to show whether it would refuse the request.
+    /// Runs a separate copy of the policy, and shows its decision.
     Run,
     /// Only lists the policy.
     Skip,

@@ -1,6 +1,6 @@
 //! The stand-in for a stored policy whose type a release has removed (ADR 0124).
 
-use model::{Code, Name};
+use model::Code;
 
 use crate::{
     Policy, Reason, Refusal,
@@ -9,13 +9,9 @@ use crate::{
 
 /// Refuses all requests, because a route is never served without a policy that it names.
 #[derive(Debug)]
-pub(super) struct RemovedPolicy(pub(super) Name);
+pub(super) struct RemovedPolicy;
 
 impl Policy for RemovedPolicy {
-    fn name(&self) -> &Name {
-        &self.0
-    }
-
     fn request(&self, _: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         Err(Refusal::new(Code::Unavailable, Reason::PolicyRemoved, "This route is not available."))
     }

@@ -11,7 +11,7 @@ use gateway_core::{
     },
     message::{
         body::ResponseBody, headers::identifies_client, matcher::Arrival, pattern::PathPattern,
-        refusal::Refusal,
+        reason::Reason, refusal::Refusal,
     },
     support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
     tls::client::ClientCertificate,
@@ -26,6 +26,7 @@ use crate::{
     known_keys::KnownKey,
     outbound::Outbound,
     remaining_chain::{EmptyChain, RemainingChain},
+    stats::PolicyStats,
 };
 
 /// The header with the consumer's name for the target. If a client sends it, the header is removed,
@@ -89,6 +90,19 @@ pub struct Exchange<'a> {
     pub hooks: &'a mut Hooks,
     /// The body as JSON, once a policy has [loaded](Self::load_body) it.
     pub(super) parsed_body: Option<Box<ParsedBody>>,
+    /// How the chain counts the decision of the running policy.
+    pub(crate) counting: Counting,
+}
+
+/// Whose counters get the decision of the running policy.
+#[derive(Default)]
+pub(crate) enum Counting {
+    #[default]
+    Own,
+    /// Those of the policy that decides in its place.
+    Delegate(Name, Arc<PolicyStats>),
+    /// See [`Exchange::exempt_decision`].
+    Exempt,
 }
 
 /// The result of parsing a request body.
@@ -181,7 +195,14 @@ impl<'a> Exchange<'a> {
             caller: None,
             hooks,
             parsed_body: None,
+            counting: Counting::Own,
         }
+    }
+
+    /// Exempts the running policy's decision from its counters and from shadow mode. This is for
+    /// requests that the policy does not judge now, such as those for its own routes.
+    pub fn exempt_decision(&mut self) {
+        self.counting = Counting::Exempt;
     }
 
     /// Records the caller that this policy has identified, and sends the consumer's name to the
@@ -253,12 +274,15 @@ impl<'a> Exchange<'a> {
     }
 }
 
-/// The decision of a policy that does not refuse the request.
+/// The decision of a policy, unless it is a [`Refusal`].
 pub enum Verdict {
     /// The request continues with the next policy, and is then forwarded.
     Pass,
     /// The policy answers the request with this response.
     Respond(Box<Response<ResponseBody>>),
+    /// The policy refuses the request with a response of its own, such as a redirect to a login
+    /// page. It counts as a refusal with this reason, and shadow mode applies.
+    Deny(Reason, Box<Response<ResponseBody>>),
     /// The policy waits for something, and then decides. See [`Verdict::wait`].
     Wait(Wait),
     /// The policy needs the request body. It is called again once up to this many bytes are
@@ -272,7 +296,7 @@ pub enum Verdict {
 pub(crate) type Wait = Pin<Box<dyn Future<Output = Resume>>>;
 
 /// Decides about a request after a policy has waited.
-pub(crate) type Resume = Box<dyn FnOnce(&mut Exchange<'_>) -> Result<Verdict, Refusal>>;
+pub type Resume = Box<dyn FnOnce(&mut Exchange<'_>) -> Result<Verdict, Refusal>>;
 
 impl Verdict {
     /// Waits for a future that yields a closure. The closure gets the exchange, and decides about

@@ -18,20 +18,20 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, Request};
 use model::{
-    Config, Name,
+    Name,
     api::{ExplainRequest, ExplainedCaller, ExplainedPolicy, Explanation, PolicyResult},
     cluster::Role,
     credential,
     route::Scheme,
 };
 use policy::{
-    BuildContext, Explain, Policy, Purpose,
+    CompiledPolicy, Explain, Policy, Purpose,
     caller::{Caller, CallerFact},
     exchange::{Environment, Exchange, RoutedRequest, Verdict},
     hooks::Hooks,
+    host::Compiler,
     outbound::{Outbound, Outcome},
 };
-use serde_json::Value;
 use tokio::{runtime::Handle, time::Instant};
 use traffic::Variant;
 
@@ -82,8 +82,6 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
 struct PolicyDryRun<'p> {
     plan: &'p Plan,
     settings: &'p Settings,
-    /// The config with shadow mode turned off, so that policies refuse instead of only counting.
-    strict: Config,
     ends_at: Instant,
 }
 
@@ -124,15 +122,7 @@ impl Outbound for NullOutbound {
 
 impl<'p> PolicyDryRun<'p> {
     fn new(plan: &'p Plan, settings: &'p Settings) -> Self {
-        let mut strict = plan.config().clone();
-        for (name, entry) in &plan.config().policies {
-            if entry.spec.body.get("shadow") == Some(&Value::Bool(true)) {
-                let mut entry = entry.clone();
-                Arc::make_mut(&mut entry.spec).body.insert("shadow".into(), false.into());
-                strict.policies.insert(name.clone(), entry);
-            }
-        }
-        Self { plan, settings, strict, ends_at: Instant::now() + WAIT_MAX }
+        Self { plan, settings, ends_at: Instant::now() + WAIT_MAX }
     }
 
     /// Runs the policies in their order until one ends the request. Returns the version that
@@ -203,9 +193,9 @@ impl<'p> PolicyDryRun<'p> {
 
     /// Runs one policy, and records its decision.
     async fn check<'e>(&'e self, explained: &mut ExplainedPolicy, exchange: &mut Exchange<'e>) {
-        let Some(policy) = self.compile(&explained.name, &self.strict) else { return };
+        let Some(policy) = self.compile(&explained.name) else { return };
         let mut other = RequestSnapshot::copy(exchange);
-        let decision = self.decide(&*policy, exchange).await;
+        let decision = self.decide(policy.inner(), exchange).await;
         // After the swap, `exchange` holds the state before the decision, and `other` the state
         // after.
         other.swap(exchange);
@@ -223,7 +213,7 @@ impl<'p> PolicyDryRun<'p> {
             ),
             // The refusal itself says why.
             Some(Reason::OriginDenied) => None,
-            _ => policy.explain(exchange, refused),
+            _ => policy.inner().explain(exchange, refused),
         };
         match decision {
             Some(Ok(Verdict::Pass)) => {
@@ -233,7 +223,11 @@ impl<'p> PolicyDryRun<'p> {
                 explained.caller =
                     exchange.caller.as_ref().map(describe).filter(|now| before.as_ref() != Some(now));
             }
-            Some(Ok(Verdict::Respond(response))) => {
+            Some(Ok(Verdict::Deny(reason, _))) if self.is_shadow(&explained.name) => {
+                explained.result = PolicyResult::WouldRefuse;
+                explained.reason = Some(reason.as_str().to_owned());
+            }
+            Some(Ok(Verdict::Respond(response) | Verdict::Deny(_, response))) => {
                 explained.result = PolicyResult::Answers;
                 explained.status = Some(response.status().as_u16());
             }
@@ -244,7 +238,8 @@ impl<'p> PolicyDryRun<'p> {
                 let error =
                     ErrorResponse::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
                 explained.status = Some(error.status.as_u16());
-                if self.passes_in_shadow(&explained.name, exchange).await {
+                if self.is_shadow(&explained.name) {
+                    exchange.remove_headers(&policy.declaration().identity_headers);
                     (explained.result, explained.status) = (PolicyResult::WouldRefuse, None);
                 }
             }
@@ -252,19 +247,15 @@ impl<'p> PolicyDryRun<'p> {
         }
     }
 
-    /// Reruns a policy that refused the request, this time with shadow mode as configured.
-    async fn passes_in_shadow<'e>(&'e self, name: &Name, exchange: &mut Exchange<'e>) -> bool {
-        if self.strict.policies.ptr_eq(&self.plan.config().policies) {
-            return false;
-        }
-        let Some(policy) = self.compile(name, self.plan.config()) else { return false };
-        matches!(self.decide(&*policy, exchange).await, Some(Ok(Verdict::Pass)))
+    fn is_shadow(&self, name: &Name) -> bool {
+        self.plan.config().policies.get(name).is_some_and(|entry| entry.spec.is_shadow())
     }
 
     /// Compiles a separate instance of a policy, so that the live counters are not affected.
-    fn compile(&self, name: &Name, config: &Config) -> Option<Arc<dyn Policy>> {
-        let context = BuildContext { purpose: Purpose::Explain, ..self.plan.build_context(config) };
-        context.build(name, &config.policies.get(name)?.spec).ok()
+    fn compile(&self, name: &Name) -> Option<Arc<CompiledPolicy>> {
+        let config = self.plan.config();
+        let compiler = Compiler { purpose: Purpose::Explain, ..self.plan.compiler(config) };
+        compiler.build(name, &config.policies.get(name)?.spec).ok()
     }
 
     async fn decide(&self, policy: &dyn Policy, exchange: &mut Exchange<'_>) -> Decision {

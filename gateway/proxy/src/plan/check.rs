@@ -8,7 +8,10 @@ use gateway_core::{
     tls,
 };
 use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation};
-use policy::{self, BuildContext, Catalog};
+use policy::{
+    Catalog,
+    host::{Compiler, build_override},
+};
 use upstream::{
     compiled::{TargetHost, headers::UpstreamHeaders, token},
     connection::transport,
@@ -146,15 +149,15 @@ fn check_users_of_secrets(catalog: &Catalog, after: &Config, change: &Change, vi
 /// Checks a policy and its overrides by groups.
 fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut Violations) {
     let Some(entry) = after.policies.get(name) else { return };
-    let context = BuildContext::check(catalog, after);
+    let compiler = Compiler::check(catalog, after);
     // Keep the base policy alive, so that its overrides share its compiled files.
-    let _base = match context.build(name, &entry.spec) {
+    let _base = match compiler.build(name, &entry.spec) {
         Ok(base) => base,
         Err(more) => return violations.extend(more),
     };
     for (group, spec) in &after.groups {
         if let Some(fields) = spec.spec.policies.get(name)
-            && let Err(more) = policy::build_override(name, &entry.spec, group, fields, context)
+            && let Err(more) = build_override(name, &entry.spec, group, fields, compiler)
         {
             violations.extend(more);
         }

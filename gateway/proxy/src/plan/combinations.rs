@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gateway_core::support::violations::Violations;
 use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Route};
-use policy::{BuildContext, Catalog, Declaration, Stage, credential_source::CredentialSource};
+use policy::{Catalog, Declaration, Stage, credential_source::CredentialSource, host::Compiler};
 
 use crate::plan::route::PolicyKinds;
 
@@ -110,8 +110,8 @@ impl Checker<'_> {
 
     /// An invalid policy declares nothing. It is reported elsewhere.
     fn declaration(&mut self, name: &Name) -> Declaration {
-        let context = BuildContext::check(self.kinds.catalog, self.kinds.config);
-        let declare = || context.policy(name).map(|policy| policy.declare()).unwrap_or_default();
+        let compiler = Compiler::check(self.kinds.catalog, self.kinds.config);
+        let declare = || compiler.policy(name).map(|policy| policy.declaration().clone()).unwrap_or_default();
         self.declared.entry(name.clone()).or_insert_with(declare).clone()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{Config, Kind, Name};
-use policy::{BuildContext, Dependence, Stage};
+use policy::{Dependence, Stage, host::Compiler};
 
 use crate::plan::{CompiledRoute, Plan, route::PolicyKinds};
 
@@ -20,8 +20,9 @@ pub(super) fn warnings(plan: &Plan, after: &Config, put: &BTreeSet<(Kind, &Name)
     let mut dependence_of = |policy: &Name| {
         *declared.entry(policy.clone()).or_insert_with(|| {
             let compiled = (!is_put(policy)).then_some(&plan.policies);
-            let context = BuildContext { compiled, ..BuildContext::check(&plan.catalog, after) };
-            let declaration = context.policy(policy).map(|built| built.declare()).unwrap_or_default();
+            let compiler = Compiler { compiled, ..Compiler::check(&plan.catalog, after) };
+            let declaration =
+                compiler.policy(policy).map(|built| built.declaration().clone()).unwrap_or_default();
             if declaration.is_transparent { Dependence::None } else { declaration.dependence }
         })
     };

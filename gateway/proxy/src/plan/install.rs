@@ -9,7 +9,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use aws_lc_rs::hmac;
 use gateway_core::{support::violations::Violations, tls};
 use model::{Config, Entry, Kind, Name, Violation, objects::Diff};
-use policy::{BuildContext, Catalog, GroupedPolicy};
+use policy::{
+    Catalog,
+    host::{Compiler, GroupedPolicy},
+};
 use upstream::compiled::CompiledUpstream;
 
 use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
@@ -242,8 +245,8 @@ impl Plan {
         for name in in_build_order(&self.catalog, config, stale) {
             let Some(entry) = config.policies.get(name) else { continue };
             let before = self.policies.get(name).map(|before| &**before);
-            let context = BuildContext { compiled: Some(&self.policies), ..self.build_context(config) };
-            match GroupedPolicy::build(name, &entry.spec, before, context) {
+            let compiler = Compiler { compiled: Some(&self.policies), ..self.compiler(config) };
+            match GroupedPolicy::build(name, &entry.spec, before, compiler) {
                 Ok(policy) => {
                     changed |= before.is_some_and(|before| before.stage != policy.stage);
                     self.policies.insert(name.clone(), Arc::new(policy));

@@ -93,7 +93,7 @@ fn policies(plan: &Plan) -> Vec<Family> {
     let mut requests = Family::counter(
         "phalanx_policy_requests_total",
         &["policy", "outcome"],
-        "Requests that a policy `admitted` or `refused`, or `would_refuse` if it only observes.",
+        "Requests that a policy `admitted` or `refused`, or `would_refuse` in shadow mode.",
     );
     let mut refusals = Family::counter(
         "phalanx_auth_refusals_total",

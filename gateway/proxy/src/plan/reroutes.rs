@@ -13,7 +13,7 @@ use model::{
     Config, Name,
     api::{Reroute, Unprotected},
 };
-use policy::BuildContext;
+use policy::host::Compiler;
 
 use crate::plan::{Matched, Plan};
 
@@ -112,8 +112,8 @@ impl<'p> Access<'p> {
             if catalog.get(&entry.spec.kind).is_some_and(|kind| !kind.stage.controls_access()) {
                 return false;
             }
-            let built = BuildContext::check(catalog, config).build(name, &entry.spec);
-            built.ok().is_none_or(|policy| policy.declare().requires_caller())
+            let built = Compiler::check(catalog, config).build(name, &entry.spec);
+            built.ok().is_none_or(|policy| policy.declaration().requires_caller())
         };
         let mut names: Vec<Name> = matched.policies().cloned().collect();
         names.retain(|name| *self.requires_caller.entry(name.clone()).or_insert_with(|| compile(name)));

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{Config, Kind, Name, PolicyCatalog, policy::CredentialUse};
 use policy::{Catalog, Stage};
 
+use crate::plan::route::PolicyKinds;
+
 /// Returns a warning for each policy that also accepts the API keys meant for another policy. `put`
 /// are the objects of the change, and `after` is the config with the change applied.
 pub(super) fn warnings(catalog: &Catalog, after: &Config, put: &BTreeSet<(Kind, &Name)>) -> Vec<String> {
@@ -22,10 +24,8 @@ pub(super) fn warnings(catalog: &Catalog, after: &Config, put: &BTreeSet<(Kind, 
     }
     let accepting: Vec<(&Name, CredentialUse)> =
         after.policies.keys().filter_map(|name| Some((name, key_use(name)?))).collect();
-    let authorizes = |name: &Name| {
-        let kind = after.policies.get(name).and_then(|entry| catalog.get(&entry.spec.kind));
-        kind.is_some_and(|kind| kind.stage == Stage::Authorize)
-    };
+    let kinds = PolicyKinds { catalog, config: after };
+    let authorizes = |name: &Name| kinds.enforcing_stage(name) == Some(Stage::Authorize);
     // For each policy of a route: true if all its routes also decide which callers may pass.
     let mut is_guarded: BTreeMap<Name, bool> = BTreeMap::new();
     let lists: BTreeSet<&[Name]> = after.routes.values().map(|route| &route.spec.policies[..]).collect();
@@ -62,6 +62,7 @@ mod tests {
             (open, r#"{"type":"basic"}"#, r#"["keys"]"#, 2),
             (open, staff, r#"["keys"]"#, 1),
             (open, staff, r#"["keys","may"]"#, 0),
+            (open, staff, r#"["keys","soon"]"#, 1),
             (named, staff, r#"["keys"]"#, 0),
             (open, r#"{"type":"basic","users":{"secret":"s"}}"#, r#"["keys"]"#, 0),
         ] {
@@ -70,6 +71,7 @@ mod tests {
                 (Kind::Policy, "keys", keys),
                 (Kind::Policy, "site", site),
                 (Kind::Policy, "may", r#"{"type":"authorize","allow":[{"groups":["g"]}]}"#),
+                (Kind::Policy, "soon", r#"{"type":"authorize","allow":[{"groups":["g"]}],"shadow":true}"#),
                 (Kind::Route, "api", route.as_str()),
             ];
             let ops = objects.map(|(kind, name, doc)| Op::Put {

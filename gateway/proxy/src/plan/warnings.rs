@@ -9,7 +9,7 @@ use gateway_core::message::{
 };
 use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{Config, Kind, Name, Op, PolicyCatalog, Route};
-use policy::{BuildContext, Policy};
+use policy::{CompiledPolicy, Stage, host::Compiler};
 
 use crate::plan::{Matched, Plan, idle_caches, route::PolicyKinds, shared_keys};
 
@@ -37,8 +37,8 @@ impl Plan {
             let is_changed = put.contains(&(Kind::Policy, name))
                 || references.iter().any(|named| put.contains(&(named.kind, &named.name)));
             let compiled = (!is_changed).then_some(&self.policies);
-            let context = BuildContext { compiled, ..BuildContext::check(&self.catalog, after) };
-            let Some(policy) = context.policy(name) else { continue };
+            let compiler = Compiler { compiled, ..Compiler::check(&self.catalog, after) };
+            let Some(policy) = compiler.policy(name) else { continue };
             let is_new =
                 |route: &Name| is_changed || has_new_requirement || put.contains(&(Kind::Route, route));
             let routes =
@@ -48,14 +48,15 @@ impl Plan {
                 for other in others.filter(|other| is_new(route) || put.contains(&(Kind::Policy, *other))) {
                     let found = after.policies.get(other).and_then(|own| {
                         let kind = self.catalog.get(&own.spec.kind)?;
-                        policy.bypasses(other, (kind.request_use)(&own.spec.body))
+                        policy.inner().bypasses(other, (kind.request_use)(&own.spec.body))
                     });
                     warnings.extend(found.map(|sentence| format!("route {route}: {sentence}")));
                 }
                 for host in hosts_to_examine(after, &entry.spec) {
-                    warnings.extend(routed.find_guarded_grpc_call(&*policy, host, route, &is_new));
-                    for (operation, addresses) in policy.operations().filter(|(_, all)| all.len() > 1) {
-                        let found = routed.find_less_protected_address(&*policy, host, addresses, &is_new);
+                    warnings.extend(routed.find_guarded_grpc_call(&policy, host, route, &is_new));
+                    for (operation, addresses) in policy.inner().operations().filter(|(_, all)| all.len() > 1)
+                    {
+                        let found = routed.find_less_protected_address(&policy, host, addresses, &is_new);
                         warnings.extend(found.map(|sentence| format!("{operation} {sentence}")));
                     }
                 }
@@ -76,7 +77,7 @@ impl Plan {
     /// `is_new` selects the routes that are worth a warning.
     fn find_less_protected_address(
         &self,
-        policy: &dyn Policy,
+        policy: &CompiledPolicy,
         host: &str,
         addresses: &[Address],
         is_new: &dyn Fn(&Name) -> bool,
@@ -112,7 +113,7 @@ impl Plan {
     /// worth a warning.
     fn find_guarded_grpc_call(
         &self,
-        policy: &dyn Policy,
+        policy: &CompiledPolicy,
         host: &str,
         name: &Name,
         is_new: &dyn Fn(&Name) -> bool,
@@ -120,7 +121,7 @@ impl Plan {
         let json = &self.config.routes.get(name)?.spec;
         let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))]);
-        policy.operations().find_map(|(operation, addresses)| {
+        policy.inner().operations().find_map(|(operation, addresses)| {
             let called = self.route_for(host, &Method::POST, operation, &headers)?;
             let other = &called.route.name;
             let grpc = &self.config.routes.get(other)?.spec;
@@ -136,7 +137,7 @@ impl Plan {
                     || (required_at(own, operation).is_some() && required_at(own, "/").is_none())
             };
             let is_guard =
-                |own: &Name| kinds.get(own).is_some_and(|kind| kind.stage.controls_access()) && is_meant(own);
+                |own: &Name| kinds.enforcing_stage(own).is_some_and(Stage::controls_access) && is_meant(own);
             let (missing, paths) = addresses.iter().find_map(|address| {
                 let method = address.method.as_ref().unwrap_or(&Method::POST);
                 let asked = self.route_for(host, method, &address.paths, &HeaderMap::new())?;

@@ -9,10 +9,11 @@ use gateway_core::{
 use http::{Response, request::Parts};
 use model::{Code, Name};
 use policy::{
-    GroupedPolicy, Policy, Stage,
+    Stage,
     caller::{Caller, CallerId, HiddenCredentials},
-    exchange::{Exchange, RoutedRequest, Verdict},
+    exchange::{Exchange, Resume, RoutedRequest, Verdict},
     facts::RequestCopy,
+    host::GroupedPolicy,
 };
 use upstream::retry::ClientMethod;
 
@@ -178,11 +179,18 @@ impl Services {
             })?;
             let policy = policy.for_groups(exchange.groups());
             let name = || policy.name().as_str();
-            let decided = match panics::with_label("policy", name, || policy.request(exchange)) {
+            let step = |exchange: &mut Exchange<'_>, resume: Option<Resume>| {
+                let decided = match resume {
+                    Some(resume) => resume(exchange),
+                    None => policy.inner().request(exchange),
+                };
+                policy.conclude(decided, exchange)
+            };
+            let decided = match panics::with_label("policy", name, || step(exchange, None)) {
                 Ok(Verdict::Pass) => continue,
-                Ok(Verdict::Respond(response)) => Ok(Some(response)),
+                Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => Ok(Some(response)),
                 Ok(wait) => {
-                    let mut deciding = Box::pin(self.decide(policy, exchange, wait));
+                    let mut deciding = Box::pin(self.decide(exchange, wait, step));
                     poll_fn(|cx| panics::with_label("policy", name, || deciding.as_mut().poll(cx))).await
                 }
                 Err(refusal) => Err(refusal),
@@ -196,29 +204,30 @@ impl Services {
     }
 
     /// Drives a policy until it decides, performing each operation that it waits for. Returns the
-    /// response if the policy answers the request.
+    /// response if the policy answers the request. `step` continues with the given closure of the
+    /// policy, or else calls the policy again.
     pub(super) async fn decide(
         &self,
-        policy: &dyn Policy,
         exchange: &mut Exchange<'_>,
         mut verdict: Verdict,
+        step: impl Fn(&mut Exchange<'_>, Option<Resume>) -> Result<Verdict, Refusal>,
     ) -> Result<Option<Box<Response<ResponseBody>>>, Refusal> {
         exchange.hooks.settle_charges();
         for _ in 0..WAITS_MAX {
             verdict = match verdict {
                 Verdict::Pass => return Ok(None),
-                Verdict::Respond(response) => return Ok(Some(response)),
+                Verdict::Respond(response) | Verdict::Deny(_, response) => return Ok(Some(response)),
                 Verdict::Wait(waiting) => match self.deadlines.within(WAIT_MAX, waiting).await {
-                    Some(resume) => resume(exchange)?,
+                    Some(resume) => step(exchange, Some(resume))?,
                     None => break,
                 },
                 Verdict::ReadBody(bytes_max) => {
                     self.read_body(exchange, bytes_max).await?;
-                    policy.request(exchange)?
+                    step(exchange, None)?
                 }
                 Verdict::ReadBodyThen(bytes_max, resume) => {
                     self.read_body(exchange, bytes_max).await?;
-                    resume(exchange)?
+                    step(exchange, Some(resume))?
                 }
             };
         }

@@ -1,32 +1,14 @@
 //! Evaluates the conditions (`when`) of a route's upstreams, after its policies.
 
 use expression::Reason;
-use gateway_core::message::{error::ErrorResponse, reading::Ambiguous, refusal::Refusal};
-use model::Name;
+use gateway_core::message::{error::ErrorResponse, reading::Ambiguous};
 use policy::{
-    BodyUse, Policy,
-    exchange::{Exchange, Verdict},
+    BodyUse,
+    exchange::{Exchange, Resume, Verdict},
 };
 
 use super::{Rejection, services::Services};
 use crate::plan::route::{Candidates, UpstreamConditions};
-
-/// Loads the body for the conditions. As a policy, it waits with the same limits as the others.
-#[derive(Debug)]
-struct BodyLoader<'r> {
-    route: &'r Name,
-    form: BodyUse,
-}
-
-impl Policy for BodyLoader<'_> {
-    fn name(&self) -> &Name {
-        self.route
-    }
-
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        Ok(exchange.load_body(self.form)?.unwrap_or(Verdict::Pass))
-    }
-}
 
 impl Services {
     /// Returns the upstreams that may get a request. A condition that fails is false.
@@ -39,9 +21,14 @@ impl Services {
         conditions: &UpstreamConditions,
         exchange: &mut Exchange<'_>,
     ) -> Result<Candidates, Rejection> {
-        let loader = BodyLoader { route: exchange.route, form: BodyUse::of(conditions.names()) };
-        if let Some(wait) = exchange.load_body(loader.form).map_err(Rejection::Refusal)? {
-            self.decide(&loader, exchange, wait).await.map_err(Rejection::Refusal)?;
+        let form = BodyUse::of(conditions.names());
+        if let Some(wait) = exchange.load_body(form).map_err(Rejection::Refusal)? {
+            // The body is read with the same limits as for a policy.
+            let step = |exchange: &mut Exchange<'_>, resume: Option<Resume>| match resume {
+                Some(resume) => resume(exchange),
+                None => Ok(exchange.load_body(form)?.unwrap_or(Verdict::Pass)),
+            };
+            self.decide(exchange, wait, step).await.map_err(Rejection::Refusal)?;
         }
         let selected =
             conditions.select(|program| match exchange.condition(program, exchange.method.as_str())? {

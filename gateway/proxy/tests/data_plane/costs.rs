@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc::sync_channel};
 use bytes::Bytes;
 use gateway::{AccessLog, Destination, Gateway};
 use http::Response;
-use model::{Config, Kind, Name};
+use model::{Config, Kind};
 use policy::{
     BodyError, BodyFilter, BuildContext, BuildResult, Catalog, CostReport, Policy, PolicyType, Refusal,
     ResponseBody, Stage,
@@ -29,7 +29,6 @@ const PART_OF_HEAD: &str = "HTTP/1.1 2";
 /// A request costs 100, plus 1 for each byte of a successful response.
 #[derive(Debug)]
 struct Metered {
-    name: Name,
     is_buffered: bool,
 }
 
@@ -38,16 +37,12 @@ impl PolicyType for Metered {
     const STAGE: Stage = Stage::Limit;
     type Spec = Map<String, Value>;
 
-    fn build(name: &Name, spec: Self::Spec, _: BuildContext<'_>) -> BuildResult {
-        Ok(Arc::new(Self { name: name.clone(), is_buffered: spec["buffered"] == true }))
+    fn build(spec: Self::Spec, _: BuildContext<'_>) -> BuildResult {
+        Ok(Arc::new(Self { is_buffered: spec["buffered"] == true }))
     }
 }
 
 impl Policy for Metered {
-    fn name(&self) -> &Name {
-        &self.name
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let report = exchange.hooks.claim_cost().unwrap();
         assert!(exchange.hooks.claim_cost().is_none());

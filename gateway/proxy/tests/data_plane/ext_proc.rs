@@ -89,6 +89,22 @@ async fn a_processor_changes_headers_but_not_framing_or_identity() {
 }
 
 #[tokio::test]
+async fn in_shadow_mode_a_denial_of_the_request_or_of_the_response_is_only_counted() {
+    let mut rig = Rig::start(json!({"shadow": true})).await;
+    for denies_response in [false, true] {
+        let (mut client, mut call) = rig.send(GET).await;
+        if denies_response {
+            call.reply(REQUEST_HEADERS, &[]).await;
+        }
+        call.expect(if denies_response { RESPONSE_HEADERS } else { REQUEST_HEADERS }).await;
+        call.send(&denial());
+        assert_eq!(client.response().await.body, "pong");
+    }
+    let counted = r#"phalanx_policy_requests_total{policy="p",outcome="would_refuse"}"#;
+    assert_eq!(rig.gateway.metric(counted), Some(2.0));
+}
+
+#[tokio::test]
 async fn buffered_bodies_are_replaced_with_their_length() {
     let mut rig = Rig::start(json!({"request": "buffered", "response": "buffered"})).await;
     let (mut client, mut call) = rig.send(POST).await;

@@ -54,6 +54,7 @@ mod resilience;
 mod responses;
 mod retries;
 mod secrets;
+mod shadow;
 mod spellings;
 mod taps;
 mod tcp_routes;

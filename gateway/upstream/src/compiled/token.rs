@@ -85,7 +85,7 @@ pub fn check(
     violations: &mut Violations,
 ) -> String {
     let internal_url = token.internal_url.as_deref();
-    check_internal_url(internal_url, &format!("upstreams.{name}.token"), violations);
+    check_internal_url(internal_url, &format!("upstreams.{name}.token.internal_url"), violations);
     if let Err(problem) = resolve_url(&token.issuer, &token.issuer, internal_url) {
         violations.add(format!("upstreams.{name}.token.issuer"), format!("{:?} {problem}", token.issuer));
     }

@@ -46,7 +46,7 @@ fn run(plan: &Plan, doc: &str, headers: &[(&'static str, &str)]) -> Result<(), (
                 .unwrap();
         }
     };
-    run_in(plan, &*built, prepare, |_| ()).map_err(|refusal| (refusal.code, refusal.reason))
+    run_in(plan, &built, prepare, |_| ()).map_err(|refusal| (refusal.code, refusal.reason))
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
         let prepare = |exchange: &mut Exchange<'_>| {
             exchange.headers.try_append("x-api-key", value).unwrap();
         };
-        run_under(&world, &plan, &*built, prepare, |_| ()).map_err(|refusal| (refusal.code, refusal.reason))
+        run_under(&world, &plan, &built, prepare, |_| ()).map_err(|refusal| (refusal.code, refusal.reason))
     };
     assert_eq!(with_lease(closed), Ok(()));
     let refused =
@@ -130,14 +130,14 @@ fn the_target_gets_the_consumer_but_not_the_key() {
                 Some("acme")
             );
         };
-        assert_eq!(run_in(&plan, &*KIT.policy(doc).unwrap(), prepare, seen), Ok(()));
+        assert_eq!(run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen), Ok(()));
     }
     let doc = r#"{"type":"api-key","in":{"query":"k"}}"#;
     let prepare = |exchange: &mut Exchange<'_>| exchange.query = Some(format!("a=1&%6b={key}&b").into());
     let seen = |exchange: &Exchange<'_>| assert_eq!(exchange.query.as_deref(), Some("a=1&b"));
-    assert_eq!(run_in(&plan, &*KIT.policy(doc).unwrap(), prepare, seen), Ok(()));
+    assert_eq!(run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen), Ok(()));
     let twice = |exchange: &mut Exchange<'_>| exchange.query = Some(format!("k={key}&%6b=x").into());
-    let refusal = run_in(&plan, &*KIT.policy(doc).unwrap(), twice, |_| ()).unwrap_err();
+    let refusal = run_in(&plan, &KIT.policy(doc).unwrap(), twice, |_| ()).unwrap_err();
     assert_eq!(refusal.reason, Reason::KeyRepeated);
 }
 

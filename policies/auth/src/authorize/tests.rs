@@ -26,7 +26,7 @@ fn caller() -> Caller<'static> {
 fn decide(rules: serde_json::Value, prepare: impl FnOnce(&mut Exchange<'_>)) -> Result<(), Reason> {
     let mut spec = json!({"type": "authorize"});
     spec.as_object_mut().unwrap().extend(rules.as_object().unwrap().clone());
-    run(&*KIT.policy(&spec.to_string()).unwrap(), prepare).map_err(|refusal| refusal.reason)
+    run(&KIT.policy(&spec.to_string()).unwrap(), prepare).map_err(|refusal| refusal.reason)
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn deny_comes_first_and_a_missing_scope_is_named() {
     let policy = KIT.policy(
         r#"{"type": "authorize", "allow": [{"groups": ["x"]}, {"groups": ["ops"], "scopes": ["a", "b"]}]}"#,
     );
-    let refusal = run(&*policy.unwrap(), |exchange| exchange.caller = Some(caller())).unwrap_err();
+    let refusal = run(&policy.unwrap(), |exchange| exchange.caller = Some(caller())).unwrap_err();
     assert_eq!(refusal.reason, Reason::ScopeMissing);
     assert_eq!(refusal.headers[0].1, r#"Bearer error="insufficient_scope", scope="a b""#);
 }

@@ -1,7 +1,7 @@
 //! Tests of the users of a policy.
 
 use http::header;
-use policy::caller::CallerFact;
+use policy::{caller::CallerFact, host::CompileResult};
 use serde_json::json;
 use testkit::{config, run_in, waits};
 
@@ -11,7 +11,7 @@ use crate::KIT;
 /// The bcrypt hash of `open-sesame`.
 const HASH: &str = "$2y$04$abcdefghijklmnopqrstuuXcjcm5avyCiJoD2uS24xa2lb6fjMB3G";
 
-fn build(users: &str) -> BuildResult {
+fn build(users: &str) -> CompileResult {
     let secret = json!({"value": users}).to_string();
     KIT.policy_in(&config(&[(Kind::Secret, "s", &secret)]), r#"{"type":"basic","users":{"secret":"s"}}"#)
 }
@@ -25,9 +25,9 @@ fn log_in(exchange: &mut Exchange<'_>, credential: &str) {
 fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
     let policy = build(&format!("# staff\r\nann:{HASH}\r\n\r\nbob:a:b")).unwrap();
     let plan = KIT.plan().install(&config(&[])).unwrap();
-    assert!(waits(&*policy, |exchange| log_in(exchange, "ann:open-sesame")));
-    run_in(&plan, &*policy, |exchange| log_in(exchange, "ann:open-sesame"), |_| ()).unwrap();
-    assert!(!waits(&*policy, |exchange| log_in(exchange, "ann:open-sesame")));
+    assert!(waits(&policy, |exchange| log_in(exchange, "ann:open-sesame")));
+    run_in(&plan, &policy, |exchange| log_in(exchange, "ann:open-sesame"), |_| ()).unwrap();
+    assert!(!waits(&policy, |exchange| log_in(exchange, "ann:open-sesame")));
     for (credential, user) in [
         ("ann:open-sesame", Some("ann")),
         ("bob:a:b", Some("bob")),
@@ -42,10 +42,10 @@ fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
             assert_eq!(subject.as_ref().and_then(|subject| subject.as_text()).as_deref(), user);
             assert_eq!(exchange.headers.contains_key(header::AUTHORIZATION), user.is_none());
         };
-        let refusal = run_in(&plan, &*policy, |exchange| log_in(exchange, credential), seen).err();
+        let refusal = run_in(&plan, &policy, |exchange| log_in(exchange, credential), seen).err();
         assert_eq!(refusal.map(|one| one.reason), user.is_none().then_some(Reason::PasswordWrong));
     }
-    assert!(waits(&*policy, |exchange| log_in(exchange, "ann:open-sesame")), "after a wrong password");
+    assert!(waits(&policy, |exchange| log_in(exchange, "ann:open-sesame")), "after a wrong password");
 }
 
 #[test]

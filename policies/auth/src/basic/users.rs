@@ -95,7 +95,7 @@ impl UsersSpec {
             None => Err(format!("there is no secret {name}")),
         };
         users.unwrap_or_else(|message| {
-            violations.add(format!("policies.{}.users.secret", identity.name()), message);
+            violations.add("users.secret", message);
             Users::default()
         })
     }

@@ -80,28 +80,22 @@ impl OwnFields for Spec {
 }
 
 impl Spec {
-    /// Compiles the config. Errors are reported below this path.
-    pub(super) fn compile(
-        self,
-        path: &str,
-        violations: &mut Violations,
-    ) -> Option<(Service, Option<Decisions>)> {
+    /// Compiles the config.
+    pub(super) fn compile(self, violations: &mut Violations) -> Option<(Service, Option<Decisions>)> {
         let uri =
             self.path.parse::<Uri>().ok().filter(|_| self.path.starts_with('/') && !self.path.contains('#'));
         if uri.is_none() {
             let message = format!("{:?} is not a path: write one that begins with /", self.path);
-            violations.add(format!("{path}.path"), message);
+            violations.add("path", message);
         }
         if self.timeout.is_zero() || self.timeout > TIMEOUT_MAX {
-            violations.add(format!("{path}.timeout"), "must be 1ms to 1m".to_owned());
+            violations.add("timeout", "must be 1ms to 1m".to_owned());
         }
-        let mut names =
-            |field: &str, names: &[String]| header_names(&format!("{path}.{field}"), names, violations);
+        let mut names = |field: &str, names: &[String]| header_names(field, names, violations);
         let send = self.send.as_ref().map(|send| names("send", send));
         let (take, client_headers) =
             (names("take", &self.take), names("client_headers", &self.client_headers));
-        let cache =
-            self.cache.and_then(|cache| cache.compile(&format!("{path}.cache"), send.as_deref(), violations));
+        let cache = self.cache.and_then(|cache| cache.compile("cache", send.as_deref(), violations));
         let service = Service {
             upstream: self.upstream,
             uri: uri?,

@@ -21,8 +21,8 @@ fn compile(fields: &str) -> ForwardAuth {
     let WithShared(spec, shared) =
         policy::parse_spec::<ForwardAuthPolicy>(&name, &serde_json::from_str(&doc).unwrap()).unwrap();
     let mut violations = Violations::default();
-    let (service, decisions) = spec.compile("policies.p", &mut violations).unwrap();
-    ForwardAuth { identity: shared.compile(&name, KIT.context(), &mut violations), service, decisions }
+    let (service, decisions) = spec.compile(&mut violations).unwrap();
+    ForwardAuth { identity: shared.compile(&name, &mut violations), service, decisions }
 }
 
 #[test]
@@ -30,7 +30,9 @@ fn the_service_decides_and_its_headers_replace_those_of_the_client() {
     let plan = KIT.plan().install(&config(&[])).unwrap();
     let any = KIT.policy(r#"{"type": "authorize", "deny": [{"methods": ["TRACE"]}]}"#).unwrap();
     let strict = compile(r#""take": ["x-user", "x-roles"]"#);
-    let shadow = compile(r#""take": ["x-user", "x-roles"], "shadow": true"#);
+    let shadow =
+        r#"{"type": "forward-auth", "upstream": "a", "take": ["x-user", "x-roles"], "shadow": true}"#;
+    let shadow = KIT.policy(shadow).unwrap();
     for (outcome, want) in [
         (response(204, &[("x-user", "ann"), ("x-user", "bob"), ("x-other", "1")]), Ok(None)),
         (response(302, &[("location", "/login"), ("connection", "close")]), Ok(Some(302))),
@@ -48,7 +50,7 @@ fn the_service_decides_and_its_headers_replace_those_of_the_client() {
             };
             let decided = strict.decide(exchange, outcome, None);
             let decided = decided.map_err(|refusal| refusal.reason).map(|verdict| match verdict {
-                Verdict::Respond(response) => {
+                Verdict::Deny(_, response) => {
                     assert!(!response.headers().contains_key("connection"));
                     Some(response.status().as_u16())
                 }
@@ -64,10 +66,11 @@ fn the_service_decides_and_its_headers_replace_those_of_the_client() {
                 return;
             }
             exchange.headers.insert("x-user", HeaderValue::from_static("forged"));
-            assert!(matches!(shadow.decide(exchange, copy, None), Ok(Verdict::Pass)));
+            let decided = strict.decide(exchange, copy, None);
+            assert!(matches!(shadow.conclude(decided, exchange), Ok(Verdict::Pass)));
             assert!(exchange.headers.is_empty(), "{:?}", exchange.headers);
         };
-        run_in(&plan, &*any, prepare, |_| ()).unwrap();
+        run_in(&plan, &any, prepare, |_| ()).unwrap();
     }
 }
 
@@ -93,7 +96,7 @@ fn an_acceptance_counts_for_equal_requests_only() {
             exchange.query = query.map(Into::into);
             digest = policy.decisions.as_ref().unwrap().digest(exchange);
         };
-        run_in(&plan, &*any, prepare, |_| ()).unwrap();
+        run_in(&plan, &any, prepare, |_| ()).unwrap();
         digest
     };
     let ann = digest(&[("cookie", "ann")], None);

@@ -21,11 +21,11 @@ pub(crate) struct Allow {
 }
 
 impl Allow {
-    /// Reports an error if the field of this policy names nobody.
-    pub(crate) fn check(&self, policy: &Name, violations: &mut Violations) {
+    /// Reports an error if the field names nobody.
+    pub(crate) fn check(&self, violations: &mut Violations) {
         if self.groups.is_empty() && self.consumers.is_empty() {
             let message = "would refuse every request: name groups or consumers";
-            violations.add(format!("policies.{policy}.allow"), message.to_owned());
+            violations.add("allow", message.to_owned());
         }
     }
 

@@ -6,7 +6,7 @@ use expression::{Program, Scope, Template};
 use gateway_core::message::changes;
 use http::HeaderName;
 use model::{Name, Violation, document};
-use policy::{BuildContext, PolicySpec, Violations};
+use policy::{PolicySpec, Violations};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
@@ -34,9 +34,6 @@ pub(crate) struct SharedFields {
     /// Remove the credential from the request before it is forwarded.
     #[serde(default = "yes")]
     hide: bool,
-    /// Only count the requests that would be refused. They pass without a caller.
-    #[serde(default)]
-    shadow: bool,
     /// What to do while this node is partitioned from the cluster, and may miss revocations.
     #[serde(default)]
     on_partition: OnPartition,
@@ -106,26 +103,18 @@ impl SharedFields {
     }
 
     /// Compiles the fields.
-    pub(crate) fn compile(
-        self,
-        name: &Name,
-        context: BuildContext<'_>,
-        violations: &mut Violations,
-    ) -> Identity {
-        let path = format!("policies.{name}");
+    pub(crate) fn compile(self, name: &Name, violations: &mut Violations) -> Identity {
         if self.partition_after < PARTITION_AFTER_MIN {
-            violations.add(format!("{path}.partition_after"), "must be 5s or more".to_owned());
+            violations.add("partition_after", "must be 5s or more".to_owned());
         }
-        let headers = templates(&self.headers, &format!("{path}.headers"), violations);
+        let headers = templates(&self.headers, "headers", violations);
         Identity {
             name: name.clone(),
-            stats: context.stats(),
-            consumer: program(self.consumer, &format!("{path}.consumer"), violations),
-            groups: program(self.groups, &format!("{path}.groups"), violations),
+            consumer: program(self.consumer, "consumer", violations),
+            groups: program(self.groups, "groups", violations),
             header_names: headers.iter().map(|(name, _)| name.clone()).collect(),
             headers,
             hides_credential: self.hide,
-            is_shadow: self.shadow,
             confirmed_within: match self.on_partition {
                 OnPartition::Serve => None,
                 OnPartition::Deny => Some(self.partition_after),

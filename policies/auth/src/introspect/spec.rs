@@ -4,7 +4,6 @@ use std::{sync::atomic::AtomicBool, time::Duration};
 
 use base::log_limit::LogLimit;
 use gateway_core::message::oauth::{check_internal_url, resolve_url};
-use model::Name;
 use policy::{BuildContext, Violations, credential_source::SourcesSpec};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -78,19 +77,17 @@ impl Spec {
     /// Compiles the config. Returns `None` if there are violations.
     pub(super) fn compile(
         self,
-        name: &Name,
         identity: Identity,
         context: BuildContext<'_>,
         violations: &mut Violations,
     ) -> Option<Introspect> {
-        let path = format!("policies.{name}");
-        let sources = self.sources.compile(&format!("{path}.in"), violations);
+        let sources = self.sources.compile("in", violations);
         let internal_url = self.internal_url.as_deref();
-        check_internal_url(internal_url, &path, violations);
+        check_internal_url(internal_url, "internal_url", violations);
         let urls = [("issuer", Some(&self.issuer)), ("url", self.url.as_ref())];
         for (field, url) in urls.into_iter().filter_map(|(field, url)| Some((field, url?))) {
             if let Err(problem) = resolve_url(url, &self.issuer, internal_url) {
-                violations.add(format!("{path}.{field}"), format!("{url:?} {problem}"));
+                violations.add(field, format!("{url:?} {problem}"));
             }
         }
         let CacheSpec { ttl, negative_ttl, stale_if_error } = self.cache;
@@ -98,11 +95,11 @@ impl Spec {
             [("ttl", ttl), ("negative_ttl", negative_ttl), ("stale_if_error", stale_if_error)]
         {
             if duration > CACHE_MAX {
-                violations.add(format!("{path}.cache.{field}"), "may be 24h at most".to_owned());
+                violations.add(format!("cache.{field}"), "may be 24h at most".to_owned());
             }
         }
-        let ca = self.tls.compile(&path, violations);
-        let credentials = self.client.credentials(&path, context.config, violations)?;
+        let ca = self.tls.compile(violations);
+        let credentials = self.client.credentials(context.config, violations)?;
         if !violations.is_empty() {
             return None;
         }

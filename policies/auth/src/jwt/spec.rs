@@ -143,9 +143,9 @@ impl Spec {
     }
 
     /// Checks that `internal_url` is valid, and that the keys are fetched there.
-    fn check_internal_url(&self, path: &str, violations: &mut Violations) {
+    fn check_internal_url(&self, violations: &mut Violations) {
         let Some(internal) = self.internal_url.as_deref() else { return };
-        check_internal_url(Some(internal), path, violations);
+        check_internal_url(Some(internal), "internal_url", violations);
         let is_used = match (&self.issuer, &self.keys) {
             (IssuerSpec::Other(_), None) => true,
             (IssuerSpec::Other(issuer), Some(KeysSpec::Url(url))) => {
@@ -156,51 +156,49 @@ impl Spec {
         if !is_used {
             let message =
                 "has no effect, because the keys are fetched neither there nor at the issuer: remove it";
-            violations.add(format!("{path}.internal_url"), message.to_owned());
+            violations.add("internal_url", message.to_owned());
         }
     }
 
-    /// Compiles the config. Errors are reported below this path.
+    /// Compiles the config.
     pub(super) fn compile(
         self,
-        path: &str,
         providers: &Arc<Providers>,
         config: Option<&Config>,
         violations: &mut Violations,
     ) -> Option<Rules> {
         let is_own_issuer = self.is_own_issuer();
         if let Some(Err(problem)) = self.resource.as_deref().map(MetadataLocation::from_resource) {
-            violations.add(format!("{path}.resource"), problem.to_owned());
+            violations.add("resource", problem.to_owned());
         }
         let scopes = &self.resource_scopes;
         if !scopes.is_empty() && self.resource.is_none() {
-            violations.add(format!("{path}.resource_scopes"), "needs the field resource".to_owned());
+            violations.add("resource_scopes", "needs the field resource".to_owned());
         }
         if scopes.len() > ENTRIES_MAX || !scopes.iter().all(|scope| is_scope(scope)) {
             let message = format!("may have {ENTRIES_MAX} scopes without spaces, quotes and backslashes");
-            violations.add(format!("{path}.resource_scopes"), message);
+            violations.add("resource_scopes", message);
         }
         if (self.audience.is_empty() && self.require_audience) || self.audience.len() > ENTRIES_MAX {
             let message = format!(
                 "needs 1 to {ENTRIES_MAX} values; for tokens without aud, set require_audience: false"
             );
-            violations.add(format!("{path}.audience"), message);
+            violations.add("audience", message);
         }
-        self.check_internal_url(path, violations);
-        let sources = self.sources.compile(&format!("{path}.in"), violations);
+        self.check_internal_url(violations);
+        let sources = self.sources.compile("in", violations);
         let (issuer, keys) = match self.issuer {
             IssuerSpec::Own(OwnIssuer { policy }) => {
                 if self.keys.is_some() {
                     let message = "can't be set, because the cluster knows the keys of its own policy";
-                    violations.add(format!("{path}.keys"), message.to_owned());
+                    violations.add("keys", message.to_owned());
                 }
-                own_issuer(&policy, config, path, violations)?
+                own_issuer(&policy, config, violations)?
             }
             IssuerSpec::Other(issuer) => {
-                let (ca, internal_url) =
-                    (self.tls.compile(path, violations), self.internal_url.map(Box::from));
+                let (ca, internal_url) = (self.tls.compile(violations), self.internal_url.map(Box::from));
                 let source = KeySource { ca, internal_url, ..KeySource::new(&issuer) };
-                (issuer.into_boxed_str(), keys(self.keys, source, config, (path, violations))?)
+                (issuer.into_boxed_str(), keys(self.keys, source, config, violations)?)
             }
         };
         if !violations.is_empty() {
@@ -231,7 +229,6 @@ enum KeyOrigin {
 fn own_issuer(
     policy: &Name,
     config: Option<&Config>,
-    path: &str,
     violations: &mut Violations,
 ) -> Option<(Box<str>, KeyOrigin)> {
     // Without a config, only the syntax is checked.
@@ -239,8 +236,7 @@ fn own_issuer(
         return Some((Box::default(), KeyOrigin::Config(KeySet::new(Vec::new()))));
     };
     let Some(issuer) = token_issuer::find_issuer(config, policy) else {
-        violations
-            .add(format!("{path}.issuer.policy"), format!("{policy} is no policy of the type token-issuer"));
+        violations.add("issuer.policy", format!("{policy} is no policy of the type token-issuer"));
         return None;
     };
     // The cluster creates the first key right after the policy.
@@ -250,14 +246,9 @@ fn own_issuer(
 }
 
 /// Returns the key set for a shared secret.
-fn shared_secret(
-    name: &Name,
-    config: Option<&Config>,
-    path: &str,
-    violations: &mut Violations,
-) -> Option<KeyOrigin> {
+fn shared_secret(name: &Name, config: Option<&Config>, violations: &mut Violations) -> Option<KeyOrigin> {
     let Some(config) = config else { return Some(KeyOrigin::Config(KeySet::new(Vec::new()))) };
-    let path = format!("{path}.keys.secret");
+    let path = "keys.secret";
     let Some(secret) = config.secrets.get(name) else {
         violations.add(path, format!("there is no secret {name}"));
         return None;
@@ -274,7 +265,7 @@ fn keys(
     spec: Option<KeysSpec>,
     mut source: KeySource,
     config: Option<&Config>,
-    (path, violations): (&str, &mut Violations),
+    violations: &mut Violations,
 ) -> Option<KeyOrigin> {
     let (field, url) = match spec {
         None => ("issuer", source.issuer.to_string()),
@@ -282,13 +273,13 @@ fn keys(
             source.url = Some(url.as_str().into());
             ("keys.url", url)
         }
-        Some(KeysSpec::Secret(name)) => return shared_secret(&name, config, path, violations),
+        Some(KeysSpec::Secret(name)) => return shared_secret(&name, config, violations),
         Some(KeysSpec::Set(set)) => {
-            let path = format!("{path}.keys.set");
+            let path = "keys.set";
             return match KeySet::read(&serde_json::to_vec(&set).unwrap_or_default()) {
                 Ok((keys, skipped)) => {
                     for key in skipped {
-                        violations.add(path.clone(), format!("the key {} {}", key.key, key.reason));
+                        violations.add(path, format!("the key {} {}", key.key, key.reason));
                     }
                     Some(KeyOrigin::Config(keys))
                 }
@@ -301,7 +292,7 @@ fn keys(
     };
     if let Err(problem) = source.resolve(&url) {
         let hint = if field == "issuer" { "; if the issuer has no address, set keys" } else { "" };
-        violations.add(format!("{path}.{field}"), format!("{url:?} {problem}{hint}"));
+        violations.add(field, format!("{url:?} {problem}{hint}"));
         return None;
     }
     Some(KeyOrigin::Provider(source))

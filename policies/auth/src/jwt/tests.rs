@@ -10,7 +10,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::HeaderName;
 use http::header::{AUTHORIZATION, COOKIE};
 use model::{Code, Kind};
-use policy::Policy;
+use policy::CompiledPolicy;
 use serde_json::{Value, json};
 use testkit::{caller, config, run, run_in, waits};
 
@@ -49,7 +49,7 @@ impl Signer {
     }
 
     /// Returns the policy `p` for the tokens, with these additional fields.
-    fn policy(&self, more: Value) -> Arc<dyn Policy> {
+    fn policy(&self, more: Value) -> Arc<CompiledPolicy> {
         let mut spec = json!({
             "type": "jwt", "issuer": "https://idp", "audience": ["shop"], "keys": {"set": {"keys": [self.jwk("k")]}}
         });
@@ -66,7 +66,7 @@ fn claims(more: Value) -> Value {
     claims
 }
 
-fn send(policy: &dyn Policy, token: &str) -> Result<(), Reason> {
+fn send(policy: &CompiledPolicy, token: &str) -> Result<(), Reason> {
     let value = HeaderValue::try_from(format!("Bearer {token}")).unwrap();
     run(policy, |exchange| drop(exchange.headers.insert(AUTHORIZATION, value)))
         .map_err(|refusal| refusal.reason)
@@ -77,8 +77,8 @@ fn forged_tokens_are_refused() {
     let (signer, other) = (Signer::new(), Signer::new());
     let policy = signer.policy(json!({}));
     let good = signer.token(json!({}));
-    assert_eq!(send(&*policy, &good), Ok(()));
-    assert_eq!(send(&*policy, &good), Ok(()), "the token is known now");
+    assert_eq!(send(&policy, &good), Ok(()));
+    assert_eq!(send(&policy, &good), Ok(()), "the token is known now");
     let (message, _) = good.rsplit_once('.').unwrap();
     let own_key = other.sign(&json!({"alg": "ES256", "jwk": other.jwk("k")}), &claims(json!({})));
     let no_object = signer.sign(&json!({"alg": "ES256"}), &json!([1]));
@@ -95,7 +95,7 @@ fn forged_tokens_are_refused() {
         ("a long token", format!("{good}{}", "A".repeat(16 * 1024)), Reason::TokenMalformed),
         ("another alphabet", good.replace('.', ".?"), Reason::TokenMalformed),
     ] {
-        assert_eq!(send(&*policy, &token), Err(want), "{what}");
+        assert_eq!(send(&policy, &token), Err(want), "{what}");
     }
 }
 
@@ -106,8 +106,8 @@ fn a_known_token_counts_only_for_the_policy_that_has_checked_it() {
     let token = signer.token(json!({}));
     // The token is checked, found in the cache of the node, and then among the recent ones.
     for _ in 0..3 {
-        assert_eq!(send(&*shop, &token), Ok(()));
-        assert_eq!(send(&*bank, &token), Err(Reason::TokenAudience));
+        assert_eq!(send(&shop, &token), Ok(()));
+        assert_eq!(send(&bank, &token), Err(Reason::TokenAudience));
     }
 }
 
@@ -131,7 +131,7 @@ fn the_head_of_a_token_must_be_that_of_an_access_token() {
     ] {
         let mut head = json!({"alg": "ES256", "kid": "k"});
         head.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        assert_eq!(send(&*policy, &signer.sign(&head, &claims(json!({})))), want, "{head}");
+        assert_eq!(send(&policy, &signer.sign(&head, &claims(json!({})))), want, "{head}");
     }
 }
 
@@ -156,7 +156,7 @@ fn the_claims_must_fit_the_policy_and_the_time() {
         (json!({"nbf": NOW_S + 30}), Ok(())),
         (json!({"nbf": NOW_S + 31}), Err(Reason::TokenTooEarly)),
     ] {
-        assert_eq!(send(&*policy, &signer.token(more.clone())), want, "{more}");
+        assert_eq!(send(&policy, &signer.token(more.clone())), want, "{more}");
     }
 }
 
@@ -175,12 +175,12 @@ fn a_token_is_found_in_its_source_and_removed() {
         };
         let mut left = String::new();
         let inspect = |exchange: &Exchange<'_>| left = format!("{:?} {:?}", exchange.headers, exchange.query);
-        run_in(&plan, &*policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
+        run_in(&plan, &policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
         Ok(left)
     };
     let (bearer, cookie) = (format!("bearer {token}"), format!("a=1; t={token}; b=2"));
     let own = HeaderName::from_static("x-token");
-    assert_eq!(send(&[(AUTHORIZATION, &bearer)], ""), Ok("{} None".to_owned()));
+    assert_eq!(send(&[(AUTHORIZATION, &*bearer)], ""), Ok("{} None".to_owned()));
     assert_eq!(send(&[(own.clone(), &token)], "a=1"), Ok(r#"{} Some("a=1")"#.to_owned()));
     assert_eq!(send(&[(COOKIE, &cookie)], ""), Ok(r#"{"cookie": "a=1; b=2"} None"#.to_owned()));
     assert_eq!(send(&[], &format!("a=1&access_token={token}")), Ok(r#"{} Some("a=1")"#.to_owned()));
@@ -192,7 +192,7 @@ fn a_token_is_found_in_its_source_and_removed() {
     assert_eq!(send(&[basic], ""), Err(Reason::TokenMissing));
     for two in [
         [(AUTHORIZATION, &*bearer), (AUTHORIZATION, &*bearer)],
-        [(AUTHORIZATION, &bearer), (COOKIE, &cookie)],
+        [(AUTHORIZATION, &*bearer), (COOKIE, &cookie)],
     ] {
         assert_eq!(send(&two, ""), Err(Reason::TokenRepeated));
     }
@@ -228,7 +228,7 @@ fn claims_become_consumers_groups_and_headers() {
             let groups: Vec<&str> = caller.groups.iter().map(Name::as_str).collect();
             found = Some((consumer, groups.join(","), format!("{:?}", exchange.headers)));
         };
-        run_in(&plan, &*policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
+        run_in(&plan, &policy, prepare, inspect).map_err(|refusal| refusal.reason)?;
         Ok(found.unwrap())
     };
     let (consumer, groups, headers) =
@@ -253,7 +253,7 @@ fn claims_become_consumers_groups_and_headers() {
     }
     let policy = signer.policy(json!({"groups": "claims.groups"}));
     let omitted = signer.token(json!({"_claim_names": {"groups": "src1"}}));
-    assert_eq!(super::tests::send(&*policy, &omitted), Err(Reason::GroupsOmitted));
+    assert_eq!(super::tests::send(&policy, &omitted), Err(Reason::GroupsOmitted));
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn a_token_bound_to_a_certificate_needs_this_certificate() {
     // Leaked, because exchanges borrow the certificate.
     let certificate = Some(&*Box::leak(Box::new(certificate)));
     let send = |certificate| {
-        run(&*signer.policy(json!({})), |exchange| {
+        run(&signer.policy(json!({})), |exchange| {
             exchange.headers.insert(AUTHORIZATION, token.parse().unwrap());
             exchange.certificate = certificate;
         })
@@ -279,7 +279,7 @@ fn a_token_bound_to_a_certificate_needs_this_certificate() {
 fn refusals_say_what_the_client_needs() {
     let signer = Signer::new();
     let refusal = |token: &str| {
-        let refusal = run(&*signer.policy(json!({"in": ["bearer", {"query": "t"}]})), |exchange| {
+        let refusal = run(&signer.policy(json!({"in": ["bearer", {"query": "t"}]})), |exchange| {
             if !token.is_empty() {
                 exchange.headers.insert(AUTHORIZATION, format!("Bearer {token}").parse().unwrap());
             }
@@ -303,7 +303,7 @@ fn without_keys_a_request_waits_unless_the_policy_is_a_shadow() {
         let prepare = |exchange: &mut Exchange<'_>| {
             drop(exchange.headers.insert(AUTHORIZATION, token.parse().unwrap()))
         };
-        assert_eq!(waits(&*policy, prepare), want);
+        assert_eq!(waits(&policy, prepare), want);
     }
 }
 
@@ -340,10 +340,10 @@ fn violations_name_their_fields() {
 fn a_token_without_an_audience_passes_only_if_the_policy_says_so() {
     let signer = Signer::new();
     let (without, foreign) = (signer.token(json!({"aud": null})), signer.token(json!({"aud": "other"})));
-    assert_eq!(send(&*signer.policy(json!({})), &without), Err(Reason::TokenAudience));
+    assert_eq!(send(&signer.policy(json!({})), &without), Err(Reason::TokenAudience));
     for audience in [json!([]), json!(["shop"])] {
         let policy = signer.policy(json!({"audience": audience, "require_audience": false}));
-        assert_eq!(send(&*policy, &without), Ok(()));
-        assert_eq!(send(&*policy, &foreign), Err(Reason::TokenAudience));
+        assert_eq!(send(&policy, &without), Ok(()));
+        assert_eq!(send(&policy, &foreign), Err(Reason::TokenAudience));
     }
 }

@@ -132,7 +132,7 @@ impl Login {
         open: OpenSession,
     ) -> Result<Verdict, Refusal> {
         if open.session.lacks_token(&self.rules, exchange.now_s()) {
-            return self.identity.refuse(exchange, page::unavailable());
+            return Err(page::unavailable());
         }
         self.admit(exchange, open, false)
     }

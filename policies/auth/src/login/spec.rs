@@ -6,7 +6,7 @@ use gateway_core::message::{
     host,
     oauth::{check_internal_url, encode_parameters, resolve_url},
 };
-use model::{Name, rotating_key::SESSION_IDLE_S_MAX};
+use model::rotating_key::SESSION_IDLE_S_MAX;
 use policy::{BuildContext, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -140,11 +140,11 @@ impl OwnFields for Spec {
 }
 
 impl Spec {
-    /// Checks the issuer, the scopes and the session. Errors are reported below this path.
-    fn check(&self, path: &str, violations: &mut Violations) {
-        check_internal_url(self.internal_url.as_deref(), path, violations);
+    /// Checks the issuer, the scopes and the session.
+    fn check(&self, violations: &mut Violations) {
+        check_internal_url(self.internal_url.as_deref(), "internal_url", violations);
         if let Err(problem) = resolve_url(&self.issuer, &self.issuer, self.internal_url.as_deref()) {
-            violations.add(format!("{path}.issuer"), format!("{:?} {problem}", self.issuer));
+            violations.add("issuer", format!("{:?} {problem}", self.issuer));
         }
         // RFC 6749, section 3.3.
         let is_scope =
@@ -154,43 +154,41 @@ impl Spec {
             || self.scopes.len() > ENTRIES_MAX
         {
             let message = "needs openid, and may have 63 other scopes without spaces";
-            violations.add(format!("{path}.scopes"), message.to_owned());
+            violations.add("scopes", message.to_owned());
         }
         let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.lifetime.as_secs());
         if !(SESSION_S_MIN..=SESSION_IDLE_S_MAX).contains(&idle_s) {
-            violations.add(format!("{path}.session.idle"), "must be from 1m to 30d".to_owned());
+            violations.add("session.idle", "must be from 1m to 30d".to_owned());
         }
         if !(SESSION_S_MIN..=SESSION_S_MAX).contains(&max_s) {
-            violations.add(format!("{path}.session.lifetime"), "must be from 1m to 365d".to_owned());
+            violations.add("session.lifetime", "must be from 1m to 365d".to_owned());
         }
         if self.session.claims.as_ref().is_some_and(|claims| claims.len() > ENTRIES_MAX) {
-            violations.add(format!("{path}.session.claims"), format!("may have {ENTRIES_MAX} names at most"));
+            violations.add("session.claims", format!("may have {ENTRIES_MAX} names at most"));
         }
         if let Some(domain) = &self.session.domain
             && let Err(problem) = check_domain(domain)
         {
-            violations.add(format!("{path}.session.domain"), format!("{domain:?} {problem}"));
+            violations.add("session.domain", format!("{domain:?} {problem}"));
         }
     }
 
     /// Compiles the config.
     pub(super) fn compile(
         self,
-        name: &Name,
         identity: Identity,
         context: BuildContext<'_>,
         violations: &mut Violations,
     ) -> Option<Login> {
-        let path = format!("policies.{name}");
-        self.check(&path, violations);
+        let name = context.name;
+        self.check(violations);
         let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.lifetime.as_secs());
-        let ca = self.tls.compile(&path, violations);
-        let field = format!("{path}.parameters");
-        let parameters = encode_parameters(&self.parameters, &RESERVED_PARAMETERS, &field, violations);
+        let ca = self.tls.compile(violations);
+        let parameters = encode_parameters(&self.parameters, &RESERVED_PARAMETERS, "parameters", violations);
         // Google uses a parameter instead of the `offline_access` scope.
         let is_offline = self.scopes.iter().any(|scope| scope == "offline_access")
             || self.parameters.get("access_type").is_some_and(|value| value == "offline");
-        let credentials = self.client.credentials(&path, context.config, violations)?;
+        let credentials = self.client.credentials(context.config, violations)?;
         let providers = Providers::from_context(context);
         let keys = context.config.iter().flat_map(|config| &config.rotating_keys);
         let keys: Vec<_> = keys.filter(|(_, key)| key.spec.policy == *name).collect();
@@ -200,7 +198,8 @@ impl Spec {
         let internal_url = self.internal_url.map(Box::from);
         let forwards_token = self.forward == Forward::AccessToken;
         Some(Login {
-            counts: identity.stats().extension(),
+            counts: context.stats.extension(),
+            is_shadow: context.is_shadow,
             identity,
             provider: providers.watch(KeySource { ca, internal_url, ..KeySource::new(&self.issuer) }),
             expected: Expected {

@@ -7,16 +7,17 @@ use base::percent;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::HeaderValue;
 use policy::{
-    Refusal,
+    Reason, Refusal,
     exchange::{Exchange, Verdict},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    Login, SessionProblem, page, random_id, redirect,
+    Login, SessionProblem, page, random_id,
     return_url::{self, ReturnUrl},
     seal::Purpose,
     site::Site,
+    with_cookies,
 };
 
 /// The maximum number of attempts, and of successful logins of a browser, within [`ATTEMPTS_S`].
@@ -121,7 +122,8 @@ impl Login {
                 login.parameters,
             );
             cookies.extend(is_new.then(|| login.browser_cookie(&site, now_s, &browser)).flatten());
-            redirect(&url, cookies)
+            let response = page::redirect(&url).ok_or_else(page::unavailable)?;
+            Ok(Verdict::Deny(Reason::SessionMissing, with_cookies(response, cookies)))
         })
     }
 

@@ -32,15 +32,14 @@ impl ClientSpec {
         Reference::new("client.secret", Kind::Secret, &self.secret)
     }
 
-    /// Returns the credentials for requests to the provider. Errors are reported below this path.
+    /// Returns the credentials for requests to the provider.
     pub(crate) fn credentials(
         &self,
-        path: &str,
         config: Option<&Config>,
         violations: &mut Violations,
     ) -> Option<Credentials> {
         if self.id.is_empty() {
-            violations.add(format!("{path}.client.id"), "must not be empty".to_owned());
+            violations.add("client.id", "must not be empty".to_owned());
         }
         // Without a config, only the syntax is checked.
         let secret = match config {
@@ -49,7 +48,7 @@ impl ClientSpec {
                 Some(entry) => entry.spec.value.0.as_str(),
                 None => {
                     let message = format!("there is no secret {}", self.secret);
-                    violations.add(format!("{path}.client.secret"), message);
+                    violations.add("client.secret", message);
                     return None;
                 }
             },

@@ -15,11 +15,11 @@ pub(crate) struct TlsSpec {
 }
 
 impl TlsSpec {
-    /// Validates and returns the CA certificates. Errors are reported below this path.
-    pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Option<Box<str>> {
+    /// Validates and returns the CA certificates.
+    pub(crate) fn compile(self, violations: &mut Violations) -> Option<Box<str>> {
         let ca = self.ca?;
         if let Err(error) = roots::read_trusted(&ca) {
-            violations.add(format!("{path}.tls.ca"), error);
+            violations.add("tls.ca", error);
         }
         Some(ca.into())
     }

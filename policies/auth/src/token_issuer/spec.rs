@@ -111,29 +111,28 @@ impl Spec {
         config: Option<&Config>,
     ) -> Result<IssuerTerms, Vec<Violation>> {
         let mut violations = Violations::default();
-        let path = format!("policies.{name}");
         let is_host = !self.host.is_empty()
             && self.host.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
         if !is_host {
             let message =
                 format!("{:?} is not a host name: write it in lower case and without a port", self.host);
-            violations.add(format!("{path}.host"), message);
+            violations.add("host", message);
         }
         if self.audience.is_empty() || self.audience.len() > ENTRIES_MAX {
-            violations.add(format!("{path}.audience"), format!("needs 1 to {ENTRIES_MAX} values"));
+            violations.add("audience", format!("needs 1 to {ENTRIES_MAX} values"));
         }
         if self.scopes.len() > ENTRIES_MAX {
-            violations.add(format!("{path}.scopes"), format!("may have at most {ENTRIES_MAX} values"));
+            violations.add("scopes", format!("may have at most {ENTRIES_MAX} values"));
         }
         for (index, _) in self.scopes.iter().enumerate().filter(|(_, scope)| !is_scope(scope)) {
             let message = "must have only visible ASCII characters, without quotes and backslashes";
-            violations.add(format!("{path}.scopes[{index}]"), message.to_owned());
+            violations.add(format!("scopes[{index}]"), message.to_owned());
         }
         if !(LIFETIME_S_MIN..=TOKEN_LIFETIME_S_MAX).contains(&self.lifetime.as_secs()) {
-            violations.add(format!("{path}.lifetime"), "must be from 10s to 24h".to_owned());
+            violations.add("lifetime", "must be from 10s to 24h".to_owned());
         }
         if let Some(allow) = &self.allow {
-            allow.check(name, &mut violations);
+            allow.check(&mut violations);
         }
         violations.into_result()?;
         let terms = |own: Override| Terms {

@@ -74,7 +74,7 @@ fn run(
             exchange.headers.try_append(name, HeaderValue::from_static(value)).unwrap();
         }
     };
-    respond(&*KIT.policy(doc).unwrap(), prepare, response)
+    respond(&KIT.policy(doc).unwrap(), prepare, response)
 }
 
 fn compress_for(encodings: &'static str, response: Response<ResponseBody>) -> Response<ResponseBody> {

@@ -22,7 +22,7 @@ fn cors_headers(
             exchange.headers.try_append(name, HeaderValue::from_str(value).unwrap()).unwrap();
         }
     };
-    let response = respond(&*policy, prepare, response);
+    let response = respond(&policy, prepare, response);
     let mut lines = vec![response.status().as_u16().to_string()];
     let cors = |name: &&HeaderName| name.as_str().starts_with("access-control-") || *name == header::VARY;
     for name in response.headers().keys().filter(cors) {
@@ -144,7 +144,7 @@ fn errors_of_the_gateway_get_cors_headers() {
     let prepare = |exchange: &mut Exchange<'_>| drop(exchange.headers.insert(header::ORIGIN, origin));
     let mut response = empty();
     *response.status_mut() = StatusCode::BAD_GATEWAY;
-    let response = respond(&*policy, prepare, response);
+    let response = respond(&policy, prepare, response);
     assert_eq!(response.headers()[header::ACCESS_CONTROL_ALLOW_ORIGIN], "https://shop.example");
 }
 

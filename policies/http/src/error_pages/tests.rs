@@ -34,7 +34,7 @@ fn replaced(doc: &str, status: u16, problem: Option<&'static str>, accept: &'sta
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange.headers.insert(header::ACCEPT, HeaderValue::from_static(accept));
     };
-    let response = respond_to(&*KIT.policy(doc).unwrap(), prepare, response, problem);
+    let response = respond_to(&KIT.policy(doc).unwrap(), prepare, response, problem);
     assert_eq!(
         (response.status().as_u16(), &response.headers()[header::RETRY_AFTER]),
         (status, &HeaderValue::from_static("7"))
@@ -85,7 +85,7 @@ fn fixed_responses_of_routes_are_not_replaced() {
     let given = |body: &'static str| {
         let mut response = Response::new(ResponseBody::full(Bytes::from_static(body.as_bytes())));
         *response.status_mut() = StatusCode::IM_A_TEAPOT;
-        let response = respond_to(&*KIT.policy(all).unwrap(), |_| (), response, None);
+        let response = respond_to(&KIT.policy(all).unwrap(), |_| (), response, None);
         http_body::Body::size_hint(response.body()).exact().unwrap()
     };
     assert_eq!(given("short and stout"), 15);

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::BodyExt;
+use policy::CompiledPolicy;
 use testkit::{respond, run};
 
 use super::*;
 use crate::KIT;
 
-fn web() -> Arc<dyn Policy> {
+fn web() -> Arc<CompiledPolicy> {
     KIT.policy(r#"{"type":"grpc-web"}"#).unwrap()
 }
 
@@ -33,7 +34,7 @@ fn requests_are_converted_to_grpc() {
         let is_web = kind != grpc;
         testkit::run_in(
             &KIT.plan().install(&testkit::config(&[])).unwrap(),
-            &*web(),
+            &web(),
             |exchange| prepare_request(exchange, kind, None),
             |exchange| {
                 assert_eq!(exchange.headers["content-type"], grpc);
@@ -42,7 +43,7 @@ fn requests_are_converted_to_grpc() {
         )
         .unwrap();
     }
-    run(&*web(), |exchange| drop(exchange.headers.insert("content-type", HeaderValue::from_static(WEB))))
+    run(&web(), |exchange| drop(exchange.headers.insert("content-type", HeaderValue::from_static(WEB))))
         .unwrap();
 }
 
@@ -56,7 +57,7 @@ async fn convert_response(
     for (name, value) in head {
         response.headers_mut().insert(*name, HeaderValue::from_static(value));
     }
-    let response = respond(&*web(), |exchange| prepare_request(exchange, kind, accept), response);
+    let response = respond(&web(), |exchange| prepare_request(exchange, kind, accept), response);
     assert_eq!(response.status(), StatusCode::OK);
     let (head, body) = response.into_parts();
     (head.headers, body.collect().await.unwrap().to_bytes())

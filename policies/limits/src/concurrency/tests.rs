@@ -1,6 +1,6 @@
 use gateway::Plan;
 use gateway_core::support::rate_limits::{Pushers, RateLimits};
-use policy::hooks::Hooks;
+use policy::{CompiledPolicy, hooks::Hooks, host::Compiler};
 use testkit::{World, caller, config, run_under};
 
 use super::*;
@@ -21,7 +21,11 @@ impl Node {
     }
 
     /// Runs the policy once. Returns the hooks that hold the request in flight.
-    fn run(&self, policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Result<Hooks, Refusal> {
+    fn run(
+        &self,
+        policy: &CompiledPolicy,
+        prepare: impl FnOnce(&mut Exchange<'_>),
+    ) -> Result<Hooks, Refusal> {
         let mut hooks = Hooks::default();
         run_under(&self.world, &self.plan, policy, prepare, |exchange| {
             std::mem::swap(exchange.hooks, &mut hooks);
@@ -30,7 +34,7 @@ impl Node {
     }
 
     /// Starts this many requests, and returns the admitted ones.
-    fn in_flight(&self, policy: &dyn Policy, times: u32) -> Vec<Hooks> {
+    fn in_flight(&self, policy: &CompiledPolicy, times: u32) -> Vec<Hooks> {
         (0..times).filter_map(|_| self.run(policy, |_| ()).ok()).collect()
     }
 }
@@ -39,19 +43,19 @@ impl Node {
 fn requests_in_flight_are_limited() {
     let mut node = Node::new();
     let built = KIT.policy(r#"{"type":"concurrency","by":"consumer","limit":4}"#).unwrap();
-    let mut held = node.in_flight(&*built, 4);
+    let mut held = node.in_flight(&built, 4);
     node.pushers.in_flight.poll(1, |_| ());
-    held.extend(node.in_flight(&*built, 9));
+    held.extend(node.in_flight(&built, 9));
     assert_eq!(held.len(), 4);
-    let refusal = node.run(&*built, |_| ()).unwrap_err();
+    let refusal = node.run(&built, |_| ()).unwrap_err();
     assert_eq!((refusal.code, refusal.reason), (Code::Exhausted, Reason::TooManyInFlight));
     assert_eq!(refusal.headers[0].1, "1");
     assert_eq!(refusal.form.unwrap().members["violated-policies"], serde_json::json!(["p"]));
     // Another consumer has its own counter.
     let other = |exchange: &mut Exchange<'_>| exchange.caller = caller("other");
-    assert!(node.run(&*built, other).is_ok());
+    assert!(node.run(&built, other).is_ok());
     held.truncate(1);
-    assert_eq!(node.in_flight(&*built, 9).len(), 3);
+    assert_eq!(node.in_flight(&built, 9).len(), 3);
     assert_eq!(node.world.rates.unwrap().next_name().unwrap().by, "address 127.0.0.1");
 }
 
@@ -59,30 +63,30 @@ fn requests_in_flight_are_limited() {
 fn shadow_mode_admits_all_requests() {
     let node = Node::new();
     let built = KIT.policy(r#"{"type":"concurrency","shadow":true,"scope":"node","limit":2}"#).unwrap();
-    assert_eq!(node.in_flight(&*built, 5).len(), 5);
-    assert_eq!(built.stats().unwrap().sums(), [2, 0, 3]);
+    assert_eq!(node.in_flight(&built, 5).len(), 5);
+    assert_eq!(built.stats().sums(), [2, 0, 3]);
 }
 
 #[test]
 fn the_adaptive_limit_grows_while_targets_stay_fast() {
     let node = Node::new();
     let built = KIT.policy(r#"{"type":"concurrency","adaptive":{"min":2,"max":50,"tolerance":2}}"#).unwrap();
-    let held = node.in_flight(&*built, 5);
+    let held = node.in_flight(&built, 5);
     assert_eq!(held.len(), 2);
-    let refusal = node.run(&*built, |_| ()).unwrap_err();
+    let refusal = node.run(&built, |_| ()).unwrap_err();
     assert_eq!((refusal.code, refusal.reason), (Code::Unavailable, Reason::Overloaded));
     drop(held);
     for round in 1..200 {
-        let in_flight = node.in_flight(&*built, 50);
+        let in_flight = node.in_flight(&built, 50);
         in_flight.iter().for_each(|hooks| hooks.responded(|| round * 110_000));
     }
-    assert!(node.in_flight(&*built, 100).len() > 20, "answers come as fast as ever");
+    assert!(node.in_flight(&built, 100).len() > 20, "answers come as fast as ever");
     // A change of the policy keeps the limit that was found.
     let narrower: model::Policy =
         serde_json::from_str(r#"{"type":"concurrency","adaptive":{"min":1,"max":30}}"#).unwrap();
-    let context = BuildContext { previous_stats: built.stats(), ..KIT.context() };
-    let changed = context.build(&Name::new("p").unwrap(), &narrower).unwrap();
-    assert!((20..=30).contains(&node.in_flight(&*changed, 100).len()));
+    let compiler = Compiler { previous_stats: Some(built.stats()), ..KIT.compiler() };
+    let changed = compiler.build(&Name::new("p").unwrap(), &narrower).unwrap();
+    assert!((20..=30).contains(&node.in_flight(&changed, 100).len()));
 }
 
 #[test]

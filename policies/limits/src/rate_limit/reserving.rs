@@ -6,11 +6,9 @@ use futures::future::join_all;
 use gateway_core::support::rate_limits::{Reserved, Reserving};
 use http::{HeaderValue, header::RETRY_AFTER};
 use limits::Decision;
-use model::Name;
 use policy::{
     Declaration, Policy, Refusal,
     exchange::{Exchange, Verdict},
-    stats::PolicyStats,
 };
 
 use super::{RateLimit, body_cost::BodyCost, meter::Meter};
@@ -35,17 +33,13 @@ struct Claim {
 }
 
 impl Policy for ReservingLimit {
-    fn name(&self) -> &Name {
-        self.policy.name()
-    }
-
     fn declare(&self) -> Declaration {
         self.policy.declare()
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let policy = &*self.policy;
-        if let Some(refusal) = policy.on_partition.refusal(exchange) {
+        if let Err(refusal) = policy.on_partition.check(exchange) {
             return self.refuse(exchange, 0, refusal);
         }
         match exchange.load_body(policy.body) {
@@ -57,14 +51,6 @@ impl Policy for ReservingLimit {
             Ok((partition, amount)) => self.reserve(Claim { partition, amount }, exchange),
             Err(refusal) => self.refuse(exchange, 0, refusal),
         }
-    }
-
-    fn is_early_limit(&self) -> bool {
-        self.policy.is_early_limit()
-    }
-
-    fn stats(&self) -> Option<&Arc<PolicyStats>> {
-        self.policy.stats()
     }
 }
 
@@ -156,9 +142,10 @@ impl ReservingLimit {
 
     /// Refuses a request. With `shadow`, the request passes uncounted, but its cost is still reported.
     fn refuse(&self, exchange: &mut Exchange<'_>, amount: u32, refusal: Refusal) -> Result<Verdict, Refusal> {
-        let verdict = self.policy.refuse(exchange, || refusal)?;
-        Meter::start(self.cost.clone(), amount, Vec::new(), exchange);
-        Ok(verdict)
+        if self.policy.is_shadow {
+            Meter::start(self.cost.clone(), amount, Vec::new(), exchange);
+        }
+        Err(refusal)
     }
 }
 

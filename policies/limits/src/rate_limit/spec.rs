@@ -57,9 +57,6 @@ pub(crate) struct Spec<A> {
     cost: CostSpec,
     /// What nodes do while they are partitioned from the majority of the cluster.
     on_partition: Option<OnPartition>,
-    /// Only count which requests would be refused, and refuse none.
-    #[serde(default)]
-    shadow: bool,
     /// Report in `RateLimit` headers how much of the limit is left.
     #[serde(default = "headers_default")]
     headers: bool,
@@ -271,49 +268,44 @@ fn number_or_header<'de, D: Deserializer<'de>>(from: D) -> Result<CostSpec, D::E
 }
 
 impl<A> Spec<A> {
-    pub(super) fn compile(
-        self,
-        name: &Name,
-        context: BuildContext<'_>,
-    ) -> Result<RateLimit, Vec<model::Violation>>
+    pub(super) fn compile(self, context: BuildContext<'_>) -> Result<RateLimit, Vec<model::Violation>>
     where
         A: CompileLimit,
     {
-        let path = format!("policies.{name}");
-        let mut violations = Violations::default();
-        let by = partition::compile(self.by, &format!("{path}.by"), &mut violations);
-        let scope = self.scope.compile(self.on_partition, &path, &mut violations);
+        let (name, mut violations) = (context.name, Violations::default());
+        let by = partition::compile(self.by, "by", &mut violations);
+        let scope = self.scope.compile(self.on_partition, &mut violations);
         let mut limits = Vec::with_capacity(self.limits.len() + 1);
         if self.limit.is_some() != self.limits.is_empty() {
-            violations.add(path.clone(), "needs either limit or limits".to_owned());
+            violations.add("", "needs either limit or limits".to_owned());
         }
         if let Some(quota) = &self.limit {
-            let span = quota.span(scope, &format!("{path}.limit"), &mut violations);
+            let span = quota.span(scope, "limit", &mut violations);
             limits.extend(span.map(|span| Limit { name: None, label: name.to_string(), span }));
         }
         for (which, quota) in self.limits.iter().take(LIMITS_MAX) {
-            let span = quota.span(scope, &format!("{path}.limits.{which}"), &mut violations);
+            let span = quota.span(scope, &format!("limits.{which}"), &mut violations);
             let label = format!("{name}/{which}");
             limits.extend(span.map(|span| Limit { name: Some(which.clone()), label, span }));
         }
         if self.limits.len() > LIMITS_MAX {
-            violations.add(format!("{path}.limits"), format!("has more than {LIMITS_MAX}"));
+            violations.add("limits", format!("has more than {LIMITS_MAX}"));
         }
         limits.sort_by_key(|limit| std::cmp::Reverse(limit.order()));
         for pair in limits.windows(2) {
             if pair[0].order() == pair[1].order() {
                 let message = format!("has the same window as {}: remove one of them", pair[0].label);
-                violations.add(format!("{path}.limits"), message);
+                violations.add("limits", message);
             }
         }
-        let cost = self.cost.compile(&format!("{path}.cost"), &mut violations);
+        let cost = self.cost.compile("cost", &mut violations);
         if let Some(max) = cost.as_ref().and_then(Cost::max)
             && let Some(least) = limits.iter().map(Limit::quota).min()
             && max > least
         {
-            violations.add(format!("{path}.cost"), format!("can exceed {least}, the smallest limit"));
+            violations.add("cost", format!("can exceed {least}, the smallest limit"));
         }
-        let refusal = self.refusal.compile(&format!("{path}.refusal"), &mut violations);
+        let refusal = self.refusal.compile("refusal", &mut violations);
         let (cost, refused) = violations.require(cost.zip(refusal))?;
         Ok(RateLimit {
             name: name.clone(),
@@ -324,9 +316,8 @@ impl<A> Spec<A> {
             limits: limits.into(),
             cost,
             on_partition: self.on_partition.unwrap_or_default(),
-            shadow: self.shadow,
+            is_shadow: context.is_shadow,
             refused,
-            stats: context.stats(),
         })
     }
 }

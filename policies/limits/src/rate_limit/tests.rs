@@ -5,9 +5,10 @@ use gateway_core::support::rate_limits::RateLimits;
 use http::{HeaderMap, Response};
 use model::{Kind, Violation};
 use policy::{
-    GroupedPolicy, ResponseBody,
+    CompiledPolicy, ResponseBody,
     caller::Caller,
     hooks::{Hooks, ResponseFacts},
+    host::GroupedPolicy,
 };
 use testkit::{World, caller, config, run_under};
 
@@ -50,7 +51,7 @@ impl Node {
         self.world.rates.as_ref().unwrap()
     }
 
-    fn run(&self, policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Outcome {
+    fn run(&self, policy: &CompiledPolicy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Outcome {
         let mut hooks = Hooks::default();
         let prepared = |exchange: &mut Exchange<'_>| {
             exchange.now_us = self.now_us;
@@ -83,7 +84,7 @@ impl Node {
     }
 
     /// Returns how many of the requests are admitted.
-    fn admits(&self, policy: &dyn Policy, times: u32, prepare: impl Fn(&mut Exchange<'_>)) -> u32 {
+    fn admits(&self, policy: &CompiledPolicy, times: u32, prepare: impl Fn(&mut Exchange<'_>)) -> u32 {
         (0..times).map(|_| u32::from(self.run(policy, &prepare).refused.is_none())).sum()
     }
 }
@@ -104,12 +105,12 @@ fn errors(doc: &str) -> Vec<String> {
 fn requests_above_the_limit_are_refused_with_headers() {
     let node = Node::new();
     let built = KIT.policy(r#"{"type":"rate-limit","limit":{"requests":3,"per":"1m"}}"#).unwrap();
-    let first = node.run(&*built, |_| ());
+    let first = node.run(&built, |_| ());
     assert!(first.refused.is_none());
     assert_eq!(first.header("ratelimit-policy"), r#""p";q=3;w=60"#);
     assert_eq!(first.header("ratelimit"), r#""p";r=2;t=60"#);
-    assert_eq!(node.admits(&*built, 5, |_| ()), 2);
-    let last = node.run(&*built, |_| ());
+    assert_eq!(node.admits(&built, 5, |_| ()), 2);
+    let last = node.run(&built, |_| ());
     let refusal = last.refused.as_ref().unwrap();
     assert_eq!((refusal.code, refusal.reason), (Code::Exhausted, Reason::RateLimited));
     assert_eq!(last.header("retry-after"), "60");
@@ -117,7 +118,7 @@ fn requests_above_the_limit_are_refused_with_headers() {
     assert_eq!(last.header("ratelimit-policy"), r#""p";q=3;w=60"#);
     let form = refusal.form.as_ref().unwrap();
     assert_eq!(form.members["violated-policies"], serde_json::json!(["p"]));
-    assert_eq!(built.stats().unwrap().sums(), [3, 4, 0]);
+    assert_eq!(built.stats().sums(), [3, 4, 0]);
 }
 
 #[test]
@@ -126,14 +127,14 @@ fn the_longest_exceeded_limit_is_reported_and_the_others_are_not_charged() {
     let text = r#"{"type":"rate-limit","limits":{
         "burst":{"requests":2,"per":"1s"},"day":{"requests":3,"per":"1d"}}}"#;
     let built = KIT.policy(text).unwrap();
-    let first = node.run(&*built, |_| ());
+    let first = node.run(&built, |_| ());
     assert_eq!(first.header("ratelimit-policy"), r#""p/day";q=3;w=86400, "p/burst";q=2;w=1"#);
     assert_eq!(first.header("ratelimit"), r#""p/day";r=2;t=86400, "p/burst";r=1;t=1"#);
-    assert_eq!(node.admits(&*built, 2, |_| ()), 1, "two a second");
+    assert_eq!(node.admits(&built, 2, |_| ()), 1, "two a second");
     // The request that the limit per second refused was not charged to the limit per day.
     let later = Node { now_us: node.now_us + 2_000_000, ..node };
-    assert_eq!(later.admits(&*built, 1, |_| ()), 1);
-    let refused = later.run(&*built, |_| ());
+    assert_eq!(later.admits(&built, 1, |_| ()), 1);
+    let refused = later.run(&built, |_| ());
     let violated = &refused.refused.as_ref().unwrap().form.as_ref().unwrap().members["violated-policies"];
     assert_eq!(violated, &serde_json::json!(["p/day"]));
     assert!(refused.header("retry-after").parse::<u64>().unwrap() > 86_000);
@@ -153,24 +154,24 @@ fn requests_are_counted_separately_by_their_properties() {
         }
     };
     let built = by(r#""consumer""#);
-    assert_eq!(node.admits(&*built, 2, consumer("a")), 1);
-    assert_eq!(node.admits(&*built, 2, consumer("b")), 1);
+    assert_eq!(node.admits(&built, 2, consumer("a")), 1);
+    assert_eq!(node.admits(&built, 2, consumer("b")), 1);
     // Unknown callers are counted by address, even if a consumer has the same one.
     let from = |address: &'static str| {
         move |exchange: &mut Exchange<'_>| exchange.client = address.parse::<IpAddr>().unwrap().into()
     };
-    assert_eq!(node.admits(&*built, 2, from("10.0.0.1")), 1);
-    assert_eq!(node.admits(&*built, 2, from("10.0.0.2")), 1);
+    assert_eq!(node.admits(&built, 2, from("10.0.0.1")), 1);
+    assert_eq!(node.admits(&built, 2, from("10.0.0.2")), 1);
 
     let node = Node::new();
     let built = by(r#"["address"]"#);
-    assert_eq!(node.admits(&*built, 2, from("2001:db8::1")), 1);
-    assert_eq!(node.admits(&*built, 1, from("2001:db8::ffff")), 0, "the same /64");
-    assert_eq!(node.admits(&*built, 2, from("2001:db8:0:1::1")), 1);
+    assert_eq!(node.admits(&built, 2, from("2001:db8::1")), 1);
+    assert_eq!(node.admits(&built, 1, from("2001:db8::ffff")), 0, "the same /64");
+    assert_eq!(node.admits(&built, 2, from("2001:db8:0:1::1")), 1);
     let built = by(r#"{"network":{"v4":24}}"#);
-    assert_eq!(node.admits(&*built, 1, from("10.1.1.1")), 1);
-    assert_eq!(node.admits(&*built, 1, from("::ffff:10.1.1.2")), 0);
-    assert_eq!(node.admits(&*built, 1, from("10.1.2.1")), 1);
+    assert_eq!(node.admits(&built, 1, from("10.1.1.1")), 1);
+    assert_eq!(node.admits(&built, 1, from("::ffff:10.1.1.2")), 0);
+    assert_eq!(node.admits(&built, 1, from("10.1.2.1")), 1);
 
     let node = Node::new();
     let built = by(r#"[{"header":"x-tenant"},"key","group"]"#);
@@ -180,13 +181,13 @@ fn requests_are_counted_separately_by_their_properties() {
             exchange.caller = Some(Caller { key: Some(key.into()), ..caller("acme").unwrap() });
         }
     };
-    assert_eq!(node.admits(&*built, 2, of("one", "k")), 1);
-    assert_eq!(node.admits(&*built, 2, of("two", "k")), 1);
-    assert_eq!(node.admits(&*built, 2, of("two", "l")), 1);
+    assert_eq!(node.admits(&built, 2, of("one", "k")), 1);
+    assert_eq!(node.admits(&built, 2, of("two", "k")), 1);
+    assert_eq!(node.admits(&built, 2, of("two", "l")), 1);
     let pk = |outcome: Outcome| outcome.header("ratelimit-policy").split_once("pk=").unwrap().1.to_owned();
-    let first = pk(node.run(&*built, of("one", "k")));
-    assert_eq!((first.len(), first == pk(node.run(&*built, of("one", "k")))), (10, true));
-    assert_ne!(first, pk(node.run(&*built, of("two", "k"))));
+    let first = pk(node.run(&built, of("one", "k")));
+    assert_eq!((first.len(), first == pk(node.run(&built, of("one", "k")))), (10, true));
+    assert_ne!(first, pk(node.run(&built, of("two", "k"))));
 }
 
 #[test]
@@ -194,9 +195,9 @@ fn shadow_mode_refuses_nothing_and_adds_no_headers() {
     let node = Node::new();
     let built =
         KIT.policy(r#"{"type":"rate-limit","shadow":true,"limit":{"requests":1,"per":"1m"}}"#).unwrap();
-    assert_eq!(node.admits(&*built, 3, |_| ()), 3);
-    assert_eq!(built.stats().unwrap().sums(), [1, 0, 2]);
-    assert!(node.run(&*built, |_| ()).hooks.headers().is_empty());
+    assert_eq!(node.admits(&built, 3, |_| ()), 3);
+    assert_eq!(built.stats().sums(), [1, 0, 2]);
+    assert!(node.run(&built, |_| ()).hooks.headers().is_empty());
 }
 
 #[test]
@@ -204,10 +205,10 @@ fn a_burst_limits_the_requests_at_once() {
     let node = Node::new();
     let built =
         KIT.policy(r#"{"type":"rate-limit","limit":{"requests":600,"per":"1m","burst":20}}"#).unwrap();
-    assert_eq!(node.run(&*built, |_| ()).header("ratelimit-policy"), r#""p";q=20;w=2"#);
-    assert_eq!(node.admits(&*built, 30, |_| ()), 19);
+    assert_eq!(node.run(&built, |_| ()).header("ratelimit-policy"), r#""p";q=20;w=2"#);
+    assert_eq!(node.admits(&built, 30, |_| ()), 19);
     let built = KIT.policy(r#"{"type":"rate-limit","limit":{"requests":1,"per":"1s","burst":20}}"#).unwrap();
-    assert_eq!(node.run(&*built, |_| ()).header("ratelimit-policy"), r#""p";q=20;w=20"#);
+    assert_eq!(node.run(&built, |_| ()).header("ratelimit-policy"), r#""p";q=20;w=20"#);
 }
 
 #[test]
@@ -225,7 +226,7 @@ fn expressions_choose_the_counter_and_the_cost() {
         }
     };
     for (org, cost, left) in [("a", "2", 6), ("A", "-1", 6), ("b", "9", 4), ("a", "none", 5)] {
-        let outcome = node.run(&*built, of(org, cost));
+        let outcome = node.run(&built, of(org, cost));
         let header = outcome.header("ratelimit");
         assert!(header.contains(&format!("r={left};")), "{org} {cost}: {header}");
     }
@@ -238,28 +239,28 @@ fn the_cost_is_fixed_or_read_from_a_header() {
         KIT.policy(&format!(r#"{{"type":"rate-limit","cost":{cost},"limit":{{"requests":10,"per":"1m"}}}}"#))
             .unwrap()
     };
-    assert_eq!(node.admits(&*with_cost("4"), 5, |_| ()), 2);
+    assert_eq!(node.admits(&with_cost("4"), 5, |_| ()), 2);
     let node = Node::new();
     let built = with_cost(r#"{"request_header":{"name":"x-cost","default":2,"max":5}}"#);
     let of = |cost: &'static str| {
         move |exchange: &mut Exchange<'_>| drop(exchange.headers.insert("x-cost", cost.parse().unwrap()))
     };
     for (cost, left) in [("3", "7"), ("lots", "5"), ("900", "0")] {
-        assert!(node.run(&*built, of(cost)).header("ratelimit").contains(&format!("r={left};")), "{cost}");
+        assert!(node.run(&built, of(cost)).header("ratelimit").contains(&format!("r={left};")), "{cost}");
     }
     let node = Node::new();
     let built = with_cost(r#"{"response_header":{"name":"x-cost","max":8}}"#);
     let mut headers = HeaderMap::new();
     headers.insert("x-cost", "7".parse().unwrap());
     headers.insert("ratelimit", "\"theirs\";r=1".parse().unwrap());
-    let response = node.respond(node.run(&*built, |_| ()), &headers);
+    let response = node.respond(node.run(&built, |_| ()), &headers);
     assert!(!response.contains_key("x-cost"), "the header is not forwarded");
     assert_eq!(response["ratelimit"], r#""p";r=9;t=60"#);
-    assert!(node.run(&*built, |_| ()).header("ratelimit").contains("r=2;"));
+    assert!(node.run(&built, |_| ()).header("ratelimit").contains("r=2;"));
     headers.insert("x-cost", "0".parse().unwrap());
-    node.respond(node.run(&*built, |_| ()), &headers);
+    node.respond(node.run(&built, |_| ()), &headers);
     assert!(
-        node.run(&*built, |_| ()).header("ratelimit").contains("r=1;"),
+        node.run(&built, |_| ()).header("ratelimit").contains("r=1;"),
         "the previous request cost nothing"
     );
 }
@@ -273,8 +274,8 @@ fn an_isolated_node_follows_on_partition() {
             r#"{{"type":"rate-limit","on_partition":"{on_partition}","limit":{{"requests":8,"per":"1m"}}}}"#
         );
         let built = KIT.policy(&text).unwrap();
-        let refused = node.run(&*built, |_| ()).refused.map(|refusal| refusal.code);
-        (1 + node.admits(&*built, 20, |_| ()), refused)
+        let refused = node.run(&built, |_| ()).refused.map(|refusal| refusal.code);
+        (1 + node.admits(&built, 20, |_| ()), refused)
     };
     assert_eq!(admits("share"), (2, None));
     assert_eq!(admits("local"), (8, None));
@@ -287,8 +288,8 @@ fn refusals_can_be_customized() {
     let text = r#"{"type":"rate-limit","limit":{"requests":1,"per":"1m"},"headers":false,
         "refusal":{"status":503,"body":"slow down","headers":{"x-docs":"https://docs.example"}}}"#;
     let built = KIT.policy(text).unwrap();
-    assert!(node.run(&*built, |_| ()).hooks.headers().is_empty());
-    let outcome = node.run(&*built, |_| ());
+    assert!(node.run(&built, |_| ()).hooks.headers().is_empty());
+    let outcome = node.run(&built, |_| ());
     assert_eq!(outcome.header("x-docs"), "https://docs.example");
     assert_eq!((outcome.header("retry-after"), outcome.header("ratelimit")), ("60", ""));
     let form = outcome.refused.unwrap().form.unwrap();
@@ -374,7 +375,7 @@ fn reported_names_hide_credentials() {
         exchange.headers.insert("x-api-token", "s3cret".parse().unwrap());
         exchange.headers.insert("x-t", "t".repeat(100).parse().unwrap());
     };
-    assert_eq!(node.admits(&*built, 2, prepare), 1);
+    assert_eq!(node.admits(&built, 2, prepare), 1);
     let named = node.rates().next_name().unwrap();
     assert_eq!((named.policy, named.limit), (name("p"), None));
     assert_eq!(
@@ -429,16 +430,16 @@ fn the_limit_recovers_with_time() {
     let mut node = Node::new();
     let built =
         KIT.policy(r#"{"type":"rate-limit","scope":"node","limit":{"requests":4,"per":"1m"}}"#).unwrap();
-    assert_eq!(node.admits(&*built, 9, |_| ()), 4);
+    assert_eq!(node.admits(&built, 9, |_| ()), 4);
     node.now_us += MINUTE_US + MINUTE_US / 2;
-    assert_eq!(node.admits(&*built, 1, |_| ()), 1);
+    assert_eq!(node.admits(&built, 1, |_| ()), 1);
     // The headers describe the oldest request, and not the end of the minute.
     node.now_us += MINUTE_US / 4;
-    assert_eq!(node.run(&*built, |_| ()).header("ratelimit"), r#""p";r=2;t=45"#);
-    assert_eq!(node.admits(&*built, 9, |_| ()), 2);
-    assert_eq!(node.run(&*built, |_| ()).header("retry-after"), "45");
+    assert_eq!(node.run(&built, |_| ()).header("ratelimit"), r#""p";r=2;t=45"#);
+    assert_eq!(node.admits(&built, 9, |_| ()), 2);
+    assert_eq!(node.run(&built, |_| ()).header("retry-after"), "45");
     node.now_us += 45_000_000;
-    assert_eq!(node.admits(&*built, 9, |_| ()), 1);
+    assert_eq!(node.admits(&built, 9, |_| ()), 1);
 }
 
 #[test]
@@ -447,7 +448,7 @@ fn a_quota_counts_by_calendar_period() {
     let text = r#"{"type":"quota","by":"consumer","limits":{
         "day":{"requests":2,"per":"day"},"month":{"requests":3,"per":"month","time_zone":"Europe/Berlin"}}}"#;
     let built = KIT.policy(text).unwrap();
-    let first = node.run(&*built, |_| ());
+    let first = node.run(&built, |_| ());
     assert!(
         first.header("ratelimit-policy").starts_with(r#""p/month";q=3;pk="#),
         "{}",
@@ -460,15 +461,15 @@ fn a_quota_counts_by_calendar_period() {
     let month = named[0].quota.unwrap();
     assert_eq!((month.limit, month.ends_at_s), (3, 20_000 * 86_400 + 2_415_600));
     assert_eq!((named[0].limit.clone(), named[1].limit.clone()), (Some(name("month")), Some(name("day"))));
-    assert_eq!(node.admits(&*built, 5, |_| ()), 1);
-    let refused = node.run(&*built, |_| ());
+    assert_eq!(node.admits(&built, 5, |_| ()), 1);
+    let refused = node.run(&built, |_| ());
     assert_eq!(
         (refused.header("retry-after"), refused.header("ratelimit")),
         ("86400", r#""p/day";r=0;t=86400"#)
     );
     // The next day starts with an unused quota. The month continues.
     node.now_us += 86_400_000_000;
-    assert_eq!(node.admits(&*built, 5, |_| ()), 1);
+    assert_eq!(node.admits(&built, 5, |_| ()), 1);
     let known: Vec<_> = node.rates().limiter().periods().map(|known| known.admitted).collect();
     assert_eq!(known.iter().sum::<u32>(), 6, "three of the month, and three of both days");
 }
@@ -478,12 +479,12 @@ fn a_request_in_another_period_does_not_change_the_usage_of_this_one() {
     for days in [1, -1, 400] {
         let mut node = Node::new();
         let built = KIT.policy(r#"{"type":"quota","limit":{"requests":5,"per":"day"}}"#).unwrap();
-        assert_eq!(node.admits(&*built, 3, |_| ()), 3);
+        assert_eq!(node.admits(&built, 3, |_| ()), 3);
         let now_us = node.now_us;
         node.now_us = now_us.saturating_add_signed(days * 86_400_000_000);
-        assert_eq!(node.admits(&*built, 1, |_| ()), 1);
+        assert_eq!(node.admits(&built, 1, |_| ()), 1);
         node.now_us = now_us;
-        assert_eq!(node.admits(&*built, 9, |_| ()), 2, "{days} days");
+        assert_eq!(node.admits(&built, 9, |_| ()), 2, "{days} days");
     }
 }
 

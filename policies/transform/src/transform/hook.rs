@@ -151,7 +151,8 @@ impl ResponseHook for TransformResponse {
     fn failure(&self) -> Option<ErrorResponse> {
         let Some(Err(error)) = &self.outcome else { return None };
         tracing::debug!(target: DIAGNOSTIC, policy = %self.policy, %error, "a response can't be transformed");
-        self.stats.refuse();
+        // A response that can't be transformed is an error also in shadow mode.
+        self.stats.refuse(false);
         Some(match error {
             MappingError::NoMemory => {
                 let text = "The gateway has no memory left to transform the response. Try again later.";

@@ -102,12 +102,8 @@ impl ResponseHook for CheckResponse {
     fn failure(&self) -> Option<ErrorResponse> {
         let problem = self.problem.as_ref()?;
         tracing::debug!(target: DIAGNOSTIC, policy = %self.policy.name, problem, "a response does not match the description of its API");
-        if self.policy.is_shadow {
-            self.policy.stats.would_refuse();
-            return None;
-        }
-        self.policy.stats.refuse();
-        Some(ErrorResponse::from_target(Reason::ContractBrokenByTarget))
+        self.policy.stats.refuse(self.policy.is_shadow);
+        (!self.policy.is_shadow).then(|| ErrorResponse::from_target(Reason::ContractBrokenByTarget))
     }
 
     fn respond(self: Box<Self>, _: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {}

@@ -1,4 +1,5 @@
 use model::{Change, Config, FileSet, Kind, Op, document};
+use policy::host::{CompileResult, Compiler};
 use testkit::run;
 
 use super::*;
@@ -13,12 +14,12 @@ paths:
 "#;
 
 /// Compiles a policy with this schema.
-fn compiled(files: &[(&str, &str)], fields: &str) -> BuildResult {
+fn compiled(files: &[(&str, &str)], fields: &str) -> CompileResult {
     let files = files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
     compiled_set(&packed::pack(&files).unwrap(), fields)
 }
 
-fn compiled_set(set: &FileSet, fields: &str) -> BuildResult {
+fn compiled_set(set: &FileSet, fields: &str) -> CompileResult {
     let name = |name| Name::new(name).unwrap();
     let doc = document::canonical(&json!(set));
     let mut config = Config::default();
@@ -26,7 +27,7 @@ fn compiled_set(set: &FileSet, fields: &str) -> BuildResult {
     config.apply(&Change { base: config.revision, ops });
     let policy =
         serde_json::from_str(&format!(r#"{{"type": "validate", "schema": "shop"{fields}}}"#)).unwrap();
-    BuildContext::check(KIT.catalog(), &config).build(&name("p"), &policy)
+    Compiler::check(KIT.catalog(), &config).build(&name("p"), &policy)
 }
 
 #[test]
@@ -38,12 +39,12 @@ fn requests_must_match_the_description() {
         ("/orders/seven", Some(Reason::ContractBroken)),
         ("/customers", Some(Reason::OperationUnknown)),
     ] {
-        let found = run(&*policy, |exchange| exchange.path = path);
+        let found = run(&policy, |exchange| exchange.path = path);
         assert_eq!(found.as_ref().err().map(|refusal| refusal.reason), reason, "{path}");
         if let Err(refusal) = found {
             assert!(!refusal.detail.contains("seven"), "{refusal:?}");
         }
-        assert_eq!(run(&*shadow, |exchange| exchange.path = path), Ok(()));
+        assert_eq!(run(&shadow, |exchange| exchange.path = path), Ok(()));
     }
 }
 
@@ -57,7 +58,7 @@ fn no_reading_of_a_request_may_be_another_operation() {
         ("/users/ann", "_method=PUT", true),
         ("/users/ann", "_method=DELETE", true),
     ] {
-        let found = run(&*policy, |exchange| (exchange.path, exchange.query) = (path, Some(query.into())));
+        let found = run(&policy, |exchange| (exchange.path, exchange.query) = (path, Some(query.into())));
         assert_eq!(
             found.is_err_and(|refusal| refusal.reason == Reason::Invalid),
             is_ambiguous,
@@ -88,7 +89,7 @@ fn requests_for_operations_that_are_left_out_are_refused() {
     for (path, reason) in
         [("/ann", None), ("/admin", Some(Reason::OperationUnknown)), ("/admin;x", Some(Reason::Invalid))]
     {
-        let found = run(&*policy, |exchange| exchange.path = path);
+        let found = run(&policy, |exchange| exchange.path = path);
         assert_eq!(found.err().map(|refusal| refusal.reason), reason, "{path}");
     }
 }

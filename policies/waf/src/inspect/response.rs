@@ -132,13 +132,11 @@ impl InspectResponse {
             };
             self.policy.attacks.add(inspection, findings);
         }
-        match outcome {
-            WafOutcome::Passed => {}
-            WafOutcome::WouldRefuse => self.policy.stats.would_refuse(),
-            WafOutcome::Refused => {
-                self.policy.stats.refuse();
-                self.failure = Some(Failure::Leak);
-            }
+        if outcome != WafOutcome::Passed {
+            self.policy.stats.refuse(self.policy.is_shadow);
+        }
+        if outcome == WafOutcome::Refused {
+            self.failure = Some(Failure::Leak);
         }
     }
 }

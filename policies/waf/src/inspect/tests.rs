@@ -2,15 +2,20 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use http::HeaderValue;
-use model::{api::ReportedFinding, credential::HIDDEN};
-use policy::{BuildContext, Upload};
+use model::{Name, api::ReportedFinding, credential::HIDDEN};
+use policy::{CompiledPolicy, Upload, host::Compiler};
 use testkit::{World, config, run_under};
 
 use super::*;
 use crate::{KIT, log::AttackLog};
 
 /// Runs the policy on a request with this query, header and body. Returns the kind of the answer.
-fn run(policy: &dyn Policy, query: &str, header: (&'static str, &str), body: &[u8]) -> Option<(Reason, u16)> {
+fn run(
+    policy: &CompiledPolicy,
+    query: &str,
+    header: (&'static str, &str),
+    body: &[u8],
+) -> Option<(Reason, u16)> {
     let plan = KIT.plan().install(&config(&[])).unwrap();
     let mut upload = (!body.is_empty()).then(|| Upload::from_bytes(Bytes::copy_from_slice(body)));
     let prepare = |exchange: &mut Exchange<'_>| {
@@ -24,12 +29,12 @@ fn run(policy: &dyn Policy, query: &str, header: (&'static str, &str), body: &[u
 }
 
 /// Returns a policy with `shadow: true`, and the log of its findings.
-fn in_shadow_mode() -> (Arc<dyn Policy>, Arc<AttackLog>) {
+fn in_shadow_mode() -> (Arc<CompiledPolicy>, Arc<AttackLog>) {
     let (mut state, attacks) = (policy::StateMap::default(), Arc::<AttackLog>::default());
     state.insert(attacks.clone());
     let spec = serde_json::from_str(r#"{"type": "waf", "shadow": true}"#).unwrap();
-    let context = BuildContext { node: Some(&state), ..KIT.context() };
-    (context.build(&Name::new("p").unwrap(), &spec).unwrap(), attacks)
+    let compiler = Compiler { node: Some(&state), ..KIT.compiler() };
+    (compiler.build(&Name::new("p").unwrap(), &spec).unwrap(), attacks)
 }
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -40,48 +45,48 @@ const ATTACK: &str = "q=1'%20or%201=1--";
 fn requests_with_attacks_are_refused_from_the_threshold_on() {
     let strict = KIT.policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
     let tolerant = KIT.policy(r#"{"type": "waf", "shadow": false, "threshold": 10}"#).unwrap();
-    assert_eq!(run(&*strict, "q=1", FORM, b"a=b"), None);
-    assert_eq!(run(&*strict, ATTACK, FORM, b""), Some((Reason::AttackFound, 0)));
-    assert_eq!(run(&*strict, "", JSON, br#"["<script>"]"#), Some((Reason::AttackFound, 0)));
-    assert_eq!(run(&*tolerant, ATTACK, FORM, b""), None);
+    assert_eq!(run(&strict, "q=1", FORM, b"a=b"), None);
+    assert_eq!(run(&strict, ATTACK, FORM, b""), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&strict, "", JSON, br#"["<script>"]"#), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&tolerant, ATTACK, FORM, b""), None);
     // The findings in the head and in the body count together.
-    assert_eq!(run(&*tolerant, ATTACK, FORM, b"a=<script>"), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&tolerant, ATTACK, FORM, b"a=<script>"), Some((Reason::AttackFound, 0)));
 }
 
 #[test]
 fn a_helper_thread_finds_attacks_in_long_bodies() {
     let built = KIT.policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
     let form = format!("a={}&b=<script>", "x".repeat(8_000));
-    assert_eq!(run(&*built, "", FORM, form.as_bytes()), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&built, "", FORM, form.as_bytes()), Some((Reason::AttackFound, 0)));
 }
 
 #[test]
 fn bodies_that_can_not_be_inspected_are_refused() {
     let built = KIT.policy(r#"{"type": "waf", "shadow": false, "max": "10B"}"#).unwrap();
     let unclear = |status| Some((Reason::RequestUnclear, status));
-    assert_eq!(run(&*built, "", JSON, b"{"), unclear(0));
-    assert_eq!(run(&*built, "", ("content-type", "application/json; charset=utf-7"), b"{}"), unclear(415));
-    assert_eq!(run(&*built, "", FORM, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
+    assert_eq!(run(&built, "", JSON, b"{"), unclear(0));
+    assert_eq!(run(&built, "", ("content-type", "application/json; charset=utf-7"), b"{}"), unclear(415));
+    assert_eq!(run(&built, "", FORM, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
     // Other bodies are not inspected.
     let png = ("content-type", "image/png");
-    assert_eq!(run(&*built, "", png, b"\x89PNG<script>123"), None);
+    assert_eq!(run(&built, "", png, b"\x89PNG<script>123"), None);
     // But a body that looks like a form may be one.
-    assert_eq!(run(&*built, "", png, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
-    assert_eq!(run(&*built, "", png, b"a=<script>"), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&built, "", png, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
+    assert_eq!(run(&built, "", png, b"a=<script>"), Some((Reason::AttackFound, 0)));
     let passing = KIT.policy(r#"{"type": "waf", "shadow": false, "max": "10B", "larger": "pass"}"#).unwrap();
-    assert_eq!(run(&*passing, "", FORM, b"a=<script>9"), Some((Reason::AttackFound, 0)));
-    assert_eq!(run(&*passing, "", FORM, b"a=123456789"), None);
+    assert_eq!(run(&passing, "", FORM, b"a=<script>9"), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&passing, "", FORM, b"a=123456789"), None);
     let excepting =
         r#"{"type": "waf", "shadow": false, "except": [{"rules": [200002], "target": "REQUEST_BODY"}]}"#;
-    assert_eq!(run(&*KIT.policy(excepting).unwrap(), "", JSON, b"{"), None);
+    assert_eq!(run(&KIT.policy(excepting).unwrap(), "", JSON, b"{"), None);
 }
 
 #[test]
 fn in_shadow_mode_requests_are_only_counted_and_recorded() {
     let (built, attacks) = in_shadow_mode();
-    assert_eq!(run(&*built, ATTACK, FORM, b""), None);
-    assert_eq!(run(&*built, "", JSON, b"{"), None);
-    assert_eq!(built.stats().unwrap().sums(), [0, 0, 2]);
+    assert_eq!(run(&built, ATTACK, FORM, b""), None);
+    assert_eq!(run(&built, "", JSON, b"{"), None);
+    assert_eq!(built.stats().sums(), [0, 0, 2]);
     let reports = attacks.explain("id");
     assert_eq!(reports.len(), 1, "both requests have the same id here");
     let found: Vec<_> =
@@ -96,7 +101,7 @@ fn in_shadow_mode_requests_are_only_counted_and_recorded() {
 #[test]
 fn values_with_names_of_credentials_are_hidden() {
     let (built, attacks) = in_shadow_mode();
-    run(&*built, "comment=<script>&password=<script>", FORM, b"");
+    run(&built, "comment=<script>&password=<script>", FORM, b"");
     let findings = attacks.explain("id").swap_remove(0).findings;
     let values: Vec<_> =
         findings.iter().map(|finding| (finding.target.as_str(), finding.value.as_str())).collect();
@@ -167,9 +172,9 @@ fn groups_can_have_another_threshold() {
     let (name, group) = (Name::new("p").unwrap(), Name::new("partners").unwrap());
     let with = |field: &str, value: u32| {
         let fields = [(field.to_owned(), value.into())].into_iter().collect();
-        policy::build_override(&name, &spec, &group, &fields, KIT.context())
+        policy::host::build_override(&name, &spec, &group, &fields, KIT.compiler())
     };
-    assert_eq!(run(&*with("threshold", 10).unwrap(), ATTACK, FORM, b""), None);
+    assert_eq!(run(&with("threshold", 10).unwrap(), ATTACK, FORM, b""), None);
     assert!(with("max", 10).unwrap_err()[0].message.contains("shadow, threshold"));
 }
 
@@ -220,7 +225,7 @@ fn files_do_not_count_for_max_and_hide_no_fields() {
         for (larger, expected) in [("refuse", refusing), ("pass", passing)] {
             let limits = format!(r#""max": "1KiB", "max_files": "100KiB", "larger": "{larger}""#);
             let built = KIT.policy(&format!(r#"{{"type": "waf", "shadow": false, {limits}}}"#)).unwrap();
-            assert_eq!(run(&*built, "", multipart, body.as_bytes()), expected, "{larger}: {body:.70}");
+            assert_eq!(run(&built, "", multipart, body.as_bytes()), expected, "{larger}: {body:.70}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use gateway_core::support::violations::Violations;
 use model::{Config, Name};
-use policy::{Catalog, Registration};
+use policy::{Catalog, Stage, host::Registration};
 
 /// Finds the types of the policies in a config.
 pub(crate) struct PolicyKinds<'k> {
@@ -19,6 +19,12 @@ impl<'k> PolicyKinds<'k> {
     /// Returns the type of a policy, or `None` if the policy or its type is unknown.
     pub(crate) fn get(&self, policy: &Name) -> Option<&'k Registration> {
         self.catalog.get(self.name(policy)?)
+    }
+
+    /// Returns the stage of a policy's type, or `None` if the policy is unknown or in shadow mode.
+    pub(crate) fn enforcing_stage(&self, policy: &Name) -> Option<Stage> {
+        let spec = &self.config.policies.get(policy).filter(|entry| !entry.spec.is_shadow())?.spec;
+        Some(self.catalog.get(&spec.kind)?.stage)
     }
 
     /// Reports the policies that do not exist. `path` is the path of the list in the config.

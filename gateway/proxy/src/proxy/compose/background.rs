@@ -49,7 +49,7 @@ impl RemainingChain for StepChain<'_> {
 
     fn for_each_declaration(&self, visit: &mut dyn FnMut(&Declaration)) {
         let Upstreams { plan, route, .. } = self.upstreams;
-        plan.policies(route).flatten().for_each(|policy| visit(&policy.declaration));
+        plan.policies(route).flatten().for_each(|policy| visit(policy.declaration()));
     }
 
     fn chosen_headers(&self) -> &[HeaderName] {

@@ -17,7 +17,7 @@ use http::{HeaderValue, Response};
 use http_body::{Body, Frame};
 use model::Code;
 use policy::{
-    BodyError, ResponseBody, Upload,
+    BodyError, CompiledPolicy, ResponseBody, Upload,
     hooks::{Hooks, ResponseFacts},
 };
 use serde_json::{Value, json};
@@ -63,7 +63,7 @@ fn total(tokens: &str) -> Response<ResponseBody> {
 struct Node {
     world: World,
     plan: Plan,
-    policy: Arc<dyn Policy>,
+    policy: Arc<CompiledPolicy>,
 }
 
 impl Node {
@@ -89,7 +89,7 @@ impl Node {
             exchange.now_us = clock::unix_us();
             *exchange.body = Some(Upload::from_bytes(body.into()));
         };
-        run_under(&self.world, &self.plan, &*self.policy, prepare, |exchange| {
+        run_under(&self.world, &self.plan, &self.policy, prepare, |exchange| {
             std::mem::swap(exchange.hooks, &mut hooks);
         })?;
         Ok(hooks)

@@ -1,0 +1,153 @@
+//! A policy as the chain runs it. This wrapper does what all policy types have in common: it
+//! names the policy, counts its decisions, and applies shadow mode. See ADR 0126.
+
+use std::sync::Arc;
+
+use gateway_core::{
+    message::{oauth::ProviderOutage, reason::Reason, refusal::Refusal},
+    support::DIAGNOSTIC,
+};
+use model::Name;
+
+use crate::{
+    BuildContext, Declaration, Policy, Shadow, Stage,
+    catalog::Registration,
+    exchange::{CONSUMER_HEADER, Counting, Exchange, Verdict},
+    stats::PolicyStats,
+};
+
+/// A [`Policy`] with its name, its counters and its shadow mode.
+#[derive(Debug)]
+pub struct CompiledPolicy {
+    name: Name,
+    inner: Arc<dyn Policy>,
+    declaration: Declaration,
+    stats: Arc<PolicyStats>,
+    is_shadow: bool,
+    /// False for a type that never refuses.
+    is_counted: bool,
+    /// True for a type that checks callers, whose refusals are also counted by reason.
+    counts_reasons: bool,
+}
+
+impl CompiledPolicy {
+    /// `kind` is `None` for a type that a release has removed.
+    pub(super) fn new(
+        inner: Arc<dyn Policy>,
+        kind: Option<&Registration>,
+        context: BuildContext<'_>,
+    ) -> Self {
+        let mut declaration = inner.declare();
+        if context.is_shadow {
+            // A policy that refuses nothing protects nothing.
+            declaration.requires_credential = false;
+            declaration.delegates_authentication = false;
+            declaration.body_bytes_max = None;
+        }
+        Self {
+            name: context.name.clone(),
+            inner,
+            declaration,
+            stats: context.stats.clone(),
+            is_shadow: context.is_shadow,
+            is_counted: kind.is_some_and(|kind| kind.shadow != Shadow::Absent),
+            counts_reasons: kind
+                .is_some_and(|kind| matches!(kind.stage, Stage::Authenticate | Stage::Authorize)),
+        }
+    }
+
+    /// Returns the name of the policy in the config.
+    pub fn name(&self) -> &Name {
+        &self.name
+    }
+
+    /// Returns the policy itself. Its decisions are neither counted nor subject to shadow mode
+    /// until they pass through [`conclude`](Self::conclude).
+    pub fn inner(&self) -> &dyn Policy {
+        &*self.inner
+    }
+
+    /// Returns what the policy declares. In shadow mode, it requires nothing of a request.
+    pub fn declaration(&self) -> &Declaration {
+        &self.declaration
+    }
+
+    /// Returns the counters. They are shared with earlier versions and with variants for groups.
+    pub fn stats(&self) -> &Arc<PolicyStats> {
+        &self.stats
+    }
+
+    /// False for a type that never refuses, whose decisions are not counted.
+    pub fn is_counted(&self) -> bool {
+        self.is_counted
+    }
+
+    /// Returns the [outage](Policy::provider_outage) of the policy's identity provider. In shadow
+    /// mode, it fails no request.
+    pub fn provider_outage(&self) -> Option<ProviderOutage> {
+        let outage = self.inner.provider_outage()?;
+        Some(ProviderOutage { fails_requests: outage.fails_requests && !self.is_shadow, ..outage })
+    }
+
+    /// Lets this policy decide in place of the running one, as `any-of` does with its members. This
+    /// policy's counters get the decision, and the running policy's shadow mode applies to it.
+    pub fn delegate(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        exchange.counting = Counting::Delegate(self.name.clone(), self.stats.clone());
+        self.inner.request(exchange)
+    }
+
+    /// Counts a result of [`Policy::request`], or of a closure that continues it, and applies
+    /// shadow mode. A verdict that waits is returned unchanged.
+    pub fn conclude(
+        &self,
+        decided: Result<Verdict, Refusal>,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Verdict, Refusal> {
+        let refused = match &decided {
+            Ok(Verdict::Wait(_) | Verdict::ReadBody(_) | Verdict::ReadBodyThen(..)) => return decided,
+            Ok(Verdict::Pass | Verdict::Respond(_)) => None,
+            Ok(Verdict::Deny(reason, _)) | Err(Refusal { reason, .. }) => Some(*reason),
+        };
+        let counting = std::mem::take(&mut exchange.counting);
+        let (decider, stats) = match &counting {
+            Counting::Own if self.is_counted => (&self.name, &self.stats),
+            Counting::Delegate(name, stats) => (name, stats),
+            Counting::Own | Counting::Exempt => return decided,
+        };
+        let Some(reason) = refused else {
+            stats.admit();
+            return decided;
+        };
+        stats.refuse(self.is_shadow);
+        if self.counts_reasons {
+            stats.count_reason(reason);
+        }
+        if self.is_shadow {
+            self.pass_refused(exchange, decider, reason, decided.as_ref().err());
+            return Ok(Verdict::Pass);
+        }
+        if self.declaration.refunds_earlier_limits {
+            exchange.hooks.refund(exchange.rates);
+        }
+        decided
+    }
+
+    /// Prepares a request that passes only because of shadow mode. The target and later policies
+    /// must learn no identity from a policy that has refused it.
+    fn pass_refused(
+        &self,
+        exchange: &mut Exchange<'_>,
+        decider: &Name,
+        reason: Reason,
+        refusal: Option<&Refusal>,
+    ) {
+        let (policy, reason, detail) = (&self.name, reason.as_str(), refusal.map(|refusal| &*refusal.detail));
+        tracing::debug!(target: DIAGNOSTIC, %policy, reason, detail, "a request would be refused");
+        exchange.remove_headers(&self.declaration.identity_headers);
+        if exchange.caller.take_if(|caller| caller.found_by.as_ref() == Some(decider)).is_some() {
+            exchange.headers.remove(CONSUMER_HEADER);
+            // The policy may have removed the credential, but the request is not anonymous.
+            exchange.hooks.had_credentials = true;
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Compiles a policy of any type from its config.
+
+use std::sync::Arc;
+
+use gateway_core::support::Map;
+use model::{Config, Name, Violation, document};
+
+use crate::{
+    BuildContext, Catalog, CompiledPolicy, Policy, Purpose, StateMap,
+    catalog::{grouped::GroupedPolicy, removed::RemovedPolicy},
+    stats::PolicyStats,
+};
+
+/// A compiled policy, or the errors in its config with their full paths.
+pub type CompileResult = Result<Arc<CompiledPolicy>, Vec<Violation>>;
+
+/// Everything that is needed to compile a policy, besides its own config.
+#[derive(Debug, Clone, Copy)]
+pub struct Compiler<'a> {
+    /// The types of policies.
+    pub catalog: &'a Catalog,
+    /// Why policies are compiled.
+    pub purpose: Purpose,
+    /// The whole config, to look up the objects that a policy references.
+    pub config: Option<&'a Config>,
+    /// The group for which fields of the policy are overridden.
+    pub group: Option<&'a Name>,
+    /// The already compiled policies, for policies that contain others. With `None`, the contained
+    /// policies are compiled again.
+    pub compiled: Option<&'a Map<Name, Arc<GroupedPolicy>>>,
+    /// The statistics of the previous version of the policy.
+    pub previous_stats: Option<&'a Arc<PolicyStats>>,
+    /// The state of the running data plane. `None` in a check.
+    pub node: Option<&'a StateMap>,
+}
+
+impl<'a> Compiler<'a> {
+    /// Creates the compiler for checking the policies of a config.
+    pub fn check(catalog: &'a Catalog, config: &'a Config) -> Self {
+        Self {
+            catalog,
+            purpose: Purpose::Check,
+            config: Some(config),
+            group: None,
+            compiled: None,
+            previous_stats: None,
+            node: None,
+        }
+    }
+
+    /// Returns a policy of the config, or `None` if it is missing or not valid.
+    pub fn policy(self, name: &Name) -> Option<Arc<CompiledPolicy>> {
+        match self.compiled {
+            Some(compiled) => compiled.get(name).map(|policy| policy.base.clone()),
+            None => {
+                let spec = &self.config?.policies.get(name)?.spec;
+                Self { previous_stats: None, group: None, ..self }.build(name, spec).ok()
+            }
+        }
+    }
+
+    /// Compiles a policy of any type, or returns the errors in its config.
+    pub fn build(self, name: &Name, policy: &model::Policy) -> CompileResult {
+        let kind = self.catalog.get(&policy.kind);
+        if kind.is_none() && !model::removed::is_policy_type(&policy.kind) {
+            let known: Vec<&str> = self.catalog.iter().map(|kind| kind.name).collect();
+            let message = document::unknown_word(&policy.kind, &known);
+            return Err(vec![Violation { path: format!("policies.{name}.type"), message }]);
+        }
+        let stats = self.previous_stats.cloned().unwrap_or_default();
+        let context = BuildContext {
+            name,
+            config: self.config,
+            group: self.group,
+            purpose: self.purpose,
+            is_shadow: policy.is_shadow(),
+            stats: &stats,
+            fields: &policy.body,
+            compiler: &self,
+        };
+        let inner: Arc<dyn Policy> = match kind {
+            Some(kind) => panics::with_label("policy", || name.as_str(), || (kind.build)(policy, context))?,
+            None => Arc::new(RemovedPolicy),
+        };
+        Ok(Arc::new(CompiledPolicy::new(inner, kind, context)))
+    }
+}
