@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ::waf::{
     Unclear,
-    rules::{self, Program},
+    rules::{Exception, Program},
 };
 use model::Name;
 use policy::stats::PolicyStats;
@@ -36,25 +36,22 @@ pub(crate) enum Engine {
     Rules(Arc<Program>),
 }
 
-/// The exceptions, compiled for each engine.
-#[derive(Debug, Clone, Default)]
+/// The exceptions of a policy.
+#[derive(Debug, Clone)]
 pub(crate) struct Exceptions {
-    pub built_in: Arc<[::waf::Exception]>,
-    pub of_rules: Arc<[rules::Exception]>,
+    pub all: Arc<[Exception]>,
+    /// True if heads may exceed the limits for the number of values.
+    pub tolerates_heads: bool,
+    /// True if bodies may be ambiguous, or exceed the limits for the number and depth of values.
+    pub tolerates_bodies: bool,
 }
 
 impl Exceptions {
-    /// True if heads may exceed the limits for the number of values.
-    pub(crate) fn tolerates_heads(&self) -> bool {
-        self.tolerates(::waf::unclear_head)
-    }
-
-    /// True if bodies may be ambiguous, or exceed the limits for the number and depth of values.
-    pub(crate) fn tolerates_bodies(&self) -> bool {
-        self.tolerates(::waf::unclear_body)
-    }
-
-    fn tolerates(&self, find: fn(Unclear, &[::waf::Exception]) -> Option<::waf::Finding>) -> bool {
-        !self.built_in.is_empty() && find(Unclear::Malformed(""), &self.built_in).is_none()
+    pub(crate) fn new(all: Vec<Exception>) -> Self {
+        Self {
+            tolerates_heads: ::waf::unclear_head(Unclear::Malformed(""), &all).is_none(),
+            tolerates_bodies: ::waf::unclear_body(Unclear::Malformed(""), &all).is_none(),
+            all: all.into(),
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The config of the policy.
 
-use ::waf::{CRITICAL, Exception, RULES, rules};
+use ::waf::{CRITICAL, rules::Exception};
 use model::Name;
 use policy::Violations;
 use schemars::JsonSchema;
@@ -67,42 +67,21 @@ struct ExceptionSpec {
 }
 
 impl ExceptionSpec {
-    /// Converts the exception for the built-in rules.
-    fn built_in(&self) -> Result<Exception, String> {
-        match (&self.rules, &self.tag) {
+    /// Compiles the exception. A rule set may lack some of the rules, since its next release can
+    /// have others.
+    fn compile(&self, has_rule_set: bool) -> Result<Exception, String> {
+        let exception = match (&self.rules, &self.tag) {
             (Some(rules), None) if !rules.is_empty() => Exception::for_rules(rules, self.target.as_deref()),
             (None, Some(tag)) => Exception::for_tag(tag, self.target.as_deref()),
-            _ => Err(NEEDS_RULES.to_owned()),
+            _ => return Err("needs either rules or a tag".to_owned()),
+        };
+        let exception = exception.map_err(|problem| problem.message)?;
+        if !has_rule_set {
+            exception.check_built_in()?;
         }
-    }
-
-    /// Returns the exception for the rules of a rule set. The set may lack some of them, since its next
-    /// release can have other rules.
-    fn for_rule_set(&self) -> Result<rules::Exception, String> {
-        let exception = match (&self.rules, &self.tag) {
-            (Some(rules), None) if !rules.is_empty() => {
-                rules::Exception::for_rules(rules, self.target.as_deref())
-            }
-            (None, Some(tag)) => rules::Exception::for_tag(tag, self.target.as_deref()),
-            _ => return Err(NEEDS_RULES.to_owned()),
-        };
-        exception.map_err(|problem| problem.message)
-    }
-
-    /// Returns the part of a rule set exception that applies to the policy's own rules.
-    fn for_own_rules(&self) -> Option<Exception> {
-        let is_own = |id: &u32| RULES.iter().any(|rule| rule.id == *id);
-        let rules: Vec<u32> = self.rules.iter().flatten().copied().filter(is_own).collect();
-        let own = Self {
-            rules: self.rules.as_ref().map(|_| rules),
-            tag: self.tag.clone(),
-            target: self.target.clone(),
-        };
-        own.built_in().ok()
+        Ok(exception)
     }
 }
-
-const NEEDS_RULES: &str = "needs either rules or a tag";
 
 /// What to do with a request whose body is too large to be inspected.
 #[derive(Deserialize, JsonSchema, Default, Clone, Copy, PartialEq, Eq)]
@@ -153,20 +132,14 @@ impl Spec {
         if self.except.len() > EXCEPTIONS_MAX {
             violations.add("except", format!("may have {EXCEPTIONS_MAX} exceptions at most"));
         }
-        let (mut built_in, mut of_rules) = (Vec::new(), Vec::new());
+        let mut exceptions = Vec::new();
         for (index, spec) in self.except.iter().enumerate() {
-            let added = if self.rules.is_some() {
-                // The rule for uninspectable bodies belongs to the policy, not to the rule set.
-                built_in.extend(spec.for_own_rules());
-                spec.for_rule_set().map(|exception| of_rules.push(exception))
-            } else {
-                spec.built_in().map(|exception| built_in.push(exception))
-            };
-            if let Err(message) = added {
-                violations.add(format!("except[{index}]"), message);
+            match spec.compile(self.rules.is_some()) {
+                Ok(exception) => exceptions.push(exception),
+                Err(message) => violations.add(format!("except[{index}]"), message),
             }
         }
-        Exceptions { built_in: built_in.into(), of_rules: of_rules.into() }
+        Exceptions::new(exceptions)
     }
 
     pub(super) fn passes_larger(&self) -> bool {

@@ -6,18 +6,17 @@ use crate::{
     built_in::{Rule, SCRIPT, SQL, UNCLEAR},
     conversion::Conversion,
     escapes::{decode_again, decode_path},
-    exception::Exception,
     html::ScriptSearch,
     request::{Field, Request},
-    rules::signatures::{self, SignatureSearch},
+    rules::{
+        Exception, FINDINGS_MAX, Finding, List, format_target,
+        signatures::{self, SignatureSearch},
+    },
     sql::SqlSearch,
-    target::Variable,
     unclear::Unclear,
     work::{Progress, WorkMeter, Yielded},
 };
 
-/// The maximum number of findings per request. Inspection stops at this limit.
-pub const FINDINGS_MAX: usize = 100;
 /// The score of a finding. Critical rules in CRS have the same score.
 pub const CRITICAL: u32 = 5;
 /// The maximum size of a value excerpt in a finding, in bytes.
@@ -26,42 +25,20 @@ const VALUE_MAX: usize = 100;
 const VALUE_COST: usize = 20;
 const BYTE_COST: usize = 1;
 
-/// A rule match in a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    /// The id of the rule.
-    pub rule: u32,
-    /// The location of the value, in the syntax of exceptions: `ARGS:comment`.
-    pub target: String,
-    /// The part of the value around the match.
-    pub value: String,
-    /// The matched text.
-    pub matched: String,
-    /// The points added to the request's anomaly score.
-    pub score: u32,
-}
-
 /// Returns the finding for an ambiguous body, unless an exception for `REQUEST_BODY` suppresses it.
 pub fn unclear_body(reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
-    unclear(Variable::Body, reason, exceptions)
+    unclear(List::Body, reason, exceptions)
 }
 
 /// Returns the finding for a head with too many values, unless an exception for `REQUEST_LINE`
 /// ignores it.
 pub fn unclear_head(reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
-    unclear(Variable::Head, reason, exceptions)
+    unclear(List::RequestLine, reason, exceptions)
 }
 
-fn unclear(variable: Variable, reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
-    let is_ignored = exceptions.iter().any(|exception| exception.covers(UNCLEAR, variable, b""));
-    let (target, value) = (variable.target(b""), reason.to_string());
-    (!is_ignored).then_some(Finding {
-        rule: UNCLEAR.id,
-        target,
-        value,
-        matched: String::new(),
-        score: CRITICAL,
-    })
+fn unclear(list: List, reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
+    let is_ignored = exceptions.iter().any(|exception| exception.covers(UNCLEAR, list, b""));
+    (!is_ignored).then(|| finding(UNCLEAR, list, b"", reason.to_string().as_bytes(), 0..0))
 }
 
 /// The inspection of one request. Begin a part, and then call [`advance`](Self::advance) until the
@@ -99,7 +76,7 @@ enum Section {
 /// A value, with the name that exceptions use for it.
 #[derive(Debug, Clone, Copy)]
 struct Value<'a> {
-    variable: Variable,
+    list: List,
     name: &'a [u8],
     bytes: &'a [u8],
 }
@@ -212,16 +189,16 @@ impl Detection {
         section: Section,
         exceptions: &[Exception],
     ) -> Option<ValueSearch> {
-        let Value { variable, name, bytes } = value;
+        let Value { list, name, bytes } = value;
         self.work.add(VALUE_COST + (bytes.len() + name.len()) * BYTE_COST);
         let rules = section.rules(value);
         let applies = |rule: Rule| {
             // The path is inspected as a whole, and in segments.
             let is_known =
-                || variable == Variable::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id);
+                || list == List::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id);
             rules.contains(&rule)
                 && !is_known()
-                && !exceptions.iter().any(|exception| exception.covers(rule, variable, name))
+                && !exceptions.iter().any(|exception| exception.covers(rule, list, name))
         };
         let rules: &[Rule] = match (applies(SQL), applies(SCRIPT)) {
             (true, true) => &[SQL, SCRIPT],
@@ -236,48 +213,46 @@ impl Detection {
 
 impl Section {
     fn value<'a>(self, index: usize, request: &'a Request, path: &'a [u8]) -> Option<Value<'a>> {
-        let unnamed = |variable, bytes| Value { variable, name: b"", bytes };
+        let unnamed = |list, bytes| Value { list, name: b"", bytes };
         // A field has two values: its name, and then its value.
         let from_field = |field: Option<(&'a [u8], &'a [u8])>, names, values| {
             let (name, value) = field?;
-            let (variable, bytes) = if index.is_multiple_of(2) { (names, name) } else { (values, value) };
-            Some(Value { variable, name, bytes })
+            let (list, bytes) = if index.is_multiple_of(2) { (names, name) } else { (values, value) };
+            Some(Value { list, name, bytes })
         };
         let body = &request.body;
         match self {
-            Self::Path => (index == 0).then(|| unnamed(Variable::Path, path)),
+            Self::Path => (index == 0).then(|| unnamed(List::Path, path)),
             Self::Segments => {
                 let rest = path.get(index..)?;
-                Some(unnamed(Variable::Path, rest.get(..memchr::memchr(b'/', rest).unwrap_or(rest.len()))?))
+                Some(unnamed(List::Path, rest.get(..memchr::memchr(b'/', rest).unwrap_or(rest.len()))?))
             }
             Self::Headers => {
                 let Field { name, value } = request.headers.get(index)?;
-                Some(Value { variable: Variable::Header, name, bytes: value })
+                Some(Value { list: List::Headers, name, bytes: value })
             }
-            Self::Cookies => from_field(
-                request.cookies.get(index / 2).map(Field::parts),
-                Variable::CookieName,
-                Variable::Cookie,
-            ),
+            Self::Cookies => {
+                from_field(request.cookies.get(index / 2).map(Field::parts), List::CookieNames, List::Cookies)
+            }
             Self::Query => from_field(
                 request.query.get(index / 2).map(Field::parts),
-                Variable::QueryName,
-                Variable::QueryArgument,
+                List::QueryNames,
+                List::QueryArguments,
             ),
             Self::Arguments => {
-                from_field(body.arguments.get(index / 2), Variable::BodyName, Variable::BodyArgument)
+                from_field(body.arguments.get(index / 2), List::BodyNames, List::BodyArguments)
             }
             Self::FileNames => {
                 let file = body.files.get(index)?;
-                Some(Value { variable: Variable::File, name: &file.field, bytes: &file.name })
+                Some(Value { list: List::Files, name: &file.field, bytes: &file.name })
             }
-            Self::XmlTexts => Some(unnamed(Variable::XmlText, body.xml_texts.get(index)?)),
-            Self::XmlAttributes => Some(unnamed(Variable::XmlAttribute, body.xml_attributes.get(index)?)),
+            Self::XmlTexts => Some(unnamed(List::XmlTexts, body.xml_texts.get(index)?)),
+            Self::XmlAttributes => Some(unnamed(List::XmlAttributes, body.xml_attributes.get(index)?)),
         }
     }
 
     /// Returns the rules for a value of this section.
-    fn rules(self, Value { variable, name, bytes }: Value<'_>) -> &'static [Rule] {
+    fn rules(self, Value { list, name, bytes }: Value<'_>) -> &'static [Rule] {
         match self {
             Self::Headers if !matches!(name, b"user-agent" | b"referer") => &[],
             // Fast path: alphanumeric values are harmless.
@@ -285,7 +260,7 @@ impl Section {
             Self::Segments => &[SQL],
             // A random session id such as `9--rrsH8…` looks like an SQL comment, and would lock out
             // its user.
-            _ if (variable == Variable::Cookie && is_token(bytes)) || is_password(bytes) => &[SCRIPT],
+            _ if (list == List::Cookies && is_token(bytes)) || is_password(bytes) => &[SCRIPT],
             _ => &[SQL, SCRIPT],
         }
     }
@@ -322,21 +297,21 @@ impl FormSearch {
         value: Value<'_>,
         work: &mut WorkMeter,
     ) -> Result<Option<Finding>, Yielded> {
-        let Value { variable, name, bytes } = value;
+        let Value { list, name, bytes } = value;
         loop {
             match self {
                 Self::Tokens(sql, script) => {
                     let found =
                         if rule == SQL { sql.advance(bytes, work) } else { script.advance(bytes, work) }?;
                     if let Some(found) = found {
-                        return Ok(Some(finding(rule, variable, name, bytes, found)));
+                        return Ok(Some(finding(rule, list, name, bytes, found)));
                     }
                     *self = Self::Signatures(SignatureSearch::default());
                 }
                 Self::Signatures(search) => {
                     let signatures = if rule == SQL { &signatures::SQL } else { &signatures::SCRIPT };
                     let found = search.advance(signatures, bytes, work)?;
-                    return Ok(found.map(|found| finding(rule, variable, name, search.text(), found)));
+                    return Ok(found.map(|found| finding(rule, list, name, search.text(), found)));
                 }
             }
         }
@@ -359,21 +334,21 @@ fn is_password(value: &[u8]) -> bool {
     })
 }
 
-fn finding(rule: Rule, variable: Variable, name: &[u8], value: &[u8], found: Range<usize>) -> Finding {
+fn finding(rule: Rule, list: List, name: &[u8], value: &[u8], found: Range<usize>) -> Finding {
     let end = found.start.saturating_add(VALUE_MAX).min(found.end);
     // Show some text before the match if there is room.
     let room = VALUE_MAX.saturating_sub(end - found.start.min(end));
     let start = found.start.saturating_sub(room / 2);
-    let text = |range: Range<usize>| {
-        String::from_utf8_lossy(value.get(range.start..range.end.min(value.len())).unwrap_or_default())
-            .into_owned()
-    };
+    let part = |start: usize, end: usize| value.get(start..end.min(value.len())).unwrap_or_default().to_vec();
     Finding {
         rule: rule.id,
-        target: variable.target(name),
-        value: text(start..start + VALUE_MAX),
-        matched: text(found.start..end),
-        score: CRITICAL,
+        target: format_target(list.variable(), name),
+        value: part(start, start + VALUE_MAX),
+        matched: part(found.start, end),
+        score: CRITICAL.into(),
+        message: rule.message.to_owned(),
+        has_macros: false,
+        tags: [rule.tag.to_owned()].into(),
     }
 }
 
@@ -514,8 +489,8 @@ mod tests {
         let value = format!("{}<script>{}", "a ".repeat(200), "b ".repeat(200));
         let findings = inspect(&request("/", &format!("q={value}"), &[], ""), &[]);
         let [finding] = &*findings else { panic!("{findings:?}") };
-        assert!(finding.value.contains("a <script>b"), "{finding:?}");
-        assert_eq!((finding.value.len(), &*finding.matched), (VALUE_MAX, "<script"));
+        assert!(String::from_utf8_lossy(&finding.value).contains("a <script>b"), "{finding:?}");
+        assert_eq!((finding.value.len(), &*finding.matched), (VALUE_MAX, &b"<script"[..]));
     }
 
     #[test]
@@ -523,8 +498,8 @@ mod tests {
         let reason = Unclear::Malformed("its body is not valid JSON");
         let finding = unclear_body(reason, &[]).unwrap();
         assert_eq!(
-            (finding.target.as_str(), finding.value.as_str()),
-            ("REQUEST_BODY", "its body is not valid JSON")
+            (finding.target.as_str(), finding.value.as_slice()),
+            ("REQUEST_BODY", &b"its body is not valid JSON"[..])
         );
         let exception = Exception::for_rules(&[200_002], Some("REQUEST_BODY")).unwrap();
         assert_eq!(unclear_body(reason, &[exception]), None);

@@ -67,6 +67,7 @@ mod variables;
 
 pub use archive::{Files, UNPACKED_MAX};
 pub use exception::Exception;
+pub(crate) use finding::format_target;
 pub use finding::{FINDINGS_MAX, Finding, VALUE_MAX};
 pub use inspection::Inspection;
 pub use problem::{Problem, SourceLocation};
@@ -74,6 +75,7 @@ pub use program::{Program, Settings};
 pub use rule::Phase;
 pub use rule_set::RuleSet;
 pub use scratch::Scratch;
+pub(crate) use target::List;
 
 #[cfg(test)]
 mod tests;

@@ -101,7 +101,7 @@ impl RawBody {
         mut request: Request,
     ) -> impl Future<Output = (Request, Result<ParsedBody, Unreadable>)> + Send + use<> {
         let (bytes_max, passes_larger) = (policy.bytes_max, policy.passes_larger);
-        request.is_tolerant = policy.exceptions.tolerates_bodies();
+        request.is_tolerant = policy.exceptions.tolerates_bodies;
         async move {
             let result = self.read_into(&mut request, bytes_max, passes_larger).await;
             (request, result)

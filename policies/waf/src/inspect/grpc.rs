@@ -11,7 +11,7 @@ use http::{HeaderMap, header};
 use model::api::{ReportedFinding, WafOutcome};
 use policy::exchange::Exchange;
 
-use super::inspection::built_in_finding;
+use super::inspection::to_reported;
 use crate::{
     firewall::Waf,
     log::{self, AttackLog},
@@ -30,9 +30,9 @@ pub(super) fn has_grpc_type(headers: &HeaderMap) -> bool {
 
 /// Installs a filter that aborts the body unless it starts like a gRPC message.
 pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
-    let Some(finding) = ::waf::unclear_body(NOT_GRPC, &policy.exceptions.built_in) else { return };
+    let Some(finding) = ::waf::unclear_body(NOT_GRPC, &policy.exceptions.all) else { return };
     let outcome = policy.outcome(true);
-    let report = Some((policy.record(exchange, outcome, finding.score), built_in_finding(&finding)));
+    let report = Some((policy.record(exchange, outcome, ::waf::CRITICAL), to_reported(&finding)));
     let attacks = policy.attacks.clone();
     if let Some(body) = exchange.body {
         body.filter(GrpcPrefixCheck { beginning: Vec::new(), report, attacks });

@@ -102,7 +102,7 @@ impl Inspection {
         let search = match &policy.engine {
             Engine::BuiltIn => Search::BuiltIn(Box::new(Detection::new(factor))),
             Engine::Rules(program) => {
-                let exceptions = policy.exceptions.of_rules.clone();
+                let exceptions = policy.exceptions.all.clone();
                 let inspection = rules::Inspection::new(program.clone(), exceptions, policy.threshold.into());
                 Search::Rules(Box::new(inspection.with_work_factor(factor)), program.clone())
             }
@@ -197,7 +197,7 @@ impl Inspection {
         let mut request = std::mem::take(&mut self.request);
         match part {
             Part::Head => {
-                request.is_tolerant = policy.exceptions.tolerates_heads();
+                request.is_tolerant = policy.exceptions.tolerates_heads;
                 self.reading = Some(Box::pin(async move {
                     request.read_head().await;
                     (request, ReadResult::Head)
@@ -243,7 +243,7 @@ impl Inspection {
 
     fn begin_head_rules(&mut self, policy: &Waf) {
         if let Some(excess) = self.request.excess {
-            self.record_ambiguity(excess, ::waf::unclear_head(excess, &policy.exceptions.built_in));
+            self.record_ambiguity(excess, ::waf::unclear_head(excess, &policy.exceptions.all));
         }
         match &mut self.search {
             Search::BuiltIn(detection) => detection.begin_head(&self.request),
@@ -271,7 +271,7 @@ impl Inspection {
         }
         let progress = match &mut self.search {
             Search::BuiltIn(detection) => {
-                turn.advance(|work| detection.advance(&self.request, &policy.exceptions.built_in, work))
+                turn.advance(|work| detection.advance(&self.request, &policy.exceptions.all, work))
             }
             Search::Rules(rules, program) => {
                 let progress = turn.advance_rules(rules, program, &self.request);
@@ -290,16 +290,16 @@ impl Inspection {
 
     /// Records that the body is ambiguous.
     pub(super) fn fail(&mut self, policy: &Waf, unclear: Unclear) {
-        self.record_ambiguity(unclear, ::waf::unclear_body(unclear, &policy.exceptions.built_in));
+        self.record_ambiguity(unclear, ::waf::unclear_body(unclear, &policy.exceptions.all));
     }
 
     /// Records an ambiguity. `finding` is `None` if an exception covers it.
-    fn record_ambiguity(&mut self, unclear: Unclear, finding: Option<::waf::Finding>) {
+    fn record_ambiguity(&mut self, unclear: Unclear, finding: Option<rules::Finding>) {
         match finding {
             Some(_) if self.obstacle == Some(Obstacle::Unclear(unclear)) => {}
             Some(finding) => {
                 self.obstacle = Some(Obstacle::Unclear(unclear));
-                self.findings.push(built_in_finding(&finding));
+                self.findings.push(to_reported(&finding));
             }
             None => self.is_partial = true,
         }
@@ -350,7 +350,7 @@ impl Inspection {
     pub(super) fn findings(&self) -> (u32, Vec<ReportedFinding>) {
         let (score, mut findings) = match &self.search {
             Search::BuiltIn(detection) => {
-                (total_score(detection), detection.findings().iter().map(built_in_finding).collect())
+                (total_score(detection), detection.findings().iter().map(to_reported).collect())
             }
             Search::Rules(rules, _) => collect_findings(rules),
         };
@@ -361,14 +361,14 @@ impl Inspection {
 }
 
 fn total_score(detection: &Detection) -> u32 {
-    detection.findings().iter().map(|finding| finding.score).sum()
+    detection.findings().iter().map(|finding| points(finding.score)).sum()
 }
 
 /// Returns the score of an inspection by a rule set, and the findings that have led to it.
 pub(super) fn collect_findings(inspection: &rules::Inspection) -> (u32, Vec<ReportedFinding>) {
     let is_sum = |finding: &rules::Finding| finding.tags.iter().any(|tag| tag == SUM_TAG);
     let findings = inspection.findings().iter().filter(|finding| !is_sum(finding));
-    (points(inspection.score()), findings.map(rule_set_finding).collect())
+    (points(inspection.score()), findings.map(to_reported).collect())
 }
 
 fn points(score: i64) -> u32 {
@@ -382,19 +382,8 @@ fn limit_finding(target: &str, value: String, message: &str) -> ReportedFinding 
     ReportedFinding { rule, target, value, matched: String::new(), score, message, has_macros: false }
 }
 
-/// Converts the finding of a built-in rule.
-pub(super) fn built_in_finding(finding: &::waf::Finding) -> ReportedFinding {
-    let ::waf::Finding { rule, target, value, matched, score } = finding.clone();
-    let message = match rule {
-        942_100 => "SQL injection",
-        941_100 => "Cross-site scripting",
-        _ => "Applications may read the request in different ways",
-    };
-    ReportedFinding { rule, target, value, matched, score, message: message.to_owned(), has_macros: false }
-}
-
-/// Converts the finding of a rule in a rule set.
-fn rule_set_finding(finding: &rules::Finding) -> ReportedFinding {
+/// Converts a finding for the log.
+pub(super) fn to_reported(finding: &rules::Finding) -> ReportedFinding {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     ReportedFinding {
         rule: finding.rule,

@@ -148,7 +148,7 @@ impl Job {
         (body, is_whole): (Bytes, bool),
         memory: Arc<Memory>,
     ) -> Self {
-        let (exceptions, bytes_max) = (hook.policy.exceptions.of_rules.clone(), hook.policy.bytes_max);
+        let (exceptions, bytes_max) = (hook.policy.exceptions.all.clone(), hook.policy.bytes_max);
         let inspection = rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into());
         // No work limit: `max` bounds the time, and a leak late in the body must still be found.
         let mut inspection = inspection.with_work_factor(usize::MAX);

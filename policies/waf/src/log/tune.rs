@@ -68,7 +68,7 @@ fn generalize_array_indexes(target: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ::waf::Exception;
+    use ::waf::rules::Exception;
 
     use super::*;
 
@@ -82,7 +82,10 @@ mod tests {
             ("ARGS:json.0.a/b+", r"ARGS:/^json\.\d+\.a\x2fb\+$/"),
         ] {
             assert_eq!(generalize_array_indexes(target), wanted);
-            assert!(Exception::for_rules(&[942_100], Some(wanted)).is_ok(), "{wanted}");
+            assert!(
+                Exception::for_rules(&[942_100], Some(wanted)).unwrap().check_built_in().is_ok(),
+                "{wanted}"
+            );
         }
     }
 }

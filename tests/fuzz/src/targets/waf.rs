@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 
 use waf::{
-    Detection, Finding, Head, Progress, find_script, find_sql,
+    Detection, Head, Progress, find_script, find_sql,
     request::Request,
     rules::{self, Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},
     run_to_end,
@@ -41,7 +41,7 @@ fn run_rules(request: &Request, turn: usize, scratch: &mut Scratch) -> Vec<rules
 }
 
 /// Inspects the head or the body, with and without yielding.
-fn inspect(request: &Request, is_head: bool) -> Vec<Finding> {
+fn inspect(request: &Request, is_head: bool) -> Vec<rules::Finding> {
     let [paused, whole] = [70, usize::MAX].map(|turn| {
         let mut detection = Detection::new(usize::MAX);
         if is_head {

@@ -4,7 +4,7 @@ use std::{borrow::Cow, ops::Range};
 
 use super::{
     effect::{Change, Effect, VariableName},
-    finding::{FINDINGS_MAX, Finding, VALUE_MAX},
+    finding::{FINDINGS_MAX, Finding, VALUE_MAX, format_target},
     names::{CAPTURES, TxId},
     operator::number,
     rule::Decision,
@@ -14,7 +14,6 @@ use super::{
     texts::Texts,
     variables::Content,
 };
-use crate::target::format_target;
 
 /// The cost per variable name with macros, and per byte of a macro's expansion, in nanoseconds.
 const VARIABLE_COST: usize = 250;

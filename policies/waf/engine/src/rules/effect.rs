@@ -67,9 +67,14 @@ impl RuleFilter {
     }
 
     pub(super) fn is_match(&self, rule: &Rule) -> bool {
+        self.selects(rule.id, &rule.tags[..])
+    }
+
+    /// True if the filter selects a rule with this id and these tags.
+    pub(super) fn selects(&self, id: u32, tags: &[impl AsRef<str>]) -> bool {
         match self {
-            Self::Ids(ranges) => ranges.iter().any(|range| range.contains(&rule.id)),
-            Self::Tag(tag) => rule.tags.contains(tag),
+            Self::Ids(ranges) => ranges.iter().any(|range| range.contains(&id)),
+            Self::Tag(wanted) => tags.iter().any(|tag| tag.as_ref() == wanted.as_str()),
         }
     }
 }

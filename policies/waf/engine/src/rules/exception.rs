@@ -7,7 +7,13 @@ use super::{
     rule::Rule,
     target::{List, Selector, Source, Target},
 };
-use crate::work::WorkMeter;
+use crate::{
+    built_in::{self, RULES, VARIABLES},
+    work::WorkMeter,
+};
+
+/// The maximum memory of the regular expression in a target.
+const REGEX_BYTES_MAX: usize = 1 << 20;
 
 /// An exception: rules ignore a target, or the whole request.
 #[derive(Debug, Clone)]
@@ -15,6 +21,8 @@ pub struct Exception {
     rules: RuleFilter,
     /// `None` for the whole request.
     target: Option<Target>,
+    /// True if the target may name an element of a JSON array as `array_0`.
+    has_array_names: bool,
 }
 
 impl Exception {
@@ -39,15 +47,58 @@ impl Exception {
     }
 
     fn new(rules: RuleFilter, target: Option<&str>) -> Result<Self, Problem> {
-        Ok(Self { rules, target: target.map(Self::parse).transpose()? })
+        let has_array_names = target.is_some_and(|target| target.contains("array_"));
+        Ok(Self { rules, target: target.map(Self::parse).transpose()?, has_array_names })
     }
 
     fn parse(target: &str) -> Result<Target, Problem> {
-        let parsed = Target::parse(target, &mut Names::default()).ok();
-        let is_value = |target: &Target| !target.is_count && matches!(target.source, Source::Request(_));
-        parsed.filter(is_value).ok_or_else(|| {
-            Problem::new(format!("{target:?} is no value of a request; write a target such as ARGS:comment or REQUEST_COOKIES:/^pref_/"))
-        })
+        let mut names = Names::default();
+        names.regex_bytes_max = REGEX_BYTES_MAX;
+        match Target::parse(target, &mut names) {
+            Ok(parsed) if !parsed.is_count && matches!(parsed.source, Source::Request(_)) => Ok(parsed),
+            // An error in the regular expression. The other problems have advice for rule files.
+            Err(problem) if !problem.is_unsupported => Err(problem),
+            _ => Err(Problem::new(format!(
+                "{target:?} is no value of a request; write a target such as ARGS:comment or REQUEST_COOKIES:/^pref_/"
+            ))),
+        }
+    }
+
+    /// Checks an exception for a policy without a rule set.
+    ///
+    /// # Errors
+    ///
+    /// A message with the choices, if the built-in rules lack the id or tag, or ignore the target.
+    pub fn check_built_in(&self) -> Result<(), String> {
+        let is_unknown = |id: &u32| RULES.iter().all(|rule| rule.id != *id);
+        match (&self.rules, &self.target) {
+            (RuleFilter::Ids(ids), _) if let Some(id) = ids.iter().cloned().flatten().find(is_unknown) => {
+                Err(format!(
+                    "there is no rule {id}, only {}",
+                    RULES.map(|rule| rule.id.to_string()).join(", ")
+                ))
+            }
+            (RuleFilter::Tag(tag), _) if RULES.iter().all(|rule| rule.tag != tag.as_str()) => {
+                Err(format!("no rule has the tag {tag:?}, only {}", RULES.map(|rule| rule.tag).join(", ")))
+            }
+            (_, Some(Target { variable, .. })) if !VARIABLES.contains(variable) => Err(format!(
+                "the built-in rules don't inspect {variable}: use one of {}",
+                VARIABLES.join(", ")
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// True if a built-in rule must ignore this value.
+    pub(crate) fn covers(&self, rule: built_in::Rule, list: List, name: &[u8]) -> bool {
+        self.rules.selects(rule.id, &[rule.tag])
+            && match &self.target {
+                None => true,
+                Some(target) if self.has_array_names => {
+                    target.excludes(list, name, &mut WorkMeter::unlimited())
+                }
+                Some(target) => target.lists().contains(&list) && target.selects(name),
+            }
     }
 
     pub(super) fn applies_to(&self, rule: &Rule) -> bool {
@@ -67,5 +118,40 @@ impl Exception {
     pub(super) fn excludes_count(&self, counted: &Target, work: &mut WorkMeter) -> bool {
         let name = if let Selector::Name(name) = &counted.selector { name.as_slice() } else { b"" };
         counted.lists().iter().any(|list| self.excludes(*list, name, work))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::built_in::SQL;
+
+    #[test]
+    fn errors_name_the_choices() {
+        let error = Exception::for_rules(&[942_100, 1], Some("ARGS")).unwrap().check_built_in().unwrap_err();
+        assert_eq!(error, "there is no rule 1, only 942100, 941100, 200002");
+        let for_tag = |tag: &str, target: &str| Exception::for_tag(tag, Some(target));
+        let error = for_tag("attack-rce", "ARGS").unwrap().check_built_in().unwrap_err();
+        assert!(error.contains("attack-sqli, attack-xss"), "{error}");
+        let error = for_tag("attack-sqli", "REQUEST_URI").unwrap().check_built_in().unwrap_err();
+        assert!(error.contains("ARGS, ARGS_NAMES"), "{error}");
+        assert!(for_tag("attack-sqli", "ARG:x").unwrap_err().message.contains("such as ARGS:comment"));
+        assert!(for_tag("attack-sqli", "ARGS:/(/").unwrap_err().message.contains("expression is wrong"));
+    }
+
+    #[test]
+    fn each_variable_of_the_built_in_rules_is_a_target() {
+        for variable in VARIABLES {
+            assert_eq!(Exception::for_tag("attack-sqli", Some(variable)).unwrap().check_built_in(), Ok(()));
+        }
+    }
+
+    #[test]
+    fn built_in_rules_know_both_names_of_array_elements() {
+        for target in ["ARGS:json.items.0.name", "ARGS:json.items.array_0.name"] {
+            let exception = Exception::for_rules(&[SQL.id], Some(target)).unwrap();
+            assert!(exception.covers(SQL, List::BodyArguments, b"json.items.0.name"), "{target}");
+            assert!(!exception.covers(SQL, List::BodyArguments, b"json.items.1.name"), "{target}");
+        }
     }
 }

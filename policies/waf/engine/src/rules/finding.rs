@@ -6,6 +6,8 @@ use std::sync::Arc;
 pub const FINDINGS_MAX: usize = 100;
 /// The maximum size of a value excerpt in a finding, in bytes.
 pub const VALUE_MAX: usize = 200;
+/// The maximum length of a name in a finding, in bytes.
+const NAME_BYTES_MAX: usize = 100;
 
 /// A rule that matched a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,7 +17,7 @@ pub struct Finding {
     /// The value, written as in exceptions: `ARGS:comment`. Empty if the rule didn't look at a value of
     /// the request.
     pub target: String,
-    /// The start of the value.
+    /// The start of the value. For a built-in rule, the part around the match.
     pub value: Vec<u8>,
     /// The start of the part that matched, after transformations.
     pub matched: Vec<u8>,
@@ -27,4 +29,73 @@ pub struct Finding {
     pub has_macros: bool,
     /// The tags of the rule, such as `attack-sqli`.
     pub tags: Arc<[String]>,
+}
+
+/// Formats a target in exception syntax: `ARGS:comment`. A name that is long, is not UTF-8, or
+/// would not parse back unchanged becomes a regex: `ARGS:/^\x27a$/`.
+pub(crate) fn format_target(variable: &str, name: &[u8]) -> String {
+    // A bare `ARGS` would exclude all arguments, and not only the unnamed ones.
+    let has_names = matches!(variable, "ARGS" | "ARGS_GET" | "ARGS_POST" | "REQUEST_COOKIES" | "FILES");
+    if name.is_empty() && !has_names {
+        return variable.to_owned();
+    }
+    let is_long = name.len() > NAME_BYTES_MAX;
+    let name = name.get(..NAME_BYTES_MAX).unwrap_or(name);
+    let is_changed = |byte: Option<&u8>| matches!(byte, None | Some(b'\'' | b'/'));
+    match std::str::from_utf8(name) {
+        Ok(text) if !is_long && !is_changed(name.first()) && !is_changed(name.last()) => {
+            format!("{variable}:{text}")
+        }
+        _ => {
+            let escape = |byte: &u8| match byte {
+                b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' => char::from(*byte).to_string(),
+                _ => format!("\\x{byte:02x}"),
+            };
+            let end = if is_long { "" } else { "$" };
+            format!("{variable}:/^{}{end}/", name.iter().map(escape).collect::<String>())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{
+        built_in::SQL,
+        rules::{Exception, List},
+    };
+
+    fn covers(target: &str, name: &[u8]) -> bool {
+        Exception::for_rules(&[SQL.id], Some(target)).unwrap().covers(SQL, List::QueryArguments, name)
+    }
+
+    #[test]
+    fn unusual_names_become_patterns() {
+        for (name, target) in [
+            (&b"comment"[..], "ARGS:comment"),
+            (b"it's", "ARGS:it's"),
+            (b"'a'", r"ARGS:/^\x27a\x27$/"),
+            (b"", "ARGS:/^$/"),
+            (b"\xff/", r"ARGS:/^\xff\x2f$/"),
+        ] {
+            assert_eq!(format_target("ARGS", name), target);
+        }
+    }
+
+    #[test]
+    fn long_names_become_patterns_for_their_beginning() {
+        let name = [b'a'; 100_000];
+        let target = format_target("ARGS", &name);
+        assert_eq!(target, format!("ARGS:/^{}/", "a".repeat(NAME_BYTES_MAX)));
+        assert!(covers(&target, &name));
+    }
+
+    proptest! {
+        #[test]
+        fn an_exception_for_a_finding_covers_its_value(name in proptest::collection::vec(any::<u8>(), 1..9)) {
+            prop_assert!(covers(&format_target("ARGS", &name), &name));
+        }
+    }
 }

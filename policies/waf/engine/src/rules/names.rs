@@ -6,6 +6,8 @@ use super::problem::Problem;
 
 /// The maximum number of regular expressions that select names, as in `ARGS:/^a.b/`.
 const REGEXES_MAX: usize = 2_000;
+/// The maximum memory of such a regular expression in a rule.
+const REGEX_BYTES_MAX: usize = 32 << 10;
 
 /// The id of a TX variable. `TX:0` to `TX:9` have the ids 0 to 9.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -31,11 +33,14 @@ pub(super) struct Names {
     names: Vec<Box<[u8]>>,
     /// The number of regular expressions that select names.
     regexes: usize,
+    /// The maximum memory of each of them.
+    pub regex_bytes_max: usize,
 }
 
 impl Default for Names {
     fn default() -> Self {
-        let mut names = Self { ids: AHashMap::new(), names: Vec::new(), regexes: 0 };
+        let mut names =
+            Self { ids: AHashMap::new(), names: Vec::new(), regexes: 0, regex_bytes_max: REGEX_BYTES_MAX };
         for group in 0..CAPTURES {
             names.id(group.to_string().as_bytes());
         }

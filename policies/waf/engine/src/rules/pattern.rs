@@ -6,10 +6,11 @@ use std::iter::Peekable;
 use regex_syntax::hir::Hir;
 
 use super::problem::Problem;
-use crate::target::REGEX_LEVELS_MAX;
 
-/// The maximum memory of a regex for names, and of a regex for compile-time constants.
-const NAME_REGEX_BYTES_MAX: usize = 32 << 10;
+/// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
+/// each level. The Core Rule Set 4 needs about 40.
+const REGEX_LEVELS_MAX: u32 = 64;
+/// The maximum memory of a regex for compile-time constants.
 const VALUE_REGEX_BYTES_MAX: usize = 10 << 20;
 
 /// A regular expression for bytes. `.` matches line breaks, and `$` only the end of the text.
@@ -46,8 +47,8 @@ impl Pattern {
     }
 
     /// Returns a case-insensitive regex for matching names.
-    pub(super) fn for_names(&self) -> Result<regex::bytes::Regex, Problem> {
-        self.regex(true, NAME_REGEX_BYTES_MAX)
+    pub(super) fn for_names(&self, bytes_max: usize) -> Result<regex::bytes::Regex, Problem> {
+        self.regex(true, bytes_max)
     }
 
     fn regex(&self, ignores_case: bool, bytes_max: usize) -> Result<regex::bytes::Regex, Problem> {

@@ -17,7 +17,7 @@ const REWRITTEN_BYTES_MAX: usize = 4 << 10;
 /// A list of request values. Some rule variables span several lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
-pub(super) enum List {
+pub(crate) enum List {
     QueryArguments,
     BodyArguments,
     QueryNames,
@@ -53,6 +53,12 @@ pub(super) enum List {
 
 impl List {
     pub(super) const COUNT: usize = Self::ResponseBody as usize + 1;
+
+    /// Returns the first variable that has this list, such as `ARGS`.
+    pub(crate) fn variable(self) -> &'static str {
+        let has_list = |source: &Source| matches!(source, Source::Request(lists) if lists.contains(&self));
+        VARIABLES.iter().find(|(_, source)| has_list(source)).map_or("", |(name, _)| name)
+    }
 }
 
 /// The source of a variable's values.
@@ -285,7 +291,7 @@ impl NamePattern {
             None if is_simple(simple) => Self::Part(lower(simple)),
             _ => {
                 names.count_regex()?;
-                Self::Regex(Pattern::parse(text)?.for_names()?)
+                Self::Regex(Pattern::parse(text)?.for_names(names.regex_bytes_max)?)
             }
         })
     }
