@@ -4,16 +4,14 @@ mod formats;
 
 use std::{cell::Cell, collections::HashMap, rc::Rc, sync::Arc};
 
-use granit_parser::{Event, Parser, ScalarStyle};
-
 use self::formats::Source;
 use crate::{Error, SourcePosition};
 
-/// The maximum nesting depth.
+/// The maximum nesting depth of JSON, TOML and labels. The crate `yaml` has its own.
 pub(crate) const DEPTH_MAX: usize = 100;
 /// The maximum number of values after alias expansion.
 const VALUES_MAX: usize = 2_000_000;
-/// When an alias is expanded, this many bytes of a string count as one value.
+/// This many bytes of a string count as one value.
 const VALUE_BYTES: usize = 64;
 
 /// A value in a file.
@@ -59,17 +57,12 @@ impl Node {
         if let Some(root) = Source::new(file, text).parse_json() {
             return Ok(vec![root?]);
         }
-        let mut builder =
-            Builder { file: file.into(), open: Vec::new(), done: Vec::new(), ..Builder::default() };
-        for event in Parser::new_from_str(text) {
-            let (event, span) = event.map_err(|error| Error {
-                position: SourcePosition { file: file.into(), line: error.marker().line() },
-                message: format!("the text is not valid YAML: {}", error.info()),
-            })?;
-            let position = SourcePosition { file: builder.file.clone(), line: span.start.line() };
-            builder.add(event, &position).map_err(|message| Error { position, message })?;
-        }
-        Ok(builder.done)
+        let mut converter = YamlConverter { file: file.into(), ..YamlConverter::default() };
+        let documents = yaml::parse_documents(text).map_err(|error| Error {
+            position: SourcePosition { file: file.into(), line: error.line().unwrap_or(1) },
+            message: format!("the text is not valid YAML: {}", error.message),
+        })?;
+        documents.iter().map(|document| converter.convert(document)).collect()
     }
 
     /// Returns the only document that has fields. Fails at a second one.
@@ -237,106 +230,41 @@ impl Node {
         };
         self
     }
-
-    /// Returns the cost of copying this node, counted in values.
-    fn size(&self) -> usize {
-        1 + match &self.content {
-            Content::List(items) => items.iter().map(Self::size).sum(),
-            Content::Map(fields) => {
-                fields.iter().map(|(key, value)| key.len() / VALUE_BYTES + value.size()).sum()
-            }
-            Content::Scalar(text) => text.len() / VALUE_BYTES,
-            Content::Null => 0,
-        }
-    }
-
-    fn depth(&self) -> usize {
-        let items = if let Content::List(items) = &self.content { &items[..] } else { &[] };
-        let values = items.iter().chain(self.fields().map(|(_, value)| value));
-        1 + values.map(Self::depth).max().unwrap_or(0)
-    }
 }
 
-/// A list or map that is still being parsed.
-struct OpenCollection {
-    node: Node,
-    /// The last key of a map, whose value comes next.
-    key: Option<String>,
-    anchor: usize,
-}
-
+/// Copies the trees of a YAML file, and expands their aliases.
 #[derive(Default)]
-struct Builder {
+struct YamlConverter {
     file: Arc<str>,
-    open: Vec<OpenCollection>,
-    done: Vec<Node>,
-    anchors: HashMap<usize, Node>,
     values: usize,
+    /// By the id of the value, so that an anchor counts as read if one of its aliases is.
+    usages: HashMap<usize, Rc<Usage>>,
 }
 
-impl Builder {
-    fn add(&mut self, event: Event<'_>, position: &SourcePosition) -> Result<(), String> {
-        let node = |content| Node { position: position.clone(), content, usage: Rc::default() };
-        let open = |content, anchor| OpenCollection { node: node(content), key: None, anchor };
-        match event {
-            Event::Scalar { value: text, style, anchor_id: anchor, .. } => {
-                let is_plain = matches!(style, ScalarStyle::Plain { .. });
-                let is_null = is_plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
-                let content = if is_null { Content::Null } else { Content::Scalar(text.into_owned()) };
-                self.close(node(content), anchor)
-            }
-            Event::Alias { anchor_id: anchor, .. } => {
-                let copy = self.anchors.get(&anchor).cloned().ok_or("the alias has no anchor")?;
-                self.values += copy.size();
-                if self.open.len() + copy.depth() > DEPTH_MAX {
-                    return Err(format!("values are nested more than {DEPTH_MAX} levels deep"));
-                }
-                self.close(copy, 0)
-            }
-            Event::SequenceStart { anchor_id: anchor, .. } => {
-                self.begin(open(Content::List(Vec::new()), anchor))
-            }
-            Event::MappingStart { anchor_id: anchor, .. } => {
-                self.begin(open(Content::Map(Vec::new()), anchor))
-            }
-            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
-                let Some(OpenCollection { mut node, anchor, .. }) = self.open.pop() else { return Ok(()) };
-                if let Content::Map(fields) = &mut node.content {
-                    merge(fields);
-                }
-                self.close(node, anchor)
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn begin(&mut self, open: OpenCollection) -> Result<(), String> {
-        if self.open.len() >= DEPTH_MAX {
-            return Err(format!("values are nested more than {DEPTH_MAX} levels deep"));
-        }
-        self.open.push(open);
-        Ok(())
-    }
-
-    /// Adds a complete value to the list or map that contains it.
-    fn close(&mut self, node: Node, anchor: usize) -> Result<(), String> {
-        self.values += 1 + if anchor > 0 { node.size() } else { 0 };
+impl YamlConverter {
+    fn convert(&mut self, node: &yaml::Node) -> Result<Node, Error> {
+        let position = SourcePosition { file: self.file.clone(), line: node.line() };
+        self.values += 1 + node.text().map_or(0, str::len) / VALUE_BYTES;
         if self.values > VALUES_MAX {
-            return Err("the file has too many values".to_owned());
+            return Err(Error { position, message: "the file has too many values".to_owned() });
         }
-        if anchor > 0 {
-            self.anchors.insert(anchor, node.clone());
-        }
-        let Some(open) = self.open.last_mut() else {
-            self.done.push(node);
-            return Ok(());
+        let content = match &node.content {
+            _ if node.is_null() => Content::Null,
+            yaml::Content::Plain(text) | yaml::Content::String(text) => Content::Scalar(text.to_string()),
+            yaml::Content::List(items) => {
+                Content::List(items.iter().map(|item| self.convert(item)).collect::<Result<_, _>>()?)
+            }
+            yaml::Content::Map(children) => {
+                let mut fields = Vec::new();
+                for [key, value] in children.as_chunks::<2>().0 {
+                    let key = self.convert(key)?.as_text().unwrap_or_default().to_owned();
+                    fields.push((key, self.convert(value)?));
+                }
+                merge(&mut fields);
+                Content::Map(fields)
+            }
         };
-        match (&mut open.node.content, open.key.take()) {
-            (Content::List(items), _) => items.push(node),
-            (Content::Map(fields), Some(key)) => fields.push((key, node)),
-            (_, _) => open.key = Some(node.as_text().unwrap_or_default().to_owned()),
-        }
-        Ok(())
+        Ok(Node { position, content, usage: self.usages.entry(node.id()).or_default().clone() })
     }
 }
 
@@ -388,12 +316,19 @@ mod tests {
             let last = level - 1;
             bomb.push_str(&format!("a{level}: &a{level} [{}]\n", format!("*a{last},").repeat(10)));
         }
-        assert!(parse(&bomb).unwrap_err().message.contains("too many values"));
+        assert!(parse(&bomb).unwrap_err().message.contains("too large"));
         assert!(parse(&"[".repeat(1_000)).is_err());
         let long = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(2_000));
         assert!(parse(&long).unwrap_err().message.contains("too many values"));
         let deep: String = (1..200).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1)).collect();
         assert!(parse(&format!("a0: &a0 x\n{deep}")).unwrap_err().message.contains("nested"));
+    }
+
+    #[test]
+    fn an_anchor_counts_as_read_if_its_alias_is() {
+        let nodes = parse("shared: &s {x: 1}\nused: *s\nother: {x: 1}").unwrap();
+        assert!(nodes[0].at(&["used", "x"]).is_some());
+        assert_eq!(Vec::from_iter(nodes[0].unread(&[]).into_iter().map(|(path, _)| path)), ["other"]);
     }
 
     proptest! {

@@ -58,6 +58,7 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.locate(match &self.node.content {
+            _ if self.node.is_null() => visitor.visit_unit(),
             Content::Plain(text) => visit_plain(text, visitor),
             Content::String(text) => visitor.visit_str(text),
             Content::List(items) => {
@@ -93,10 +94,7 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match &self.node.content {
-            Content::Plain(text) if is_null(text) => visitor.visit_none(),
-            _ => visitor.visit_some(self),
-        }
+        if self.node.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
     /// Supports only variants without content.
@@ -126,15 +124,10 @@ impl IntoDeserializer<'_, Error> for NodeDeserializer<'_> {
     }
 }
 
-fn is_null(text: &str) -> bool {
-    matches!(text, "" | "~" | "null" | "Null" | "NULL")
-}
-
 fn visit_plain<'de, V: Visitor<'de>>(text: &str, visitor: V) -> Result<V::Value, Error> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let is_negative = text.starts_with('-');
     match (text, unsigned) {
-        _ if is_null(text) => visitor.visit_unit(),
         ("true" | "True" | "TRUE", _) => visitor.visit_bool(true),
         ("false" | "False" | "FALSE", _) => visitor.visit_bool(false),
         (".nan" | ".NaN" | ".NAN", _) => visitor.visit_f64(f64::NAN),

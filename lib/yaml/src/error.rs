@@ -6,7 +6,8 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
     kind: ErrorKind,
-    message: String,
+    /// The reason, without path and position.
+    pub message: String,
     /// The path of the invalid value, such as `.routes.a.hosts[0]`.
     pub(crate) path: String,
     pub(crate) position: Option<Position>,
@@ -39,6 +40,11 @@ impl Error {
     pub(crate) fn at(mut self, position: Position) -> Self {
         self.position.get_or_insert(position);
         self
+    }
+
+    /// Returns the line of the error, starting at 1.
+    pub fn line(&self) -> Option<usize> {
+        self.position.map(|position| position.line)
     }
 
     /// Returns the kind of the error.

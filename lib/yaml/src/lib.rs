@@ -3,7 +3,7 @@
 //! [`from_str`] and [`from_str_seed`] read one YAML 1.2 document. They limit its depth and its
 //! number of values, including the copies that aliases make. [`to_string`] writes a document that
 //! has the same meaning in YAML 1.1 and YAML 1.2. [`Outline`] finds the lines of values, and custom
-//! tags.
+//! tags. [`parse_documents`] returns the trees of a file of another program.
 
 mod deserialize;
 mod error;
@@ -18,7 +18,7 @@ use serde::de::{DeserializeOwned, DeserializeSeed};
 pub use self::{
     error::{Error, ErrorKind},
     outline::{Outline, Tagged},
-    tree::VALUES_MAX,
+    tree::{Content, Node, VALUES_MAX, parse_documents},
     write::{to_string, word},
 };
 

@@ -15,14 +15,33 @@ const DEPTH_MAX: usize = 128;
 
 /// A value. An alias shares the content of its anchor.
 #[derive(Clone)]
-pub(crate) struct Node {
+pub struct Node {
     pub(crate) position: Position,
-    pub(crate) content: Content,
+    /// The scalar, list or map.
+    pub content: Content,
 }
 
 impl Node {
+    /// Returns the line where the value begins, starting at 1.
+    pub fn line(&self) -> usize {
+        self.position.line
+    }
+
+    /// Returns a number that only this value and its aliases have.
+    pub fn id(&self) -> usize {
+        match &self.content {
+            Content::Plain(text) | Content::String(text) => text.as_ptr().addr(),
+            Content::List(nodes) | Content::Map(nodes) => nodes.as_ptr().addr(),
+        }
+    }
+
+    /// True for null in any of its spellings, and for an omitted value.
+    pub fn is_null(&self) -> bool {
+        matches!(&self.content, Content::Plain(text) if matches!(&**text, "" | "~" | "null" | "Null" | "NULL"))
+    }
+
     /// Returns the text of a scalar.
-    pub(crate) fn text(&self) -> Option<&str> {
+    pub fn text(&self) -> Option<&str> {
         match &self.content {
             Content::Plain(text) | Content::String(text) => Some(text),
             Content::List(_) | Content::Map(_) => None,
@@ -30,12 +49,14 @@ impl Node {
     }
 }
 
+/// The content of a [`Node`].
 #[derive(Clone)]
-pub(crate) enum Content {
+pub enum Content {
     /// A scalar whose type follows from its text, such as `5` or `true`.
     Plain(Rc<str>),
     /// A scalar that is always a string.
     String(Rc<str>),
+    /// The items of a list.
     List(Rc<[Node]>),
     /// Keys and values alternate.
     Map(Rc<[Node]>),
@@ -50,23 +71,31 @@ pub(crate) fn parse(text: &str) -> Result<Node, Error> {
 pub(crate) fn parse_with(
     text: &str,
     values_max: usize,
-    mut prepare: impl FnMut(&mut Event<'_>, &Span),
+    prepare: impl FnMut(&mut Event<'_>, &Span),
 ) -> Result<Node, Error> {
     check_characters(text)?;
-    // Like libyaml, add no line break that the text does not have.
-    let options = options! { block_scalar_eof_without_line_feed: true };
-    let mut builder = Builder { values_max, ..Builder::default() };
-    for event in Parser::new_from_str_with_options(text, options) {
-        let (mut event, span) = event.map_err(|error| match error.kind() {
-            ScanErrorKind::RecursionLimitExceeded => too_deep().at(position(error.marker())),
-            _ => Error::custom(error.info()).at(position(error.marker())),
-        })?;
-        prepare(&mut event, &span);
-        let position = position(&span.start);
-        builder.add(event, position).map_err(|error| error.at(position))?;
-    }
-    let empty = || Node { position: Position { line: 1, column: 1 }, content: Content::Plain("".into()) };
-    Ok(builder.root.unwrap_or_else(empty))
+    let root = Builder { values_max, ..Builder::default() }.read(text, prepare)?.pop();
+    Ok(root.unwrap_or_else(|| Node {
+        position: Position { line: 1, column: 1 },
+        content: Content::Plain("".into()),
+    }))
+}
+
+/// Parses all documents in the file of another program. Ignores tags, and allows control
+/// characters. A caller that copies the values must limit their bytes, because aliases can repeat
+/// a long string many times.
+///
+/// # Errors
+/// The text is not valid YAML, or exceeds a limit.
+pub fn parse_documents(text: &str) -> Result<Vec<Node>, Error> {
+    Builder { values_max: VALUES_MAX, allows_several: true, ..Builder::default() }.read(text, |event, _| {
+        if let Event::Scalar { tag, .. }
+        | Event::SequenceStart { tag, .. }
+        | Event::MappingStart { tag, .. } = event
+        {
+            *tag = None;
+        }
+    })
 }
 
 /// Rejects control characters (YAML 1.2, section 5.1). In particular, NUL must never end the text
@@ -106,7 +135,9 @@ struct OpenCollection {
 #[derive(Default)]
 struct Builder {
     open: Vec<OpenCollection>,
-    root: Option<Node>,
+    documents: Vec<Node>,
+    /// True if the text may have several documents.
+    allows_several: bool,
     /// Complete nodes by the id of their anchor. The id 0 means no anchor.
     anchors: HashMap<usize, (Node, Size)>,
     values: usize,
@@ -114,9 +145,28 @@ struct Builder {
 }
 
 impl Builder {
+    fn read(
+        mut self,
+        text: &str,
+        mut prepare: impl FnMut(&mut Event<'_>, &Span),
+    ) -> Result<Vec<Node>, Error> {
+        // Like libyaml, add no line break that the text does not have.
+        let options = options! { block_scalar_eof_without_line_feed: true };
+        for event in Parser::new_from_str_with_options(text, options) {
+            let (mut event, span) = event.map_err(|error| match error.kind() {
+                ScanErrorKind::RecursionLimitExceeded => too_deep().at(position(error.marker())),
+                _ => Error::custom(error.info()).at(position(error.marker())),
+            })?;
+            prepare(&mut event, &span);
+            let position = position(&span.start);
+            self.add(event, position).map_err(|error| error.at(position))?;
+        }
+        Ok(self.documents)
+    }
+
     fn add(&mut self, event: Event<'_>, position: Position) -> Result<(), Error> {
         match event {
-            Event::DocumentStart { .. } if self.root.is_some() => {
+            Event::DocumentStart { .. } if !self.allows_several && !self.documents.is_empty() => {
                 return Err(Error::new(ErrorKind::SeveralDocuments, "there is more than one document"));
             }
             Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
@@ -185,7 +235,7 @@ impl Builder {
                 parent.size.values += size.values;
                 parent.size.depth = parent.size.depth.max(size.depth + 1);
             }
-            None => self.root = Some(node),
+            None => self.documents.push(node),
         }
     }
 }
@@ -218,6 +268,14 @@ mod tests {
             let error = error(text);
             assert!(error.contains(cause) && error.contains(position), "{text:?}: {error}");
         }
+    }
+
+    #[test]
+    fn files_of_other_programs_may_have_several_documents_and_any_tags() {
+        let documents = parse_documents("!a [&b !c d, *b, d]\n---\n!e {f: ~}").unwrap();
+        let [Node { content: Content::List(items), .. }, second] = &documents[..] else { panic!("no list") };
+        assert!(items[0].id() == items[1].id() && items[0].id() != items[2].id());
+        assert_eq!((items[1].text(), second.line()), (Some("d"), 3));
     }
 
     #[test]
