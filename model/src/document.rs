@@ -6,7 +6,6 @@
 
 mod parts;
 mod reader;
-mod strict;
 mod text;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -9,6 +9,7 @@ mod deserialize;
 mod error;
 mod outline;
 mod tree;
+mod value;
 mod write;
 
 use std::marker::PhantomData;
@@ -19,6 +20,7 @@ pub use self::{
     error::{Error, ErrorKind},
     outline::{Outline, Tagged},
     tree::{Content, Node, VALUES_MAX, parse_documents},
+    value::ValueBuilder,
     write::{to_string, word},
 };
 
@@ -31,7 +33,7 @@ pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
 }
 
 /// Parses a document with a stateful deserializer. The seed must limit the bytes that it stores,
-/// because aliases can repeat a long string many times.
+/// because aliases can repeat a long string many times. [`ValueBuilder`] does that.
 ///
 /// # Errors
 /// The text is not valid YAML, exceeds a limit, or is rejected by the seed.

@@ -4,14 +4,15 @@ use std::cell::Cell;
 
 use serde::de::DeserializeSeed;
 use serde_json::Value;
-use yaml::{ErrorKind, VALUES_MAX};
+use yaml::{ErrorKind, VALUES_MAX, ValueBuilder};
 
-use super::{
-    DOCUMENT_BYTES_MAX,
-    strict::{Strict, TOO_MANY_VALUES},
-    violation,
-};
+use super::{DOCUMENT_BYTES_MAX, violation};
 use crate::Violation;
+
+/// The error for a document with more values than allowed.
+const TOO_MANY_VALUES: &str =
+    "the document has too many values: split it, and apply the parts without --prune";
+const TOO_MANY_ALIASES: &str = "the aliases make this document far larger than its text";
 
 /// Parses YAML or JSON. Duplicate keys and empty documents are errors.
 pub fn parse(text: &str) -> Result<Value, Violation> {
@@ -24,11 +25,17 @@ pub fn parse(text: &str) -> Result<Value, Violation> {
     }
     // Some editors on Windows add a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let (size, values) = (Cell::new(0), Cell::new(0));
+    // What is left. Each value costs 1 of the size, and so does each byte of a string.
+    let (size, values) = (Cell::new(0_usize), Cell::new(0_usize));
+    let charge = |length: usize, _: bool| -> Result<(), &'static str> {
+        size.set(size.get().checked_sub(length + 1).ok_or(TOO_MANY_ALIASES)?);
+        values.set(values.get().checked_sub(1).ok_or(TOO_MANY_VALUES)?);
+        Ok(())
+    };
     let strict = || {
         size.set(4 * text.len() + (64 << 10));
         values.set(VALUES_MAX);
-        Strict { size: &size, values: &values }
+        ValueBuilder { charge: &charge, allows_duplicates: false, allows_any_number: false }
     };
     // Programs mostly write JSON. The JSON parser is several times faster than the YAML parser.
     let json_error = match text.trim_start().starts_with(['{', '[']) {

@@ -1,37 +1,36 @@
-//! Converts YAML and JSON to values strictly: duplicate keys are errors, and alias expansion is
-//! limited ("billion laughs").
+//! Builds JSON values from YAML or JSON, within a budget. The budget limits the copies that aliases
+//! make ("billion laughs").
 
-use std::{cell::Cell, fmt};
+use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-/// The error for a document with more values than allowed.
-pub(super) const TOO_MANY_VALUES: &str =
-    "the document has too many values: split it, and apply the parts without --prune";
-
-/// A deserializer with limits for the whole document.
+/// Builds a [`Value`], as the seed for [`from_str_seed`](crate::from_str_seed) or for `serde_json`.
 #[derive(Clone, Copy)]
-pub(super) struct Strict<'b> {
-    /// The remaining size budget, which starts proportional to the document length. Each value
-    /// costs 1, and so does each byte of a string.
-    pub(super) size: &'b Cell<usize>,
-    /// The remaining number of values.
-    pub(super) values: &'b Cell<usize>,
+pub struct ValueBuilder<'b> {
+    /// Pays for a value or key before it is stored, or returns the message of the error. It gets
+    /// the length of a string or else 0, and true for the first key of a map.
+    pub charge: &'b dyn Fn(usize, bool) -> Result<(), &'static str>,
+    /// True if the last of duplicate keys wins. Otherwise they are an error.
+    pub allows_duplicates: bool,
+    /// True if an integer of more than 64 bits is rounded, and infinity and NaN become null.
+    /// Otherwise they are errors.
+    pub allows_any_number: bool,
 }
 
-impl Strict<'_> {
-    fn consume<E: Error>(self, size: usize) -> Result<(), E> {
-        let left = self.size.get().checked_sub(size + 1);
-        self.size
-            .set(left.ok_or_else(|| E::custom("the aliases make this document far larger than its text"))?);
-        let left = self.values.get().checked_sub(1);
-        self.values.set(left.ok_or_else(|| E::custom(TOO_MANY_VALUES))?);
-        Ok(())
+impl ValueBuilder<'_> {
+    fn consume<E: Error>(self, length: usize) -> Result<(), E> {
+        (self.charge)(length, false).map_err(E::custom)
+    }
+
+    /// Returns the substitute for a number that JSON lacks.
+    fn substitute<E: Error>(self, value: Value) -> Result<Value, E> {
+        if self.allows_any_number { Ok(value) } else { Err(E::custom("JSON does not support this number")) }
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Strict<'_> {
+impl<'de> DeserializeSeed<'de> for ValueBuilder<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
@@ -39,7 +38,7 @@ impl<'de> DeserializeSeed<'de> for Strict<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Strict<'_> {
+impl<'de> Visitor<'de> for ValueBuilder<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -58,11 +57,13 @@ impl<'de> Visitor<'de> for Strict<'_> {
         self.consume(0).map(|()| Value::from(value))
     }
 
+    fn visit_i128<E: Error>(self, value: i128) -> Result<Value, E> {
+        self.consume(0).and_then(|()| self.substitute(Value::from(value as f64)))
+    }
+
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
-        self.consume(0)?;
-        Number::from_f64(value)
-            .map(Value::Number)
-            .ok_or_else(|| E::custom("JSON does not support this number"))
+        self.consume::<E>(0)?;
+        Number::from_f64(value).map_or_else(|| self.substitute(Value::Null), |number| Ok(number.into()))
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
@@ -86,8 +87,8 @@ impl<'de> Visitor<'de> for Strict<'_> {
         self.consume(0)?;
         let mut all = Map::new();
         while let Some(key) = from.next_key::<String>()? {
-            self.consume(key.len())?;
-            if all.contains_key(&key) {
+            (self.charge)(key.len(), all.is_empty()).map_err(A::Error::custom)?;
+            if !self.allows_duplicates && all.contains_key(&key) {
                 return Err(A::Error::custom(format!("the key {key:?} occurs twice")));
             }
             all.insert(key, from.next_value_seed(self)?);
