@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::VariantArray;
 
 use crate::file_set;
 
@@ -36,6 +37,7 @@ pub(crate) const DOCUMENT_KINDS: [Kind; 9] = [
     JsonSchema,
     strum::Display,
     strum::IntoStaticStr,
+    VariantArray,
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -78,24 +80,7 @@ impl Kind {
     /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
     /// refer to certificates, upstreams and policies to secrets, and policies to groups, consumers and
     /// file sets.
-    pub const ALL: [Self; 16] = [
-        Self::Upstream,
-        Self::Policy,
-        Self::Group,
-        Self::Consumer,
-        Self::Route,
-        Self::Key,
-        Self::Certificate,
-        Self::TcpRoute,
-        Self::Secret,
-        Self::Revocation,
-        Self::RotatingKey,
-        Self::Schema,
-        Self::RuleSet,
-        Self::Sink,
-        Self::Requirement,
-        Self::FloatingIp,
-    ];
+    pub const ALL: [Self; Kind::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("the same length");
 
     /// Returns the singular, for messages and commands.
     pub fn singular(self) -> &'static str {

@@ -17,8 +17,9 @@ pub use self::{
 pub const REQUESTS_MIN: u64 = 100;
 
 /// Why a change was reverted, or a canary has failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 #[schemars(rename = "RolloutReason")]
 pub enum Reason {
     /// More server errors.

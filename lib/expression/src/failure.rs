@@ -3,7 +3,8 @@
 use crate::Name;
 
 /// The kind of a [`Failure`], for metrics.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Reason {
     /// A member, an element or a name has no value.
     Missing,
@@ -21,13 +22,7 @@ pub enum Reason {
 impl Reason {
     /// Returns the label for metrics.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Missing => "missing",
-            Self::Invalid => "invalid",
-            Self::Cost => "cost",
-            Self::Cancelled => "cancelled",
-            Self::Ambiguous => "ambiguous",
-        }
+        self.into()
     }
 }
 

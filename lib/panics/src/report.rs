@@ -26,7 +26,8 @@ thread_local! {
 }
 
 /// The kind of operation that a panic has ended.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Operation {
     /// A request of a client.
     Request,
@@ -50,14 +51,7 @@ impl Operation {
 
     /// Returns the name in logs and metrics.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Request => "request",
-            Self::Connection => "connection",
-            Self::Admin => "admin",
-            Self::Check => "check",
-            Self::Install => "install",
-            Self::Background => "background",
-        }
+        self.into()
     }
 
     /// Returns how many operations of this kind have panicked in this process.

@@ -9,8 +9,9 @@ use super::{Reason, ResponseCounts};
 use crate::{Name, Objects, Route, route::Canary};
 
 /// The state of a canary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum CanaryState {
     /// It gets a part of the requests.
     Running,

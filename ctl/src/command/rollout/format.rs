@@ -4,7 +4,7 @@ use model::{
     api::{CanaryStatus, OpenChange, RolloutPhase, RolloutStatus},
     duration,
     event::Event,
-    rollout::{CanaryState, DefaultGuard, GuardRow, Reason, ResponseCounts, Verdict},
+    rollout::{DefaultGuard, GuardRow, ResponseCounts, Verdict},
 };
 
 use crate::{
@@ -110,25 +110,11 @@ fn comparison(
 pub(super) fn canary_states(canaries: &[CanaryStatus]) -> String {
     Columns::new(canaries)
         .column("ROUTE", |canary| &canary.route)
-        .column("STATE", |canary| match canary.state {
-            CanaryState::Running => "running",
-            CanaryState::Passed => "passed",
-            CanaryState::Failed => "failed",
-        })
+        .column("STATE", |canary| canary.state)
         .column("CLIENTS", |canary| format!("{} %", canary.percent))
         .column("CANARY", |canary| &canary.upstream)
-        .column("REASON", |canary| optional(canary.reason.map(reason)))
+        .column("REASON", |canary| optional(canary.reason))
         .text()
-}
-
-fn reason(reason: Reason) -> &'static str {
-    match reason {
-        Reason::Errors => "errors",
-        Reason::ClientErrors => "client_errors",
-        Reason::Slow => "slow",
-        Reason::Node => "node",
-        Reason::Person => "person",
-    }
 }
 
 /// Describes the default guard of the cluster.

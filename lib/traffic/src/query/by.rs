@@ -1,19 +1,23 @@
 //! How the rows of an answer are grouped.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 /// How requests are grouped, as in `gwctl traffic --by`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum By {
     /// `route`
     Route,
     /// `label:NAME`: by the value that routes have for this label.
+    #[strum(to_string = "label:{0}")]
     Label(String),
     /// `consumer`
     Consumer,
     /// `route,consumer`
+    #[strum(to_string = "route,consumer")]
     RouteConsumer,
     /// `label:NAME,consumer`
+    #[strum(to_string = "label:{0},consumer")]
     LabelConsumer(String),
     /// `upstream`: by the upstream that the route has chosen.
     Upstream,
@@ -26,6 +30,7 @@ pub enum By {
     /// `reason` or `code`: by the gateway's reason. All errors from targets share one row.
     Reason,
     /// `reason,policy`: also by the policy that has refused the requests.
+    #[strum(to_string = "reason,policy")]
     ReasonPolicy,
     /// `address`: by the address of the client. The numbers are approximate.
     Address,
@@ -94,22 +99,15 @@ impl FromStr for By {
     }
 }
 
-impl fmt::Display for By {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Route => f.write_str("route"),
-            Self::Label(name) => write!(f, "label:{name}"),
-            Self::Consumer => f.write_str("consumer"),
-            Self::RouteConsumer => f.write_str("route,consumer"),
-            Self::LabelConsumer(name) => write!(f, "label:{name},consumer"),
-            Self::Upstream => f.write_str("upstream"),
-            Self::Target => f.write_str("target"),
-            Self::Node => f.write_str("node"),
-            Self::Status => f.write_str("status"),
-            Self::Reason => f.write_str("reason"),
-            Self::ReasonPolicy => f.write_str("reason,policy"),
-            Self::Address => f.write_str("address"),
-            Self::Path => f.write_str("path"),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_grouping_is_shown_as_it_is_written() {
+        for text in ["route", "label:team", "route,consumer", "label:team,consumer", "reason,policy", "path"]
+        {
+            assert_eq!(text.parse::<By>().unwrap().to_string(), text);
         }
     }
 }

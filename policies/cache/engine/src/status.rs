@@ -8,7 +8,8 @@ use crate::judge::Unstorable;
 pub const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
 /// Why a request went to the target.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Forwarded {
     /// The cache does not handle this request.
     Bypass,
@@ -22,19 +23,6 @@ pub enum Forwarded {
     Stale,
     /// The client asked for a fresh response, or may not be served the stored one.
     Request,
-}
-
-impl Forwarded {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Bypass => "bypass",
-            Self::Method => "method",
-            Self::UriMiss => "uri-miss",
-            Self::VaryMiss => "vary-miss",
-            Self::Stale => "stale",
-            Self::Request => "request",
-        }
-    }
 }
 
 /// How the cache handled a request.
@@ -67,7 +55,7 @@ impl CacheStatus {
             Self::Hit { ttl_s } => format!("phalanx; hit; ttl={ttl_s}"),
             Self::Collapsed => return HeaderValue::from_static("phalanx; fwd=uri-miss; collapsed"),
             Self::Forwarded { why, status, stored } => {
-                let mut text = format!("phalanx; fwd={}", why.as_str());
+                let mut text = format!("phalanx; fwd={why}");
                 if let Some(status) = status {
                     text += &format!("; fwd-status={status}");
                 }

@@ -1,7 +1,8 @@
 //! Cache outcomes, for metrics and the access log.
 
 /// How the cache handled a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum CacheOutcome {
     /// A fresh stored response was served.
     Hit,
@@ -24,13 +25,6 @@ impl CacheOutcome {
 
     /// Returns the name in metrics and in the access log.
     pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Hit => "hit",
-            Self::Stale => "stale",
-            Self::Revalidated => "revalidated",
-            Self::Joined => "joined",
-            Self::Miss => "miss",
-            Self::Bypass => "bypass",
-        }
+        self.into()
     }
 }

@@ -33,7 +33,8 @@ impl RequestOutcome {
 }
 
 /// The outcome of a step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum StepOutcome {
     Ok,
     /// The target of an optional step responded with 404 or 410.
@@ -49,12 +50,7 @@ impl StepOutcome {
 
     /// Returns the name in logs and metrics.
     pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Absent => "absent",
-            Self::Skipped => "skipped",
-            Self::Failed => "failed",
-        }
+        self.into()
     }
 }
 
