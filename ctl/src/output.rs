@@ -11,7 +11,10 @@ use clap::ValueEnum;
 use model::api::Items;
 use serde::Serialize;
 
-use crate::{failure::Failure, text::affects_terminal};
+use crate::{
+    failure::Failure,
+    text::{affects_terminal, sanitize},
+};
 
 /// Output formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -40,6 +43,13 @@ pub(crate) fn write(text: &str) -> Result<(), Failure> {
 /// Writes a line to standard error. Errors are ignored.
 pub(crate) fn note(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// Prints the warnings in a response to standard error.
+pub(crate) fn warn(warnings: &[String]) {
+    for warning in warnings {
+        note(&format!("warning: {}", sanitize(warning)));
+    }
 }
 
 /// Prints `value` in the selected format. `table` formats it for people, or as CSV if the command

@@ -43,6 +43,20 @@ impl Code {
         }
     }
 
+    /// Returns the code that is closest to an HTTP error status.
+    pub fn from_http_status(status: u16) -> Self {
+        match status {
+            401 => Self::Unauthenticated,
+            403 => Self::Denied,
+            404 => Self::NotFound,
+            409 => Self::Conflict,
+            429 => Self::Exhausted,
+            408 | 504 => Self::Timeout,
+            400..500 => Self::Invalid,
+            _ => Self::Unavailable,
+        }
+    }
+
     /// Returns the gRPC status code (grpc/doc/statuscodes.md).
     pub fn grpc_status(self) -> u8 {
         match self {

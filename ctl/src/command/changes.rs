@@ -22,15 +22,8 @@ pub(crate) async fn report(global: &Global, applied: &WriteResult) -> Result<(),
 /// Prints the changes and the warnings of a write request.
 pub(super) fn print_result(global: &Global, applied: &WriteResult) -> Result<(), Failure> {
     output::print(global.output, applied, format_result)?;
-    print_warnings(applied);
+    output::warn(&applied.warnings);
     Ok(())
-}
-
-/// Prints the warnings of a write request on standard error.
-pub(super) fn print_warnings(applied: &WriteResult) {
-    for warning in &applied.warnings {
-        output::note(&format!("warning: {}", sanitize(warning)));
-    }
 }
 
 /// Prints the result of a dry run.

@@ -140,7 +140,7 @@ impl Command {
                     last.ok_or_else(|| Failure::usage(format!("{file}: the file contains no keys")))?;
                 let count = if keys.len() == 1 { "1 key".to_owned() } else { format!("{} keys", keys.len()) };
                 output::write(&format!("Imported {count} of {}.\n", owner.consumer))?;
-                warn(&last);
+                output::warn(&last.warnings);
                 check_lagging(&last.lagging)
             }
             Self::Delete { id: Some(id), wait, .. } => delete(global, &client, (Kind::Key, &id), &wait).await,
@@ -179,14 +179,8 @@ fn show(global: &Global, issued: &NewKey) -> Result<(), Failure> {
     output::print(global.output, issued, |issued| {
         format!("id:  {}\nkey: {}\nThe key is only shown once.\n", issued.id, sanitize(&issued.key))
     })?;
-    warn(issued);
+    output::warn(&issued.warnings);
     check_lagging(&issued.lagging)
-}
-
-fn warn(issued: &NewKey) {
-    for warning in &issued.warnings {
-        output::note(&format!("warning: {}", sanitize(warning)));
-    }
 }
 
 /// Formats the keys as a table.

@@ -19,4 +19,5 @@ pub mod percent;
 pub mod random;
 pub mod secret;
 pub mod stderr;
+pub mod text;
 pub mod weight;

@@ -17,7 +17,13 @@ thread_local! {
 pub fn number() -> u64 {
     let state = STATE.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
     STATE.set(state);
-    let mut bits = state;
+    mix_bits(state)
+}
+
+/// Mixes the bits of a number, by the last steps of SplitMix64. The result must never change,
+/// because nodes must compute the same hashes.
+#[inline]
+pub fn mix_bits(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     bits ^ (bits >> 31)

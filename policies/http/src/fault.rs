@@ -267,7 +267,8 @@ impl Abort {
     fn response(self) -> Result<Verdict, Refusal> {
         match self {
             Self::Http(status) => {
-                let mut refusal = Refusal::new(closest_error_code(status), Reason::Fault, MESSAGE);
+                let mut refusal =
+                    Refusal::new(Code::from_http_status(status.as_u16()), Reason::Fault, MESSAGE);
                 let form = refusal.form.insert(Box::default());
                 form.status = Some(status);
                 form.title = Some("Injected fault");
@@ -283,20 +284,6 @@ impl Abort {
                 Ok(Verdict::Deny(Reason::Fault, Box::new(response)))
             }
         }
-    }
-}
-
-/// Returns the error code that is closest to a status.
-fn closest_error_code(status: StatusCode) -> Code {
-    match status.as_u16() {
-        401 => Code::Unauthenticated,
-        403 => Code::Denied,
-        404 => Code::NotFound,
-        409 => Code::Conflict,
-        429 => Code::Exhausted,
-        408 | 504 => Code::Timeout,
-        ..500 => Code::Invalid,
-        _ => Code::Unavailable,
     }
 }
 

@@ -268,10 +268,8 @@ impl Partition {
     /// milliseconds, a number for calendar periods, or 0 for concurrent requests. The key does not
     /// depend on the limit, so counts are kept when the limit changes.
     pub(super) fn key(&self, kind: u32) -> NonZeroU64 {
-        let mut bits = self.counter ^ u64::from(kind).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        NonZeroU64::new(bits ^ (bits >> 31)).unwrap_or(NonZeroU64::MIN)
+        let bits = self.counter ^ u64::from(kind).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        NonZeroU64::new(base::random::mix_bits(bits)).unwrap_or(NonZeroU64::MIN)
     }
 
     /// Returns the partition key that responses show, as a number.

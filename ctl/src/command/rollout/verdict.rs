@@ -59,7 +59,7 @@ pub(crate) async fn report(
     if is_text {
         changes::print_result(global, applied)?;
     } else {
-        changes::print_warnings(applied);
+        output::warn(&applied.warnings);
     }
     let outcome = tokio::select! {
         biased;

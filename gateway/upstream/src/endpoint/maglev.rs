@@ -55,10 +55,7 @@ impl Table {
 /// Returns the hash for the next choice of a key whose endpoint is unavailable. It differs by key,
 /// so that the keys of one endpoint are spread over all others. All nodes must compute the same.
 pub(crate) fn next_choice(hash: u64, choice: u64) -> u64 {
-    let mut bits = hash ^ choice.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    bits ^ (bits >> 31)
+    base::random::mix_bits(hash ^ choice.wrapping_mul(0x9E37_79B9_7F4A_7C15))
 }
 
 fn fingerprint_of<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> u128 {

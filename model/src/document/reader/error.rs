@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use base::text::shorten;
 use serde::de::{self, Expected, Unexpected};
 use serde_json::Value;
 
@@ -91,7 +92,7 @@ impl de::Error for ReadError<'_> {
 
 /// Returns the message for a word that is not in `known`.
 pub fn unknown_word(word: &str, known: &[&str]) -> String {
-    let word = shorten(word);
+    let word = shorten(word, QUOTED_MAX);
     match most_similar(&word, known.iter().copied()) {
         Some(similar) => format!("{word:?} is not known: did you mean {similar}?"),
         None => format!("{word:?} is not known: write one of {}", list(known)),
@@ -113,7 +114,7 @@ fn type_error(found: Unexpected<'_>, expected: &str) -> String {
         Unexpected::Unsigned(number) => format!("the number {number}"),
         Unexpected::Signed(number) => format!("the number {number}"),
         Unexpected::Float(number) => format!("the number {number}"),
-        Unexpected::Str(text) => format!("the text {:?}", shorten(text)),
+        Unexpected::Str(text) => format!("the text {:?}", shorten(text, QUOTED_MAX)),
         Unexpected::Unit | Unexpected::Option => "empty".to_owned(),
         Unexpected::Seq => "a list".to_owned(),
         Unexpected::Map => "a map".to_owned(),
@@ -143,13 +144,6 @@ fn describe(expected: &dyn Expected) -> Option<String> {
         text => text,
     };
     Some(words.to_owned())
-}
-
-fn shorten(text: &str) -> String {
-    match text.char_indices().nth(QUOTED_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    }
 }
 
 fn list(words: &[&str]) -> String {

@@ -1,6 +1,7 @@
 //! Describes violations: the path and the expectation. The value itself is left out, because it can
 //! be secret.
 
+use base::text::shorten;
 use jsonschema::{
     JsonType, ValidationError,
     error::{TypeKind, ValidationErrorKind},
@@ -37,16 +38,9 @@ fn push_name(name: &str, place: &mut String) {
         |character: char| character.is_alphanumeric() || matches!(character, '_' | '-' | '@' | '$');
     if !name.is_empty() && name.chars().all(is_plain) {
         place.push('.');
-        place.push_str(&shorten(name));
+        place.push_str(&shorten(name, TEXT_MAX));
     } else {
-        place.push_str(&format!("['{}']", shorten(name)));
-    }
-}
-
-fn shorten(text: &str) -> String {
-    match text.char_indices().nth(TEXT_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
+        place.push_str(&format!("['{}']", shorten(name, TEXT_MAX)));
     }
 }
 
@@ -102,7 +96,7 @@ fn intended_alternative<'e>(
 
 /// Describes what the schema expects, such as `must be an integer`.
 fn describe(kind: &ValidationErrorKind) -> String {
-    let constant = |value: &Value| shorten(&value.to_string());
+    let constant = |value: &Value| shorten(&value.to_string(), TEXT_MAX);
     match kind {
         ValidationErrorKind::Type { kind } => {
             let types: Vec<&str> = match kind {
@@ -125,7 +119,9 @@ fn describe(kind: &ValidationErrorKind) -> String {
         ValidationErrorKind::MultipleOf { multiple_of } => format!("must be a multiple of {multiple_of}"),
         ValidationErrorKind::MinLength { limit } => format!("must have at least {limit} characters"),
         ValidationErrorKind::MaxLength { limit } => format!("must have at most {limit} characters"),
-        ValidationErrorKind::Pattern { pattern } => format!("must match the pattern {}", shorten(pattern)),
+        ValidationErrorKind::Pattern { pattern } => {
+            format!("must match the pattern {}", shorten(pattern, TEXT_MAX))
+        }
         ValidationErrorKind::Format { format } => format!("must have the format {format}"),
         ValidationErrorKind::MinItems { limit } => format!("must have at least {limit} elements"),
         ValidationErrorKind::MaxItems { limit } => format!("must have at most {limit} elements"),

@@ -166,16 +166,7 @@ fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<Erro
     if !status.details.is_empty() {
         form.members.insert("details".to_owned(), status.details.into());
     }
-    let code = match http.as_u16() {
-        401 => Code::Unauthenticated,
-        403 => Code::Denied,
-        404 => Code::NotFound,
-        409 => Code::Conflict,
-        429 => Code::Exhausted,
-        504 => Code::Timeout,
-        400..500 => Code::Invalid,
-        _ => Code::Unavailable,
-    };
+    let code = Code::from_http_status(http.as_u16());
     Some(ErrorResponse::refusal(code, Reason::GrpcError, status.message, Some(Box::new(form))))
 }
 
