@@ -36,11 +36,10 @@ fn build_programs() -> PathBuf {
     // Tests are in target/PROFILE/deps, and other programs in target/PROFILE.
     let folder = if folder.ends_with("deps") { folder.parent() } else { Some(folder) };
     let folder = folder.expect("the program is in target/PROFILE");
-    let profile = if folder.ends_with("release") { "release" } else { "test" };
     let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // With a test among the targets, dependencies get the same features as in `cargo test`, and are
-    // not built a second time.
-    build.args(["build", "--quiet", "--profile", profile, "--workspace", "--bins", "--test", "clusters"]);
+    // With the whole workspace, dependencies get the features of the demo, and are not built again.
+    build.args(["build", "--quiet", "--workspace", "--bin", "gwnode", "--bin", "gwctl"]);
+    build.args(folder.ends_with("release").then_some("--release"));
     build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     assert!(build.status().expect("cargo runs").success(), "gwnode does not build");
     folder.join("gwnode")

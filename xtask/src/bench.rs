@@ -157,7 +157,7 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
     }
     if is_python || RUST_ON_NODES.contains(&benchmark.name.as_str()) {
         if sh.var_os("PHALANX_GWNODE").is_none() {
-            cmd!(sh, "cargo build --release --locked --bin gwnode --bin gwctl").run()?;
+            cmd!(sh, "cargo build --release --locked --package gwnode --package ctl").run()?;
             sh.set_var("PHALANX_GWNODE", binaries.join("gwnode"));
         }
         if !is_python {
@@ -165,7 +165,7 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
             binaries = build::binaries(sh)?;
         }
     } else {
-        cmd!(sh, "cargo build --release --locked --bin microbench").run()?;
+        cmd!(sh, "cargo build --release --locked --package microbench").run()?;
     }
     Ok(benchmark.command(sh, &binaries).args(arguments).run()?)
 }

@@ -1,8 +1,8 @@
 //! The debug build that all commands share.
 //!
 //! Cargo compiles a crate again for each set of features, and the selected packages and targets
-//! decide the features. So all commands select the whole workspace with its dev-dependencies, and
-//! the profile `test`, as `cargo test --workspace` does.
+//! decide the features. So all commands select the whole workspace, as the demo and
+//! `cargo test --workspace` do.
 
 use std::path::PathBuf;
 
@@ -16,11 +16,10 @@ pub(crate) fn debug(sh: &Shell) -> Result<PathBuf> {
 
 /// Builds all binaries. Returns their directory.
 pub(crate) fn binaries(sh: &Shell) -> Result<PathBuf> {
-    // Selecting one test target enables the features of the dev-dependencies.
-    build(sh, &["--test", "clusters"])
+    build(sh, &[])
 }
 
 fn build(sh: &Shell, tests: &[&str]) -> Result<PathBuf> {
-    cmd!(sh, "cargo build --locked --profile test --workspace --bins {tests...}").run()?;
+    cmd!(sh, "cargo build --locked --workspace --bins {tests...}").run()?;
     Ok(crate::target_dir().join("debug"))
 }

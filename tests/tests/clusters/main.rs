@@ -8,6 +8,7 @@ mod backup;
 mod balancing;
 mod billing;
 mod budgets;
+mod builds;
 mod cache;
 mod checks;
 mod cluster;
