@@ -2,7 +2,8 @@
 
 use std::{
     fs::{self, File},
-    path::Path,
+    path::{Path, PathBuf},
+    thread,
 };
 
 use anyhow::Result;
@@ -71,10 +72,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
-    tools::install(sh, &TOOLS)?;
-    let binaries = build::debug(sh)?;
-    sh.set_var("PHALANX_GWNODE", binaries.join("gwnode"));
-
+    let binaries = prepare(sh, &TOOLS)?;
     let no_containers = why_no_containers(sh, args);
     let no_iptables = no_containers.is_none().then(|| why_no_iptables(sh)).flatten();
     let no_io_uring = io_uring::why_unavailable();
@@ -119,6 +117,16 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
         eprintln!("SKIPPED the second run of the data plane's tests, with io_uring: {reason}");
     }
     Ok(results.into_iter().collect::<Result<(), _>>()?)
+}
+
+/// Installs these tools while the tests are built. Returns the directory of the binaries.
+fn prepare(sh: &Shell, tools: &[Tool]) -> Result<PathBuf> {
+    let builder = sh.clone();
+    let build = thread::spawn(move || build::debug(&builder));
+    let installed = tools::install(sh, tools);
+    let binaries = build.join().expect("the build does not panic")?;
+    sh.set_var("PHALANX_GWNODE", binaries.join("gwnode"));
+    installed.map(|()| binaries)
 }
 
 /// Returns the names of the tests that match a filterset, and any of `names` unless that is empty.
