@@ -55,6 +55,7 @@ const DATA_PLANE_TESTS: &str = "binary_id(gateway::data_plane) | (package(tests)
 ///
 /// Examples:
 ///   cargo xtask test                     all tests
+///   cargo xtask test --quick             the tests that need no cluster and no outside program
 ///   cargo xtask test acme:: sinks::      the tests whose names contain one of these texts
 ///   cargo xtask test --no-containers     all tests except those in containers
 #[derive(clap::Args, Default)]
@@ -62,6 +63,10 @@ const DATA_PLANE_TESTS: &str = "binary_id(gateway::data_plane) | (package(tests)
 pub(crate) struct Args {
     /// Run only the tests whose names contain one of these texts
     names: Vec<String>,
+    /// Leave out the tests that start nodes or need an outside program, long simulations, and doc
+    /// tests
+    #[arg(long)]
+    quick: bool,
     /// Leave out the tests in containers. Otherwise they use the image $PHALANX_IMAGE, or an image
     /// of the debug build
     #[arg(long)]
@@ -72,6 +77,17 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
+    if args.quick { run_quick(sh, args) } else { run_all(sh, args) }
+}
+
+/// Runs the tests that the profile `quick` in `.config/nextest.toml` selects.
+fn run_quick(sh: &Shell, args: &Args) -> Result<()> {
+    prepare(sh, &[Tool::Nextest])?;
+    let nextest = cmd!(sh, "cargo nextest run --locked --workspace --profile quick");
+    Ok(nextest.args(&args.names).args(&args.nextest_options).run()?)
+}
+
+fn run_all(sh: &Shell, args: &Args) -> Result<()> {
     let binaries = prepare(sh, &TOOLS)?;
     let no_containers = why_no_containers(sh, args);
     let no_iptables = no_containers.is_none().then(|| why_no_iptables(sh)).flatten();
