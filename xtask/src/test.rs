@@ -102,8 +102,9 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
     ];
     let skips: Vec<_> = skips.into_iter().filter_map(|(filter, reason)| Some((filter, reason?))).collect();
     let not_skipped: String = skips.iter().map(|(filter, _)| format!(" & not ({filter})")).collect();
-    let (on_host, in_containers) =
-        (format!("not {CONTAINER_TESTS}{not_skipped}"), format!("{CONTAINER_TESTS}{not_skipped}"));
+    let has_containers = !list(sh, &format!("{CONTAINER_TESTS}{not_skipped}"), &args.names)?.is_empty();
+    let needs_image = has_containers && sh.var_os("PHALANX_IMAGE").is_none();
+    let _image = needs_image.then(|| DebugImage::build(sh, &binaries)).transpose()?;
 
     let mut results = Vec::new();
     let nextest = |filter: &str| nextest(sh, "run", filter).args(&args.names).args(&args.nextest_options);
@@ -111,19 +112,10 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
     if no_io_uring.is_none() {
         results.push(nextest(DATA_PLANE_TESTS).arg("--no-tests=pass").env("PHALANX_IO_URING", "off").run());
     }
-    // With names, it is no error if only containers match.
-    let has_containers = !list(sh, &in_containers, &args.names)?.is_empty();
-    results.push(nextest(&on_host).args(has_containers.then_some("--no-tests=pass")).run());
+    results.push(nextest(&format!("all(){not_skipped}")).run());
     if args.names.is_empty() {
         // nextest can't run doc tests.
         results.push(cmd!(sh, "cargo test --locked --workspace --doc --quiet").run());
-    }
-
-    // Containers come last and alone: Chromium aborts its requests when a network is added.
-    if has_containers {
-        let _image =
-            sh.var_os("PHALANX_IMAGE").is_none().then(|| DebugImage::build(sh, &binaries)).transpose()?;
-        results.push(nextest(&in_containers).run());
     }
 
     for (filter, reason) in skips {
