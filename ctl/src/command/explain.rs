@@ -9,7 +9,7 @@ use model::api::{
 use crate::{
     failure::Failure,
     global::Global,
-    input,
+    input::{self, Origins},
     output::{
         self,
         table::{Columns, omitted_rows},
@@ -22,9 +22,10 @@ pub(crate) const EXAMPLES: &str = "\
 Examples:
   gwctl route explain GET https://api.example/orders/7
   gwctl route explain GET https://api.example/orders/7 -H @headers.txt
+  gwctl route explain POST https://api.example/orders -d @order.json
   gwctl route explain GET https://api.example/orders/7 -f new.yaml";
 
-/// The request to explain.
+/// The request to explain or to try.
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
     /// Method of the request.
@@ -34,7 +35,10 @@ pub(crate) struct Explain {
     /// Header of the request, or @FILE with one header in each line. Repeat it for several.
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
     header: Vec<String>,
-    /// Config document: a file, a folder, or `-` for standard input. The request is explained as if
+    /// Body of the request, or @FILE.
+    #[arg(short, long, value_name = "TEXT")]
+    data: Option<String>,
+    /// Config document: a file, a folder, or `-` for standard input. The request is handled as if
     /// the document were applied. Repeat it to merge several.
     #[arg(short, long, value_name = "FILE|DIR|-")]
     file: Vec<String>,
@@ -45,20 +49,30 @@ pub(crate) struct Explain {
 impl Explain {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let headers = headers(&self.header)?;
-        let host = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("host")).map(|(_, v)| v.clone());
-        check_url(&self.url, host.is_some())?;
-        let (document, origins) = input::document(&self.file, &self.values)?;
-        let request = ExplainRequest { method: self.method, url: self.url, host, headers, document };
+        let (request, origins) = self.read()?;
         let explanation = global.client()?.call_with(&api::Explain {}, &request).await;
         let explanation = explanation.map_err(|failure| origins.locate_errors(failure))?;
         output::print(global.output, &explanation, format_explanation)
+    }
+
+    /// Reads the request and its files. Also returns the locations of the document's objects.
+    pub(super) fn read(self) -> Result<(ExplainRequest, Origins), Failure> {
+        let headers = headers(&self.header)?;
+        let host = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("host")).map(|(_, v)| v.clone());
+        check_url(&self.url, host.is_some())?;
+        let data = self.data.unwrap_or_default();
+        let body = match data.strip_prefix('@') {
+            Some(path) => input::read(path)?,
+            None => data,
+        };
+        let (document, origins) = input::document(&self.file, &self.values)?;
+        Ok((ExplainRequest { method: self.method, url: self.url, host, headers, body, document }, origins))
     }
 }
 
 /// Parses `NAME: VALUE` headers and `@FILE` header files. A file keeps credentials out of the
 /// command line, which other local users can see.
-pub(super) fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
+fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let mut headers = Vec::with_capacity(texts.len());
     for text in texts {
         match text.strip_prefix('@') {
@@ -83,7 +97,7 @@ fn header(text: &str) -> Result<(String, String), Failure> {
 }
 
 /// Rejects a URL without a host, because its explanation would be misleading.
-pub(super) fn check_url(url: &str, has_host: bool) -> Result<(), Failure> {
+fn check_url(url: &str, has_host: bool) -> Result<(), Failure> {
     let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     let fits = match rest {
         Some(rest) => !rest.is_empty() && !rest.starts_with(['/', '?', ':']),

@@ -3,15 +3,11 @@
 use std::path::Path;
 
 use clap::Args;
-use model::api::{Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource, TryRequest};
-
-use crate::{
-    command::explain::{check_url, headers},
-    failure::Failure,
-    global::Global,
-    input, output,
-    text::sanitize,
+use model::api::{
+    ExplainRequest, Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource, TryRequest,
 };
+
+use crate::{command::explain::Explain, failure::Failure, global::Global, input, output, text::sanitize};
 
 /// The examples in the help text.
 pub(crate) const EXAMPLES: &str = "\
@@ -23,16 +19,8 @@ Examples:
 /// The request to try.
 #[derive(Debug, Args)]
 pub(crate) struct Try {
-    /// Method of the request.
-    method: String,
-    /// URL of the request, such as `https://api.example/orders/7`.
-    url: String,
-    /// Header of the request, or @FILE with one header in each line. Repeat it for several.
-    #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
-    header: Vec<String>,
-    /// Body of the request, or @FILE.
-    #[arg(short, long, value_name = "TEXT")]
-    data: Option<String>,
+    #[command(flatten)]
+    request: Explain,
     /// File with a response to use instead of calling the target: a body, or a whole response as
     /// `curl -i` prints it. For one step of a composition: STEP=FILE.
     #[arg(long, value_name = "FILE")]
@@ -40,34 +28,14 @@ pub(crate) struct Try {
     /// Also send requests that may change something at a target, such as POST.
     #[arg(long)]
     write: bool,
-    /// Config document: a file, a folder, or `-` for standard input. The route is tried as if the
-    /// document were applied. Repeat it to merge several.
-    #[arg(short, long, value_name = "FILE|DIR|-")]
-    file: Vec<String>,
-    #[command(flatten)]
-    values: input::ValueOptions,
 }
 
 impl Try {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let headers = headers(&self.header)?;
-        check_url(&self.url, headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("host")))?;
-        let body = match self.data.as_deref().map(|data| data.strip_prefix('@').ok_or(data)) {
-            None => String::new(),
-            Some(Ok(path)) => input::read(path)?,
-            Some(Err(text)) => text.to_owned(),
-        };
-        let (document, origins) = input::document(&self.file, &self.values)?;
-        let request = TrialRequest {
-            method: self.method,
-            url: self.url,
-            headers,
-            body,
-            responses: self.response.iter().map(|text| response(text)).collect::<Result<_, Failure>>()?,
-            write: self.write,
-            document,
-        };
+        let (ExplainRequest { method, url, headers, body, document, .. }, origins) = self.request.read()?;
+        let responses = self.response.iter().map(|text| response(text)).collect::<Result<_, Failure>>()?;
+        let request = TrialRequest { method, url, headers, body, responses, write: self.write, document };
         let trial = global.client()?.call_with(&TryRequest {}, &request).await;
         let trial = trial.map_err(|failure| origins.locate_errors(failure))?;
         output::print(global.output, &trial, text)
@@ -104,10 +72,17 @@ fn parse(text: &str) -> Result<TrialResponse, String> {
 }
 
 fn text(trial: &Trial) -> String {
+    // Without a response from the target, the client's response is unknown.
+    let is_sent = trial.calls.iter().all(|call| call.source != TrialSource::NotSent);
     let mut text = match &trial.route {
         Some(route) => format!("Route {route}\n"),
         None => "No route matches this request.\n".to_owned(),
     };
+    if let Some((policy, reason)) = trial.policy.as_ref().zip(trial.reason.as_ref()) {
+        text.push_str(&format!("Refused by the policy {} ({})\n", sanitize(policy), sanitize(reason)));
+    } else if let Some(reason) = trial.reason.as_ref().filter(|_| is_sent) {
+        text.push_str(&format!("Refused or failed by the gateway ({})\n", sanitize(reason)));
+    }
     for call in &trial.calls {
         text.push_str(&call_text(call));
     }
@@ -115,8 +90,7 @@ fn text(trial: &Trial) -> String {
         text.push_str("\nProblems:\n");
         trial.problems.iter().for_each(|problem| text.push_str(&format!("  {}\n", sanitize(problem))));
     }
-    // Without a response from the target, the client's response is unknown.
-    if trial.calls.iter().all(|call| call.source != TrialSource::NotSent) {
+    if is_sent {
         text.push_str("\nThe client gets:\n");
         text.push_str(&message(&trial.response));
     }
@@ -158,6 +132,16 @@ fn message(message: &TrialMessage) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_names_its_policy_and_reason() {
+        let response = serde_json::json!({"status": 403, "headers": [], "body": "", "body_bytes": 0});
+        let trial = serde_json::json!({
+            "route": "r", "policy": "office", "reason": "address_denied", "calls": [], "response": response
+        });
+        let text = text(&serde_json::from_value(trial).unwrap());
+        assert!(text.starts_with("Route r\nRefused by the policy office (address_denied)\n"), "{text}");
+    }
 
     #[test]
     fn a_response_is_a_body_or_has_a_head() {

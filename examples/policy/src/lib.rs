@@ -13,8 +13,8 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use http::{HeaderName, HeaderValue};
 use model::{Code, Kind, Name, Violation, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Error, Explain, LogField, Policy, PolicyType, Reason,
-    Refusal, Stage, StartContext, StateMap,
+    BodyUse, BuildContext, BuildResult, Declaration, Error, LogField, Policy, PolicyType, Reason, Refusal,
+    Stage, StartContext, StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
     credential_source::CredentialSource,
@@ -56,7 +56,6 @@ impl PolicyType for WebhookSignature {
     const EXAMPLE: &'static str = "{secret: github}";
     const STAGE: Stage = Stage::Authenticate;
     const LOG_FIELDS: &'static [LogField] = &[SIGNATURE];
-    const EXPLAIN: Explain = Explain::Unable("it needs the body of the request");
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {

@@ -2,7 +2,7 @@
 //! and the response is finished.
 
 mod admit;
-mod authorize;
+pub(crate) mod authorize;
 mod background;
 mod candidates;
 pub(crate) mod client_body;

@@ -27,6 +27,9 @@ pub struct ExplainRequest {
     /// The headers of the request, in order.
     #[serde(default)]
     pub headers: Vec<(String, String)>,
+    /// The body. Without `Content-Type`, it is JSON.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub body: String,
     /// A document, as for `POST /v1/apply`. The explanation is as if it were applied. This needs
     /// the role operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -117,7 +120,7 @@ pub enum PolicyResult {
     WouldRefuse,
     /// The policy answers the request itself, for example a CORS preflight request.
     Answers,
-    /// The policy needs more than the head of a request, or would count the request.
+    /// The policy needs the client's connection or another service, or would count the request.
     NotChecked,
     /// An earlier policy ends the request.
     NotReached,

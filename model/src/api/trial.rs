@@ -64,6 +64,12 @@ pub struct Trial {
     /// The route that takes the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<Name>,
+    /// The policy that has refused the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
+    /// Why the gateway has refused or failed the request, as in the access log and metrics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
     /// The requests to targets, in the order in which they were sent.
     pub calls: Vec<TrialCall>,
     /// Why expressions, transformations or steps have failed.

@@ -290,10 +290,11 @@ impl Policy for Authorize {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
-        let mut rules = self.deny.iter().chain(self.allow.iter().flatten());
-        let uses_body = rules.any(|rule| rule.body != BodyUse::None);
-        let note = if uses_body { " (checked without a body)" } else { "" };
-        Some(self.explain_decision(exchange) + note)
+        match self.find_for_methods(exchange, |method| self.check(exchange, method).err()) {
+            // The refusal itself says what is wrong with the body.
+            Ok(Some(Objection::UnreadBody(_) | Objection::AmbiguousBody(_))) => None,
+            _ => Some(self.explain_decision(exchange)),
+        }
     }
 }
 

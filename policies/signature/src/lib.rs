@@ -9,8 +9,8 @@ use std::{sync::Arc, time::Duration};
 use aws_lc_rs::hmac;
 use model::{Code, Kind, Name, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Catalog, Declaration, Error, Explain, Policy, PolicyType, Reason,
-    Refusal, Stage, StartContext, Violations,
+    BodyUse, BuildContext, BuildResult, Catalog, Declaration, Error, Policy, PolicyType, Reason, Refusal,
+    Stage, StartContext, Violations,
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
     helper,
@@ -56,7 +56,6 @@ impl PolicyType for Signature {
     const NAME: &'static str = "signature";
     const EXAMPLE: &'static str = "{format: github, secrets: [hook]}";
     const STAGE: Stage = Stage::Authenticate;
-    const EXPLAIN: Explain = Explain::Unable("it needs the body of the request");
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {

@@ -47,10 +47,17 @@ impl Policy for Waf {
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
         let mut inspection = Inspection::new(self, copy_head(exchange));
-        for part in [Part::Head, Part::Rest] {
+        let run = |inspection: &mut Inspection, part| {
             inspection.begin(self, part);
             while !inspection.advance(self, Turn::first()) {}
-        }
+        };
+        run(&mut inspection, Part::Head);
+        let body = exchange.raw_body().filter(|body| !body.is_empty() && inspection.obstacle.is_none());
+        let part = match body {
+            Some(body) => inspection.body_part(self, exchange.headers, (body, true), exchange.memory.clone()),
+            None => Part::Rest,
+        };
+        run(&mut inspection, part);
         let (_, findings) = inspection.findings();
         let found = findings.iter().map(|finding| match &*finding.target {
             "" => finding.rule.to_string(),

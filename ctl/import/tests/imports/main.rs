@@ -32,12 +32,7 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
 
 /// Returns the name of the route for a request.
 fn route(plan: &Plan, method: &str, url: &str) -> Option<String> {
-    let request = ExplainRequest {
-        method: method.to_owned(),
-        url: url.to_owned(),
-        host: None,
-        headers: Vec::new(),
-        document: None,
-    };
+    let request =
+        ExplainRequest { method: method.to_owned(), url: url.to_owned(), ..ExplainRequest::default() };
     plan.explain(&request).route.map(|name| name.to_string())
 }

@@ -1,12 +1,12 @@
 //! Dry-runs the policies of a route on a request, and explains their decisions. Nothing is counted
 //! or sent to targets.
 
-use std::{borrow::Cow, mem, pin::Pin, sync::Arc, time::Duration};
+use std::{borrow::Cow, iter, mem, pin::Pin, time::Duration};
 
 use base::cidr::Cidr;
 use bytes::Bytes;
 use gateway_core::{
-    client::client_address::ClientAddress,
+    client::{client_address::ClientAddress, upload::Upload},
     message::{
         error::ErrorResponse,
         headers::{self, Trust},
@@ -14,7 +14,10 @@ use gateway_core::{
         reason::Reason,
         refusal::Refusal,
     },
-    support::memory::Memory,
+    support::{
+        memory::Memory,
+        timer::{self, Deadlines},
+    },
 };
 use http::{HeaderMap, HeaderValue, Request};
 use model::{
@@ -25,11 +28,11 @@ use model::{
     route::Scheme,
 };
 use policy::{
-    CompiledPolicy, Explain, Policy, Purpose,
+    CompiledPolicy, Explain, Purpose, Stage,
     caller::{Caller, CallerFact},
     exchange::{Environment, Exchange, RoutedRequest, Verdict},
     hooks::Hooks,
-    host::Compiler,
+    host::{Compiler, GroupedPolicy},
     outbound::{Outbound, Outcome},
 };
 use tokio::{runtime::Handle, time::Instant};
@@ -37,6 +40,7 @@ use traffic::Variant;
 
 use crate::{
     plan::{Matched, Plan, explain::ParsedRequest},
+    proxy::authorize::{Refused, run_policies},
     settings::Settings,
 };
 
@@ -63,7 +67,8 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
         let is_redirected = route.https_redirect && parsed.arrival.scheme(&parsed.headers) == Scheme::Http;
         let canary = route.canary().filter(|_| !is_redirected);
         if !explanation.policies.is_empty() || canary.is_some() {
-            let checks = PolicyDryRun::new(plan, settings);
+            let checks =
+                PolicyDryRun { plan, settings, body: &request.body, ends_at: Instant::now() + WAIT_MAX };
             let side =
                 Handle::current().block_on(checks.run(&parsed, &path, matched, &mut explanation.policies));
             if let Some(canary) = canary {
@@ -82,11 +87,9 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
 struct PolicyDryRun<'p> {
     plan: &'p Plan,
     settings: &'p Settings,
+    body: &'p str,
     ends_at: Instant,
 }
-
-/// A decision, or `None` on timeout.
-type Decision = Option<Result<Verdict, Refusal>>;
 
 /// The parts of a request that policies change.
 struct RequestSnapshot<'a> {
@@ -120,11 +123,7 @@ impl Outbound for NullOutbound {
     }
 }
 
-impl<'p> PolicyDryRun<'p> {
-    fn new(plan: &'p Plan, settings: &'p Settings) -> Self {
-        Self { plan, settings, ends_at: Instant::now() + WAIT_MAX }
-    }
-
+impl PolicyDryRun<'_> {
     /// Runs the policies in their order until one ends the request. Returns the version that
     /// would get the request, if the route has a canary.
     async fn run(
@@ -140,7 +139,8 @@ impl<'p> PolicyDryRun<'p> {
         let proxies: Vec<Cidr> = proxies.chain("127.0.0.0/8".parse().ok()).collect();
         let (id, memory) =
             (HeaderValue::from_static("explain"), Memory::new(self.settings.limits.body_memory));
-        let (mut body, mut hooks) = (None, Hooks::default());
+        let mut body = (!self.body.is_empty()).then(|| Upload::from_bytes(self.body.to_owned().into()));
+        let mut hooks = Hooks::default();
         let request = RoutedRequest {
             route: &matched.route.name,
             method: &request.method,
@@ -192,80 +192,82 @@ impl<'p> PolicyDryRun<'p> {
     }
 
     /// Runs one policy, and records its decision.
-    async fn check<'e>(&'e self, explained: &mut ExplainedPolicy, exchange: &mut Exchange<'e>) {
+    async fn check<'e>(&self, explained: &mut ExplainedPolicy, exchange: &mut Exchange<'e>) {
         let Some(policy) = self.compile(&explained.name) else { return };
-        let mut other = RequestSnapshot::copy(exchange);
-        let decision = self.decide(policy.inner(), exchange).await;
-        // After the swap, `exchange` holds the state before the decision, and `other` the state
-        // after.
-        other.swap(exchange);
-        let refused = match &decision {
-            None => {
-                explained.why = Some("the identity provider has not answered within 2 s".to_owned());
-                return;
-            }
-            Some(Ok(_)) => None,
-            Some(Err(refusal)) => Some(refusal.reason),
-        };
-        explained.why = match refused {
-            Some(Reason::Isolated) => Some(
-                "this node is isolated from the cluster, and the policy has `on_partition: deny`".to_owned(),
-            ),
-            // The refusal itself says why.
-            Some(Reason::OriginDenied) => None,
-            _ => policy.inner().explain(exchange, refused),
-        };
-        match decision {
-            Some(Ok(Verdict::Pass)) => {
-                let before = exchange.caller.as_ref().map(describe);
-                other.swap(exchange);
+        let mut before = RequestSnapshot::copy(exchange);
+        let mut objection = None;
+        let observe =
+            |policy: &CompiledPolicy, decided: &Result<Verdict, Refusal>, exchange: &mut Exchange<'e>| {
+                objection = match decided {
+                    Ok(Verdict::Wait(_) | Verdict::ReadBody(_) | Verdict::ReadBodyThen(..)) => return,
+                    Ok(Verdict::Pass | Verdict::Respond(_)) => None,
+                    Ok(Verdict::Deny(reason, _)) | Err(Refusal { reason, .. }) => Some(*reason),
+                };
+                // The policy explains the request as it has got it.
+                before.swap(exchange);
+                explained.why = explain_decision(policy, exchange, decided.as_ref().err());
+                before.swap(exchange);
+            };
+        // Nothing ticks these deadlines. They only need the present time, so that none has passed.
+        timer::refresh();
+        let deadlines = Deadlines::default();
+        let running = run_policies(&deadlines, iter::once(Some(&policy)), exchange, observe);
+        let outcome = tokio::time::timeout_at(self.ends_at, running).await;
+        match (outcome, objection) {
+            (Ok(Ok(None)), None) => {
+                let known = before.caller.as_ref().map(describe);
                 explained.result = PolicyResult::Passes;
                 explained.caller =
-                    exchange.caller.as_ref().map(describe).filter(|now| before.as_ref() != Some(now));
+                    exchange.caller.as_ref().map(describe).filter(|now| known.as_ref() != Some(now));
             }
-            Some(Ok(Verdict::Deny(reason, _))) if self.is_shadow(&explained.name) => {
+            (Ok(Ok(None)), Some(reason)) => {
                 explained.result = PolicyResult::WouldRefuse;
                 explained.reason = Some(reason.as_str().to_owned());
             }
-            Some(Ok(Verdict::Respond(response) | Verdict::Deny(_, response))) => {
+            (Ok(Ok(Some(response))), _) => {
                 explained.result = PolicyResult::Answers;
                 explained.status = Some(response.status().as_u16());
             }
-            Some(Err(refusal)) => {
-                explained.reason = Some(refusal.reason.as_str().to_owned());
-                explained.why.get_or_insert_with(|| refusal.detail.to_string());
+            (Ok(Err(Refused { refusal: Refusal { code, reason, detail, form, .. }, .. })), _) => {
                 explained.result = PolicyResult::Refuses;
-                let error =
-                    ErrorResponse::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
-                explained.status = Some(error.status.as_u16());
-                if self.is_shadow(&explained.name) {
-                    exchange.remove_headers(&policy.declaration().identity_headers);
-                    (explained.result, explained.status) = (PolicyResult::WouldRefuse, None);
-                }
+                explained.reason = Some(reason.as_str().to_owned());
+                explained.why.get_or_insert_with(|| detail.to_string());
+                explained.status = Some(ErrorResponse::refusal(code, reason, detail, form).status.as_u16());
             }
-            _ => explained.why = Some("it needs the body of the request".to_owned()),
+            (Err(_), _) => {
+                before.swap(exchange);
+                let why = match policy.stage {
+                    Stage::Authenticate => "the identity provider has not answered within 2 s",
+                    _ => "the check has taken more than 2 s",
+                };
+                explained.why = Some(why.to_owned());
+            }
         }
-    }
-
-    fn is_shadow(&self, name: &Name) -> bool {
-        self.plan.config().policies.get(name).is_some_and(|entry| entry.spec.is_shadow())
     }
 
     /// Compiles a separate instance of a policy, so that the live counters are not affected.
-    fn compile(&self, name: &Name) -> Option<Arc<CompiledPolicy>> {
+    fn compile(&self, name: &Name) -> Option<GroupedPolicy> {
         let config = self.plan.config();
         let compiler = Compiler { purpose: Purpose::Explain, ..self.plan.compiler(config) };
-        compiler.build(name, &config.policies.get(name)?.spec).ok()
+        GroupedPolicy::build(name, &config.policies.get(name)?.spec, None, compiler).ok()
     }
+}
 
-    async fn decide(&self, policy: &dyn Policy, exchange: &mut Exchange<'_>) -> Decision {
-        let mut decided = policy.request(exchange);
-        while let Ok(Verdict::Wait(waiting)) = decided {
-            let resume = tokio::time::timeout_at(self.ends_at, waiting).await.ok()?;
-            decided = resume(exchange);
+/// Returns a sentence about a policy's decision, or else the text of its refusal.
+fn explain_decision(
+    policy: &CompiledPolicy,
+    exchange: &Exchange<'_>,
+    refusal: Option<&Refusal>,
+) -> Option<String> {
+    let why = match refusal.map(|refusal| refusal.reason) {
+        Some(Reason::Isolated) => {
+            Some("this node is isolated from the cluster, and the policy has `on_partition: deny`".to_owned())
         }
-        Some(decided)
-    }
+        // The refusal itself says why.
+        Some(Reason::OriginDenied) => None,
+        refused => policy.inner().explain(exchange, refused),
+    };
+    why.or_else(|| Some(refusal?.detail.to_string()))
 }
 
 fn describe(caller: &Caller<'_>) -> ExplainedCaller {

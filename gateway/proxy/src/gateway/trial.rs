@@ -20,13 +20,14 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use bytes::Bytes;
 use gateway_core::{
     message::{h1, header_map},
-    support::rate_limits::RateLimits,
+    support::{limits::Limits, rate_limits::RateLimits},
 };
-use http::{HeaderName, HeaderValue, Method, Request, Uri, header};
+use http::{HeaderName, HeaderValue, Request};
 use http_body_util::Full;
 use model::{
     Config, Entry, Name, Objects, Revision, Route,
-    api::{ExplainRequest, Trial, TrialRequest},
+    api::{ExplainRequest, ListFailedRequests, Trial, TrialRequest},
+    route::Listener,
 };
 use policy::Catalog;
 use serde_json::json;
@@ -39,7 +40,10 @@ use self::{
     secrets::SecretValues,
 };
 use super::Gateway;
-use crate::{plan::Plan, settings::Settings};
+use crate::{
+    plan::{Plan, explain::ParsedRequest},
+    settings::Settings,
+};
 
 /// The time limit for a trial.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,14 +90,17 @@ async fn run_untimed(
     config: Config,
     request: &TrialRequest,
 ) -> Result<Trial, TrialError> {
-    let (message, is_tls) = read(request, settings.limits.headers_max)?;
     let explained = ExplainRequest {
         method: request.method.clone(),
         url: request.url.clone(),
-        host: message.headers().get(header::HOST).and_then(|host| host.to_str().ok()).map(str::to_owned),
         headers: request.headers.clone(),
-        document: None,
+        body: request.body.clone(),
+        ..ExplainRequest::default()
     };
+    let (message, is_tls) = read(&explained, &settings.limits).map_err(TrialError::Request)?;
+    for response in request.responses.values() {
+        header_map::parse(&response.headers, h1::response::HEADERS_MAX).map_err(TrialError::Request)?;
+    }
     let route = {
         let (config, limits) = (config.clone(), Arc::new(settings.limits.clone()));
         let empty = Plan::new(catalog.clone());
@@ -119,43 +126,29 @@ async fn run_untimed(
     let response = message::exchange(gateway.address(), message, is_tls).await.map_err(failed)?;
     let response = message::record_response(response).await.map_err(failed)?;
     recorders.shutdown().await;
+    let failures = gateway.server.failures.clone();
     gateway.drain(Duration::ZERO).await;
+    // The request has ended now, so its record is complete.
+    let failed = failures.list(&ListFailedRequests::default()).pop();
+    let (policy, reason) = failed.map(|failed| (failed.policy, failed.reason)).unwrap_or_default();
     if let Some(relay) = relay {
         relay.drain(Duration::ZERO).await;
     }
-    let mut trial = Trial { route, calls: log.into_calls(), problems: problems.take(), response };
+    let mut trial =
+        Trial { route, policy, reason, calls: log.into_calls(), problems: problems.take(), response };
     secrets.hide_in(&mut trial);
     Ok(trial)
 }
 
-/// Reads the request, and checks the headers of its responses. Returns `true` if its URL begins with `https`.
-fn read(request: &TrialRequest, headers_max: usize) -> Result<(Request<Full<Bytes>>, bool), TrialError> {
-    let invalid = |what: &str, text: &str| TrialError::Request(format!("{text:?} is not a valid {what}"));
-    let uri: Uri = request.url.parse().map_err(|_| invalid("URL", &request.url))?;
-    let method =
-        Method::from_bytes(request.method.as_bytes()).map_err(|_| invalid("method", &request.method))?;
-    let mut message = Request::new(Full::new(Bytes::copy_from_slice(request.body.as_bytes())));
-    *message.method_mut() = method;
-    *message.headers_mut() = header_map::parse(&request.headers, headers_max).map_err(TrialError::Request)?;
-    for response in request.responses.values() {
-        header_map::parse(&response.headers, h1::response::HEADERS_MAX).map_err(TrialError::Request)?;
-    }
-    if let Some(authority) = uri.authority() {
-        let host =
-            HeaderValue::from_str(authority.as_str()).map_err(|_| invalid("host", authority.as_str()))?;
-        message.headers_mut().insert(header::HOST, host);
-    }
-    if !message.headers().contains_key(header::HOST) {
-        return Err(TrialError::Request("the URL needs a host: write https://HOST/PATH".to_owned()));
-    }
-    if !request.body.is_empty() && !message.headers().contains_key(header::CONTENT_TYPE) {
-        let json = HeaderValue::from_static("application/json");
-        message.headers_mut().insert(header::CONTENT_TYPE, json);
-    }
-    let is_tls = uri.scheme_str() == Some("https");
-    *message.uri_mut() =
-        uri.path_and_query().map_or_else(|| Uri::from_static("/"), |path| path.clone().into());
-    Ok((message, is_tls))
+/// Returns the request as a client sends it, and `true` if its URL begins with `https`.
+fn read(request: &ExplainRequest, limits: &Limits) -> Result<(Request<Full<Bytes>>, bool), String> {
+    let ParsedRequest { method, path, query, headers, arrival, .. } =
+        ParsedRequest::read(request, limits).map_err(|(_, text)| text)?;
+    let target = query.map_or_else(|| path.clone(), |query| format!("{path}?{query}"));
+    let mut message = Request::new(Full::from(request.body.clone()));
+    *message.uri_mut() = target.parse().map_err(|_| format!("{:?} is not a valid URL", request.url))?;
+    (*message.method_mut(), *message.headers_mut()) = (method, headers);
+    Ok((message, arrival.listener == Listener::ProxyTls))
 }
 
 /// Returns a copy of the config that contains only this route.
@@ -302,12 +295,13 @@ mod tests {
     #[test]
     fn a_request_needs_a_host() {
         let read = |url: &str| {
-            let request = TrialRequest { method: "GET".into(), url: url.into(), ..TrialRequest::default() };
-            read(&request, 100).map(|(message, is_tls)| (message.uri().to_string(), is_tls))
+            let request =
+                ExplainRequest { method: "GET".into(), url: url.into(), ..ExplainRequest::default() };
+            read(&request, &Limits::default()).map(|(message, is_tls)| (message.uri().to_string(), is_tls))
         };
         assert_eq!(read("https://a/b?c").unwrap(), ("/b?c".to_owned(), true));
         assert_eq!(read("http://a").unwrap(), ("/".to_owned(), false));
-        assert!(read("/b").unwrap_err().to_string().contains("needs a host"));
+        assert!(read("/b").unwrap_err().contains("needs a host"));
         assert!(read("http://a b").is_err());
     }
 

@@ -13,7 +13,7 @@ use gateway_core::{
     },
     support::limits::Limits,
 };
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, HeaderValue, Method, header};
 use model::{
     Name,
     api::{Candidate, ExplainRequest, ExplainedPolicy, Explanation, PolicyResult},
@@ -216,8 +216,10 @@ impl ParsedRequest {
         let is_too_large = request.headers.len() > limits.headers_max;
         let mut headers = header_map::parse(&request.headers, limits.headers_max)
             .map_err(|text| if is_too_large { (Reason::HeadersTooLarge, text) } else { invalid(text) })?;
-        let from_header = headers.get(http::header::HOST).and_then(|value| value.to_str().ok());
-        let authority = authority.or(request.host.as_deref()).or(from_header).unwrap_or_default();
+        let from_header = headers.get(header::HOST).and_then(|value| value.to_str().ok());
+        let authority = authority.or(request.host.as_deref()).or(from_header);
+        let authority =
+            authority.ok_or_else(|| invalid("the URL needs a host: write https://HOST/PATH".to_owned()))?;
         let host = host::canonical(authority)
             .ok_or_else(|| invalid(format!("{authority:?} is not a valid host")))?
             .into_owned();
@@ -231,7 +233,13 @@ impl ParsedRequest {
         let (listener, port) = if is_tls { (Listener::ProxyTls, 443) } else { (Listener::Proxy, 80) };
         let named_port = authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         let port = named_port.unwrap_or(port);
-        headers.insert(http::header::HOST, host_value);
+        headers.insert(header::HOST, host_value);
+        if !request.body.is_empty() {
+            headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
+            if !headers.contains_key(header::TRANSFER_ENCODING) {
+                headers.insert(header::CONTENT_LENGTH, request.body.len().into());
+            }
+        }
         // The user can set `X-Forwarded-Proto` to simulate a trusted proxy that terminates TLS.
         let arrival = Arrival { listener, port, is_trusted: true };
         Ok(Self { method, host, path: path.to_owned(), query, headers, arrival })

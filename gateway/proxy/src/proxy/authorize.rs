@@ -5,11 +5,12 @@ use std::{borrow::Cow, cell::Cell, future::poll_fn, time::Duration};
 use gateway_core::{
     client::{client_address::ClientAddress, upload::Content},
     message::{body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal},
+    support::timer::Deadlines,
 };
 use http::{Response, request::Parts};
 use model::{Code, Name};
 use policy::{
-    Stage,
+    CompiledPolicy, Stage,
     caller::{Caller, CallerId, HiddenCredentials},
     exchange::{Exchange, Resume, RoutedRequest, Verdict},
     facts::RequestCopy,
@@ -17,7 +18,7 @@ use policy::{
 };
 use upstream::retry::ClientMethod;
 
-use super::{Flow, Rejection, Start, Target, background::RouteChain, decoded_size, services::Services};
+use super::{Flow, Rejection, Start, Target, background::RouteChain, decoded_size};
 use crate::plan::{Action, Matched, Plan};
 
 /// How long one policy may wait.
@@ -82,7 +83,7 @@ impl Flow<'_> {
         (exchange.remaining, exchange.caller) = (&remaining, start.caller.map(|caller| *caller));
         exchange.received = remaining.received.as_deref();
         let policies = policies_to_run(self.plan, matched, start.after.as_ref(), &exchange);
-        let outcome = self.services.run_policies(policies, &mut exchange).await;
+        let outcome = run_policies(&self.services.deadlines, policies, &mut exchange, |_, _, _| ()).await;
         self.side = remaining.side.get();
         if let Err(Refused { policy: Some(policy), .. }) = &outcome {
             self.ending.record.trail.set_policy(policy);
@@ -157,94 +158,94 @@ pub(super) fn changed_query(query: Option<Cow<'_, str>>, before: Option<&str>) -
 }
 
 /// A refused request.
-pub(super) struct Refused<'p> {
+pub(crate) struct Refused<'p> {
     /// The policy that has refused the request. `None` if a policy is missing.
     pub(super) policy: Option<&'p Name>,
-    pub(super) refusal: Refusal,
+    pub(crate) refusal: Refusal,
 }
 
-impl Services {
-    /// Runs policies on a request until one answers or refuses it. Returns the response of the policy
-    /// that answers.
-    pub(super) async fn run_policies<'p>(
-        &self,
-        policies: impl Iterator<Item = Option<&'p GroupedPolicy>>,
-        exchange: &mut Exchange<'_>,
-    ) -> Result<Option<Box<Response<ResponseBody>>>, Refused<'p>> {
-        for policy in policies {
-            // Fail closed: a route is never served if one of its policies is missing.
-            let policy = policy.ok_or_else(|| {
-                let text = "The gateway can't serve this route. Try again later.";
-                Refused { policy: None, refusal: Refusal::new(Code::Unavailable, Reason::Internal, text) }
-            })?;
-            let policy = policy.for_groups(exchange.groups());
-            let name = || policy.name().as_str();
-            let step = |exchange: &mut Exchange<'_>, resume: Option<Resume>| {
-                let decided = match resume {
-                    Some(resume) => resume(exchange),
-                    None => policy.inner().request(exchange),
-                };
-                policy.conclude(decided, exchange)
+/// Runs policies on a request until one answers or refuses it. Returns the response of the policy
+/// that answers. `observe` sees each result of a policy, before shadow mode applies to it.
+pub(crate) async fn run_policies<'p, 'e>(
+    deadlines: &Deadlines,
+    policies: impl Iterator<Item = Option<&'p GroupedPolicy>>,
+    exchange: &mut Exchange<'e>,
+    mut observe: impl FnMut(&CompiledPolicy, &Result<Verdict, Refusal>, &mut Exchange<'e>),
+) -> Result<Option<Box<Response<ResponseBody>>>, Refused<'p>> {
+    for policy in policies {
+        // Fail closed: a route is never served if one of its policies is missing.
+        let policy = policy.ok_or_else(|| {
+            let text = "The gateway can't serve this route. Try again later.";
+            Refused { policy: None, refusal: Refusal::new(Code::Unavailable, Reason::Internal, text) }
+        })?;
+        let policy = policy.for_groups(exchange.groups());
+        let name = || policy.name().as_str();
+        let mut step = |exchange: &mut Exchange<'e>, resume: Option<Resume>| {
+            let decided = match resume {
+                Some(resume) => resume(exchange),
+                None => policy.inner().request(exchange),
             };
-            let decided = match panics::with_label("policy", name, || step(exchange, None)) {
-                Ok(Verdict::Pass) => continue,
-                Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => Ok(Some(response)),
-                Ok(wait) => {
-                    let mut deciding = Box::pin(self.decide(exchange, wait, step));
-                    poll_fn(|cx| panics::with_label("policy", name, || deciding.as_mut().poll(cx))).await
-                }
-                Err(refusal) => Err(refusal),
-            };
-            let response = decided.map_err(|refusal| Refused { policy: Some(policy.name()), refusal })?;
-            if response.is_some() {
-                return Ok(response);
+            observe(policy, &decided, exchange);
+            policy.conclude(decided, exchange)
+        };
+        let decided = match panics::with_label("policy", name, || step(exchange, None)) {
+            Ok(Verdict::Pass) => continue,
+            Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => Ok(Some(response)),
+            Ok(wait) => {
+                let mut deciding = Box::pin(decide(deadlines, exchange, wait, step));
+                poll_fn(|cx| panics::with_label("policy", name, || deciding.as_mut().poll(cx))).await
             }
+            Err(refusal) => Err(refusal),
+        };
+        let response = decided.map_err(|refusal| Refused { policy: Some(policy.name()), refusal })?;
+        if response.is_some() {
+            return Ok(response);
         }
-        Ok(None)
     }
+    Ok(None)
+}
 
-    /// Drives a policy until it decides, performing each operation that it waits for. Returns the
-    /// response if the policy answers the request. `step` continues with the given closure of the
-    /// policy, or else calls the policy again.
-    pub(super) async fn decide(
-        &self,
-        exchange: &mut Exchange<'_>,
-        mut verdict: Verdict,
-        step: impl Fn(&mut Exchange<'_>, Option<Resume>) -> Result<Verdict, Refusal>,
-    ) -> Result<Option<Box<Response<ResponseBody>>>, Refusal> {
-        exchange.hooks.settle_charges();
-        for _ in 0..WAITS_MAX {
-            verdict = match verdict {
-                Verdict::Pass => return Ok(None),
-                Verdict::Respond(response) | Verdict::Deny(_, response) => return Ok(Some(response)),
-                Verdict::Wait(waiting) => match self.deadlines.within(WAIT_MAX, waiting).await {
-                    Some(resume) => step(exchange, Some(resume))?,
-                    None => break,
-                },
-                Verdict::ReadBody(bytes_max) => {
-                    self.read_body(exchange, bytes_max).await?;
-                    step(exchange, None)?
-                }
-                Verdict::ReadBodyThen(bytes_max, resume) => {
-                    self.read_body(exchange, bytes_max).await?;
-                    step(exchange, Some(resume))?
-                }
-            };
-        }
-        let text = "The request could not be checked in time. Try again later.";
-        Err(Refusal::new(Code::Timeout, Reason::PolicyTimeout, text))
+/// Drives a policy until it decides, performing each operation that it waits for. Returns the
+/// response if the policy answers the request. `step` continues with the given closure of the
+/// policy, or else calls the policy again.
+pub(super) async fn decide<'e>(
+    deadlines: &Deadlines,
+    exchange: &mut Exchange<'e>,
+    mut verdict: Verdict,
+    mut step: impl FnMut(&mut Exchange<'e>, Option<Resume>) -> Result<Verdict, Refusal>,
+) -> Result<Option<Box<Response<ResponseBody>>>, Refusal> {
+    exchange.hooks.settle_charges();
+    for _ in 0..WAITS_MAX {
+        verdict = match verdict {
+            Verdict::Pass => return Ok(None),
+            Verdict::Respond(response) | Verdict::Deny(_, response) => return Ok(Some(response)),
+            Verdict::Wait(waiting) => match deadlines.within(WAIT_MAX, waiting).await {
+                Some(resume) => step(exchange, Some(resume))?,
+                None => break,
+            },
+            Verdict::ReadBody(bytes_max) => {
+                read_body(exchange, bytes_max).await?;
+                step(exchange, None)?
+            }
+            Verdict::ReadBodyThen(bytes_max, resume) => {
+                read_body(exchange, bytes_max).await?;
+                step(exchange, Some(resume))?
+            }
+        };
     }
+    let text = "The request could not be checked in time. Try again later.";
+    Err(Refusal::new(Code::Timeout, Reason::PolicyTimeout, text))
+}
 
-    async fn read_body(&self, exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), Refusal> {
-        let Some(body) = exchange.body else { return Ok(()) };
-        if !matches!(body.content(bytes_max), Content::Whole(_)) {
-            // Unauthenticated clients may send their bodies slowly.
-            let memory = self.body_memory.reserve(exchange.client.single());
-            let read = body.read(bytes_max, memory).await;
-            read.map_err(|missing| unreadable(missing, body.progress().exceeded()))?;
-        }
-        decoded_size::check(body, exchange.headers, bytes_max).await
+async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), Refusal> {
+    let Some(body) = exchange.body else { return Ok(()) };
+    if !matches!(body.content(bytes_max), Content::Whole(_)) {
+        // Unauthenticated clients may send their bodies slowly.
+        let memory = exchange.memory.reserve(exchange.client.single());
+        let read = body.read(bytes_max, memory).await;
+        read.map_err(|missing| unreadable(missing, body.progress().exceeded()))?;
     }
+    decoded_size::check(body, exchange.headers, bytes_max).await
 }
 
 /// Returns the refusal for an unreadable request body. `exceeded` is the size limit that the body

@@ -7,7 +7,7 @@ use policy::{
     exchange::{Exchange, Resume, Verdict},
 };
 
-use super::{Rejection, services::Services};
+use super::{Rejection, authorize::decide, services::Services};
 use crate::plan::route::{Candidates, UpstreamConditions};
 
 impl Services {
@@ -28,7 +28,7 @@ impl Services {
                 Some(resume) => resume(exchange),
                 None => Ok(exchange.load_body(form)?.unwrap_or(Verdict::Pass)),
             };
-            self.decide(exchange, wait, step).await.map_err(Rejection::Refusal)?;
+            decide(&self.deadlines, exchange, wait, step).await.map_err(Rejection::Refusal)?;
         }
         let selected =
             conditions.select(|program| match exchange.condition(program, exchange.method.as_str())? {

@@ -242,6 +242,71 @@ async fn a_sentence_says_which_rule_decides() {
     assert!(failed.starts_with("`deny[0]` refuses it, because `when` has failed: "), "{failed}");
 }
 
+/// Explains a POST request for a viewer, and returns the decision of the first policy.
+async fn first_with_body(gateway: &TestGateway, headers: &[(&str, &str)], body: &str) -> ExplainedPolicy {
+    let request = ExplainRequest {
+        method: "POST".into(),
+        url: "http://a/x".into(),
+        headers: headers.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
+        body: body.to_owned(),
+        ..ExplainRequest::default()
+    };
+    let explaining = gateway.inner.explain(request, None, model::cluster::Role::Viewer);
+    explaining.await.unwrap().unwrap().policies.swap_remove(0)
+}
+
+#[tokio::test]
+async fn rules_about_the_body_are_explained_without_their_values() {
+    let rules = json!({"type": "authorize", "deny": [{"when": "body.tool in ['delete', 'hush']"}]});
+    let gateway = start(settings(), &[(Kind::Policy, "may", rules), respond(&["may"])]);
+    // A helper thread parses a body of this size.
+    let large = json!({"tool": "delete", "padding": "a".repeat(100_000)}).to_string();
+    for (body, result, why) in [
+        (r#"{"tool": "list"}"#, PolicyResult::Passes, "no rule of `deny` matches"),
+        (r#"{"tool": "delete"}"#, PolicyResult::Refuses, "`deny[0]` refuses it"),
+        (large.as_str(), PolicyResult::Refuses, "`deny[0]` refuses it"),
+        ("{}", PolicyResult::Refuses, "`when` has failed"),
+        ("{", PolicyResult::Refuses, "The body is not valid JSON"),
+    ] {
+        let policy = first_with_body(&gateway, &[], body).await;
+        let text = policy.why.as_deref().unwrap();
+        assert!(policy.result == result && text.contains(why) && !text.contains("hush"), "{policy:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_signature_of_a_body_is_checked() {
+    let gateway = start(
+        settings(),
+        &[
+            (Kind::Secret, "hook", json!({"value": "hush"})),
+            (Kind::Policy, "signed", json!({"type": "signature", "format": "github", "secrets": ["hook"]})),
+            respond(&["signed"]),
+        ],
+    );
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, b"hush"), b"{}");
+    let signature = format!("sha256={}", base::hex::encode(tag.as_ref()));
+    for (body, reason) in [("{}", None), ("[]", Some("signature_wrong"))] {
+        let policy = first_with_body(&gateway, &[("x-hub-signature-256", &signature)], body).await;
+        assert_eq!(
+            (policy.result == PolicyResult::Passes, policy.reason.as_deref()),
+            (reason.is_none(), reason)
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_firewall_explains_its_findings_in_a_body_and_logs_none() {
+    let body = json!({"q": "<script>alert(1)</script>"}).to_string();
+    for (shadow, result) in [(false, PolicyResult::Refuses), (true, PolicyResult::WouldRefuse)] {
+        let waf = json!({"type": "waf", "shadow": shadow});
+        let gateway = start(settings(), &[(Kind::Policy, "shield", waf), respond(&["shield"])]);
+        let policy = first_with_body(&gateway, &[], &body).await;
+        assert!(policy.result == result && policy.why.as_ref().unwrap().contains(" in ARGS"), "{policy:?}");
+        assert!(gateway.attacks().explain("explain").is_empty());
+    }
+}
+
 #[tokio::test]
 async fn nothing_is_counted_and_no_target_gets_a_request() {
     let target = Origin::with_body("hello").await;

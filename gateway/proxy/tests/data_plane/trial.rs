@@ -115,6 +115,19 @@ async fn a_trial_without_a_route_and_one_with_a_wrong_step_say_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_trial_names_the_policy_that_refuses_and_its_reason() {
+    let rules = json!({"type": "authorize", "deny": [{"when": "body.tool == 'delete'"}]});
+    let route = json!({"policies": ["may"], "respond": {"status": 200}});
+    let gateway = start(settings(), &[(Kind::Policy, "may", rules), (Kind::Route, "r", route)]);
+    for (tool, expected) in [("delete", (Some("may"), Some("rule_denied"))), ("list", (None, None))] {
+        let request = TrialRequest { body: json!({"tool": tool}).to_string(), ..request("POST") };
+        let config = gateway.config.borrow().as_ref().clone();
+        let trial = trial::run(settings(), policies::standard(), config, &request).await.unwrap();
+        assert_eq!((trial.policy.as_deref(), trial.reason.as_deref()), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn trials_and_explanations_refuse_more_headers_than_the_proxy() {
     let gateway = start(settings(), &[(Kind::Route, "r", json!({"respond": {"status": 200}}))]);
     let config = || gateway.config.borrow().as_ref().clone();

@@ -27,7 +27,10 @@ use super::{
     failure::{Cause, StepFailure},
     send::{StepRequestState, Upstreams},
 };
-use crate::proxy::{authorize::changed_query, forward::origin_form};
+use crate::proxy::{
+    authorize::{changed_query, run_policies},
+    forward::origin_form,
+};
 
 /// A request's starting point in its step's policy chain.
 #[derive(Default)]
@@ -145,7 +148,7 @@ impl Upstreams<'_> {
         (exchange.remaining, exchange.caller) = (&remaining, caller);
         let names = self.composition.steps[step].policies_after(start.after.as_ref());
         let policies = names.iter().map(|name| self.plan.policies.get(name).map(|policy| &**policy));
-        let answered = self.services.run_policies(policies, &mut exchange).await;
+        let answered = run_policies(&self.services.deadlines, policies, &mut exchange, |_, _, _| ()).await;
         if let Some(response) = answered.map_err(|refused| Cause::Policy(refused.refusal.reason))? {
             return Ok(PolicyOutcome::Response(response));
         }
