@@ -5,7 +5,6 @@ mod compaction;
 mod distance;
 mod edit;
 mod failover;
-mod followers;
 pub(crate) mod forward;
 mod forward_service;
 mod health;
@@ -17,6 +16,7 @@ mod membership;
 mod message_validation;
 mod network;
 mod outgoing;
+mod probe;
 pub(crate) mod proposer;
 mod removal;
 mod report;
@@ -47,8 +47,8 @@ pub use self::{
     compaction::DiskUsage,
     distance::Ping,
     edit::{Admission, Edit, Expect},
-    followers::Followers,
     health::{Fault, Outdated},
+    probe::Followers,
     settings::Settings,
     status::{Role, Status},
 };

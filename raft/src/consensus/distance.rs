@@ -4,12 +4,15 @@ use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use base::clock::millis;
 use bytes::Bytes;
-use cluster_proto::{common::Upload, raft::UploadKind};
+use cluster_proto::{
+    common::Upload,
+    raft::{ProbeDetail, UploadKind},
+};
 use model::{NodeId, api::TransferStatus};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::Consensus;
+use super::{Consensus, health::Report};
 use crate::peer::transfer::{INLINE_BYTES_MAX, while_progressing};
 
 /// A longer round trip extends no timeout further. Otherwise one member could delay all calls.
@@ -43,17 +46,15 @@ impl Consensus {
         self.inner.peers.sent_bytes() + self.inner.inbox.received()
     }
 
-    /// Exchanges health reports with a member, which may be this node, and measures the round trip.
+    /// Probes a member, which may be this node, and measures the round trip.
     /// Returns `None` if the member does not answer in time.
     pub async fn ping(&self, node: NodeId) -> Option<Ping> {
-        let sent = Instant::now();
-        let (report, round_trip) = if node == self.identity().node_id {
-            (self.own_report(), Duration::ZERO)
-        } else {
-            let report = timeout(PING_TIMEOUT + self.distance_allowance(), self.exchange_reports(node, None));
-            (report.await.ok()??, sent.elapsed())
-        };
-        Some(Ping { round_trip, transfer: report.transfer })
+        if node == self.identity().node_id {
+            return Some(Ping { round_trip: Duration::ZERO, transfer: self.inner.inbox.in_progress() });
+        }
+        let (sent, limit) = (Instant::now(), PING_TIMEOUT + self.distance_allowance());
+        let reply = timeout(limit, self.probe(node, ProbeDetail::None, None)).await.ok()?.ok()?;
+        Some(Ping { round_trip: sent.elapsed(), transfer: Report::from(reply.health?).transfer })
     }
 
     /// Returns the bytes for the reply to a question of the member `to`. A small `answer` is

@@ -6,10 +6,10 @@
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use base::backoff::Backoff;
-use cluster_proto::raft::{LeaderStateReply, LeaderStateRequest};
+use cluster_proto::raft::{LeaderState, ProbeDetail};
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
-use openraft::{errors::Fatal, raft::TransferLeaderRequest};
+use openraft::raft::TransferLeaderRequest;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, sleep_until, timeout},
@@ -17,9 +17,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::{Consensus, Role, Settings, forward::never_connected};
+use super::{Consensus, Role, Settings, forward::never_connected, service::stopped};
 use crate::state::{
-    types::{LogId, Types, Vote},
+    types::{LogId, Vote},
     wire,
 };
 
@@ -190,28 +190,26 @@ async fn poll(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId>
     }
 }
 
-async fn leader_state(consensus: &Consensus, of: NodeId) -> Result<LeaderStateReply, Status> {
-    let mut client = consensus.client(of).map_err(|error| Status::unavailable(error.to_string()))?;
-    let request = LeaderStateRequest { header: Some(consensus.header(of)) };
-    Ok(client.leader_state(request).await?.into_inner())
+async fn leader_state(consensus: &Consensus, of: NodeId) -> Result<LeaderState, Status> {
+    Ok(consensus.probe(of, ProbeDetail::LeaderState, None).await?.leader_state.unwrap_or_default())
 }
 
 impl Consensus {
     /// Answers a probe or a poll. The answer comes from Raft's own task, so a node whose Raft hangs
     /// gives none.
-    pub(super) async fn leader_state(&self) -> Result<LeaderStateReply, Fatal<Types>> {
+    pub(super) async fn leader_state(&self) -> Result<LeaderState, Status> {
         // `with_raft_state` would log an error for each caller that has given up.
         let (sender, state) = oneshot::channel();
         let reading = self.inner.raft.external_request(|state| {
             let _ = sender.send((*state.vote_ref(), state.log_ids.last().copied()));
         });
-        reading.await?;
-        let (vote, last) = state.await.map_err(|_| Fatal::Stopped)?;
+        reading.await.map_err(stopped)?;
+        let (vote, last) = state.await.map_err(stopped)?;
         // A node whose disk has a fault reports no log, so that it is the last choice as a candidate.
         let last = last.filter(|_| !self.is_faulty(self.identity().node_id));
         let is_lost =
             self.inner.contact.borrow().is_some_and(|contact| contact.is_lost && contact.vote == vote);
-        Ok(LeaderStateReply {
+        Ok(LeaderState {
             is_leader: vote.committed && vote.leader_id.voted_for == self.identity().node_id.0,
             lost: is_lost.then(|| wire::vote(&vote)),
             last: last.as_ref().map(wire::log_id_message),

@@ -1,8 +1,8 @@
 //! Whether members can store changes, and whether this node's config is old (docs/adr/0094).
 //!
-//! Each member judges itself. Members exchange their reports only while a member has a fault or
-//! may be behind, and for the status. Raft's own task takes no part in this, because it may hang on
-//! the disk.
+//! Each member judges itself, and each probe carries its report. A member sends extra probes only
+//! while it has a fault or may be behind. Raft's own task takes no part in this, because it may
+//! hang on the disk.
 
 mod backlog;
 mod monitor;
@@ -15,7 +15,6 @@ use std::{
     time::Duration,
 };
 
-use cluster_proto::raft::{HealthReport, HealthRequest};
 use model::{NodeId, Revision};
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,13 +23,14 @@ use tonic::Status;
 
 pub(super) use self::monitor::run;
 pub use self::report::Fault;
+pub(super) use self::report::Report;
 use self::{
     backlog::{Backlog, Position, Start},
-    report::{Report, STALLED_AFTER},
+    report::STALLED_AFTER,
 };
 use super::{Consensus, Followers, Role, message_validation};
 use crate::{
-    state::{types::LogId, wire},
+    state::types::LogId,
     storage::{
         disk_watch::DiskWatch,
         sync::{MarkUpdate, Syncer},
@@ -97,6 +97,11 @@ impl Health {
         known.reports.retain(|_, report| report.at.elapsed() < REPORT_LIFETIME);
         known.gossiped.retain(|_, (_, heard)| heard.elapsed() < REPORT_LIFETIME);
         known
+    }
+
+    /// Records the report of another member.
+    pub(super) fn record(&self, node: NodeId, report: Report) {
+        self.lock().reports.insert(node, report);
     }
 
     /// True if the disk hangs. Raft's task may then hang too, and its metrics may be old.
@@ -213,23 +218,15 @@ impl Consensus {
         Report { fault, disk_delay, installed: position.installed, transfer, at: Instant::now() }
     }
 
-    /// Sends this node's report to a member, with the entry that the member has `lost`. Records and
-    /// returns the member's report.
-    pub(super) async fn exchange_reports(&self, node: NodeId, lost: Option<LogId>) -> Option<Report> {
-        let request = HealthRequest {
-            header: Some(self.header(node)),
-            report: Some(self.own_report().into()),
-            lost: lost.as_ref().map(wire::log_id_message),
-        };
-        let report = Report::from(self.client(node).ok()?.health(request).await.ok()?.into_inner());
-        self.inner.health.lock().reports.insert(node, report.clone());
-        Some(report)
-    }
-
-    /// Records the report of another member, and returns this node's.
-    pub(super) fn answer_health(&self, from: NodeId, request: HealthRequest) -> Result<HealthReport, Status> {
+    /// Handles the report in a probe of another member, and the entry that this node has `lost`
+    /// according to that member.
+    pub(super) fn receive_report(
+        &self,
+        from: NodeId,
+        report: Report,
+        lost: Option<LogId>,
+    ) -> Result<(), Status> {
         let health = &self.inner.health;
-        let report = Report::from(request.report.unwrap_or_default());
         let vote = self.inner.raft.metrics().borrow_watched().vote;
         let is_leader = vote.committed && vote.leader_id.voted_for == from.0;
         // The leader compares its disk with this one. An old measurement could hide that all disks
@@ -237,15 +234,15 @@ impl Consensus {
         if is_leader && report.disk_delay >= SLOW_AFTER && health.disk.state().worst_delay < SLOW_AFTER {
             health.probe_if_idle(SLOW_AFTER);
         }
-        health.lock().reports.insert(from, report);
-        if let Some(lost) = request.lost.map(wire::read_log_id) {
+        health.record(from, report);
+        if let Some(lost) = lost {
             if !is_leader {
                 return Err(Status::failed_precondition("only this node's leader may report lost entries"));
             }
             message_validation::check_log_id(Some(&lost), &vote)?;
             self.abstain_until(lost);
         }
-        Ok(self.own_report().into())
+        Ok(())
     }
 
     /// Keeps this node from standing for election until it has the `lost` entry again.

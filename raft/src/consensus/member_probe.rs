@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cluster_proto::{
     common::KnownMember,
-    raft::{MembersReply, MembersRequest},
+    raft::{Members, ProbeDetail},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
@@ -79,17 +79,8 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
         None => consensus.inner.directory.announced(),
     };
     let others = known.iter().copied().filter(|id| *id != me.node_id);
-    let mut calls: FuturesUnordered<_> = others
-        .filter_map(|id| {
-            let mut client = consensus.client(id).ok()?;
-            let request = MembersRequest {
-                header: Some(consensus.header(id)),
-                address: me.address.clone(),
-                feature_level: consensus.inner.levels.own(),
-            };
-            Some(async move { (id, client.members(request).await) })
-        })
-        .collect();
+    let call = |id: NodeId| async move { (id, consensus.probe(id, ProbeDetail::Members, None).await) };
+    let mut calls: FuturesUnordered<_> = others.map(call).collect();
     let (mut answers, mut refusals) = (Vec::new(), 0);
     let (began, mut round_trip) = (Instant::now(), Duration::ZERO);
     loop {
@@ -97,11 +88,9 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
         let wait =
             if has_majority { ANSWER_TIMEOUT + consensus.distance_allowance() } else { MAJORITY_TIMEOUT };
         let Ok(Some((from, reply))) = timeout_at(began + wait, calls.next()).await else { break };
-        match reply {
-            Ok(reply) => {
+        match reply.map(|reply| reply.members) {
+            Ok(Some(Members { members, leaving, applied, may_lag })) => {
                 round_trip = began.elapsed();
-                let MembersReply { members, leaving, applied, may_lag, feature_level } = reply.into_inner();
-                consensus.inner.levels.set(from, feature_level);
                 // Skip this node's own address, or the duplicate check would find the node itself
                 // there.
                 let is_third = |id: u64| id != from.0 && id != me.node_id.0;
@@ -112,7 +101,7 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
                 answers.push(MemberReport { from, applied, may_lag, members, leaving });
             }
             Err(refusal) if is_removal_refusal(&refusal) => refusals += 1,
-            Err(_) => {}
+            Ok(None) | Err(_) => {}
         }
     }
     consensus.set_longest_round_trip(round_trip);
@@ -121,4 +110,19 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
     consensus.inner.levels.retain(is_known);
     consensus.inner.directory.update(&answers, refusals);
     ProbeResult { answered: answers.into_iter().map(|answer| answer.from).collect(), refusals }
+}
+
+impl Consensus {
+    /// Returns the answer to a member probe.
+    pub(super) fn list_members(&self) -> Members {
+        // Read this first, so that the member list is at least as new as the index.
+        let applied = self.status().applied_index.unwrap_or_default();
+        // A node that is removed between these two reads is in both lists, not in neither.
+        let members = self.known_members();
+        let leaving = self.cluster().borrow().leaving.clone().into_iter();
+        let leaving =
+            leaving.map(|(id, public_key)| KnownMember { node_id: id.0, public_key, address: String::new() });
+        let may_lag = !self.inner.directory.is_state_current();
+        Members { members, leaving: leaving.collect(), applied, may_lag }
+    }
 }

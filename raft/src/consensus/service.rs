@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cluster_proto::{
     PROTOCOL_MAX, PROTOCOL_MIN,
-    common::{Header, KnownMember, Upload},
+    common::{Header, Upload},
     raft::{self as proto, append_reply::Outcome, raft_server::Raft as RaftService},
 };
 use model::NodeId;
@@ -22,7 +22,7 @@ use crate::{
         incoming::{Incoming, Received},
         message_validation,
     },
-    peer::{authorize::PeerId, budget::Budgets, peers::Identity},
+    peer::{authorize::PeerId, budget::Budgets, directory::PeerConnection, peers::Identity},
     state::{
         types::{Types, Vote},
         wire,
@@ -78,7 +78,7 @@ pub(crate) fn check(
     Ok(peer)
 }
 
-fn stopped(error: impl std::fmt::Display) -> Status {
+pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("consensus has stopped: {error}"))
 }
 
@@ -258,42 +258,11 @@ impl RaftService for Service {
         Ok(Response::new(proto::TransferLeaderReply { vote, accepted }))
     }
 
-    async fn leader_state(
-        &self,
-        request: Request<proto::LeaderStateRequest>,
-    ) -> Reply<proto::LeaderStateReply> {
-        self.open(request, |message| message.header.take())?;
-        self.consensus.leader_state().await.map(Response::new).map_err(stopped)
-    }
-
-    async fn members(&self, request: Request<proto::MembersRequest>) -> Reply<proto::MembersReply> {
-        let (caller, message) = self.open(request, |message| message.header.take())?;
-        self.consensus.inner.addresses.set_own(caller, &message.address);
-        self.consensus.inner.levels.set(caller, message.feature_level);
-        // Read this first, so that the member list is at least as new as the index.
-        let applied = self.consensus.status().applied_index.unwrap_or_default();
-        // A node that is removed between these two reads is in both lists, not in neither.
-        let members = self.consensus.known_members();
-        let leaving = self.consensus.cluster().borrow().leaving.clone().into_iter();
-        let leaving =
-            leaving.map(|(id, public_key)| KnownMember { node_id: id.0, public_key, address: String::new() });
-        Ok(Response::new(proto::MembersReply {
-            members,
-            leaving: leaving.collect(),
-            may_lag: !self.consensus.inner.directory.is_state_current(),
-            applied,
-            feature_level: self.consensus.inner.levels.own(),
-        }))
-    }
-
-    async fn health(&self, request: Request<proto::HealthRequest>) -> Reply<proto::HealthReport> {
-        let (caller, message) = self.open(request, |message| message.header.take())?;
-        self.consensus.answer_health(caller, message).map(Response::new)
-    }
-
-    async fn followers(&self, request: Request<proto::FollowersRequest>) -> Reply<proto::FollowersReply> {
-        self.open(request, |message| message.header.take())?;
-        let reply = self.consensus.followers_reply();
-        reply.map(Response::new).ok_or_else(|| Status::unavailable("this node is not the leader"))
+    async fn probe(&self, request: Request<proto::ProbeRequest>) -> Reply<proto::ProbeReply> {
+        let connection = request.extensions().get::<PeerConnection>();
+        let caller = connection.and_then(|connection| connection.certificate.clone());
+        let (_, message) = self.open(request, |message| message.header.take())?;
+        let caller = caller.ok_or_else(|| missing("certificate"))?;
+        self.consensus.answer_probe(&caller, message).await.map(Response::new)
     }
 }

@@ -24,8 +24,8 @@ use crate::peer::{
     preauth_limit::PreauthLimit,
 };
 
-/// The call that returns the members.
-const MEMBERS_PATH: &str = "/phalanx.raft.Raft/Members";
+/// The path of a probe.
+const PROBE_PATH: &str = "/phalanx.raft.Raft/Probe";
 
 /// The metadata key that marks a rejection because the caller was removed from the cluster.
 const REMOVED: &str = "phalanx-removed";
@@ -205,8 +205,8 @@ async fn authorize(
     }
     let certificate =
         certificate.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
-    // Don't wait for a probe here: nodes that start together probe each other, and would deadlock.
-    if path != MEMBERS_PATH {
+    // The handler of a probe does this wait itself, because a request for the members must skip it.
+    if path != PROBE_PATH {
         authenticator.directory.first_probe().await;
     }
     let caller =

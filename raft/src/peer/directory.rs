@@ -244,11 +244,16 @@ impl Directory {
         ))
     }
 
+    /// True if the certificate's holder is a member, or is about to join or leave.
+    pub(crate) fn may_call_raft(&self, certificate: &PeerCertificate) -> bool {
+        matches!(self.status(certificate), PeerStatus::Member | PeerStatus::RaftOnly)
+    }
+
     /// Waits until the certificate's holder may no longer call this node. Returns `None` if this
     /// node stops first.
     pub(crate) async fn wait_for_removal(&self, certificate: &PeerCertificate) -> Option<()> {
         let (mut cluster, mut probes) = (self.cluster.clone(), self.was_probed.subscribe());
-        while matches!(self.status(certificate), PeerStatus::Member | PeerStatus::RaftOnly) {
+        while self.may_call_raft(certificate) {
             tokio::select! {
                 changed = cluster.changed() => changed.ok()?,
                 changed = probes.changed() => changed.ok()?,

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use cluster_proto::raft::ProbeDetail;
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
 use openraft::async_runtime::WatchReceiver;
@@ -171,6 +172,7 @@ impl Monitor<'_> {
 /// Exchanges reports with a member, and tells it of the entry that it has `lost`. Returns the
 /// member, and that entry if the member has it again.
 async fn exchange(consensus: &Consensus, node: NodeId, lost: Option<LogId>) -> (NodeId, Option<LogId>) {
-    let report = timeout(REPORT_LIFETIME, consensus.exchange_reports(node, lost)).await.ok().flatten();
-    (node, lost.filter(|_| report.is_some_and(|report| report.fault.is_none())))
+    let reply = timeout(REPORT_LIFETIME, consensus.probe(node, ProbeDetail::None, lost)).await;
+    let health = reply.ok().and_then(|reply| reply.ok()?.health);
+    (node, lost.filter(|_| health.is_some_and(|health| health.fault.is_none())))
 }

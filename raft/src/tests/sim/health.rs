@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use cluster_proto::raft::{HealthRequest, LogId, raft_client::RaftClient};
+use cluster_proto::raft::{LogId, ProbeDetail, ProbeRequest, raft_client::RaftClient};
 use model::{Kind, Name, NodeId, Op, Revision};
 use tokio::time::{Instant, sleep};
 
@@ -242,12 +242,31 @@ fn a_rolled_back_member_helps_elect_no_leader_that_lacks_its_lost_entries() {
         let (consensus, member) = (node(group, leader), followers[0]);
         let status = consensus.status();
         let lost = Some(LogId { term: status.term, index: status.last_log_index.unwrap() + 1 });
-        let request = HealthRequest { header: Some(consensus.header(member)), report: None, lost };
-        RaftClient::new(consensus.channel(member).unwrap()).health(request).await.unwrap();
+        let request =
+            ProbeRequest { header: Some(consensus.header(member)), lost, ..ProbeRequest::default() };
+        RaftClient::new(consensus.channel(member).unwrap()).probe(request).await.unwrap();
         group.end(leader, End::Kill);
         sleep(Duration::from_secs(30)).await;
         assert_eq!(leader_among(group, followers), None);
         group.start(leader).await;
         within(30, "it recovers", || is_well(group)).await;
+    });
+}
+
+/// Such a request is answered before the receiver knows whether the caller is still a member.
+#[test]
+fn a_request_for_the_members_cannot_report_lost_entries() {
+    worst_of(1, 3, async |group, leader, followers| {
+        let (consensus, member) = (node(group, leader), followers[0]);
+        let status = consensus.status();
+        let request = ProbeRequest {
+            header: Some(consensus.header(member)),
+            detail: ProbeDetail::Members.into(),
+            lost: Some(LogId { term: status.term, index: status.last_log_index.unwrap() + 1 }),
+            ..ProbeRequest::default()
+        };
+        let reply = RaftClient::new(consensus.channel(member).unwrap()).probe(request).await.unwrap();
+        assert_eq!(reply.into_inner().members.unwrap().members.len(), 3);
+        assert_eq!(node(group, member).fault(member), None);
     });
 }
