@@ -34,6 +34,7 @@ use std::{
 };
 
 use cluster_proto::{REPLY_BYTES_MAX, raft::raft_client::RaftClient};
+use futures::FutureExt;
 use model::{
     Config, NodeId, Usage,
     cluster::{Cluster, ClusterChange, ClusterOutcome},
@@ -185,14 +186,19 @@ impl Consensus {
             dismissed: watch::Sender::default(),
         };
         let consensus = Self { inner: Arc::new(inner) };
+        let running = [
+            member_probe::repeat(consensus.clone()).boxed(),
+            failover::watch_leader(consensus.clone()).boxed(),
+            compaction::run(consensus.clone(), cutoff).map(drop).boxed(),
+            health::run(consensus.clone()).boxed(),
+            report::log_changes(consensus.clone()).boxed(),
+            unconfirmed::revert_expired(consensus.clone()).boxed(),
+            membership::reconcile(consensus.clone()).boxed(),
+        ];
         let mut tasks = consensus.inner.tasks.lock().await;
-        tasks.spawn(member_probe::repeat(consensus.clone(), stop.clone()));
-        tasks.spawn(failover::watch_leader(consensus.clone(), stop.clone()));
-        tasks.spawn(compaction::run(consensus.clone(), cutoff, stop.clone()));
-        tasks.spawn(health::run(consensus.clone(), stop.clone()));
-        tasks.spawn(report::log_changes(consensus.clone(), stop.clone()));
-        tasks.spawn(unconfirmed::revert_expired(consensus.clone(), stop.clone()));
-        tasks.spawn(membership::reconcile(consensus.clone(), stop));
+        for task in running {
+            tasks.spawn(stop.clone().run_until_cancelled_owned(task).map(drop));
+        }
         drop(tasks);
         Ok(consensus)
     }

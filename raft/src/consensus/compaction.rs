@@ -9,7 +9,6 @@ use std::{
 };
 
 use openraft::async_runtime::WatchReceiver;
-use tokio_util::sync::CancellationToken;
 
 use super::{Consensus, Settings};
 use crate::runtime::blocking;
@@ -74,12 +73,8 @@ impl Sizes {
     }
 }
 
-/// Requests snapshots and purges after changes, until `stop` is cancelled or Raft ends.
-pub(super) async fn run(consensus: Consensus, cutoff: Cutoff, stop: CancellationToken) {
-    stop.run_until_cancelled(compact(&consensus, &cutoff)).await;
-}
-
-async fn compact(consensus: &Consensus, cutoff: &Cutoff) -> Option<()> {
+/// Requests snapshots and purges after changes, until Raft ends.
+pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
     let inner = &*consensus.inner;
     let mut applied = inner.state_machine.applied();
     let (mut snapshot, mut requested_purge) = (inner.raft.metrics().borrow_watched().snapshot, None);

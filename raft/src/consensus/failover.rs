@@ -14,7 +14,6 @@ use tokio::{
     sync::oneshot,
     time::{Instant, sleep, sleep_until, timeout},
 };
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{Consensus, Role, Settings, forward::never_connected, service::stopped};
@@ -70,27 +69,24 @@ impl Contact {
     }
 }
 
-/// Watches the leader until `stop` is cancelled.
-pub(super) async fn watch_leader(consensus: Consensus, stop: CancellationToken) {
+/// Watches the leader, and replaces it once it is lost.
+pub(super) async fn watch_leader(consensus: Consensus) {
     let mut contacts = consensus.inner.contact.subscribe();
-    let watching = async {
-        loop {
-            let contact = *contacts.borrow_and_update();
-            let replacing = async {
-                if let Some(contact) = contact {
-                    replace_if_lost(&consensus, contact).await;
-                }
-                std::future::pending::<()>().await;
-            };
-            // Each message of a leader cancels the attempt. `consensus` keeps the sender alive.
-            tokio::select! {
-                biased;
-                _ = contacts.changed() => {}
-                () = replacing => {}
+    loop {
+        let contact = *contacts.borrow_and_update();
+        let replacing = async {
+            if let Some(contact) = contact {
+                replace_if_lost(&consensus, contact).await;
             }
+            std::future::pending::<()>().await;
+        };
+        // Each message of a leader cancels the attempt. `consensus` keeps the sender alive.
+        tokio::select! {
+            biased;
+            _ = contacts.changed() => {}
+            () = replacing => {}
         }
-    };
-    stop.run_until_cancelled(watching).await;
+    }
 }
 
 /// Waits until the leader is overdue and fails a probe. Then stands for election, if a majority has

@@ -13,7 +13,6 @@ use cluster_proto::{
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     consensus::Consensus,
@@ -44,26 +43,23 @@ pub(crate) struct ProbeResult {
     pub(crate) refusals: usize,
 }
 
-/// Probes the other members now and at intervals, until `stop` is cancelled.
-pub(crate) async fn repeat(consensus: Consensus, stop: CancellationToken) {
-    let repeating = async {
-        let mut was_removed = false;
-        loop {
-            ask(&consensus).await;
-            let is_removed = consensus.inner.directory.is_removed_itself();
-            if is_removed && !was_removed {
-                tracing::error!(
-                    "the other members say that this node was removed from the cluster. If `gwctl cluster status` on \
+/// Probes the other members now and at intervals.
+pub(crate) async fn repeat(consensus: Consensus) {
+    let mut was_removed = false;
+    loop {
+        ask(&consensus).await;
+        let is_removed = consensus.inner.directory.is_removed_itself();
+        if is_removed && !was_removed {
+            tracing::error!(
+                "the other members say that this node was removed from the cluster. If `gwctl cluster status` on \
                      another node confirms this: stop the node, empty its data directory, start it and join the cluster"
-                );
-            }
-            was_removed = is_removed;
-            // Members that came back at new addresses may be needed to elect a leader.
-            let has_leader = consensus.status().leader.is_some();
-            sleep(if has_leader { INTERVAL } else { INTERVAL_WITHOUT_LEADER }).await;
+            );
         }
-    };
-    stop.run_until_cancelled(repeating).await;
+        was_removed = is_removed;
+        // Members that came back at new addresses may be needed to elect a leader.
+        let has_leader = consensus.status().leader.is_some();
+        sleep(if has_leader { INTERVAL } else { INTERVAL_WITHOUT_LEADER }).await;
+    }
 }
 
 /// Asks all other members that this node knows for the list of members, and sends them this node's

@@ -14,7 +14,6 @@ use model::{
 };
 use openraft::{ChangeMembers, async_runtime::WatchReceiver, metrics::RaftMetrics};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use self::health::{Tracker, is_answering, matched_index};
 use crate::{
@@ -52,14 +51,13 @@ enum Step {
     Release(Vec<NodeId>),
 }
 
-/// Runs until `stop` is cancelled. Does nothing unless this node is the leader.
-pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
+/// Takes each step that is due while this node is the leader.
+pub(crate) async fn reconcile(consensus: Consensus) {
     let mut cluster = consensus.cluster();
     let mut tracker = Tracker::new(consensus.inner.settings.promote_after);
     loop {
         tokio::select! {
             biased;
-            () = stop.cancelled() => return,
             changed = cluster.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(INTERVAL) => {}
         }
@@ -75,7 +73,6 @@ pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
             };
             let confirmed = tokio::select! {
                 biased;
-                () = stop.cancelled() => return,
                 confirmed = Box::pin(health::confirm_storing(&consensus, voters)) => confirmed,
                 () = obsolete => None,
             };
@@ -85,8 +82,7 @@ pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
         }
         tracing::info!(?step, "changing the Raft membership");
         let running = tokio::time::timeout(STEP_TIMEOUT, Box::pin(run_step(&consensus, step)));
-        let Some(result) = stop.run_until_cancelled(running).await else { return };
-        if let Err(error) = result.unwrap_or_else(|_| Err("timed out".into())) {
+        if let Err(error) = running.await.unwrap_or_else(|_| Err("timed out".into())) {
             tracing::warn!(%error, "a change of the Raft membership failed; it is tried again");
         }
     }

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use model::NodeId;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use super::Consensus;
 
@@ -14,25 +13,22 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// a second.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// Logs each change once, until `stop` is cancelled.
-pub(super) async fn log_changes(consensus: Consensus, stop: CancellationToken) {
-    let reporting = async {
-        let (mut leader, mut watched) = (None, BTreeMap::new());
-        loop {
-            let status = consensus.status();
-            if status.leader.is_some() && status.leader != leader {
-                leader = status.leader;
-                tracing::info!(
-                    leader = leader.map(|leader| leader.0),
-                    term = status.term,
-                    "the cluster has a leader"
-                );
-            }
-            report_silent(&consensus, &mut watched);
-            sleep(INTERVAL).await;
+/// Logs each change once.
+pub(super) async fn log_changes(consensus: Consensus) {
+    let (mut leader, mut watched) = (None, BTreeMap::new());
+    loop {
+        let status = consensus.status();
+        if status.leader.is_some() && status.leader != leader {
+            leader = status.leader;
+            tracing::info!(
+                leader = leader.map(|leader| leader.0),
+                term = status.term,
+                "the cluster has a leader"
+            );
         }
-    };
-    stop.run_until_cancelled(reporting).await;
+        report_silent(&consensus, &mut watched);
+        sleep(INTERVAL).await;
+    }
 }
 
 /// A member that the leader watches.

@@ -9,7 +9,6 @@ use model::{
     event::Action,
     rollout::{GuardReport, Verdict},
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     Error,
@@ -115,8 +114,8 @@ fn to_error(error: ForwardError) -> Error {
     }
 }
 
-/// On the leader, reverts a change whose deadline has passed, until `stop` is cancelled.
-pub(crate) async fn revert_expired(consensus: Consensus, stop: CancellationToken) {
+/// On the leader, reverts a change whose deadline has passed.
+pub(crate) async fn revert_expired(consensus: Consensus) {
     let mut waiting = consensus.inner.state_machine.waiting();
     loop {
         let now = waiting.borrow_and_update().clone().filter(|waiting| waiting.change.guard.is_none());
@@ -128,7 +127,6 @@ pub(crate) async fn revert_expired(consensus: Consensus, stop: CancellationToken
         };
         tokio::select! {
             biased;
-            () = stop.cancelled() => return,
             changed = waiting.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
@@ -140,10 +138,7 @@ pub(crate) async fn revert_expired(consensus: Consensus, stop: CancellationToken
             Role::Leader => revert(&consensus, &change).await,
             Role::Voter | Role::Learner => RETRY_BACKOFF,
         };
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(backoff) => {}
-        }
+        tokio::time::sleep(backoff).await;
     }
 }
 

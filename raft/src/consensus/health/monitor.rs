@@ -12,7 +12,6 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::{
     Assessment, Fault, REPORT_LIFETIME, SLOW_AFTER, backlog::Position, report::Report, rollback::Rollbacks,
@@ -42,8 +41,8 @@ struct Monitor<'a> {
     rollbacks: Rollbacks,
 }
 
-/// Runs until `stop` is cancelled.
-pub(crate) async fn run(consensus: Consensus, stop: CancellationToken) {
+/// Checks this node's health every second.
+pub(crate) async fn run(consensus: Consensus) {
     let monitor = Monitor {
         consensus: &consensus,
         position: Position::default(),
@@ -52,7 +51,7 @@ pub(crate) async fn run(consensus: Consensus, stop: CancellationToken) {
         stepped_down: None,
         rollbacks: Rollbacks::default(),
     };
-    stop.run_until_cancelled(Box::pin(monitor.run())).await;
+    Box::pin(monitor.run()).await;
 }
 
 impl Monitor<'_> {
