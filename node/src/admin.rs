@@ -33,7 +33,7 @@ use tokio::{sync::Semaphore, task::block_in_place};
 
 use self::{
     api::all_endpoints,
-    server::{Body, Context, Origin, Refusal, STOP_GRACE, access::check_access, listen::Api, memory, reply},
+    server::{Body, Context, Origin, Refusal, access::check_access, listen::Api, memory, reply},
 };
 pub(crate) use self::{
     api::{
@@ -42,6 +42,7 @@ pub(crate) use self::{
         openapi_document,
     },
     server::{
+        STOP_GRACE,
         listen::{serve_socket, serve_tls},
         outage::Outage,
         public_certificate::with_public_certificate,
@@ -83,7 +84,7 @@ impl Api for Arc<Node> {
             Err(Refusal::from_code(Code::Internal, detail))
         })
         });
-        // Dropping a request releases the parts of the node that it uses, so that they can stop.
+        // The member stops after the grace period, so the request could not finish.
         let answered = tokio::select! {
             answered = raft::while_progressing(REQUEST_TIMEOUT, progress, routing) => {
                 answered.unwrap_or_else(|| Err(Refusal::from_code(Code::Timeout, "the request made no progress for 90 s")))
@@ -106,14 +107,12 @@ impl Api for Arc<Node> {
 
 /// Returns why this node can't store changes.
 fn own_fault(node: &Node) -> Option<raft::Fault> {
-    let member = node.member.try_read().ok()?;
-    member.as_ref().and_then(|member| member.consensus.fault(member.identity.node_id))
+    node.member.get().and_then(|member| member.consensus.fault(member.identity.node_id))
 }
 
 /// Returns the bytes of large changes and snapshots that this node has sent and received.
 fn transferred_bytes(node: &Node) -> u64 {
-    let Ok(member) = node.member.try_read() else { return 0 };
-    member.as_ref().map_or(0, |member| member.consensus.transferred_bytes())
+    node.member.get().map_or(0, |member| member.consensus.transferred_bytes())
 }
 
 async fn route(
@@ -175,7 +174,7 @@ async fn route(
     // Public operations are quick, and unauthenticated clients must not start threads.
     let mut response = if is_open { handling.await? } else { poll_blocking(handling).await? };
     if is_get && !is_open {
-        add_age_headers(node, &mut response).await;
+        add_age_headers(node, &mut response);
     }
     if known.is_some() && response.headers().get(header::ETAG) == known.as_ref() {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
@@ -229,9 +228,8 @@ fn describe_action<B>(request: &Request<B>, origin: &Origin, request_id: &str) -
 
 /// Adds headers that show how old the data of this node may be: the revision that its data plane
 /// has installed, and the time since it last heard from a leader, if it ever did.
-async fn add_age_headers(node: &Node, response: &mut Response<Body>) {
-    let member = node.member.read().await;
-    let Some(member) = &*member else { return };
+fn add_age_headers(node: &Node, response: &mut Response<Body>) {
+    let Some(member) = node.member.get() else { return };
     let headers = response.headers_mut();
     headers.insert("x-phalanx-installed", node.installed.borrow().0.into());
     if let Some(heard) = member.consensus.status().leader_contact {

@@ -114,8 +114,8 @@ pub(crate) fn add_responders(responders: &mut Responders, doctor: &Arc<Doctor>, 
 }
 
 async fn respond((doctor, node): (Arc<Doctor>, Arc<Node>), _: Examine) -> Result<CheckReport, String> {
-    let member = node.member.read().await;
-    Ok(doctor.examine(&node, member.as_ref().ok_or("the node is in no cluster")?).await)
+    let member = node.member.require()?;
+    Ok(doctor.examine(&node, &member).await)
 }
 
 /// Tracks the current problems of the node.
@@ -234,16 +234,19 @@ async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Opti
     tokio::time::timeout(DISK_TIMEOUT, reading).await.ok()
 }
 
+/// Returns the time until all nodes have counted the current slice.
+pub(crate) fn until_next_slice() -> Duration {
+    const SLICE_MS: u64 = SLICE_S * 1_000;
+    let wait_ms = SLICE_MS - (clock::unix_ms() + SLICE_MS - JUDGE_DELAY_MS) % SLICE_MS;
+    // A timer can fire just before that time.
+    Duration::from_millis(wait_ms + 50)
+}
+
 /// Examines the node at intervals.
-pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>) {
-    let mut ticks = 0;
+pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>, member: Arc<Member>) {
+    let (member, mut ticks) = (&*member, 0);
     loop {
-        const SLICE_MS: u64 = SLICE_S * 1_000;
-        let wait_ms = SLICE_MS - (clock::unix_ms() + SLICE_MS - JUDGE_DELAY_MS) % SLICE_MS;
-        // A timer can fire just before that time.
-        tokio::time::sleep(Duration::from_millis(wait_ms + 50)).await;
-        let member = node.member.read().await;
-        let Some(member) = &*member else { continue };
+        tokio::time::sleep(until_next_slice()).await;
         config::track_lag(&doctor, &node, member);
         outages::track(&doctor, &node, member);
         ticks += 1;

@@ -60,7 +60,7 @@ impl Outputs {
 }
 
 /// Takes and gives up floating IPs while the config has any. Never returns.
-pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>) {
+pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Member>) {
     let mut config = node.config.clone();
     loop {
         *node.floating.machine() = None;
@@ -72,8 +72,7 @@ pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>) {
         }
         let mut driver = Driver::new(&node, &outputs);
         while let Some(addresses) = driver.addresses() {
-            // Boxed, because the future is large.
-            Box::pin(driver.tick(addresses)).await;
+            driver.tick(&member, addresses);
             driver.wait().await;
         }
         driver.drop_syns(BTreeSet::new());
@@ -134,11 +133,10 @@ impl<'a> Driver<'a> {
         }
     }
 
-    async fn tick(&mut self, watch: BTreeSet<IpAddr>) {
+    fn tick(&mut self, member: &Member, watch: BTreeSet<IpAddr>) {
         let (node, is_draining) = (self.node, self.node.phase() == Phase::Draining);
-        let identify = |member: &Member| (member.identity.node_id, member.consensus.status().voters);
-        let Some((me, voters)) = node.member.read().await.as_ref().map(identify) else { return };
-        let state = match node.ready().await {
+        let (me, voters) = (member.identity.node_id, member.consensus.status().voters);
+        let state = match node.ready() {
             Ok(()) => None,
             // The phase may have changed since it was read.
             Err(_) if node.phase() == Phase::Draining => Some(Obstacle::Stopping),

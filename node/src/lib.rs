@@ -17,6 +17,7 @@
 //! | `cluster` | membership, joining, gossip, and calls between members |
 //! | `settings` | the settings of this process |
 //! | `identity` | the node's key and certificate, and the cluster's CA |
+//! | `background` | the frame of background tasks |
 //! | `tokens`, `auth_failures`, `os` | tokens and keys; failed logins; files and signals |
 
 // The print macros panic if the output can't be written.
@@ -24,6 +25,7 @@
 
 mod admin;
 mod auth_failures;
+mod background;
 mod backup;
 mod cli;
 mod cluster;

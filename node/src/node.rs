@@ -27,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use self::{dns::Dns, refusals::Refusals};
 use crate::{
     auth_failures::AuthFailures,
+    background::Tasks,
     backup::schedule::BackupStatus,
     cluster::{
         clocks::Clocks,
@@ -117,8 +118,8 @@ pub(crate) struct Node {
     /// A [`Phase`].
     pub(crate) phase: AtomicU8,
     pub(crate) formation: Weak<dyn Formation>,
-    /// Cancelled when the node's listeners must close.
-    pub(crate) stop: CancellationToken,
+    /// The listeners of the admin API, and all background tasks.
+    pub(crate) tasks: Tasks,
 }
 
 impl Node {
@@ -137,7 +138,7 @@ impl Node {
 
     /// Cancelled when the node's listeners must close.
     pub(crate) fn stopping(&self) -> &CancellationToken {
-        &self.stop
+        self.tasks.stopping()
     }
 
     pub(crate) fn set_phase(&self, phase: Phase) {
@@ -190,11 +191,11 @@ impl Node {
     }
 
     /// Fails with the reason if load balancers should not send clients to this node.
-    pub(crate) async fn ready(&self) -> Result<(), String> {
+    pub(crate) fn ready(&self) -> Result<(), String> {
         if self.phase() == Phase::Draining {
             return Err("the node is draining".to_owned());
         }
-        match &*self.member.read().await {
+        match self.member.get() {
             None if matches!(self.settings.bootstrap, Bootstrap::None) => {
                 Err("the node is in no cluster yet: gwctl cluster init, or gwctl cluster join".to_owned())
             }
@@ -257,16 +258,14 @@ impl Node {
     }
 
     /// Announces the current state of this node by gossip, and passes on the revisions of the others.
-    pub(crate) async fn announce(&self) {
-        if let Some(member) = &*self.member.read().await {
-            if self.phase() == Phase::Starting && member.consensus.status().leader.is_some() {
-                self.set_phase(Phase::Ready);
-            }
-            member.gossip.announce(self.facts(Some(member)));
-            for peer in member.gossip.peers().iter() {
-                if let (Some(facts), Some(heard)) = (&peer.facts, peer.last_contact) {
-                    member.consensus.record_gossip(peer.node_id, facts.installed, heard);
-                }
+    pub(crate) fn announce(&self, member: &Member) {
+        if self.phase() == Phase::Starting && member.consensus.status().leader.is_some() {
+            self.set_phase(Phase::Ready);
+        }
+        member.gossip.announce(self.facts(Some(member)));
+        for peer in member.gossip.peers().iter() {
+            if let (Some(facts), Some(heard)) = (&peer.facts, peer.last_contact) {
+                member.consensus.record_gossip(peer.node_id, facts.installed, heard);
             }
         }
     }

@@ -124,8 +124,7 @@ pub(crate) fn add_responders(responders: &mut Responders, notifier: &Arc<Notifie
 
 async fn can_send(node: Arc<Node>, _: CanSend) -> Result<bool, String> {
     let has_webhooks = node.with_gateway(Gateway::webhooks).is_ok_and(|webhooks| !webhooks.is_empty());
-    let member = node.member.read().await;
-    Ok(has_webhooks && member.as_ref().is_some_and(|member| !member.draining.is_cancelled()))
+    Ok(has_webhooks && node.member.get().is_some_and(|member| !member.draining.is_cancelled()))
 }
 
 async fn merge_ledger(
@@ -149,7 +148,7 @@ fn subscriber(webhook: &Webhook) -> Subscriber {
 }
 
 /// Runs a round every 10 s while the served config has a webhook.
-pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>) {
+pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, member: Arc<Member>) {
     let mut sender = Sender {
         notifier,
         node: node.clone(),
@@ -161,11 +160,8 @@ pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>) {
         let begun = Instant::now();
         let webhooks = node.with_gateway(Gateway::webhooks).unwrap_or_default();
         let mut finished = None;
-        if !webhooks.is_empty()
-            && let Some(member) = &*node.member.read().await
-            && !member.consensus.was_removed_itself()
-        {
-            finished = member.draining.run_until_cancelled(Box::pin(sender.round(member, &webhooks))).await;
+        if !webhooks.is_empty() && !member.consensus.was_removed_itself() {
+            finished = member.draining.run_until_cancelled(Box::pin(sender.round(&member, &webhooks))).await;
         }
         if finished.is_none() {
             sender.tracker = Tracker::default();
@@ -208,7 +204,7 @@ struct Sender {
 }
 
 impl Sender {
-    async fn round(&mut self, member: &Member, webhooks: &[Webhook]) {
+    async fn round(&mut self, member: &Arc<Member>, webhooks: &[Webhook]) {
         if !is_sender(member).await {
             self.tracker.stand_by();
             self.notifier.doctor.webhooks.retain(|_| false);
@@ -228,8 +224,15 @@ impl Sender {
                 let notifications: Vec<&Notification> =
                     records.iter().map(|record| &record.notification).collect();
                 let body = message::body(webhook.spec.format, &member.identity.cluster_id, &notifications);
-                let (notifier, node) = (self.notifier.clone(), self.node.clone());
-                self.deliveries.spawn(Box::pin(deliver(notifier, node, webhook.clone(), body, records)));
+                let (notifier, node, member) = (self.notifier.clone(), self.node.clone(), member.clone());
+                self.deliveries.spawn(Box::pin(deliver(
+                    notifier,
+                    node,
+                    member,
+                    webhook.clone(),
+                    body,
+                    records,
+                )));
             }
         }
         self.notifier.doctor.webhooks.retain(|sink| waiting.contains(sink));
@@ -270,18 +273,17 @@ async fn observe(node: &Node, member: &Member) -> Observation {
 async fn deliver(
     notifier: Arc<Notifier>,
     node: Arc<Node>,
+    member: Arc<Member>,
     webhook: Webhook,
     body: String,
     records: Vec<Record>,
 ) -> Name {
-    let outcome = post_or_relay(&node, &Relay { sink: webhook.name.clone(), body }).await;
+    let outcome = post_or_relay(&node, &member, &Relay { sink: webhook.name.clone(), body }).await;
     if let Err(reason) = &outcome {
         tracing::warn!(sink = %webhook.name, %reason, "notifications were not delivered, and are sent again");
     } else {
         notifier.ledger().add(&subscriber(&webhook).id, records);
-        if let Some(member) = &*node.member.read().await {
-            notifier.share(member).await;
-        }
+        notifier.share(&member).await;
     }
     notifier.doctor.webhooks.record(&webhook.name, outcome);
     webhook.name
@@ -291,9 +293,13 @@ async fn deliver(
 ///
 /// # Errors
 /// The reason, if the receiver has not answered with 2xx.
-pub(crate) async fn send_test(node: &Node, cluster_id: &str, webhook: &Webhook) -> Result<(), String> {
-    let body = message::body(webhook.spec.format, cluster_id, &[&Notification::test(&webhook.name)]);
-    Box::pin(post_or_relay(node, &Relay { sink: webhook.name.clone(), body })).await
+pub(crate) async fn send_test(node: &Node, member: &Member, webhook: &Webhook) -> Result<(), String> {
+    let body = message::body(
+        webhook.spec.format,
+        &member.identity.cluster_id,
+        &[&Notification::test(&webhook.name)],
+    );
+    Box::pin(post_or_relay(node, member, &Relay { sink: webhook.name.clone(), body })).await
 }
 
 async fn post(node: &Node, request: &Relay) -> Result<(), String> {
@@ -303,10 +309,8 @@ async fn post(node: &Node, request: &Relay) -> Result<(), String> {
 }
 
 /// Makes the request from this node, and then from others until one succeeds. Fails with this node's reason.
-async fn post_or_relay(node: &Node, request: &Relay) -> Result<(), String> {
+async fn post_or_relay(node: &Node, member: &Member, request: &Relay) -> Result<(), String> {
     let Err(reason) = post(node, request).await else { return Ok(()) };
-    let member = node.member.read().await;
-    let Some(member) = &*member else { return Err(reason) };
     let mut relays = member::others(&member.consensus.cluster().borrow(), member.identity.node_id);
     relays.sort_by_cached_key(|id| !is_heard(member, *id));
     for id in relays.into_iter().take(RELAYS_MAX) {

@@ -24,11 +24,7 @@ pub(crate) use self::{
     guard::{lead::lead_guards, open_change},
     serving::{serve, wait_until_served},
 };
-use crate::{
-    cluster::{member::Member, questions::Responders},
-    doctor::JUDGE_DELAY_MS,
-    node::Node,
-};
+use crate::{cluster::questions::Responders, doctor::JUDGE_DELAY_MS, node::Node};
 
 /// How often the leader judges.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -79,12 +75,6 @@ pub(crate) fn add_responders(responders: &mut Responders, rollouts: &Arc<Rollout
     responders.add(&handles, guard::respond);
     responders.add(&handles, canary::respond);
     responders.add(node, serving::await_served);
-}
-
-/// Returns the term if this node leads a quorum.
-fn leading_term(member: &Member) -> Option<u64> {
-    let status = member.consensus.status();
-    (status.quorum && status.leader == Some(member.identity.node_id)).then_some(status.term)
 }
 
 /// Returns the time up to which all nodes have counted their requests, in Unix seconds.

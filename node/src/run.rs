@@ -11,22 +11,25 @@ mod start;
 use std::{ops::ControlFlow, pin::pin, sync::Arc, thread::JoinHandle, time::Duration};
 
 use anyhow::Context;
-use gateway::{AuditPositions, Catalog, Gateway, Registry};
+use gateway::{AuditLog, AuditPositions, Catalog, Gateway, Registry};
 use model::api::NewCluster;
-use parking_lot::Mutex;
+use prometheus::GaugeVec;
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
-    task::JoinSet,
 };
 
 use self::member::MemberParts;
 use crate::{
+    admin,
     cluster::member::first_reason,
+    doctor::Doctor,
     floating_ips,
     identity::NodeIdentity,
     node::{Node, Phase},
+    notify::Notifier,
     os::{data_dir, descriptors::Descriptors, disk, shutdown_signal},
+    rollout::Rollouts,
     settings::Settings,
     tasks::{audit_log, quotas},
     traffic,
@@ -35,19 +38,24 @@ use crate::{
 /// The time limit for each write to the disk during a shutdown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Owns the tasks of a node, and the components that only start once the node is in a cluster.
+/// Owns a node, and the components that only start once the node is in a cluster.
 struct Runner {
     node: Arc<Node>,
     /// `None` once the node is a member.
     member_parts: tokio::sync::Mutex<Option<MemberParts>>,
     /// The result of forming a cluster, until a caller has received it.
     formed: tokio::sync::Mutex<Option<NewCluster>>,
-    tasks: Mutex<JoinSet<()>>,
     /// The reason, once a part has failed permanently.
     failed: watch::Sender<Option<String>>,
     /// How far the data plane has sent the audit log.
     audit_delivered: watch::Sender<AuditPositions>,
+    /// The records that the data plane must send.
+    audit_log: watch::Sender<AuditLog>,
     floating: Arc<floating_ips::Outputs>,
+    clock_offsets: GaugeVec,
+    doctor: Arc<Doctor>,
+    notifier: Arc<Notifier>,
+    rollouts: Arc<Rollouts>,
 }
 
 /// Runs a node until it receives a signal to stop. Its parts add their metrics to `registry`.
@@ -62,7 +70,7 @@ pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry
     let ControlFlow::Continue(storage) = opened else { return Ok(()) };
     let (runner, collector) =
         start::start(settings, catalog, registry, descriptors, storage, identity).await?;
-    runner.spawn_until_stop(hangup::follow(runner.node.clone(), hangups));
+    runner.node.tasks.spawn(hangup::follow(runner.node.clone(), hangups));
     // Sending blocks while systemd does not read its socket.
     tokio::task::spawn_blocking(|| {
         if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
@@ -73,7 +81,6 @@ pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry
     let result = runner.serve().await;
 
     runner.node.set_phase(Phase::Draining);
-    runner.node.announce().await;
     tokio::select! {
         () = runner.stop(collector) => tracing::info!("stopped"),
         () = shutdown_signal() => tracing::warn!("stopped immediately after a second signal"),
@@ -123,7 +130,8 @@ impl Runner {
         let node = &self.node;
         let _ = node.with_gateway(Gateway::announce_end);
         let announcing = async {
-            if let Some(member) = &*node.member.read().await {
+            if let Some(member) = node.member.get() {
+                node.announce(&member);
                 member.announce_drain().await;
             }
         };
@@ -139,9 +147,12 @@ impl Runner {
         tokio::join!(Box::pin(announcing), draining);
         // The last minute is stored once all workers have ended.
         write_to_disk("save the traffic statistics", move || drop(collector.join())).await;
-        traffic::hand_over_before_stop(&node.traffic, &node.member).await;
-        node.stop.cancel();
-        if let Some(member) = node.member.write().await.take() {
+        if let Some(member) = node.member.get() {
+            traffic::hand_over_before_stop(&node.traffic, &member).await;
+        }
+        // Open admin requests still need the member. But a slow client must not delay the handover.
+        let _ = tokio::time::timeout(admin::STOP_GRACE, node.tasks.stop()).await;
+        if let Some(member) = node.member.replace(None) {
             let (view, data) = (member.limits.clone(), node.settings.data.clone());
             write_to_disk("save the counts of rate limits", move || view.save_windows(&data)).await;
             quotas::report_last(&member.consensus, &member.limits).await;
@@ -151,33 +162,8 @@ impl Runner {
             }
             Box::pin(member.stop()).await;
         }
-        let mut tasks = std::mem::take(&mut *self.tasks.lock());
-        while tasks.join_next().await.is_some() {}
+        node.tasks.stop().await;
         let socket = node.socket_path();
         write_to_disk("remove its socket", move || drop(std::fs::remove_file(socket))).await;
-    }
-
-    /// Spawns a task that handles shutdown itself. The node waits for the task to finish.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().spawn(task);
-    }
-
-    /// Runs a task, and cancels it when the node stops.
-    fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let (stop, task) = (self.node.stop.clone(), Box::pin(task));
-        self.spawn(async move {
-            stop.run_until_cancelled(task).await;
-        });
-    }
-
-    /// Like [`Self::spawn_until_stop`], and starts the task again after a panic.
-    fn spawn_restarted<F>(&self, start: impl Fn(&Arc<Node>) -> F + Send + Sync + 'static)
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let node = self.node.clone();
-        self.spawn_until_stop(async move {
-            panics::restart(|| start(&node)).await;
-        });
     }
 }

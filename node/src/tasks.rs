@@ -1,4 +1,4 @@
-//! Background tasks. Each takes the handles that it needs, and `run` starts it.
+//! Background tasks. `run` starts them with the member.
 
 pub(crate) mod acme;
 pub(crate) mod audit_log;

@@ -124,7 +124,7 @@ async fn liveness(_: Arc<Node>, _: Call<CheckLiveness>) -> Answer<ProbeResult> {
 }
 
 async fn readiness(node: Arc<Node>, _: Call<CheckReadiness>) -> Answer<ProbeResult> {
-    node.ready().await.map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why))?;
+    node.ready().map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why))?;
     reply::json(&ProbeResult { status: "ready".to_owned() })
 }
 

@@ -13,8 +13,6 @@ pub(super) mod reply;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use tokio::sync::RwLockReadGuard;
-
 use self::connections::Permit;
 pub(super) use self::{
     access::Caller,
@@ -24,7 +22,7 @@ pub(super) use self::{
 use crate::{cluster::member::Member, node::Node};
 
 /// The grace period for in-flight requests at shutdown.
-pub(super) const STOP_GRACE: Duration = Duration::from_secs(1);
+pub(crate) const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// The origin of a request.
 #[derive(Clone)]
@@ -50,8 +48,7 @@ impl Origin {
 
 impl Node {
     /// Returns the membership of this node, or the refusal for a node that is in no cluster.
-    pub(super) async fn member(&self) -> Result<RwLockReadGuard<'_, Member>, Refusal> {
-        RwLockReadGuard::try_map(self.member.read().await, Option::as_ref)
-            .map_err(|_| Refusal::not_in_cluster())
+    pub(super) async fn member(&self) -> Result<Arc<Member>, Refusal> {
+        self.member.get().ok_or_else(Refusal::not_in_cluster)
     }
 }

@@ -9,18 +9,17 @@ use gateway::Registry;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
-use raft::Consensus;
 
 use super::{Content, folder::Folder};
 use crate::{
-    cluster::member::Membership,
+    cluster::member::Member,
     settings::Settings,
     traffic::{self, Traffic},
 };
 
 /// The maximum time between two looks at the directory, also after a failure.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// How often a node that is not a member checks whether it has become one.
+/// How often a node without the state of a cluster checks whether it has it now.
 const MEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a leader before it backs up the state with which it has started.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,7 +80,7 @@ impl BackupStatus {
 pub(crate) struct Scheduler<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) status: &'a BackupStatus,
-    pub(crate) member: &'a Membership,
+    pub(crate) member: &'a Member,
     pub(crate) traffic: &'a Arc<Traffic>,
 }
 
@@ -97,24 +96,21 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Waits until the node is a member, and has the changes that it has missed. Otherwise its first
+    /// Waits until the node has the state, and the changes that it has missed. Otherwise its first
     /// backup would lack them for a whole `backup_every`. A removed node learns of its removal here.
     async fn catch_up(&self) {
-        loop {
-            if let Some(consensus) = self.consensus().await {
-                // Backups need no quorum.
-                let _ = Box::pin(consensus.read_barrier(CATCH_UP_TIMEOUT)).await;
-                return;
-            }
+        while !self.may_back_up() {
             tokio::time::sleep(MEMBER_INTERVAL).await;
         }
+        // Backups need no quorum.
+        let _ = Box::pin(self.member.consensus.read_barrier(CATCH_UP_TIMEOUT)).await;
     }
 
     /// Returns the time until the next backup is due.
     async fn back_up_if_due(&self, path: &Path) -> anyhow::Result<Duration> {
         let (every, keep) = (self.settings.backup_every, self.settings.backup_keep);
         let now = Timestamp::from_second(i64::try_from(clock::unix_s())?)?;
-        let Some(folder) = self.folder(path).await else { return Ok(MEMBER_INTERVAL) };
+        let Some(folder) = self.folder(path) else { return Ok(MEMBER_INTERVAL) };
         let scanned = folder.clone();
         let backups = self.status.run_blocking(SCAN_TIMEOUT, move || scanned.scan(now)).await?;
         let mut newest_s = backups.last().map_or(0, |(time, _)| time.as_second());
@@ -135,20 +131,17 @@ impl Scheduler<'_> {
     }
 
     /// Returns `None` if the node must write no backups.
-    async fn folder(&self, path: &Path) -> Option<Folder> {
-        let cluster = self.consensus().await?.cluster().borrow().clone();
-        let me = self.member.read().await.as_ref()?.identity.node_id;
-        let name = &self.settings.name;
+    fn folder(&self, path: &Path) -> Option<Folder> {
+        let cluster = self.member.consensus.cluster().borrow().clone();
+        let (me, name) = (self.member.identity.node_id, &self.settings.name);
         let is_name_taken = cluster.nodes.iter().any(|(id, node)| *id < me && node.name == *name);
-        Some(Folder::new(path, name, me, is_name_taken))
+        self.may_back_up().then(|| Folder::new(path, name, me, is_name_taken))
     }
 
-    /// Returns `None` if the node has not received the state of a cluster yet, or was removed.
-    async fn consensus(&self) -> Option<Consensus> {
-        let member = self.member.read().await;
-        let consensus = member.as_ref()?.consensus.clone();
-        let has_state = consensus.cluster().borrow().founding.is_some();
-        (has_state && !consensus.was_removed_itself()).then_some(consensus)
+    /// False if the node has not received the state of a cluster yet, or was removed.
+    fn may_back_up(&self) -> bool {
+        let has_state = self.member.consensus.cluster().borrow().founding.is_some();
+        has_state && !self.member.consensus.was_removed_itself()
     }
 
     /// Collects the same content as `gwctl cluster backup --stale`. Returns `None` if the node was
@@ -160,8 +153,10 @@ impl Scheduler<'_> {
         // Boxed, because the future is large.
         let exported = Box::pin(traffic::backup::export(self.traffic, self.member, data, wait_max)).await;
         let traffic = exported.context("collect the traffic statistics")?;
-        let Some(consensus) = self.consensus().await else { return Ok(None) };
-        let state = consensus.backup().await.context("copy the state")?;
+        if !self.may_back_up() {
+            return Ok(None);
+        }
+        let state = self.member.consensus.backup().await.context("copy the state")?;
         Ok(Some(Content { traffic, state }))
     }
 }

@@ -30,11 +30,7 @@ use base::clock;
 use gateway::Registry;
 use model::{NodeId, cluster::Cluster, usage::NodeProcess};
 use parking_lot::Mutex;
-use tokio::{
-    net::UdpSocket,
-    sync::{oneshot, watch},
-    task::JoinHandle,
-};
+use tokio::{net::UdpSocket, sync::watch};
 
 pub(crate) use self::{
     confirm::Ask,
@@ -72,8 +68,8 @@ pub(crate) struct Gossip {
     port: Arc<GossipSocket>,
     closed: watch::Receiver<Option<String>>,
     address: SocketAddr,
-    stop: oneshot::Sender<()>,
-    task: JoinHandle<()>,
+    /// Stops the task when it sends or is dropped. The task holds the only receiver.
+    stop: watch::Sender<()>,
 }
 
 impl Gossip {
@@ -115,12 +111,12 @@ impl Gossip {
         let mut exchange = Box::pin(starting).await?;
         let known = exchange.known.clone();
         let (closing, closed) = watch::channel(None);
-        let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(async move {
+        let (stop, mut stopped) = watch::channel(());
+        tokio::spawn(async move {
             let failure = tokio::select! {
                 // The reader needs the members for its first heartbeats.
                 biased;
-                _ = stopped => None,
+                _ = stopped.changed() => None,
                 () = directory.keep_updated() => None,
                 error = reader.run() => Some(error.to_string()),
                 why = exchange.run() => Some(why),
@@ -131,7 +127,7 @@ impl Gossip {
             }
             exchange.stop().await;
         });
-        Ok(Self { announced, known, port, closed, address, stop, task })
+        Ok(Self { announced, known, port, closed, address, stop })
     }
 
     /// Announces new facts about this node. Others receive them within a few hundred milliseconds.
@@ -169,11 +165,10 @@ impl Gossip {
         self.closed.clone()
     }
 
-    /// Stops gossiping.
-    pub(crate) async fn leave(self) {
-        // An error means that the task has already ended, and has logged why.
-        let _ = self.stop.send(());
-        let _ = self.task.await;
+    /// Stops gossiping, and waits for the task.
+    pub(crate) async fn leave(&self) {
+        self.stop.send_replace(());
+        self.stop.closed().await;
     }
 }
 

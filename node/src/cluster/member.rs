@@ -1,4 +1,4 @@
-//! A member of a cluster: Raft, the peer port, gossip, and the tasks that stop with them.
+//! A member of a cluster: Raft, the peer port and gossip.
 
 use std::{
     sync::Arc,
@@ -6,7 +6,8 @@ use std::{
 };
 
 use anyhow::Context;
-use futures::{FutureExt, future::join_all};
+use arc_swap::ArcSwapOption;
+use futures::future::join_all;
 use model::{
     NodeId, Revision,
     cluster::{Cluster, ClusterChange, Presence},
@@ -16,8 +17,7 @@ use policy::cluster::ANSWER_TIMEOUT;
 use raft::{Consensus, OnRefusal, Storage};
 use tokio::{
     net::{TcpListener, UdpSocket},
-    sync::{RwLock, watch},
-    task::JoinSet,
+    sync::watch,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -32,14 +32,32 @@ use super::{
 };
 use crate::{
     auth_failures::{AuthFailures, PEER_PORT},
+    background::{self, Tasks},
     identity::NodeIdentity,
     os::descriptors::Descriptors,
     settings::Settings,
 };
 
-/// The member, while this node is in a cluster. The member can't stop while a reader holds the
-/// lock.
-pub(crate) type Membership = Arc<RwLock<Option<Member>>>;
+/// The member, while this node is in a cluster. A process becomes a member at most once, and stays
+/// one until it stops. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Membership(Arc<ArcSwapOption<Member>>);
+
+impl Membership {
+    pub(crate) fn get(&self) -> Option<Arc<Member>> {
+        self.0.load_full()
+    }
+
+    /// Like [`Self::get`], with an error for the asking node.
+    pub(crate) fn require(&self) -> Result<Arc<Member>, &'static str> {
+        self.get().ok_or("the node is in no cluster")
+    }
+
+    /// Sets or removes the member, and returns the previous one.
+    pub(crate) fn replace(&self, member: Option<Arc<Member>>) -> Option<Arc<Member>> {
+        self.0.swap(member)
+    }
+}
 
 /// The peer port: Raft and joining over TCP, gossip over UDP.
 pub(crate) struct PeerPort {
@@ -68,13 +86,11 @@ pub(crate) struct Member {
     pub(crate) since: Instant,
     /// Identifies this run of the process.
     pub(crate) boot: LocalBoot,
-    /// The reason, once a task of the member has failed permanently.
-    pub(crate) failed: watch::Sender<Option<String>>,
     pub(crate) responders: Responders,
     /// Cancelled when the node begins to shut down.
     pub(crate) draining: CancellationToken,
-    stop: CancellationToken,
-    tasks: JoinSet<()>,
+    /// Serves the peer port, which closes last.
+    server: Tasks,
 }
 
 /// The parts of the node that a member uses.
@@ -114,17 +130,18 @@ impl Member {
         let checks = Arc::new(Checks::new(context.catalog));
         let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
         consensus.follow_installed(context.installed.clone());
-        let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
+        let server = Tasks::default();
         let boot = gossip::record_start(&context.settings.data)?;
         let joining = (context.auth_failures.clone(), context.settings.join_secret.clone());
         let (installed, responders) = (context.installed, context.responders.clone());
         let routes =
             peer_service::routes(&consensus, &identity, boot.clone(), installed, responders, joining);
-        let (serving, stopping) = (consensus.clone(), stop.clone());
+        let (serving, stopping) = (consensus.clone(), server.stopping().clone());
         let auth_failures = context.auth_failures.clone();
         let on_refusal: OnRefusal =
             Arc::new(move |address, reason| auth_failures.refuse(PEER_PORT, address, None, reason));
-        tasks.spawn(async move { serving.serve(port.tcp, &tls, routes, on_refusal, stopping).await });
+        server
+            .spawn_graceful(async move { serving.serve(port.tcp, &tls, routes, on_refusal, stopping).await });
         if let Some(form) = form {
             let address = context.facts.advertise.clone();
             consensus.form(&address, form).await.context("form the cluster")?;
@@ -158,18 +175,24 @@ impl Member {
             limits,
             since: Instant::now(),
             boot,
-            failed: watch::Sender::new(None),
             responders: context.responders,
             draining: CancellationToken::new(),
-            stop,
-            tasks,
+            server,
         })
     }
 
-    /// Runs a task, and cancels it when the member stops.
-    pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = self.stop.clone().run_until_cancelled_owned(Box::pin(task));
-        self.tasks.spawn(task.map(drop));
+    /// Returns the term if this node is the leader and has a quorum.
+    pub(crate) fn leading_term(&self) -> Option<u64> {
+        self.consensus.status().leading_term()
+    }
+
+    /// Runs `round` at intervals while this node leads: see [`background::while_leader`].
+    pub(crate) async fn while_leader<S: Default, F: Future<Output = S>>(
+        &self,
+        interval: impl Fn() -> Duration,
+        round: impl Fn(S) -> F,
+    ) {
+        background::while_leader(|| self.leading_term(), interval, round).await;
     }
 
     /// Returns the newest revision that this node or the leader has applied. The revisions of other
@@ -235,15 +258,11 @@ impl Member {
 
     /// Waits until a component fails permanently, and returns the reason. The process must then
     /// exit.
-    pub(crate) fn failure(&self) -> impl Future<Output = String> + use<> {
+    pub(crate) async fn failure(&self) -> String {
         let (mut consensus, mut gossip) = (self.consensus.fatal(), self.gossip.failed());
-        let mut other = self.failed.subscribe();
-        async move {
-            tokio::select! {
-                why = first_reason(&mut consensus) => format!("consensus has stopped: {why}"),
-                why = first_reason(&mut other) => why,
-                why = first_reason(&mut gossip) => format!("gossip has stopped: {why}"),
-            }
+        tokio::select! {
+            why = first_reason(&mut consensus) => format!("consensus has stopped: {why}"),
+            why = first_reason(&mut gossip) => format!("gossip has stopped: {why}"),
         }
     }
 
@@ -272,18 +291,17 @@ impl Member {
 
     /// Hands over the vote and the leadership, leaves gossip, and stops. Acknowledged writes are
     /// already on the disk.
-    pub(crate) async fn stop(mut self) {
+    pub(crate) async fn stop(&self) {
         self.draining.cancel();
         if let Err(error) = self.consensus.announce(Presence::Stopped).await {
             tracing::warn!(%error, "the cluster has not confirmed the shutdown, and may treat it like a crash");
         }
-        if let Err(error) = self.consensus.shutdown().await {
+        if let Err(error) = self.consensus.clone().shutdown().await {
             tracing::warn!(%error, "consensus did not stop cleanly");
         }
         tracing::info!(dropped = ?self.gossip.dropped(), "leaving gossip");
         self.gossip.leave().await;
-        self.stop.cancel();
-        while self.tasks.join_next().await.is_some() {}
+        self.server.stop().await;
     }
 }
 

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::Node;
-use crate::cluster::questions::Question;
+use crate::cluster::{member::Member, questions::Question};
 
 /// The name of the file in the data directory.
 const FILE: &str = "dns-answers";
@@ -155,7 +155,7 @@ pub(super) async fn get_answers(node: Arc<Node>, question: GetDnsAnswers) -> Res
 }
 
 /// Gets addresses for the names that have none, after each change of the config and at intervals.
-pub(crate) async fn fill_missing(node: Arc<Node>) {
+pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
     let (mut installed, mut attempt) = (node.installed.clone(), 0_u32);
     loop {
         if node.dns.started.elapsed() < UNUSED_KEPT {
@@ -164,7 +164,7 @@ pub(crate) async fn fill_missing(node: Arc<Node>) {
         sleep(DELAY).await;
         let missing = node.dns.missing();
         if !missing.is_empty() {
-            ask_members(&node, &missing).await;
+            ask_members(&node, &member, &missing).await;
         }
         tokio::select! {
             Ok(()) = installed.changed() => attempt = 0,
@@ -173,9 +173,7 @@ pub(crate) async fn fill_missing(node: Arc<Node>) {
     }
 }
 
-async fn ask_members(node: &Node, missing: &[DnsQuery]) {
-    let member = node.member.read().await;
-    let Some(member) = member.as_ref() else { return };
+async fn ask_members(node: &Node, member: &Member, missing: &[DnsQuery]) {
     let mut is_answered = true;
     for names in missing.chunks(NAMES_MAX) {
         let question = GetDnsAnswers(names.iter().cloned().collect());

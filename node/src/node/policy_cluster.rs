@@ -9,22 +9,10 @@ use model::{
     api::{ExplainRequest, Explanation},
 };
 use policy::cluster::{Cluster, Members, questions::BoxError};
-use raft::{Consensus, Edit};
+use raft::Edit;
 
 use super::Node;
-use crate::{
-    cluster::{member::others, peer_service},
-    identity::NodeIdentity,
-};
-
-const NO_CLUSTER: &str = "the node is in no cluster";
-
-impl Node {
-    /// Returns the handles for calls to other members. A slow call with them does not delay a shutdown.
-    async fn handles(&self) -> Option<(Consensus, NodeIdentity)> {
-        self.member.read().await.as_ref().map(|member| (member.consensus.clone(), member.identity.clone()))
-    }
-}
+use crate::cluster::{member::others, peer_service};
 
 #[async_trait::async_trait]
 impl Cluster for Node {
@@ -37,8 +25,7 @@ impl Cluster for Node {
     }
 
     async fn members(&self) -> Option<Members> {
-        let member = self.member.read().await;
-        let member = member.as_ref()?;
+        let member = self.member.get()?;
         let (me, peers) = (member.identity.node_id, member.gossip.peers());
         let reachable = peers.iter().filter(|peer| peer.health.is_reachable()).map(|peer| peer.node_id);
         Some(Members {
@@ -49,31 +36,33 @@ impl Cluster for Node {
     }
 
     async fn name_of(&self, node: NodeId) -> String {
-        let member = self.member.read().await;
-        member.as_ref().map_or_else(|| node.to_string(), |member| member.name_of(node))
+        self.member.get().map_or_else(|| node.to_string(), |member| member.name_of(node))
     }
 
     async fn send(&self, node: NodeId, question: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, BoxError> {
-        let (consensus, identity) = self.handles().await.ok_or(NO_CLUSTER)?;
-        if node != identity.node_id {
-            return Ok(peer_service::send(&consensus, &identity, node, question, timeout).await?);
+        let member = self.member.require()?;
+        if node != member.identity.node_id {
+            return Ok(
+                peer_service::send(&member.consensus, &member.identity, node, question, timeout).await?
+            );
         }
-        let answer = self.member.read().await.as_ref().ok_or(NO_CLUSTER)?.responders.respond(&question)?;
+        let answer = member.responders.respond(&question)?;
         Ok(tokio::time::timeout(timeout, answer).await??)
     }
 
     async fn change(&self, author: &str, ops: Vec<Op>, timeout: Duration) -> Result<Outcome, (Code, String)> {
-        let (consensus, _) = self.handles().await.ok_or((Code::Unavailable, NO_CLUSTER.to_owned()))?;
+        let member = self.member.require().map_err(|why| (Code::Unavailable, why.to_owned()))?;
         let edit = Edit { author: author.to_owned(), ops, ..Edit::default() };
-        consensus.change(edit, timeout).await.map_err(|error| (error.code(), error.to_string()))
+        member.consensus.change(edit, timeout).await.map_err(|error| (error.code(), error.to_string()))
     }
 
     async fn await_installed(&self, revision: Revision, timeout: Duration) {
-        let Some((consensus, identity)) = self.handles().await else { return };
+        let Some(member) = self.member.get() else { return };
+        let (consensus, identity) = (&member.consensus, &member.identity);
         let timeout = timeout + consensus.distance_allowance();
         let (nodes, mut installed) =
             (others(&consensus.cluster().borrow(), identity.node_id), self.installed.clone());
-        let ask = |node| peer_service::await_installed(&consensus, &identity, node, revision, timeout);
+        let ask = |node| peer_service::await_installed(consensus, identity, node, revision, timeout);
         let here = async { installed.wait_for(|installed| *installed >= revision).await.is_ok() };
         let _ = tokio::join!(tokio::time::timeout(timeout, here), join_all(nodes.into_iter().map(ask)));
     }

@@ -138,7 +138,7 @@ impl Question for PollTap {
 
 async fn poll_tap(node: Arc<Node>, question: PollTap) -> Result<Result<TapBatch, TapError>, String> {
     let PollTap { id, filter, takes, token_id } = question;
-    check_token(&node, &token_id).await?;
+    check_token(&node, &token_id)?;
     if takes {
         return Ok(node.with_gateway(|gateway| gateway.read_tap(&id, &filter))?.await);
     }
@@ -147,9 +147,8 @@ async fn poll_tap(node: Arc<Node>, question: PollTap) -> Result<Result<TapBatch,
 }
 
 /// Fails if an admin token was deleted. The asking node may have missed the deletion.
-async fn check_token(node: &Node, token_id: &str) -> Result<(), String> {
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or("the node is in no cluster")?;
+fn check_token(node: &Node, token_id: &str) -> Result<(), String> {
+    let member = node.member.require()?;
     let is_known =
         token_id.is_empty() || member.consensus.cluster().borrow().admin_tokens.contains_key(token_id);
     if is_known { Ok(()) } else { Err("the admin token is unknown".to_owned()) }

@@ -166,12 +166,15 @@ pub(super) async fn respond(
     (rollouts, node): (Arc<Rollouts>, Arc<Node>),
     GetGuardState(revision): GetGuardState,
 ) -> Result<NodeReport, String> {
-    let process = node.member.read().await.as_ref().ok_or("the node is in no cluster")?.process();
+    let member = node.member.require()?;
+    let (process, is_leader) = (member.process(), member.leading_term().is_some());
     let reading = node.traffic.run_blocking(move |traffic| {
         let is_serving = includes(&rollouts.served.borrow(), revision);
         let mut local = rollouts.local();
-        let left =
-            local.phase_end.filter(|(of, _)| *of == revision).map(|(_, end)| end - Instant::now().min(end));
+        let left = local
+            .phase_end
+            .filter(|(of, _)| is_leader && *of == revision)
+            .map(|(_, end)| end - Instant::now().min(end));
         NodeReport {
             process,
             is_serving,

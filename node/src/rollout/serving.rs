@@ -60,10 +60,9 @@ pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
 /// Returns the open change and this process, if this process is its first node and has not failed.
 fn own_first_phase(rollouts: &Rollouts, node: &Node, past: &Past) -> Option<(Revision, NodeProcess)> {
     let open = past.history.unconfirmed()?;
-    // The member is locked only while it starts or stops.
-    let me = open.first_node().filter(|first| {
-        node.member.try_read().is_ok_and(|member| member.as_ref().map(Member::process) == Some(*first))
-    })?;
+    let me = open
+        .first_node()
+        .filter(|first| node.member.get().is_some_and(|member| member.process() == *first))?;
     let has_failed = rollouts.local().fault.as_ref().is_some_and(|(revision, _)| *revision == open.revision);
     (!has_failed).then_some((open.revision, me))
 }
@@ -134,7 +133,7 @@ impl Question for AwaitServed {
 }
 
 pub(super) async fn await_served(node: Arc<Node>, _: AwaitServed) -> Result<(), String> {
-    let consensus = node.member.read().await.as_ref().ok_or("the node is in no cluster")?.consensus.clone();
+    let consensus = node.member.require()?.consensus.clone();
     let mut installed = node.with_gateway(Gateway::installed)?;
     let waiting = async {
         consensus.read_barrier(ANSWER_TIMEOUT).await.map_err(|error| error.to_string())?;

@@ -46,13 +46,13 @@ impl Runner {
     pub(super) async fn resume(self: &Arc<Self>, identity: NodeIdentity) -> anyhow::Result<()> {
         let forming = identity::read_file(&self.forming_file())?;
         let admin = self.admin_listener().await?;
-        self.become_member(identity.clone(), forming, admin, None).await?;
+        let member = self.become_member(identity.clone(), forming, admin, None).await?;
         identity::remove_file(&self.forming_file())?;
         if matches!(self.node.settings.bootstrap, Bootstrap::Auto) {
-            self.spawn_until_stop(rejoin::end_if_removed(self.node.clone(), self.failed.clone()));
+            self.node.tasks.spawn(rejoin::end_if_removed(self.node.clone(), member, self.failed.clone()));
         }
         let runner = self.clone();
-        self.spawn_until_stop(async move { runner.resume_init(&identity).await });
+        self.node.tasks.spawn(async move { runner.resume_init(&identity).await });
         Ok(())
     }
 
@@ -64,13 +64,13 @@ impl Runner {
                 socket = %self.node.socket_path().display(),
                 "in no cluster: gwctl cluster init, or gwctl cluster join"
             ),
-            Bootstrap::Init => self.spawn(async move {
+            Bootstrap::Init => self.node.tasks.spawn_graceful(async move {
                 if let Err(error) = runner.bootstrap_init().await {
                     runner.failed.send_replace(Some(format!("bootstrap init: {error:#}")));
                 }
             }),
-            Bootstrap::Join => self.spawn_until_stop(async move { runner.bootstrap_join().await }),
-            Bootstrap::Auto => self.spawn_until_stop(async move { runner.bootstrap_auto().await }),
+            Bootstrap::Join => self.node.tasks.spawn(async move { runner.bootstrap_join().await }),
+            Bootstrap::Auto => self.node.tasks.spawn(async move { runner.bootstrap_auto().await }),
         }
     }
 
@@ -129,7 +129,7 @@ impl Runner {
         let Some(secret) = &self.node.settings.join_secret else { return };
         let is_own = |node: &&String| Some(*node) == self.node.settings.advertise.as_ref();
         let is_first = nodes.first().as_ref().is_some_and(is_own);
-        while self.node.member.read().await.is_none() {
+        while self.node.member.get().is_none() {
             let (mut without_cluster, mut has_found_member) = (0, false);
             for address in nodes.iter().filter(|node| !is_own(node)) {
                 match self.accept(address, &Invitation::Secret(secret), None).await {

@@ -60,7 +60,7 @@ impl Formation for Runner {
     }
 
     async fn join(&self, address: &str, token: &str, advertise: Option<String>) -> Result<JoinResult, Error> {
-        if let Some(member) = &*self.node.member.read().await {
+        if let Some(member) = self.node.member.get() {
             member.consensus.ask_members().await;
             if member.consensus.was_removed_itself() {
                 let reason = format!(
@@ -121,7 +121,7 @@ impl Runner {
     }
 
     async fn form_alone(&self, advertise: Option<String>) -> Result<NewCluster, Error> {
-        if self.node.member.read().await.is_some() {
+        if self.node.member.get().is_some() {
             let reason = format!(
                 "this node is in a cluster already. If you have no admin token for it: gwctl --socket {} token create",
                 self.node.socket_path().display()
@@ -169,8 +169,7 @@ impl Runner {
         };
         let until = Instant::now() + FIRST_TOKEN_TIMEOUT;
         loop {
-            let member = self.node.member.read().await;
-            let Some(member) = &*member else { return Ok(String::new()) };
+            let Some(member) = self.node.member.get() else { return Ok(String::new()) };
             let timeout = Duration::from_secs(10);
             match member.consensus.cluster_change(change.clone(), "init", None, timeout).await {
                 Ok(_) => return Ok(token.text()),

@@ -1,13 +1,17 @@
 //! Makes the node a member of its cluster, and starts the tasks that only members run.
 
+use std::{sync::Arc, time::Duration};
+
 use anyhow::Context;
 use model::cluster::ClusterChange;
 use raft::Storage;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, sync::watch};
 
 use super::Runner;
 use crate::{
     admin,
+    background::restarted,
+    backup::schedule::Scheduler,
     cluster::{
         address,
         counters::Counters,
@@ -17,10 +21,19 @@ use crate::{
         member::{Member, MemberContext, PeerPort},
         questions::Responders,
     },
+    doctor, floating_ips,
     identity::{NodeIdentity, renew},
-    node::Node,
-    tasks::{acme, audit_log, clocks, expiry, lease, listing::Listing, quotas, rotation, windows::CatchUp},
+    node::{Node, dns},
+    notify, rollout,
+    tasks::{
+        acme, audit_log, certificates, clocks, drains, expiry, lease, listing::Listing, quotas, rotation,
+        windows,
+    },
+    traffic,
 };
+
+/// How often this node announces its state by gossip.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The parts that a [`Member`] takes over when the node is in a cluster.
 pub(super) struct MemberParts {
@@ -40,7 +53,7 @@ impl Runner {
         form: Option<ClusterChange>,
         admin: TcpListener,
         advertise: Option<String>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Arc<Member>> {
         let (node, settings) = (&self.node, &self.node.settings);
         let tls = identity.admin_tls()?;
         let parts = self.member_parts.lock().await.take().context("this node is in a cluster already")?;
@@ -55,36 +68,71 @@ impl Runner {
             self.failed.send_replace(Some(format!("become a member: {error:#}")));
         })?;
         tracing::info!(id = %member.identity.node_id, cluster = %member.identity.cluster_id, "in the cluster");
-        let (failure, failed) = (member.failure(), self.failed.clone());
-        self.spawn_until_stop(async move {
-            failed.send_replace(Some(failure.await));
-        });
-        let delivered = self.audit_delivered.subscribe();
-        self.spawn_until_stop(audit_log::commit_progress(member.consensus.clone(), delivered));
-        if let Some(secret) = settings.join_secret.clone() {
-            self.spawn_until_stop(join::keep_invitation(member.consensus.clone(), secret));
-        }
+        let member = Arc::new(member);
+        node.member.replace(Some(member.clone()));
+        self.spawn_essential_tasks(&member);
+        self.spawn_restarted_tasks(&member);
         let tls = match settings.admin_certificate.clone() {
             Some(name) => admin::with_public_certificate(&tls, name, member.consensus.config()),
             None => tls,
         };
-        if let Some(size) = settings.cluster_size {
-            let (consensus, after) = (member.consensus.clone(), settings.remove_after);
-            self.spawn_until_stop(join::remove_surplus(consensus, size, after));
+        node.tasks.spawn_graceful(admin::serve_tls(node.clone(), admin, tls, node.stopping().clone()));
+        Ok(member)
+    }
+
+    /// Starts the tasks whose panic aborts the process.
+    fn spawn_essential_tasks(&self, member: &Arc<Member>) {
+        let (node, tasks, consensus) = (&self.node, &self.node.tasks, &member.consensus);
+        tasks.spawn(keep_listed(node.clone(), member.clone(), self.failed.clone()));
+        tasks.spawn(announce(node.clone(), member.clone()));
+        tasks.spawn(renew::keep_renewed(member.identity.clone(), consensus.cluster()));
+        tasks.spawn(lease::renew_periodically(consensus.clone(), node.installed.clone(), node.lease.clone()));
+        tasks.spawn(clocks::keep_time(member.clone(), node.clocks.clone(), self.clock_offsets.clone()));
+        tasks.spawn(quotas::report_periodically(member.clone(), node.clocks.subscribe()));
+        tasks.spawn(quotas::follow(consensus.usage(), member.limits.clone()));
+        tasks.spawn(windows::catch_up(member.clone(), node.settings.data.clone(), node.clocks.subscribe()));
+        tasks.spawn(audit_log::publish(member.clone(), self.audit_log.clone(), self.audit_delivered.clone()));
+        tasks.spawn(audit_log::commit_progress(consensus.clone(), self.audit_delivered.subscribe()));
+        if let Some(secret) = node.settings.join_secret.clone() {
+            tasks.spawn(join::keep_invitation(member.clone(), secret));
         }
+        if let Some(size) = node.settings.cluster_size {
+            tasks.spawn(join::remove_surplus(member.clone(), size, node.settings.remove_after));
+        }
+    }
+
+    /// Starts the tasks that restart after a panic. They read the config, and one config must not
+    /// crash all nodes, or each new leader.
+    fn spawn_restarted_tasks(&self, member: &Arc<Member>) {
+        let (tasks, both) = (&self.node.tasks, &(self.node.clone(), member.clone()));
+        let (outputs, rollouts) = (self.floating.clone(), self.rollouts.clone());
+        let (doctor, notifier) = (self.doctor.clone(), self.notifier.clone());
+        tasks.spawn(restarted(member, certificates::watch));
+        tasks.spawn(restarted(member, rollout::lead_canaries));
+        tasks.spawn(restarted(member, move |member| rollout::lead_guards(rollouts.clone(), member)));
+        tasks.spawn(restarted(both, move |(node, member)| floating_ips::run(outputs.clone(), node, member)));
+        tasks.spawn(restarted(both, move |(node, member)| doctor::watch(doctor.clone(), node, member)));
+        tasks.spawn(restarted(both, move |(node, member)| notify::run(notifier.clone(), node, member)));
+        tasks.spawn(restarted(both, |(node, member)| dns::fill_missing(node, member)));
+        tasks.spawn(restarted(both, |(node, member)| expire_drains(node, member)));
+        tasks.spawn(restarted(both, |(node, member)| write_backups(node, member)));
+        tasks.spawn(restarted(both, |(node, member)| traffic::keep_copies(node.traffic.clone(), member)));
+        tasks.spawn(restarted(both, |(node, member)| {
+            expiry::remove_periodically(member, node.clocks.subscribe())
+        }));
+        tasks.spawn(restarted(both, |(node, member)| {
+            rotation::rotate_periodically(member, node.catalog.clone(), node.clocks.subscribe())
+        }));
         let handles = acme::Handles {
             consensus: member.consensus.clone(),
-            cluster: node.clone(),
-            connector: node.settings.options.connector(),
+            cluster: self.node.clone(),
+            connector: self.node.settings.options.connector(),
         };
-        *node.member.write().await = Some(member);
-        self.spawn_restarted(move |_| acme::order_and_renew(handles.clone()));
-        self.spawn(admin::serve_tls(node.clone(), admin, tls, node.stop.clone()));
-        Ok(())
+        tasks.spawn(restarted(&handles, acme::order_and_renew));
     }
 }
 
-/// Starts consensus, gossip, and the tasks that stop with them.
+/// Starts consensus, the peer port and gossip.
 async fn start_member(
     node: &Node,
     parts: MemberParts,
@@ -92,7 +140,6 @@ async fn start_member(
     form: Option<ClusterChange>,
 ) -> anyhow::Result<Member> {
     let MemberParts { storage, port, counters, health, responders } = parts;
-    let clock_gauge = clocks::register_metric(&node.registry).context("metrics of clocks")?;
     let context = MemberContext {
         counters,
         health,
@@ -106,46 +153,43 @@ async fn start_member(
         facts: Facts { certificate_expires_at_ms: identity.certificate_expires_at_ms(), ..node.facts(None) },
         descriptors: node.descriptors,
     };
-    let mut member = Member::start(storage, identity.clone(), port, form, context).await?;
+    Member::start(storage, identity, port, form, context).await
+}
 
-    let (consensus, me) = (member.consensus.clone(), identity.node_id);
-    member.spawn(renew::keep_renewed(identity.clone(), consensus.cluster()));
-    member.spawn(lease::renew_periodically(consensus.clone(), node.installed.clone(), node.lease.clone()));
-    member.spawn(clocks::keep_time(
-        consensus.clone(),
-        identity.clone(),
-        node.clocks.clone(),
-        member.limits.clone(),
-        clock_gauge,
-    ));
-    member.spawn(quotas::report_periodically(
-        consensus.clone(),
-        member.limits.clone(),
-        node.clocks.subscribe(),
-    ));
-    member.spawn(quotas::follow(consensus.usage(), member.limits.clone()));
-    let catch_up = CatchUp {
-        consensus: consensus.clone(),
-        identity: identity.clone(),
-        view: member.limits.clone(),
-        data: node.settings.data.clone(),
+/// Keeps the node's entry in the list of members up to date until the node drains. Sends the reason
+/// to `failed` once the member has failed permanently, or has a duplicate.
+async fn keep_listed(node: Arc<Node>, member: Arc<Member>, failed: watch::Sender<Option<String>>) {
+    let listing = Listing { member: member.clone(), info: node.info(node.advertised()) };
+    let why = tokio::select! {
+        why = member.failure() => why,
+        Some(duplicate) = member.draining.run_until_cancelled(Box::pin(listing.keep_updated())) => duplicate.to_string(),
     };
-    member.spawn(catch_up.run(node.clocks.subscribe()));
-    // The leader's tasks restart after a panic. Otherwise one config would crash each new leader.
-    let (leader, time) = (consensus.clone(), node.clocks.subscribe());
-    member.spawn(panics::restart(move || expiry::remove_periodically(leader.clone(), time.clone(), me)));
-    let (leader, catalog, time) = (consensus.clone(), node.catalog.clone(), node.clocks.subscribe());
-    member.spawn(panics::restart(move || {
-        rotation::rotate_periodically(leader.clone(), catalog.clone(), time.clone(), me)
-    }));
-    let (cluster, failed) = (consensus.cluster(), member.failed.clone());
-    let listing =
-        Listing { consensus, identity, boot: member.boot.clone(), info: node.info(node.advertised()) };
-    let updating = member.draining.clone().run_until_cancelled_owned(Box::pin(listing.keep_updated(cluster)));
-    member.spawn(async move {
-        if let Some(duplicate) = updating.await {
-            failed.send_replace(Some(duplicate.to_string()));
+    failed.send_replace(Some(why));
+}
+
+/// Ends the drains of addresses that have left their upstream.
+async fn expire_drains(node: Arc<Node>, member: Arc<Member>) {
+    let is_missing = |upstream: &model::Name, address: &str| {
+        node.with_gateway(|gateway| gateway.find_targets(Some(upstream), Some(address)).targets) == Ok(0)
+    };
+    drains::expire(&member, is_missing).await;
+}
+
+/// Writes the scheduled backups.
+async fn write_backups(node: Arc<Node>, member: Arc<Member>) {
+    let Node { settings, backups, traffic, .. } = &*node;
+    Scheduler { settings, status: backups, member: &member, traffic }.run().await;
+}
+
+/// Announces the state of the node at intervals, and after each installed revision.
+async fn announce(node: Arc<Node>, member: Arc<Member>) {
+    let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
+    let mut installed = node.installed.clone();
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            changed = installed.changed() => if changed.is_err() { return },
         }
-    });
-    Ok(member)
+        node.announce(&member);
+    }
 }

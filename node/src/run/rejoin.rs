@@ -8,7 +8,7 @@ use anyhow::Context;
 use model::NodeId;
 use tokio::sync::watch;
 
-use crate::{identity, node::Node, traffic};
+use crate::{cluster::member::Member, identity, node::Node, traffic};
 
 /// The marker, with the id of the removed member.
 const MARKER_FILE: &str = "removed.json";
@@ -21,11 +21,13 @@ const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Shuts the node down if it learns of its removal before a quorum has confirmed its membership. A
 /// node that is removed later keeps running, so that `gwctl cluster leave` does not undo itself.
-pub(super) async fn end_if_removed(node: Arc<Node>, failed: watch::Sender<Option<String>>) {
+pub(super) async fn end_if_removed(
+    node: Arc<Node>,
+    member: Arc<Member>,
+    failed: watch::Sender<Option<String>>,
+) {
     while node.lease.age().is_none() {
-        if let Some(member) = &*node.member.read().await
-            && member.consensus.was_removed_itself()
-        {
+        if member.consensus.was_removed_itself() {
             let marker = node.settings.data.join(MARKER_FILE);
             let reason = match identity::write_file(&marker, &member.identity.node_id) {
                 Ok(()) => {

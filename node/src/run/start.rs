@@ -5,7 +5,6 @@ use std::{
     ops::ControlFlow,
     sync::{Arc, OnceLock, Weak, atomic::AtomicU8},
     thread::JoinHandle,
-    time::Duration,
 };
 
 use anyhow::Context;
@@ -13,13 +12,13 @@ use gateway::{Catalog, Gateway, Registry};
 use parking_lot::Mutex;
 use raft::Storage;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::{Runner, bootstrap, member::MemberParts, outage};
 use crate::{
     admin,
     auth_failures::AuthFailures,
-    backup::schedule::{BackupStatus, Scheduler},
+    background::{Tasks, restarted},
+    backup::schedule::BackupStatus,
     cluster::{
         clocks::{self, Clocks},
         counters::{self, Counters},
@@ -38,13 +37,10 @@ use crate::{
     os::{data_dir, descriptors::Descriptors},
     rollout::{self, Rollouts},
     settings::Settings,
-    tasks::{acme, audit_log, certificates, drains, purges},
+    tasks::{self, acme, purges},
     tokens,
     traffic::{self, Traffic},
 };
-
-/// How often this node announces its state by gossip.
-const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The maximum number of rate limit keys that nodes count together. For any other key, each node
 /// gets an equal part of the limit.
@@ -95,6 +91,7 @@ pub(super) async fn start(
     let auth_failures = Arc::new(AuthFailures::new(&registry).context("metrics of logins")?);
     let refusals = Refusals::new(&registry).context("metrics of the admin API")?;
     let backups = BackupStatus::new(&registry).context("metrics of backups")?;
+    let clock_offsets = tasks::clocks::register_metric(&registry).context("metrics of clocks")?;
     let doctor = Arc::new(Doctor::new(&registry).context("metrics of problems")?);
     let notifier = Arc::new(Notifier::new(doctor.clone(), &settings.data));
 
@@ -157,7 +154,7 @@ pub(super) async fn start(
             advertised: OnceLock::new(),
             phase: AtomicU8::new(Phase::Starting as u8),
             formation: Weak::<Runner>::clone(runner),
-            stop: CancellationToken::new(),
+            tasks: Tasks::default(),
         });
         let control = node.catalog.connect(&policy_state, &(node.clone() as _));
         let mut responders = control.responders;
@@ -177,49 +174,34 @@ pub(super) async fn start(
             node,
             member_parts: tokio::sync::Mutex::new(Some(parts)),
             formed: tokio::sync::Mutex::default(),
-            tasks: Mutex::default(),
             failed: watch::Sender::new(None),
             audit_delivered,
-            floating: floating.clone(),
+            audit_log,
+            floating,
+            clock_offsets,
+            doctor,
+            notifier: notifier.clone(),
+            rollouts: rollouts.clone(),
         }
     });
-    let node = &runner.node;
-    runner.spawn(async move {
-        // This task ends with the gateway.
+    let (node, tasks) = (&runner.node, &runner.node.tasks);
+    tasks.spawn(async move {
         while newest.changed().await.is_ok() {
             install.send_replace(newest.borrow_and_update().revision);
         }
     });
-    let serving = rollouts.clone();
-    runner.spawn_restarted(move |node| rollout::serve(serving.clone(), node.clone()));
+    tasks.spawn(restarted(node, move |node| rollout::serve(rollouts.clone(), node)));
     let socket = data_dir::listen(&node.socket_path())?;
-    runner.spawn(admin::serve_socket(node.clone(), socket, node.stop.clone()));
+    tasks.spawn_graceful(admin::serve_socket(node.clone(), socket, node.stopping().clone()));
     match identity {
         Some(identity) => runner.resume(identity).await?,
         None => runner.bootstrap(),
     }
 
-    runner.spawn_until_stop(announce(node.clone()));
-    runner.spawn_restarted(move |node| floating_ips::run(floating.clone(), node.clone()));
-    runner.spawn_restarted(|node| dns::keep_stored(node.clone()));
-    runner.spawn_restarted(|node| dns::fill_missing(node.clone()));
-    runner.spawn_restarted(|node| certificates::watch(node.member.clone()));
-    runner.spawn_restarted(|node| expire_drains(node.clone()));
-    runner.spawn_restarted(|node| write_backups(node.clone()));
-    runner.spawn_restarted(move |node| rollout::lead_guards(rollouts.clone(), node.clone()));
-    runner.spawn_restarted(|node| rollout::lead_canaries(node.clone()));
-    let storing = notifier.clone();
-    runner.spawn_restarted(move |node| notify::keep_stored(storing.clone(), node.clone()));
-    runner.spawn_restarted(move |node| notify::run(notifier.clone(), node.clone()));
-    runner.spawn_restarted(move |node| doctor::watch(doctor.clone(), node.clone()));
-    runner.spawn_until_stop(audit_log::publish(
-        node.member.clone(),
-        audit_log,
-        runner.audit_delivered.clone(),
-    ));
-    runner.spawn_restarted(|node| traffic::keep_copies(node.traffic.clone(), node.member.clone()));
-    runner.spawn_until_stop(purges::follow(purge_listeners, known_purges, purge));
-    policy_tasks.into_iter().for_each(|task| runner.spawn_until_stop(task));
+    tasks.spawn(restarted(node, dns::keep_stored));
+    tasks.spawn(restarted(node, move |node| notify::keep_stored(notifier.clone(), node)));
+    tasks.spawn(purges::follow(purge_listeners, known_purges, purge));
+    policy_tasks.into_iter().for_each(|task| tasks.spawn(task));
     Ok((runner, collector))
 }
 
@@ -253,31 +235,4 @@ fn log_listeners(gateway: &Gateway, storage: &Storage) {
         tracing::info!(%listener, %address, "serving clients of TCP routes");
     }
     tracing::info!(address = %gateway.address(), revision = %storage.config().borrow().revision, "serving clients");
-}
-
-/// Ends the drains of addresses that have left their upstream.
-async fn expire_drains(node: Arc<Node>) {
-    let is_missing = |upstream: &model::Name, address: &str| {
-        node.with_gateway(|gateway| gateway.find_targets(Some(upstream), Some(address)).targets) == Ok(0)
-    };
-    drains::expire(node.member.clone(), is_missing).await;
-}
-
-/// Writes the scheduled backups.
-async fn write_backups(node: Arc<Node>) {
-    let Node { settings, backups, member, traffic, .. } = &*node;
-    Scheduler { settings, status: backups, member, traffic }.run().await;
-}
-
-/// Announces the state of the node at intervals, and after each installed revision.
-async fn announce(node: Arc<Node>) {
-    let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
-    let mut installed = node.installed.clone();
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            changed = installed.changed() => if changed.is_err() { return },
-        }
-        node.announce().await;
-    }
 }

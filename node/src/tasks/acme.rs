@@ -25,7 +25,6 @@ use std::{sync::Arc, time::Duration};
 use base::clock;
 use gateway::{Challenges, outside::Connector};
 use model::orders::OrderChange;
-use raft::Role;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -67,8 +66,7 @@ pub(crate) async fn order_and_renew(handles: Handles) {
     let (mut schedule, accounts) = (Schedule::default(), Arc::new(Accounts::default()));
     let (mut jobs, mut caught_up_in) = (JoinSet::new(), None);
     loop {
-        let status = consensus.status();
-        let term = (status.role == Role::Leader).then_some(status.term);
+        let term = consensus.status().leading_term();
         // A new leader may not have applied the last attempts and waits yet.
         if term.is_some() && term != caught_up_in && consensus.read_barrier(INTERVAL).await.is_ok() {
             caught_up_in = term;

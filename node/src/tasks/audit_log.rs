@@ -1,14 +1,14 @@
 //! On the leader, passes the audit log to the data plane, which exports it to sinks, and replicates
 //! how far each sink has got (ADR 0099).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use gateway::{AuditLog, AuditPositions};
 use model::cluster::ClusterChange;
 use raft::{Consensus, History, Role};
 use tokio::sync::watch;
 
-use crate::cluster::member::Membership;
+use crate::cluster::member::Member;
 
 /// How often the node looks for new records.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -20,15 +20,13 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps `to` up to date. `delivered` has the positions of the data plane.
 pub(crate) async fn publish(
-    membership: Membership,
+    member: Arc<Member>,
     to: watch::Sender<AuditLog>,
     delivered: watch::Sender<AuditPositions>,
 ) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let history =
-            membership.read().await.as_ref().and_then(|member| history_if_leader(&member.consensus));
-        let history = history.unwrap_or_default();
+        let history = history_if_leader(&member.consensus).unwrap_or_default();
         let positions = history.delivered();
         delivered.send_if_modified(|own| {
             own.retain(|name, _| positions.contains_key(name));
@@ -75,6 +73,7 @@ pub(crate) async fn commit(consensus: &Consensus, sinks: AuditPositions) -> Resu
     Ok(())
 }
 
+/// A leader without a quorum counts too: it must still export the records that are committed.
 fn history_if_leader(consensus: &Consensus) -> Option<History> {
     (consensus.status().role == Role::Leader).then(|| consensus.past().history)
 }

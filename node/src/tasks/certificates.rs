@@ -1,13 +1,15 @@
 //! Warns about certificates that expire soon.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use base::clock;
 use gateway::CertificateInfo;
 use model::{Certificate, Config, Name, Objects};
 
-use crate::cluster::member::Membership;
+use crate::{background::every, cluster::member::Member};
 
+/// The time until the first check, in which a new member receives the config.
+const FIRST_DELAY: Duration = Duration::from_secs(10);
 /// The time between two checks.
 const INTERVAL: Duration = Duration::from_secs(12 * 3_600);
 /// The log warns about certificates that expire within this time, in seconds.
@@ -15,23 +17,20 @@ const EXPIRY_WARNING_S: u64 = 14 * 86_400;
 /// The maximum number of warnings per check.
 const WARNINGS_MAX: usize = 20;
 
-/// Checks the certificates at intervals, and once when the config of a cluster arrives.
-pub(crate) async fn watch(membership: Membership) {
-    let mut wait = Duration::from_secs(10);
-    loop {
-        tokio::time::sleep(wait).await;
-        wait = INTERVAL;
-        let config = match &*membership.read().await {
-            Some(member) => member.consensus.config().borrow().clone(),
-            None => continue,
-        };
-        let expiring = Expiries::default().expiring(&config, clock::unix_s());
-        for (name, days_left) in expiring.into_iter().take(WARNINGS_MAX) {
-            if days_left < 0 {
-                tracing::warn!(certificate = %name, "a certificate has expired: clients reject it");
-            } else {
-                tracing::warn!(certificate = %name, days_left, "a certificate expires soon");
-            }
+/// Checks the certificates at intervals.
+pub(crate) async fn watch(member: Arc<Member>) {
+    tokio::time::sleep(FIRST_DELAY).await;
+    every(|| INTERVAL, |()| warn(&member)).await;
+}
+
+async fn warn(member: &Member) {
+    let config = member.consensus.config().borrow().clone();
+    let expiring = Expiries::default().expiring(&config, clock::unix_s());
+    for (name, days_left) in expiring.into_iter().take(WARNINGS_MAX) {
+        if days_left < 0 {
+            tracing::warn!(certificate = %name, "a certificate has expired: clients reject it");
+        } else {
+            tracing::warn!(certificate = %name, days_left, "a certificate expires soon");
         }
     }
 }

@@ -12,17 +12,11 @@ use gateway::Registry;
 use model::NodeId;
 use policy::cluster::ANSWER_TIMEOUT;
 use prometheus::{GaugeVec, Opts};
-use raft::Consensus;
 use tokio::sync::watch;
 
-use crate::{
-    cluster::{
-        clocks::{ClockOffsets, Clocks, GetClock, Readings, Source, TOLERANCE_MS, Timekeeper},
-        counters::View,
-        member::others,
-        peer_service,
-    },
-    identity::NodeIdentity,
+use crate::cluster::{
+    clocks::{ClockOffsets, Clocks, GetClock, Readings, Source, TOLERANCE_MS, Timekeeper},
+    member::{Member, others},
 };
 
 /// How often the system clock is checked for a jump.
@@ -50,21 +44,16 @@ pub(crate) fn register_metric(registry: &Registry) -> Result<GaugeVec, prometheu
 }
 
 /// Sets the time of this process and publishes `clocks`, for as long as this node is a member.
-pub(crate) async fn keep_time(
-    consensus: Consensus,
-    identity: NodeIdentity,
-    clocks: watch::Sender<Clocks>,
-    limits: Arc<View>,
-    gauge: GaugeVec,
-) {
+pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>, gauge: GaugeVec) {
+    let (me, limits) = (member.identity.node_id, &member.limits);
     clock::set(clock::system_time());
     // A node that has just joined learns the other members from the log.
-    let _ = consensus.cluster().wait_for(|cluster| cluster.nodes.contains_key(&identity.node_id)).await;
+    let _ = member.consensus.cluster().wait_for(|cluster| cluster.nodes.contains_key(&me)).await;
     let (mut keeper, mut reported) = (Timekeeper::new(Instant::now()), BTreeSet::new());
     let mut before_last_step = Vec::new();
     loop {
         let is_first = !clocks.borrow().is_compared;
-        let readings = read_clocks(&consensus, &identity, is_first).await;
+        let readings = read_clocks(&member, is_first).await;
         let (source, compared) = keeper.decide(&readings, Instant::now());
         // The system clock may have jumped again since it was read, so only move by the reading.
         let step_ms = match source {
@@ -97,8 +86,8 @@ pub(crate) async fn keep_time(
     }
 }
 
-async fn read_clocks(consensus: &Consensus, identity: &NodeIdentity, is_first: bool) -> Readings {
-    let (cluster, me) = (consensus.cluster().borrow().clone(), identity.node_id);
+async fn read_clocks(member: &Member, is_first: bool) -> Readings {
+    let (cluster, me) = (member.consensus.cluster().borrow().clone(), member.identity.node_id);
     // Members that a starting node remembers as stopped may be running again.
     let members: Vec<NodeId> = match is_first {
         true => cluster.nodes.keys().copied().filter(|node| *node != me).collect(),
@@ -106,7 +95,7 @@ async fn read_clocks(consensus: &Consensus, identity: &NodeIdentity, is_first: b
     };
     let read = |node: NodeId| async move {
         let asked_ms = clock::unix_ms();
-        let answer = peer_service::ask(consensus, identity, node, &GetClock, ANSWER_TIMEOUT).await.ok()?;
+        let answer = member.ask_one(node, &GetClock, ANSWER_TIMEOUT).await.ok()?;
         let answered_ms = clock::unix_ms();
         // If this process was paused, the answer is older than the timeout allows.
         let is_fresh = answered_ms.saturating_sub(asked_ms) <= clock::millis(ANSWER_TIMEOUT);

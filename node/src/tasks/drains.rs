@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, time::Duration};
 use model::{Name, cluster::ClusterChange, event::Action};
 use tokio::time::Instant;
 
-use crate::cluster::{
-    member::{Member, Membership},
-    targets::FindTargets,
+use crate::{
+    background::every,
+    cluster::{member::Member, targets::FindTargets},
 };
 
 /// How often a node checks whether the drained addresses still exist.
@@ -45,30 +45,29 @@ impl Absences {
 
 /// Ends expired drains while this node is the leader. Followers also keep the time, so that a new
 /// leader does not begin again. `is_missing` is true if this node's data plane lacks an address.
-pub(crate) async fn expire(membership: Membership, is_missing: impl Fn(&Name, &str) -> bool) {
-    let mut absences = Absences::default();
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let guard = membership.read().await;
-        let Some(member) = &*guard else { continue };
-        let drains = member.consensus.cluster().borrow().drains.clone();
-        let missing: Vec<Drain> = drains
-            .iter()
-            .filter(|(upstream, address)| is_missing(upstream, address))
-            .map(|(upstream, address)| (upstream.clone(), address.clone()))
-            .collect();
-        let expired = absences.update(missing, Instant::now());
-        if member.consensus.status().leader != Some(member.identity.node_id) {
-            continue;
-        }
-        for drain in expired {
-            if let Err(error) = Box::pin(end_if_missing_everywhere(member, drain.clone())).await {
-                tracing::debug!(%error, "an expired drain ends later");
-                break;
-            }
-            absences.0.remove(&drain);
-        }
+pub(crate) async fn expire(member: &Member, is_missing: impl Fn(&Name, &str) -> bool) {
+    every(|| INTERVAL, |absences| end_expired(member, absences, find_missing(member, &is_missing))).await;
+}
+
+fn find_missing(member: &Member, is_missing: impl Fn(&Name, &str) -> bool) -> Vec<Drain> {
+    let drains = member.consensus.cluster().borrow().drains.clone();
+    let missing = drains.iter().filter(|(upstream, address)| is_missing(upstream, address));
+    missing.map(|(upstream, address)| (upstream.clone(), address.clone())).collect()
+}
+
+async fn end_expired(member: &Member, mut absences: Absences, missing: Vec<Drain>) -> Absences {
+    let expired = absences.update(missing, Instant::now());
+    if member.leading_term().is_none() {
+        return absences;
     }
+    for drain in expired {
+        if let Err(error) = Box::pin(end_if_missing_everywhere(member, drain.clone())).await {
+            tracing::debug!(%error, "an expired drain ends later");
+            break;
+        }
+        absences.0.remove(&drain);
+    }
+    absences
 }
 
 /// Ends a drain, unless the DNS of another node still returns its address.

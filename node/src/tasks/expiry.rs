@@ -1,17 +1,17 @@
 //! Removes API keys and admin tokens that expired long ago, and revocations that have expired, so
 //! that they don't pile up.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use base::clock;
 use model::{
-    Config, Kind, NodeId, Op,
+    Config, Kind, Op,
     cluster::{Cluster, ClusterChange},
 };
 use raft::{Consensus, Edit};
 use tokio::sync::watch;
 
-use crate::cluster::clocks::Clocks;
+use crate::cluster::{clocks::Clocks, member::Member};
 
 /// How often the leader looks for such keys and tokens.
 const INTERVAL: Duration = Duration::from_secs(3_600);
@@ -29,16 +29,18 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Removes old keys and tokens at intervals, if this node is the leader and other members confirm
 /// its time.
-pub(crate) async fn remove_periodically(consensus: Consensus, clocks: watch::Receiver<Clocks>, me: NodeId) {
-    loop {
-        tokio::time::sleep(FIRST_DELAY).await;
-        let Clocks { is_confirmed, is_settled, .. } = *clocks.borrow();
-        if consensus.status().leader == Some(me) && is_confirmed && is_settled {
-            let now_s = clock::unix_s();
-            remove_keys(&consensus, now_s).await;
-            remove_tokens(&consensus, now_s).await;
-            tokio::time::sleep(INTERVAL - FIRST_DELAY).await;
-        }
+pub(crate) async fn remove_periodically(member: Arc<Member>, clocks: watch::Receiver<Clocks>) {
+    tokio::time::sleep(FIRST_DELAY).await;
+    member.while_leader(|| FIRST_DELAY, |()| remove(&member.consensus, &clocks)).await;
+}
+
+async fn remove(consensus: &Consensus, clocks: &watch::Receiver<Clocks>) {
+    let Clocks { is_confirmed, is_settled, .. } = *clocks.borrow();
+    if is_confirmed && is_settled {
+        let now_s = clock::unix_s();
+        remove_keys(consensus, now_s).await;
+        remove_tokens(consensus, now_s).await;
+        tokio::time::sleep(INTERVAL - FIRST_DELAY).await;
     }
 }
 

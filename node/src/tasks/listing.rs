@@ -6,14 +6,13 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context, bail};
 use model::{
     Code, NodeId,
-    cluster::{Cluster, ClusterChange, ClusterOutcome, Node},
+    cluster::{ClusterChange, ClusterOutcome, Node},
 };
-use raft::Consensus;
-use tokio::{sync::watch, time::timeout};
+use tokio::time::timeout;
 
 use crate::{
-    cluster::{gossip::LocalBoot, peer_service},
-    identity::{NodeIdentity, NodeInfo},
+    cluster::{member::Member, peer_service},
+    identity::NodeInfo,
 };
 
 /// Time limit for committing the change.
@@ -43,19 +42,17 @@ struct AddressInUse(String);
 
 /// Keeps this node's entry in the list of members up to date.
 pub(crate) struct Listing {
-    pub(crate) consensus: Consensus,
-    pub(crate) identity: NodeIdentity,
-    pub(crate) boot: LocalBoot,
+    pub(crate) member: Arc<Member>,
     pub(crate) info: NodeInfo,
 }
 
 impl Listing {
     /// Updates the entry whenever it differs from the running node's settings and version.
     /// Returns only if another process runs with this node's identity.
-    pub(crate) async fn keep_updated(self, mut cluster: watch::Receiver<Arc<Cluster>>) -> Duplicate {
-        let mut is_first = true;
+    pub(crate) async fn keep_updated(&self) -> Duplicate {
+        let (mut cluster, mut is_first) = (self.member.consensus.cluster(), true);
         loop {
-            let listed = cluster.borrow_and_update().nodes.get(&self.identity.node_id).cloned();
+            let listed = cluster.borrow_and_update().nodes.get(&self.member.identity.node_id).cloned();
             let mut wait = Duration::MAX;
             // This is checked once at every start, before the node changes its address, because a
             // copy of the node may have the same settings.
@@ -86,10 +83,8 @@ impl Listing {
                     }
                 }
             }
-            if let Ok(Err(_)) = timeout(wait, cluster.changed()).await {
-                // The node is stopping, and drops this future.
-                std::future::pending::<()>().await;
-            }
+            // The member keeps the sender alive, so only a change or the timeout ends this wait.
+            let _ = timeout(wait, cluster.changed()).await;
         }
     }
 
@@ -99,7 +94,7 @@ impl Listing {
     /// address that this node announces to them.
     async fn update_or_release_address(&self, entry: Node, listed: &str) -> anyhow::Result<()> {
         let updated = self.update(entry.clone()).await;
-        let address = format!("node-{}.moving.invalid:1", self.identity.node_id);
+        let address = format!("node-{}.moving.invalid:1", self.member.identity.node_id);
         if updated.as_ref().is_err_and(|error| error.is::<AddressInUse>()) && listed != address {
             self.update(Node { address, ..entry }).await?;
         }
@@ -107,8 +102,8 @@ impl Listing {
     }
 
     async fn update(&self, node: Node) -> anyhow::Result<()> {
-        let change = ClusterChange::Update { node_id: self.identity.node_id, node };
-        let updated = self.consensus.cluster_change(change, "node", None, UPDATE_TIMEOUT).await;
+        let change = ClusterChange::Update { node_id: self.member.identity.node_id, node };
+        let updated = self.member.consensus.cluster_change(change, "node", None, UPDATE_TIMEOUT).await;
         match updated.context("ask the leader")? {
             ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
             ClusterOutcome::Refused { code: Code::Conflict, reason } => Err(AddressInUse(reason).into()),
@@ -119,10 +114,15 @@ impl Listing {
     /// Finds another process that runs with this node's identity at the address where the cluster
     /// expects it.
     async fn duplicate(&self, address: &str) -> Option<Duplicate> {
-        let node = self.identity.node_id;
-        let asking = peer_service::confirm_start(&self.consensus, &self.identity, node, &self.boot);
+        let node = self.member.identity.node_id;
+        let asking = peer_service::confirm_start(
+            &self.member.consensus,
+            &self.member.identity,
+            node,
+            &self.member.boot,
+        );
         let session = timeout(DUPLICATE_TIMEOUT, asking).await.ok()?.ok()?;
         // The old address may still lead to this process.
-        (session.boot != self.boot.boot()).then(|| Duplicate { node, address: address.to_owned() })
+        (session.boot != self.member.boot.boot()).then(|| Duplicate { node, address: address.to_owned() })
     }
 }

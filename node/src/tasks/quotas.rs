@@ -13,9 +13,11 @@ use raft::Consensus;
 use tokio::sync::watch;
 
 use crate::{
+    background::every,
     cluster::{
         clocks::Clocks,
         counters::{PERIOD_END_GRACE_S, View},
+        member::Member,
     },
     tokens,
 };
@@ -35,24 +37,19 @@ const REPORTS_MAX: usize = 10;
 const DELETIONS_MAX: usize = 10_000;
 
 /// Reports at intervals, and deletes the usage of old periods.
-pub(crate) async fn report_periodically(
-    consensus: Consensus,
-    view: Arc<View>,
-    clocks: watch::Receiver<Clocks>,
-) {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let (clocks, committed) = (clocks.borrow().clone(), consensus.usage().borrow().clone());
-        let reporting = async {
-            if consensus.status().leader == Some(view.me()) {
-                delete(&consensus, deletions(&committed, &clocks, clock::unix_s())).await;
-            }
-            report(&consensus, &view).await;
-            if clocks.is_settled {
-                view.end_periods(&committed);
-            }
-        };
-        panics::contain(panics::Operation::Background, reporting).await;
+pub(crate) async fn report_periodically(member: Arc<Member>, clocks: watch::Receiver<Clocks>) {
+    tokio::time::sleep(INTERVAL).await;
+    every(|| INTERVAL, |()| panics::contain(panics::Operation::Background, round(&member, &clocks))).await;
+}
+
+async fn round(member: &Member, clocks: &watch::Receiver<Clocks>) {
+    let (clocks, committed) = (clocks.borrow().clone(), member.consensus.usage().borrow().clone());
+    if member.leading_term().is_some() {
+        delete(&member.consensus, deletions(&committed, &clocks, clock::unix_s())).await;
+    }
+    report(&member.consensus, &member.limits).await;
+    if clocks.is_settled {
+        member.limits.end_periods(&committed);
     }
 }
 
@@ -94,10 +91,6 @@ pub(crate) async fn report_last(consensus: &Consensus, view: &View) {
 
 /// Reports the counts that are not in the Raft log yet.
 async fn report(consensus: &Consensus, view: &View) {
-    if view.me().0 == 0 {
-        // The node doesn't know its id yet.
-        return;
-    }
     let committed = consensus.usage().borrow().clone();
     let unreported = view.unreported(&committed);
     // If there are too many keys for one round, each round starts at a random report, so that every

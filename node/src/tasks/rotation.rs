@@ -1,6 +1,6 @@
 //! Creates and rotates the keys of token issuers and logins, if this node is the leader.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::{
     encoding::{AsDer, Pkcs8V1Der},
@@ -10,7 +10,7 @@ use aws_lc_rs::{
 use base::{clock, hex};
 use gateway::Catalog;
 use model::{
-    Config, Kind, Name, NodeId, Op, Policy, PolicyCatalog, Revision, RotatingKey,
+    Config, Kind, Name, Op, Policy, PolicyCatalog, Revision, RotatingKey,
     cluster::Secret,
     document,
     event::Action,
@@ -20,7 +20,10 @@ use model::{
 use raft::{Consensus, Edit};
 use tokio::sync::watch;
 
-use crate::{cluster::clocks::Clocks, tokens};
+use crate::{
+    cluster::{clocks::Clocks, member::Member},
+    tokens,
+};
 
 /// How often the leader looks for keys to rotate. It also looks after each policy change.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -31,29 +34,20 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps the keys current.
 pub(crate) async fn rotate_periodically(
-    consensus: Consensus,
+    member: Arc<Member>,
     catalog: Catalog,
     clocks: watch::Receiver<Clocks>,
-    me: NodeId,
 ) {
-    let mut configs = consensus.config();
+    let mut configs = member.consensus.config();
     loop {
         let config = configs.borrow_and_update().clone();
-        if consensus.status().leader == Some(me) {
+        if member.leading_term().is_some() {
             let is_time_confirmed = clocks.borrow().is_confirmed;
-            rotate_due(&consensus, &catalog, &config, is_time_confirmed).await;
+            rotate_due(&member.consensus, &catalog, &config, is_time_confirmed).await;
         }
-        let policies_changed = async {
-            let is_changed = configs.wait_for(|now| !now.policies.ptr_eq(&config.policies));
-            // Never resolves if the sender is gone, because the node is stopping then.
-            if is_changed.await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        };
-        tokio::select! {
-            () = policies_changed => {}
-            () = tokio::time::sleep(INTERVAL) => {}
-        }
+        // The member keeps the sender alive, so only a change or the timeout ends this wait.
+        let policies_changed = configs.wait_for(|now| !now.policies.ptr_eq(&config.policies));
+        let _ = tokio::time::timeout(INTERVAL, policies_changed).await;
     }
 }
 

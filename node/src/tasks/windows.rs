@@ -9,19 +9,12 @@ use std::{
 use base::backoff::Backoff;
 use futures::future::join_all;
 use model::NodeId;
-use raft::Consensus;
 use tokio::{sync::watch, time::sleep};
 
-use crate::{
-    cluster::{
-        clocks::Clocks,
-        counters::{
-            View,
-            windows::{self, GetWindows},
-        },
-        peer_service,
-    },
-    identity::NodeIdentity,
+use crate::cluster::{
+    clocks::Clocks,
+    counters::windows::{self, GetWindows},
+    member::Member,
 };
 
 /// Time limit for a member to begin its answer.
@@ -31,71 +24,56 @@ const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Durati
 /// before this one started.
 const SECOND_ROUND_AFTER: Duration = Duration::from_secs(3);
 
-/// The handles for learning the counts.
-pub(crate) struct CatchUp {
-    pub(crate) consensus: Consensus,
-    pub(crate) identity: NodeIdentity,
-    pub(crate) view: Arc<View>,
-    /// The data directory.
-    pub(crate) data: PathBuf,
+/// Learns the counts now, and again after each step of the time: by a wrong time, they belonged to
+/// other windows. `data` is the data directory.
+pub(crate) async fn catch_up(member: Arc<Member>, data: PathBuf, mut clocks: watch::Receiver<Clocks>) {
+    if clocks.wait_for(|clocks| clocks.is_compared).await.is_err() {
+        return;
+    }
+    loop {
+        let steps = clocks.borrow().steps;
+        let learning = async {
+            if steps > 0 {
+                let data = data.clone();
+                let saved = panics::spawn_blocking(move || windows::load(&data)).await.unwrap_or_default();
+                member.limits.learn(vec![(member.limits.start(), saved)]).await;
+            }
+            // Members that this node remembers as stopped may be running again.
+            let mut members: Vec<NodeId> =
+                member.consensus.cluster().borrow().nodes.keys().copied().collect();
+            members.retain(|node| *node != member.identity.node_id);
+            member.limits.has_caught_up.fetch_or(members.is_empty(), Relaxed);
+            join_all(members.into_iter().map(|node| learn_twice(&member, node))).await;
+            std::future::pending::<()>().await;
+        };
+        let stepped = async { clocks.wait_for(|clocks| clocks.steps != steps).await.is_ok() };
+        tokio::select! {
+            () = learning => {}
+            has_stepped = stepped => if !has_stepped { return },
+        }
+    }
 }
 
-impl CatchUp {
-    /// Learns the counts now, and again after each step of the time: by a wrong time, they belonged
-    /// to other windows.
-    pub(crate) async fn run(self, mut clocks: watch::Receiver<Clocks>) {
-        if clocks.wait_for(|clocks| clocks.is_compared).await.is_err() {
+async fn learn_twice(member: &Member, node: NodeId) {
+    learn_from(member, node).await;
+    sleep(SECOND_ROUND_AFTER).await;
+    learn_from(member, node).await;
+}
+
+/// Asks a node until it answers, or is no longer a member.
+async fn learn_from(member: &Member, node: NodeId) {
+    for attempt in 0..u32::MAX {
+        if !member.consensus.cluster().borrow().nodes.contains_key(&node) {
             return;
         }
-        loop {
-            let steps = clocks.borrow().steps;
-            let learning = async {
-                if steps > 0 {
-                    let data = self.data.clone();
-                    let saved =
-                        panics::spawn_blocking(move || windows::load(&data)).await.unwrap_or_default();
-                    self.view.learn(vec![(self.view.start(), saved)]).await;
-                }
-                // Members that this node remembers as stopped may be running again.
-                let mut members: Vec<NodeId> =
-                    self.consensus.cluster().borrow().nodes.keys().copied().collect();
-                members.retain(|node| *node != self.identity.node_id);
-                self.view.has_caught_up.fetch_or(members.is_empty(), Relaxed);
-                join_all(members.into_iter().map(|node| self.fetch_counts_twice(node))).await;
-                std::future::pending::<()>().await;
-            };
-            let stepped = async { clocks.wait_for(|clocks| clocks.steps != steps).await.is_ok() };
-            tokio::select! {
-                () = learning => {}
-                has_stepped = stepped => if !has_stepped { return },
-            }
-        }
-    }
-
-    async fn fetch_counts_twice(&self, node: NodeId) {
-        self.learn_from(node).await;
-        sleep(SECOND_ROUND_AFTER).await;
-        self.learn_from(node).await;
-    }
-
-    /// Asks a node until it answers, or is no longer a member.
-    async fn learn_from(&self, node: NodeId) {
-        let question = GetWindows(self.identity.node_id);
-        for attempt in 0..u32::MAX {
-            if !self.consensus.cluster().borrow().nodes.contains_key(&node) {
+        match member.ask_one(node, &GetWindows(member.identity.node_id), TIMEOUT).await {
+            Ok(answer) => {
+                member.limits.learn_answer(answer).await;
+                member.limits.has_caught_up.store(true, Relaxed);
                 return;
             }
-            match peer_service::ask(&self.consensus, &self.identity, node, &question, TIMEOUT).await {
-                Ok(answer) => {
-                    self.view.learn_answer(answer).await;
-                    self.view.has_caught_up.store(true, Relaxed);
-                    return;
-                }
-                Err(error) => {
-                    tracing::debug!(%node, %error, "a member has not sent its counts of rate limits")
-                }
-            }
-            sleep(BACKOFF.jittered_delay(attempt)).await;
+            Err(error) => tracing::debug!(%node, %error, "a member has not sent its counts of rate limits"),
         }
+        sleep(BACKOFF.jittered_delay(attempt)).await;
     }
 }

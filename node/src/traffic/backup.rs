@@ -30,7 +30,7 @@ use super::{
     former::record_gap,
     sharing::{FetchDay, HAND_OVER_TIMEOUT, ListDays, Sharing},
 };
-use crate::{cluster::member::Membership, identity::NodeIdentity};
+use crate::{cluster::member::Member, identity::NodeIdentity};
 
 const MAGIC: &[u8] = b"PHXDAYS1";
 /// How long workers may take to pass on the counts of finished requests.
@@ -92,12 +92,12 @@ impl Export {
 /// Fails if the file can't be written, or if the node is stopping.
 pub(crate) async fn export(
     traffic: &Arc<Traffic>,
-    membership: &Membership,
+    member: &Member,
     data: &Path,
     wait_max: Duration,
 ) -> anyhow::Result<Export> {
-    let sharing = Sharing::from_membership(traffic, membership).await.map_err(anyhow::Error::msg)?;
-    let (me, data) = (sharing.identity.node_id, data.to_owned());
+    let sharing = Sharing { traffic, member };
+    let (me, data) = (member.identity.node_id, data.to_owned());
     let mut export = Export::new(traffic.run_blocking(move |_| tempfile::tempfile_in(data)).await??);
     tokio::time::sleep(BATCH_DELAY.min(wait_max)).await;
     let local = traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
@@ -137,12 +137,12 @@ pub(crate) async fn export(
     Ok(traffic.run_blocking(move |_| export.finish(clock::unix_s())).await??)
 }
 
-async fn list(sharing: &Sharing, member: NodeId, wait_max: Duration) -> Option<Vec<Day>> {
+async fn list(sharing: &Sharing<'_>, member: NodeId, wait_max: Duration) -> Option<Vec<Day>> {
     tokio::time::timeout(HAND_OVER_TIMEOUT.min(wait_max), sharing.ask(member, ListDays)).await.ok()?.ok()
 }
 
-async fn fetch(sharing: &Sharing, holder: NodeId, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
-    if holder == sharing.identity.node_id {
+async fn fetch(sharing: &Sharing<'_>, holder: NodeId, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
+    if holder == sharing.member.identity.node_id {
         return sharing.load(day).await;
     }
     let text = sharing.ask(holder, FetchDay(day)).await?;

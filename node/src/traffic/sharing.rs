@@ -3,12 +3,11 @@
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use base::clock;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::future::join_all;
 use model::NodeId;
-use raft::Consensus;
 use serde::{Deserialize, Serialize};
 use traffic::{Parts, Summary};
 
@@ -17,13 +16,9 @@ use super::{
     copies::Day,
     store::{DAY_PARTS, DAY_S},
 };
-use crate::{
-    cluster::{
-        member::{Member, Membership, others},
-        peer_service,
-        questions::Question,
-    },
-    identity::NodeIdentity,
+use crate::cluster::{
+    member::{Member, Membership, others},
+    questions::Question,
 };
 
 /// How often a node fetches missing daily summaries from the others.
@@ -114,46 +109,31 @@ impl Traffic {
     }
 }
 
-/// The member's handles that copying needs. Holding them does not block a shutdown.
-pub(super) struct Sharing {
-    pub(super) traffic: Arc<Traffic>,
-    consensus: Consensus,
-    pub(super) identity: NodeIdentity,
+/// The handles that copying needs.
+pub(super) struct Sharing<'a> {
+    pub(super) traffic: &'a Arc<Traffic>,
+    pub(super) member: &'a Member,
 }
 
-impl Sharing {
-    fn new(traffic: &Arc<Traffic>, member: &Member) -> Self {
-        let (consensus, identity) = (member.consensus.clone(), member.identity.clone());
-        Self { traffic: traffic.clone(), consensus, identity }
-    }
-
-    /// Fails if the node is in no cluster.
-    pub(super) async fn from_membership(
-        traffic: &Arc<Traffic>,
-        membership: &Membership,
-    ) -> Result<Self, &'static str> {
-        let member = membership.read().await;
-        member.as_ref().map(|member| Self::new(traffic, member)).ok_or("the node is in no cluster")
-    }
-
+impl Sharing<'_> {
     /// Returns all members except `but`. Empty if this node was removed, since they would reject
     /// it.
     pub(super) fn others(&self, but: NodeId) -> Vec<NodeId> {
-        let cluster = self.consensus.cluster().borrow().clone();
-        let is_member =
-            cluster.nodes.contains_key(&self.identity.node_id) && !self.consensus.was_removed_itself();
+        let cluster = self.member.consensus.cluster().borrow().clone();
+        let is_member = cluster.nodes.contains_key(&self.member.identity.node_id)
+            && !self.member.consensus.was_removed_itself();
         if is_member { others(&cluster, but) } else { Vec::new() }
     }
 
     /// Returns the encoded summary of a day that this node stores. Fails if the node is stopping.
     pub(super) async fn load(&self, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
-        let (me, cluster) = (self.identity.node_id, self.consensus.cluster().borrow().clone());
+        let (me, cluster) = (self.member.identity.node_id, self.member.consensus.cluster().borrow().clone());
         let name = cluster.nodes.get(&me).map(|node| node.name.clone()).unwrap_or_default();
         self.traffic.run_blocking(move |traffic| traffic.load_day(me, &name, day)).await
     }
 
     pub(super) async fn ask<Q: Question>(&self, id: NodeId, question: Q) -> anyhow::Result<Q::Answer> {
-        Ok(peer_service::ask(&self.consensus, &self.identity, id, &question, ANSWER_TIMEOUT).await?)
+        self.member.ask_one(id, &question, ANSWER_TIMEOUT).await.map_err(|error| anyhow!(error))
     }
 
     /// Fetches the days that a member has and this node lacks, the newest first.
@@ -161,7 +141,7 @@ impl Sharing {
         let mut days = self.ask(id, ListDays).await?;
         // Only accept a member's own summaries and those of former members.
         let members = self.others(id);
-        days.retain(|day| day.node != self.identity.node_id && !members.contains(&day.node));
+        days.retain(|day| day.node != self.member.identity.node_id && !members.contains(&day.node));
         days.sort_unstable();
         while let Some(day) = days.pop() {
             if self.traffic.copies.lacks(day, clock::unix_s())
@@ -182,7 +162,7 @@ impl Sharing {
 
     async fn hand_over_to(&self, from: NodeId, to: NodeId) {
         let copying = async {
-            match to == self.identity.node_id {
+            match to == self.member.identity.node_id {
                 true => self.copy_from(from).await,
                 false => self.ask(to, CopyDays(from)).await,
             }
@@ -195,8 +175,8 @@ impl Sharing {
 
     /// Copies the days of all other members, and waits until it is time for the next round.
     async fn run_round(&self) {
-        let me = self.identity.node_id;
-        let (mut cluster, mut delay) = (self.consensus.cluster(), INTERVAL);
+        let me = self.member.identity.node_id;
+        let (mut cluster, mut delay) = (self.member.consensus.cluster(), INTERVAL);
         let members = others(&cluster.borrow(), me);
         for id in self.others(me) {
             if let Err(error) = self.copy_from(id).await {
@@ -204,12 +184,8 @@ impl Sharing {
                 delay = RETRY_INTERVAL;
             }
         }
-        let changed = async {
-            if cluster.wait_for(|cluster| others(cluster, me) != members).await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        };
-        let _ = tokio::time::timeout(delay, changed).await;
+        // The member keeps the sender alive, so only a change or the timeout ends this wait.
+        let _ = tokio::time::timeout(delay, cluster.wait_for(|cluster| others(cluster, me) != members)).await;
     }
 }
 
@@ -217,12 +193,12 @@ impl Sharing {
 type Handles = (Arc<Traffic>, Membership);
 
 pub(super) async fn list_days((traffic, membership): Handles, _: ListDays) -> Result<Vec<Day>, String> {
-    let sharing = Sharing::from_membership(&traffic, &membership).await?;
-    let me = sharing.identity.node_id;
+    let member = &*membership.require()?;
+    let me = member.identity.node_id;
     let mut days =
         traffic.run_blocking(move |traffic| traffic.own_days(me)).await.map_err(|error| error.to_string())?;
     // Skip the copies of current members: they serve their own summaries, which are never older.
-    let members = sharing.others(me);
+    let members = Sharing { traffic: &traffic, member }.others(me);
     days.extend(traffic.copies.days().into_iter().filter(|day| !members.contains(&day.node)));
     Ok(days)
 }
@@ -231,7 +207,8 @@ pub(super) async fn fetch_day(
     (traffic, membership): Handles,
     FetchDay(day): FetchDay,
 ) -> Result<Option<String>, String> {
-    let sharing = Sharing::from_membership(&traffic, &membership).await?;
+    let member = membership.require()?;
+    let sharing = Sharing { traffic: &traffic, member: &member };
     let encoded = sharing.load(day).await.map_err(|error| error.to_string())?;
     Ok(encoded.map(|encoded| STANDARD.encode(encoded)))
 }
@@ -240,7 +217,8 @@ pub(super) async fn copy_days(
     (traffic, membership): Handles,
     CopyDays(from): CopyDays,
 ) -> Result<(), String> {
-    let sharing = Sharing::from_membership(&traffic, &membership).await?;
+    let member = membership.require()?;
+    let sharing = Sharing { traffic: &traffic, member: &member };
     sharing.copy_from(from).await.map_err(|error| error.to_string())
 }
 
@@ -248,28 +226,23 @@ pub(super) async fn copy_days(
 pub(crate) async fn hand_over_before_removal(traffic: &Arc<Traffic>, member: &Member, leaving: NodeId) {
     let is_member = member.consensus.cluster().borrow().nodes.contains_key(&leaving);
     if is_member {
-        Sharing::new(traffic, member).hand_over(leaving).await;
+        Sharing { traffic, member }.hand_over(leaving).await;
     }
 }
 
 /// Lets the other members copy today's statistics of this node, which may never start again.
-pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, membership: &Membership) {
+pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, member: &Member) {
     // The disk may hang.
     let counting = tokio::time::timeout(HAND_OVER_TIMEOUT, traffic.run_blocking(Traffic::requests_today));
-    if let Ok(sharing) = Sharing::from_membership(traffic, membership).await
-        && let Ok(Ok(1..)) = counting.await
-    {
-        sharing.hand_over(sharing.identity.node_id).await;
+    if let Ok(Ok(1..)) = counting.await {
+        Sharing { traffic, member }.hand_over(member.identity.node_id).await;
     }
 }
 
 /// Copies the other members' daily summaries every hour, and after each membership change.
-pub(crate) async fn keep_copies(traffic: Arc<Traffic>, membership: Membership) {
+pub(crate) async fn keep_copies(traffic: Arc<Traffic>, member: Arc<Member>) {
     loop {
-        let sharing = Sharing::from_membership(&traffic, &membership).await;
         tokio::time::sleep(SETTLE_DELAY).await;
-        if let Ok(sharing) = sharing {
-            sharing.run_round().await;
-        }
+        Sharing { traffic: &traffic, member: &member }.run_round().await;
     }
 }

@@ -55,6 +55,11 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns the term if this node is the leader and has a quorum.
+    pub fn leading_term(&self) -> Option<u64> {
+        (self.role == Role::Leader && self.quorum).then_some(self.term)
+    }
+
     /// True if `agrees` holds for a majority of each voter set.
     pub fn has_majority(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
         let count = |voters: &BTreeSet<NodeId>| voters.iter().filter(|voter| agrees(**voter)).count();

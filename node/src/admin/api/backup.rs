@@ -35,21 +35,17 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         let reason = "this node is already sending two backups. Try again later, or at another node";
         return Err(Refusal::from_code(model::Code::Exhausted, reason));
     };
-    let backup = {
-        let member = &*node.member().await?;
-        if call.parameters.stale != Some(true) {
-            catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
-        }
-        let backup = member.consensus.backup().await?;
-        call.caller.check_credential(member)?;
-        audit::record(member, &call, String::new()).await?;
-        backup
-    };
+    let member = &*node.member().await?;
+    if call.parameters.stale != Some(true) {
+        catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
+    }
+    let backup = member.consensus.backup().await?;
+    call.caller.check_credential(member)?;
+    audit::record(member, &call, String::new()).await?;
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, revision = %backup.revision, "backup");
     // Boxed, because the future is large.
     let exported =
-        Box::pin(traffic::backup::export(&node.traffic, &node.member, &node.settings.data, Duration::MAX))
-            .await;
+        Box::pin(traffic::backup::export(&node.traffic, member, &node.settings.data, Duration::MAX)).await;
     let export = exported.map_err(|error| {
         let reason = format!("can't collect the traffic statistics: {error:#}. Try another node");
         Refusal::from_code(model::Code::Unavailable, reason)

@@ -169,7 +169,7 @@ impl Question for GetLoad {
 }
 
 async fn get_load(node: Arc<Node>, _: GetLoad) -> Result<u64, String> {
-    node.ready().await?;
+    node.ready()?;
     node.traffic
         .run_blocking(crate::traffic::Traffic::recent_requests)
         .await
@@ -247,8 +247,7 @@ async fn ask_to_check(
 
 async fn check_change(node: Arc<Node>, CheckChange { from, id }: CheckChange) -> Result<Checked, String> {
     let (process, ops) = {
-        let member = node.member.read().await;
-        let member = member.as_ref().ok_or("the node is in no cluster")?;
+        let member = node.member.require()?;
         member.consensus.read_barrier(FETCH_TIMEOUT).await.map_err(|error| error.to_string())?;
         let fetched = member
             .ask_one(from, &GetUnchecked(id), FETCH_TIMEOUT)

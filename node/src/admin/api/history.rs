@@ -103,7 +103,7 @@ pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind
 async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
     let (filter, object) = (Filter::new(&call.parameters.filter, CHANGES_MAX)?, object(&call.parameters));
     let past = past(&node, &call).await?;
-    let open = node.member.read().await.as_ref().and_then(|member| member.consensus.unconfirmed());
+    let open = node.member.get().and_then(|member| member.consensus.unconfirmed());
     let unconfirmed = open.filter(|(change, _)| change.guard.is_none());
     let history = &past.history;
     if let Some((kind, name)) = object

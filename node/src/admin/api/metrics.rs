@@ -31,13 +31,13 @@ struct State {
 }
 
 impl State {
-    async fn read(node: &Node) -> Self {
+    fn read(node: &Node) -> Self {
         let mut state = Self {
             confirmed_age: node.lease.age(),
             is_ready: node.phase() == Phase::Ready,
             ..Self::default()
         };
-        if let Some(member) = &*node.member.read().await {
+        if let Some(member) = node.member.get() {
             state.raft = Some(member.consensus.status());
             state.disk = Some(member.consensus.disk_usage());
             state.revision = Some(member.consensus.config().borrow().revision.0);
@@ -140,7 +140,7 @@ pub(crate) fn register_build_info(registry: &Registry) -> Result<(), prometheus:
 async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
     let mut text =
         prometheus::TextEncoder::new().encode_to_string(&node.registry.gather()).unwrap_or_default();
-    let state = State::read(&node).await;
+    let state = State::read(&node);
     for (name, help, value) in state.metrics().into_iter().chain(local_metrics()) {
         let Some(value) = value else { continue };
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };

@@ -230,7 +230,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
 /// Checks a change and returns its effects, without making it.
 async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -> Answer<WriteResult> {
     let mut violations = admission::violations(&node.catalog, config, &change);
-    if let Some(member) = node.member.read().await.as_ref() {
+    if let Some(member) = node.member.get() {
         let cluster = member.consensus.cluster().borrow().clone();
         violations.extend(model::check::floating_ips_of_members(&change.ops, &cluster));
     }

@@ -20,7 +20,7 @@ async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
 
 async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResult> {
     let name = &call.parameters.name;
-    let cluster_id = node.member().await?.identity.cluster_id.clone();
+    let member = node.member().await?;
     let webhooks = node.with_gateway(gateway::Gateway::webhooks).map_err(|_| Refusal::draining())?;
     let Some(webhook) = webhooks.iter().find(|webhook| webhook.name == *name) else {
         let config = node.config.borrow().clone();
@@ -29,5 +29,5 @@ async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResu
             None => Refusal::unknown_object(&config, model::Kind::Sink, name),
         });
     };
-    reply::json(&SinkTestResult { error: notify::send_test(&node, &cluster_id, webhook).await.err() })
+    reply::json(&SinkTestResult { error: notify::send_test(&node, &member, webhook).await.err() })
 }

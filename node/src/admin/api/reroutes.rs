@@ -31,13 +31,9 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Effects 
     let mut after = config.clone();
     after.apply(&Change { base: config.revision, ops });
     let names = MatchedNames::new(&[config, &after]);
-    let requests: Vec<RecentRequest> = {
-        let member = node.member.read().await;
-        let Some(member) = &*member else { return Effects::default() };
-        let question = GetRecentRequests(names);
-        let asked = member.ask_within(&question, ANSWER_TIMEOUT);
-        asked.await.answers.into_values().flatten().collect()
-    };
+    let Some(member) = node.member.get() else { return Effects::default() };
+    let answers = member.ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT).await.answers;
+    let requests: Vec<RecentRequest> = answers.into_values().flatten().collect();
     let Ok(plan) = node.with_gateway(Gateway::plan) else { return Effects::default() };
     // Only the first node may compile the open change.
     if plan.config().held_back.is_some() {

@@ -11,19 +11,15 @@ use hyper::body::Frame;
 use model::{
     Code, NodeId,
     api::{StartTap, TapFilter, TapLine, TapNotice, TappedRequest},
-    cluster::Cluster,
     event::MESSAGE_BYTES_MAX,
 };
-use tokio::{
-    sync::{mpsc, watch},
-    time::Instant,
-};
+use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::audit;
 use crate::{
     admin::server::{Answer, Call, Caller, Refusal, Reply},
-    cluster::questions::Answers,
+    cluster::{member::Member, questions::Answers},
     node::{
         Node,
         questions::{CloseTap, PollTap},
@@ -56,17 +52,14 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
         ));
     }
     let id = hex::encode(&tokens::random::<16>());
-    let cluster = {
-        let member = &*node.member().await?;
-        open_locally(&node, &id, &filter).await?;
-        if filter.shows_content() {
-            let what = describe(&filter, duration);
-            tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, what, "tap");
-            audit::record(member, &call, what).await?;
-        }
-        member.consensus.cluster()
-    };
-    let tap = Tap { node, cluster, caller: call.context.caller, id, filter, missing: BTreeMap::new() };
+    let member = node.member().await?;
+    open_locally(&node, &id, &filter).await?;
+    if filter.shows_content() {
+        let what = describe(&filter, duration);
+        tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, what, "tap");
+        audit::record(&member, &call, what).await?;
+    }
+    let tap = Tap { node, member, caller: call.context.caller, id, filter, missing: BTreeMap::new() };
     let first = tap.ask(false).await.ok_or_else(Refusal::not_in_cluster)?;
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(panics::contain(panics::Operation::Admin, tap.stream(first, duration, parts)));
@@ -117,7 +110,7 @@ fn describe(filter: &TapFilter, duration: Duration) -> String {
 /// A tap on all nodes.
 struct Tap {
     node: Arc<Node>,
-    cluster: watch::Receiver<Arc<Cluster>>,
+    member: Arc<Member>,
     caller: Caller,
     id: String,
     filter: TapFilter,
@@ -154,27 +147,22 @@ impl Tap {
             // Abort the body, so that the client does not mistake it for a complete response.
             let _ = parts.try_send(Err(io::Error::other("the tap has ended early")));
         }
-        if let Some(member) = &*self.node.member.read().await {
-            let question = CloseTap { id: self.id.clone() };
-            stop.run_until_cancelled(member.ask(&question)).await;
-        }
+        stop.run_until_cancelled(self.member.ask(&CloseTap { id: self.id.clone() })).await;
     }
 
     /// Keeps the tap alive on all nodes, and drains its buffered requests if `takes` is set.
     /// Returns `None` if this node has left its cluster, or if the caller's token is no longer
     /// valid.
     async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
-        let member = self.node.member.read().await;
-        self.caller.check_credential(member.as_ref()?).ok()?;
+        self.caller.check_credential(&self.member).ok()?;
         let (id, filter, token_id) = (self.id.clone(), self.filter.clone(), self.caller.token_id.clone());
         let question = PollTap { id, filter, takes, token_id };
-        Some(member.as_ref()?.ask(&question).await)
+        Some(self.member.ask(&question).await)
     }
 
     /// Encodes these answers as lines, or returns an empty keep-alive line.
     fn part(&mut self, answers: NodeAnswers) -> Part {
-        let cluster = self.cluster.borrow().clone();
-        let lines = lines(answers, &mut self.missing, |id| cluster.name_of(id));
+        let lines = lines(answers, &mut self.missing, |id| self.member.name_of(id));
         let lines: Vec<String> = lines.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
         Ok(Frame::data(Bytes::from(lines.join("\n") + "\n")))
     }

@@ -87,17 +87,17 @@ pub(crate) async fn check_access(
     action: &Action,
 ) -> Result<Caller, Refusal> {
     let caller = authorize(node, request, operation, origin, action).await?;
-    check_membership(node, operation, origin).await?;
+    check_membership(node, operation, origin)?;
     Ok(caller)
 }
 
 /// Fails if this node was removed, because its data and its list of tokens are out of date. It
 /// still reports its own state, and answers all requests on the local socket.
-async fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Result<(), Refusal> {
+fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Result<(), Refusal> {
     if matches!(origin, Origin::Socket) || operation.role.is_none() || operation.works_when_removed {
         return Ok(());
     }
-    match &*node.member.read().await {
+    match node.member.get() {
         Some(member) if member.consensus.was_removed_itself() => Err(Refusal::removed()),
         _ => Ok(()),
     }

@@ -173,6 +173,7 @@ async fn nodes_exchange_facts_and_notice_a_missing_node() {
     let third = ring.gossips.pop().unwrap();
     let address = third.address();
     third.leave().await;
+    drop(third);
     until("the third to be missed", || health(&ring.gossips[0], 3) != Some(Health::Healthy)).await;
     assert_eq!(health(&ring.gossips[0], 2), Some(Health::Healthy));
 

@@ -1,12 +1,12 @@
 //! Keeps the cluster open for nodes that have the join secret of the installation.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use base::clock;
 use model::cluster::ClusterChange;
-use raft::{Consensus, Role};
+use raft::Consensus;
 
-use crate::{identity, tokens::JoinSecret};
+use crate::{cluster::member::Member, identity, tokens::JoinSecret};
 
 /// How often the leader checks that the token exists.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -21,13 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// On the leader, creates the join token derived from this secret whenever it is missing:
 /// initially, after the removal of a node that used it, and after a CA rotation.
-pub(crate) async fn keep_invitation(consensus: Consensus, secret: JoinSecret) {
-    loop {
-        if consensus.status().role == Role::Leader {
-            invite(&consensus, &secret).await;
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
+pub(crate) async fn keep_invitation(member: Arc<Member>, secret: JoinSecret) {
+    member.while_leader(|| INTERVAL, |()| invite(&member.consensus, &secret)).await;
 }
 
 async fn invite(consensus: &Consensus, secret: &JoinSecret) {

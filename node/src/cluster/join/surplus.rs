@@ -2,11 +2,14 @@
 
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use model::{NodeId, cluster::ClusterChange};
-use raft::{Consensus, Role};
+use raft::Consensus;
+
+use crate::cluster::member::Member;
 
 /// How often the leader checks the members.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -15,34 +18,30 @@ const AUTHOR: &str = "cluster_size";
 /// Time limit for a removal.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// When this leader first saw each member. A member that has never answered is silent since then.
+type FirstSeen = BTreeMap<NodeId, Instant>;
+
 /// On the leader, removes members that have been silent for `remove_after`, until `size` members
 /// are left.
-pub(crate) async fn remove_surplus(consensus: Consensus, size: usize, remove_after: Duration) {
-    // When this leader first saw each member. A member that has never answered is silent since
-    // then.
-    let mut first_seen = BTreeMap::new();
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        if consensus.status().role != Role::Leader {
-            first_seen.clear();
-            continue;
-        }
-        let Some(followers) = consensus.followers(INTERVAL).await else { continue };
-        let cluster = consensus.cluster().borrow().clone();
-        first_seen.retain(|id, _| followers.contains_key(id));
-        let members = followers.into_iter().filter(|(id, _)| cluster.nodes.contains_key(id));
-        let silences = members.map(|(id, silence)| {
-            let known_for = first_seen.entry(id).or_insert_with(Instant::now).elapsed();
-            (id, silence.unwrap_or(known_for))
-        });
-        let Some(node_id) = choose(silences.collect(), cluster.nodes.len(), size, remove_after) else {
-            continue;
-        };
-        match consensus.cluster_change(ClusterChange::Remove { node_id }, AUTHOR, None, TIMEOUT).await {
-            Ok(_) => tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`"),
-            Err(error) => tracing::debug!(node = %node_id, %error, "a silent member is not removed yet"),
-        }
+pub(crate) async fn remove_surplus(member: Arc<Member>, size: usize, remove_after: Duration) {
+    member.while_leader(|| INTERVAL, |seen| remove_one(&member.consensus, seen, size, remove_after)).await;
+}
+
+async fn remove_one(consensus: &Consensus, mut seen: FirstSeen, size: usize, after: Duration) -> FirstSeen {
+    let Some(followers) = consensus.followers(INTERVAL).await else { return seen };
+    let cluster = consensus.cluster().borrow().clone();
+    seen.retain(|id, _| followers.contains_key(id));
+    let members = followers.into_iter().filter(|(id, _)| cluster.nodes.contains_key(id));
+    let silences = members.map(|(id, silence)| {
+        let known_for = seen.entry(id).or_insert_with(Instant::now).elapsed();
+        (id, silence.unwrap_or(known_for))
+    });
+    let Some(node_id) = choose(silences.collect(), cluster.nodes.len(), size, after) else { return seen };
+    match consensus.cluster_change(ClusterChange::Remove { node_id }, AUTHOR, None, TIMEOUT).await {
+        Ok(_) => tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`"),
+        Err(error) => tracing::debug!(node = %node_id, %error, "a silent member is not removed yet"),
     }
+    seen
 }
 
 /// Returns the follower to remove, given the time since each one last answered.

@@ -1,8 +1,7 @@
 //! On the leader: moves canaries to their next step, or lets them fail.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
-use base::clock;
 use model::{
     Name,
     cluster::ClusterChange,
@@ -10,40 +9,25 @@ use model::{
     rollout::{CanaryProgress, REQUESTS_MIN},
 };
 use tokio::time::Instant;
-use traffic::{SLICE_S, Symptom, judge_canary, judge_canary_totals};
+use traffic::{Symptom, judge_canary, judge_canary_totals};
 
 use super::{StepTraffic, collect, end_step};
 use crate::{
     cluster::member::Member,
-    doctor::{JUDGE_DELAY_MS, percent},
-    node::Node,
-    rollout::{counted_until_s, describe, is_over, leading_term},
+    doctor::{percent, until_next_slice},
+    rollout::{counted_until_s, describe, is_over},
 };
 
-/// The term, and when this leader first saw the current step of each canary.
-type Starts = (Option<u64>, BTreeMap<Name, (CanaryProgress, Instant)>);
+/// When this leader first saw the current step of each canary.
+type Starts = BTreeMap<Name, (CanaryProgress, Instant)>;
 
 /// Judges the canaries after each slice while this node is the leader. A new leader begins the time of
 /// each step again.
-pub(crate) async fn lead_canaries(node: Arc<Node>) {
-    const SLICE_MS: u64 = SLICE_S * 1_000;
-    let mut starts = Starts::default();
-    loop {
-        let since_ms = clock::unix_ms().saturating_sub(JUDGE_DELAY_MS) % SLICE_MS;
-        tokio::time::sleep(Duration::from_millis(SLICE_MS - since_ms)).await;
-        let member = node.member.read().await;
-        let Some(member) = &*member else { continue };
-        let term = leading_term(member);
-        if term != starts.0 {
-            starts = (term, BTreeMap::new());
-        }
-        if term.is_some() {
-            Box::pin(advance(member, &mut starts.1)).await;
-        }
-    }
+pub(crate) async fn lead_canaries(member: Arc<Member>) {
+    member.while_leader(until_next_slice, |starts| advance(&member, starts)).await;
 }
 
-async fn advance(member: &Member, starts: &mut BTreeMap<Name, (CanaryProgress, Instant)>) {
+async fn advance(member: &Member, mut starts: Starts) -> Starts {
     let (config, now_s) = (member.consensus.config().borrow().clone(), counted_until_s());
     let running = collect(member, &config).await;
     starts.retain(|route, (started, _)| running.get(route).is_some_and(|(progress, _)| progress == started));
@@ -64,6 +48,7 @@ async fn advance(member: &Member, starts: &mut BTreeMap<Name, (CanaryProgress, I
             Err(error) => tracing::debug!(%error, "a canary is judged again"),
         }
     }
+    starts
 }
 
 /// Returns the next progress if the step ends, with the action and the end of a sentence. `is_due` says

@@ -19,8 +19,7 @@ use super::{ChangeTraffic, GetGuardState, NodeReport};
 use crate::{
     cluster::{member::Member, questions::Answers},
     doctor::percent,
-    node::Node,
-    rollout::{ANSWER_TIMEOUT, INTERVAL, Rollouts, counted_until_s, describe, is_over, leading_term},
+    rollout::{ANSWER_TIMEOUT, INTERVAL, Rollouts, counted_until_s, describe, is_over},
 };
 
 /// A change is reverted if its first node does not answer for this time.
@@ -32,7 +31,6 @@ const NAMED_MAX: usize = 3;
 
 /// A phase of a guard, as one leader watches it.
 struct PhaseWatch {
-    term: u64,
     revision: Revision,
     guard: Guard,
     began: Instant,
@@ -49,40 +47,37 @@ enum Decision {
 }
 
 /// Judges the guarded change while this node is the leader. A new leader begins the phase again.
-pub(crate) async fn lead_guards(rollouts: Arc<Rollouts>, node: Arc<Node>) {
-    let mut watch: Option<PhaseWatch> = None;
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let member = node.member.read().await;
-        let Some(member) = &*member else { continue };
-        watch = PhaseWatch::current(member, watch);
-        rollouts.local().phase_end =
-            watch.as_ref().map(|watch| (watch.revision, watch.began + watch.duration()));
-        let Some(watch) = &mut watch else { continue };
-        match Box::pin(watch.advance(member)).await {
-            // A person was faster, or the next tick tries again.
-            Ok(())
-            | Err(
-                Error::NoQuorum
-                | Error::TimedOut(_)
-                | Error::Conflict { .. }
-                | Error::Refused { code: Code::Conflict, .. },
-            ) => {}
-            Err(error) => {
-                tracing::error!(revision = %watch.revision, %error, "a guard can't end. Run `gwctl confirm` and correct the config")
-            }
+pub(crate) async fn lead_guards(rollouts: Arc<Rollouts>, member: Arc<Member>) {
+    member.while_leader(|| INTERVAL, |watch| round(&rollouts, &member, watch)).await;
+}
+
+async fn round(rollouts: &Rollouts, member: &Member, old: Option<PhaseWatch>) -> Option<PhaseWatch> {
+    let watch = PhaseWatch::current(member, old);
+    rollouts.local().phase_end = watch.as_ref().map(|watch| (watch.revision, watch.began + watch.duration()));
+    let mut watch = watch?;
+    match Box::pin(watch.advance(member)).await {
+        // A person was faster, or the next tick tries again.
+        Ok(())
+        | Err(
+            Error::NoQuorum
+            | Error::TimedOut(_)
+            | Error::Conflict { .. }
+            | Error::Refused { code: Code::Conflict, .. },
+        ) => {}
+        Err(error) => {
+            tracing::error!(revision = %watch.revision, %error, "a guard can't end. Run `gwctl confirm` and correct the config")
         }
     }
+    Some(watch)
 }
 
 impl PhaseWatch {
-    /// Returns the watch of the current phase, which is `old` unless the phase or the leader is new.
+    /// Returns the watch of the current phase, which is `old` unless the phase is new.
     fn current(member: &Member, old: Option<Self>) -> Option<Self> {
         let (open, _) = member.consensus.unconfirmed()?;
-        let (term, revision, guard, now) =
-            (leading_term(member)?, open.revision, open.guard?, Instant::now());
-        let old = old.filter(|old| (old.term, old.revision, &old.guard) == (term, revision, &guard));
-        Some(old.unwrap_or(Self { term, revision, guard, began: now, heard: now }))
+        let (revision, guard, now) = (open.revision, open.guard?, Instant::now());
+        let old = old.filter(|old| old.revision == revision && old.guard == guard);
+        Some(old.unwrap_or(Self { revision, guard, began: now, heard: now }))
     }
 
     fn duration(&self) -> Duration {
@@ -224,7 +219,7 @@ mod tests {
 
     fn watch(first_node: Option<NodeProcess>) -> PhaseWatch {
         let (guard, now) = (Guard { duration_ms: 60_000, first_node, moves: Vec::new() }, Instant::now());
-        PhaseWatch { term: 1, revision: Revision(42), guard, began: now, heard: now }
+        PhaseWatch { revision: Revision(42), guard, began: now, heard: now }
     }
 
     fn reports(is_serving: bool) -> Answers<NodeReport> {

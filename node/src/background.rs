@@ -1,0 +1,131 @@
+//! The frame of background tasks: their owner, their restart after a panic, and their rounds
+//! (docs/adr/0128).
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+/// Owns tasks, and waits for them when it stops. A panic in a task aborts the process, unless the
+/// task is [`restarted`].
+#[derive(Default)]
+pub(crate) struct Tasks {
+    stop: CancellationToken,
+    running: TaskTracker,
+}
+
+impl Tasks {
+    /// Runs a task, and cancels it at [`Self::stop`].
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.running.spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
+    }
+
+    /// Runs a task that [`Self::stop`] does not cancel, such as a server that finishes its requests.
+    pub(crate) fn spawn_graceful(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.running.spawn(task);
+    }
+
+    /// Cancelled when the tasks must end.
+    pub(crate) fn stopping(&self) -> &CancellationToken {
+        &self.stop
+    }
+
+    /// Ends the tasks, and waits for them. It may be called again.
+    pub(crate) async fn stop(&self) {
+        self.stop.cancel();
+        self.running.close();
+        self.running.wait().await;
+    }
+}
+
+/// Runs the task that `start` makes of a clone of `handles`, and starts it again after a panic.
+pub(crate) fn restarted<H, S, F>(handles: &H, start: S) -> impl Future<Output = ()> + use<H, S, F>
+where
+    H: Clone,
+    S: Fn(H) -> F,
+    F: Future<Output = ()>,
+{
+    let handles = handles.clone();
+    panics::restart(move || start(handles.clone()))
+}
+
+/// Runs `round` now, and again each time that `interval` has passed since its end. A round gets
+/// the state that the previous one has returned.
+pub(crate) async fn every<S, F>(interval: impl Fn() -> Duration, round: impl Fn(S) -> F)
+where
+    S: Default,
+    F: Future<Output = S>,
+{
+    let mut state = S::default();
+    loop {
+        state = Box::pin(round(state)).await;
+        sleep(interval()).await;
+    }
+}
+
+/// Like [`every`], but only while `leading_term` returns a term. The state begins again with each
+/// term, and after each break.
+pub(crate) async fn while_leader<S, F>(
+    leading_term: impl Fn() -> Option<u64>,
+    interval: impl Fn() -> Duration,
+    round: impl Fn(S) -> F,
+) where
+    S: Default,
+    F: Future<Output = S>,
+{
+    let (mut term, mut state) = (None, S::default());
+    loop {
+        let now = leading_term();
+        if now != term {
+            (term, state) = (now, S::default());
+        }
+        if term.is_some() {
+            state = Box::pin(round(state)).await;
+        }
+        sleep(interval()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        cell::RefCell,
+        sync::{
+            Arc,
+            atomic::{AtomicU32, Ordering::SeqCst},
+        },
+    };
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_keeps_its_state_only_while_it_leads_without_a_break() {
+        let terms = RefCell::new([None, Some(1), Some(1), None, Some(1), Some(2), Some(2)].into_iter());
+        let seen = RefCell::new(Vec::new());
+        let round = |rounds: u32| {
+            seen.borrow_mut().push(rounds);
+            async move { rounds + 1 }
+        };
+        let leading = while_leader(|| terms.borrow_mut().next().flatten(), || SECOND, round);
+        tokio::time::timeout(10 * SECOND, leading).await.unwrap_err();
+        assert_eq!(*seen.borrow(), [0, 1, 0, 0, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_cancels_tasks_and_waits_for_the_graceful_ones() {
+        let (tasks, finished) = (Tasks::default(), Arc::new(AtomicU32::new(0)));
+        let work = |amount| {
+            let finished = finished.clone();
+            async move {
+                sleep(SECOND).await;
+                finished.fetch_add(amount, SeqCst);
+            }
+        };
+        tasks.spawn(work(1));
+        tasks.spawn_graceful(work(10));
+        tasks.stop().await;
+        assert_eq!(finished.load(SeqCst), 10);
+    }
+}
