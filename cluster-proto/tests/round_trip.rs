@@ -176,7 +176,8 @@ fn decode_all(bytes: &[u8]) {
     decode!(bytes;
         common::Header, forward::ChangeRequest, forward::ClusterChangeRequest, forward::ReportUsageRequest, forward::ForwardReply,
         forward::ReadIndexReply, forward::TransferRequest, forward::TransferReply, peer::JoinRequest, peer::JoinReply,
-        peer::AwaitRequest, peer::AwaitReply, raft::Entry, raft::AppendRequest,
+        peer::AskRequest, peer::AskReply, raft::ProbeRequest, raft::ProbeReply,
+        raft::Entry, raft::AppendRequest,
         raft::AppendReply, raft::VoteRequest, raft::VoteReply, raft::PartRequest, raft::SnapshotRequest,
         raft::SnapshotReply, raft::TransferLeaderRequest, raft::TransferLeaderReply, raft::StoredMembership,
     );

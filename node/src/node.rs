@@ -4,6 +4,7 @@ pub(crate) mod dns;
 mod policy_cluster;
 pub(crate) mod questions;
 pub(crate) mod refusals;
+pub(crate) mod wait;
 
 use std::{
     collections::BTreeMap,

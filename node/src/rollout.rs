@@ -22,7 +22,7 @@ use self::{canary::StepCounters, guard::ChangeCounters};
 pub(crate) use self::{
     canary::{canary_statuses, lead::lead_canaries, next_step},
     guard::{lead::lead_guards, open_change},
-    serving::{serve, wait_until_served},
+    serving::serve,
 };
 use crate::{cluster::questions::Responders, doctor::JUDGE_DELAY_MS, node::Node};
 
@@ -74,7 +74,6 @@ pub(crate) fn add_responders(responders: &mut Responders, rollouts: &Arc<Rollout
     let handles = (rollouts.clone(), node.clone());
     responders.add(&handles, guard::respond);
     responders.add(&handles, canary::respond);
-    responders.add(node, serving::await_served);
 }
 
 /// Returns the time up to which all nodes have counted their requests, in Unix seconds.

@@ -364,7 +364,6 @@ impl Counters {
 pub(crate) fn add_responders(responders: &mut Responders, view: &Arc<View>) {
     responders.add(view, windows::respond);
     responders.add(view, resets::find_keys);
-    responders.add(view, resets::await_reset);
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use super::{
     gossip::{self, Ask, Facts, Gossip, LocalBoot, RemovedSenderLog},
     health_gossip::HealthGossip,
     peer_service,
-    questions::{Answers, BoxError, Question, Responders},
+    questions::{self, Answers, BoxError, Question, Responders},
 };
 use crate::{
     auth_failures::{AuthFailures, PEER_PORT},
@@ -129,13 +129,12 @@ impl Member {
         let members = (*identity.members).clone();
         let checks = Arc::new(Checks::new(context.catalog));
         let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
-        consensus.follow_installed(context.installed.clone());
+        consensus.follow_installed(context.installed);
         let server = Tasks::default();
         let boot = gossip::record_start(&context.settings.data)?;
         let joining = (context.auth_failures.clone(), context.settings.join_secret.clone());
-        let (installed, responders) = (context.installed, context.responders.clone());
         let routes =
-            peer_service::routes(&consensus, &identity, boot.clone(), installed, responders, joining);
+            peer_service::routes(&consensus, &identity, boot.clone(), context.responders.clone(), joining);
         let (serving, stopping) = (consensus.clone(), server.stopping().clone());
         let auth_failures = context.auth_failures.clone();
         let on_refusal: OnRefusal =
@@ -151,7 +150,7 @@ impl Member {
         counters.follow(consensus.usage(), cluster.borrow().nodes.len());
         let group = consensus.clone();
         counters.follow_roles(move || Roles::read(&group));
-        let asking = ask(&consensus, &identity, &boot);
+        let asking = ask(&consensus, &boot);
         let members = consensus.clone();
         let starting = Gossip::start(
             identity.node_id,
@@ -219,7 +218,8 @@ impl Member {
         if id == self.identity.node_id {
             return self.responders.ask(question).await;
         }
-        Ok(peer_service::ask(&self.consensus, &self.identity, id, question, limit).await?)
+        let answer = peer_service::send(&self.consensus, id, questions::encode(question)?, limit).await?;
+        Ok(serde_json::from_slice(&answer)?)
     }
 
     /// Asks all members at the same time, this node included.
@@ -306,11 +306,11 @@ impl Member {
 }
 
 /// Returns the function that asks other members for their current session.
-pub(crate) fn ask(consensus: &Consensus, identity: &NodeIdentity, boot: &LocalBoot) -> Ask {
-    let (consensus, identity, boot) = (consensus.clone(), identity.clone(), boot.clone());
+pub(crate) fn ask(consensus: &Consensus, boot: &LocalBoot) -> Ask {
+    let (consensus, boot) = (consensus.clone(), boot.clone());
     Arc::new(move |node| {
-        let (consensus, identity, boot) = (consensus.clone(), identity.clone(), boot.clone());
-        Box::pin(async move { Ok(peer_service::confirm_start(&consensus, &identity, node, &boot).await?) })
+        let (consensus, boot) = (consensus.clone(), boot.clone());
+        Box::pin(async move { Ok(peer_service::confirm_start(&consensus, node, &boot).await?) })
     })
 }
 

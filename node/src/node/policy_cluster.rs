@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::join_all;
 use gateway::Gateway;
 use model::{
     Code, Config, NodeId, Op, Outcome, Revision,
@@ -11,7 +10,10 @@ use model::{
 use policy::cluster::{Cluster, Members, questions::BoxError};
 use raft::Edit;
 
-use super::Node;
+use super::{
+    Node,
+    wait::{self, Goal},
+};
 use crate::cluster::{member::others, peer_service};
 
 #[async_trait::async_trait]
@@ -42,9 +44,7 @@ impl Cluster for Node {
     async fn send(&self, node: NodeId, question: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, BoxError> {
         let member = self.member.require()?;
         if node != member.identity.node_id {
-            return Ok(
-                peer_service::send(&member.consensus, &member.identity, node, question, timeout).await?
-            );
+            return Ok(peer_service::send(&member.consensus, node, question, timeout).await?);
         }
         let answer = member.responders.respond(&question)?;
         Ok(tokio::time::timeout(timeout, answer).await??)
@@ -57,13 +57,8 @@ impl Cluster for Node {
     }
 
     async fn await_installed(&self, revision: Revision, timeout: Duration) {
-        let Some(member) = self.member.get() else { return };
-        let (consensus, identity) = (&member.consensus, &member.identity);
-        let timeout = timeout + consensus.distance_allowance();
-        let (nodes, mut installed) =
-            (others(&consensus.cluster().borrow(), identity.node_id), self.installed.clone());
-        let ask = |node| peer_service::await_installed(consensus, identity, node, revision, timeout);
-        let here = async { installed.wait_for(|installed| *installed >= revision).await.is_ok() };
-        let _ = tokio::join!(tokio::time::timeout(timeout, here), join_all(nodes.into_iter().map(ask)));
+        if let Some(member) = self.member.get() {
+            wait::briefly(&member, Goal::Installed(revision), timeout).await;
+        }
     }
 }

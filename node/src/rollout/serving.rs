@@ -4,17 +4,12 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use base::clock;
-use gateway::Gateway;
 use model::{Config, Revision, rollout::Verdict, usage::NodeProcess};
 use raft::Past;
-use serde::{Deserialize, Serialize};
 use traffic::SLICE_S;
 
-use super::{ANSWER_TIMEOUT, Rollouts, counter::RECENT_S, guard::ChangeCounters, rows};
-use crate::{
-    cluster::{member::Member, questions::Question},
-    node::{Node, Phase},
-};
+use super::{Rollouts, counter::RECENT_S, guard::ChangeCounters, rows};
+use crate::node::{Node, Phase};
 
 /// How often a first node checks itself.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -120,41 +115,4 @@ async fn count_change(
 /// True if a served config has the changes of this revision.
 pub(super) fn includes(config: &Config, revision: Revision) -> bool {
     config.revision >= revision && config.held_back != Some(revision)
-}
-
-/// Asks a node to answer once its data plane serves all that was committed. The end of a first phase and
-/// the steps of canaries make no revision that one could wait for.
-#[derive(Serialize, Deserialize)]
-pub(super) struct AwaitServed;
-
-impl Question for AwaitServed {
-    const NAME: &'static str = "await_served";
-    type Answer = ();
-}
-
-pub(super) async fn await_served(node: Arc<Node>, _: AwaitServed) -> Result<(), String> {
-    let consensus = node.member.require()?.consensus.clone();
-    let mut installed = node.with_gateway(Gateway::installed)?;
-    let waiting = async {
-        consensus.read_barrier(ANSWER_TIMEOUT).await.map_err(|error| error.to_string())?;
-        loop {
-            installed.mark_unchanged();
-            let (Past { config, history }, plan) = (consensus.past(), node.with_gateway(Gateway::plan)?);
-            let is_on_one_node = history.unconfirmed().is_some_and(|open| open.first_node().is_some());
-            let served = plan.config();
-            if served.revision >= config.revision
-                && served.canaries == config.canaries
-                && (served.held_back.is_none() || is_on_one_node)
-            {
-                return Ok(());
-            }
-            installed.changed().await.map_err(|error| error.to_string())?;
-        }
-    };
-    tokio::time::timeout(ANSWER_TIMEOUT, waiting).await.map_err(|error| error.to_string())?
-}
-
-/// Waits briefly until all members serve what was committed.
-pub(crate) async fn wait_until_served(member: &Member) {
-    member.ask_within(&AwaitServed, ANSWER_TIMEOUT).await;
 }

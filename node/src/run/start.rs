@@ -167,7 +167,6 @@ pub(super) async fn start(
         traffic::add_responders(&mut responders, &node.traffic, &node.member);
         clocks::add_responders(&mut responders);
         counters::add_responders(&mut responders, &counters.view());
-        purges::add_responders(&mut responders, &node.purged);
         acme::add_responders(&mut responders, &challenges, node.settings.options.connector());
         let parts = MemberParts { storage, port, counters, health, responders };
         Runner {

@@ -115,12 +115,7 @@ impl Listing {
     /// expects it.
     async fn duplicate(&self, address: &str) -> Option<Duplicate> {
         let node = self.member.identity.node_id;
-        let asking = peer_service::confirm_start(
-            &self.member.consensus,
-            &self.member.identity,
-            node,
-            &self.member.boot,
-        );
+        let asking = peer_service::confirm_start(&self.member.consensus, node, &self.member.boot);
         let session = timeout(DUPLICATE_TIMEOUT, asking).await.ok()?.ok()?;
         // The old address may still lead to this process.
         (session.boot != self.member.boot.boot()).then(|| Duplicate { node, address: address.to_owned() })

@@ -2,27 +2,7 @@
 
 use model::Purges;
 use policy::cluster::PurgeListener;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-
-use crate::cluster::questions::{Question, Responders};
-
-/// Waits until a node has applied all purges up to this number.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct AwaitPurge(pub(crate) u64);
-
-impl Question for AwaitPurge {
-    const NAME: &'static str = "await_purge";
-    type Answer = ();
-}
-
-/// Adds the responder for [`AwaitPurge`]. `applied` is the number of the newest applied purge.
-pub(crate) fn add_responders(responders: &mut Responders, applied: &watch::Receiver<u64>) {
-    responders.add(applied, |mut applied, AwaitPurge(number): AwaitPurge| async move {
-        let reached = applied.wait_for(|newest| *newest >= number).await;
-        reached.map(drop).map_err(|_| "the node is stopping".to_owned())
-    });
-}
 
 /// Applies the cluster's purges, and publishes the newest applied number in `applied`. The initial
 /// value is the last purge from before this process started.

@@ -14,7 +14,7 @@ use openraft::{
     storage::{Snapshot, SnapshotMeta},
 };
 use tokio::sync::OwnedSemaphorePermit;
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 
 use crate::{
     consensus::{
@@ -78,6 +78,16 @@ pub(crate) fn check(
     Ok(peer)
 }
 
+impl Consensus {
+    /// Returns the member that has sent a request with this header to the peer port.
+    ///
+    /// # Errors
+    /// The header names another cluster, epoch, protocol version, sender or receiver.
+    pub fn caller(&self, extensions: &Extensions, header: Option<Header>) -> Result<NodeId, Status> {
+        check(self, extensions.get(), header)
+    }
+}
+
 pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("consensus has stopped: {error}"))
 }
@@ -94,7 +104,7 @@ impl Service {
         take_header: fn(&mut T) -> Option<Header>,
     ) -> Result<(NodeId, T), Status> {
         let (_, extensions, mut message) = request.into_parts();
-        let caller = check(&self.consensus, extensions.get(), take_header(&mut message))?;
+        let caller = self.consensus.caller(&extensions, take_header(&mut message))?;
         Ok((caller, message))
     }
 

@@ -18,8 +18,7 @@ use super::{cluster, keys, objects, steps, write};
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, memory, reply},
     cluster::member::Member,
-    node::Node,
-    rollout,
+    node::{Node, wait},
 };
 
 endpoints!(list, get, diff, revert, rollback, confirm);
@@ -144,7 +143,7 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let (counts, steps) = steps::compare(&call.caller, &changes);
     let guard = event.action.guard.as_deref().cloned();
     if guard.is_some() && call.common.wait == Some(WaitFor::All) {
-        rollout::wait_until_served(&*node.member().await?).await;
+        wait::until_served(&*node.member().await?).await;
     }
     reply::json(&ChangeReport { event: Event::clone(event), guard, counts, steps })
 }
@@ -287,7 +286,7 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
     })?;
     cluster::propose(member, &call, ClusterChange::Confirm { revision }).await?;
     if open.is_some_and(|change| change.first_node().is_some()) {
-        rollout::wait_until_served(member).await;
+        wait::until_served(member).await;
     }
     reply::json(&Confirmed { revision })
 }

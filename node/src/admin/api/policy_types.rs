@@ -9,10 +9,10 @@ use model::{
 };
 use policy::admin::{self, AdminCaller, Failure};
 
-use super::write::{self, Goal, WriteOptions};
+use super::write::{self, WriteOptions};
 use crate::{
     admin::server::{Context, Endpoint, Refusal, Reply, reply},
-    node::Node,
+    node::{Node, wait::Goal},
 };
 
 /// Fails if a policy type declares an operation that another one already handles.
@@ -79,7 +79,7 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
             return Err(Refusal::from_code(Code::Internal, "the purge has no number"));
         }
     };
-    let lagging = write::wait_for(node, member, &options, Goal::Purged(number)).await;
+    let lagging = write::wait_for(member, &options, Goal::Purged(number)).await;
     Ok(PurgeResult { number, lagging })
 }
 

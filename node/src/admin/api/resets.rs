@@ -9,6 +9,7 @@ use model::{
     cluster::ClusterChange,
     usage::QuotaUsage,
 };
+use policy::cluster::ANSWER_TIMEOUT;
 
 use super::{
     limits,
@@ -16,11 +17,11 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    cluster::{
-        counters::resets::{AwaitReset, FindKeys},
-        member::Member,
+    cluster::{counters::resets::FindKeys, member::Member},
+    node::{
+        Node,
+        wait::{self, Goal},
     },
-    node::Node,
 };
 
 endpoints!(reset_quotas, reset_limits);
@@ -72,7 +73,14 @@ async fn reset(
             "not all keys were reset, because the cluster remembers too many resets: try again in two days";
         return Err(Refusal::from_code(Code::Exhausted, detail));
     }
-    let lagging = member.ask(&AwaitReset { key: last.key, resets: last.resets }).await.silent;
+    let goal = Goal::Reset { key: last.key, resets: last.resets };
+    let mut lagging = wait::briefly(member, goal, ANSWER_TIMEOUT).await;
+    let cluster = member.consensus.cluster().borrow().clone();
+    lagging.extend(
+        cluster.nodes.keys().filter(|id| cluster.is_stopped(**id) && **id != member.identity.node_id),
+    );
+    lagging.sort_unstable();
+    lagging.dedup();
     let items = keys.iter().take(limits::TOP).map(|key| ResetKey {
         policy: key.policy.clone(),
         limit: key.limit_name.clone(),

@@ -16,7 +16,7 @@ use model::{
 use super::{cluster, objects};
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, reply},
-    node::Node,
+    node::{Node, wait},
     rollout,
 };
 
@@ -85,7 +85,7 @@ async fn move_canary(
         .await
         {
             Ok(()) => {
-                rollout::wait_until_served(member).await;
+                wait::until_served(member).await;
                 return reply::json(&status);
             }
             Err(refusal) if refusal.is_conflict() && retries > 0 => {
@@ -115,6 +115,6 @@ async fn change_default(node: &Node, mut call: Context, guard: Option<DefaultGua
     let member = &*node.member().await?;
     cluster::propose(member, &call, ClusterChange::SetDefaultGuard { guard }).await?;
     // The node that receives a write applies the default.
-    rollout::wait_until_served(member).await;
+    wait::until_served(member).await;
     Ok(reply::empty())
 }

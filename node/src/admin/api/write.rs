@@ -1,12 +1,8 @@
 //! Proposes changes to the Raft group, and waits until nodes have installed them if the client
 //! requests that.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt, stream::FuturesUnordered};
 use http::{HeaderMap, StatusCode, header};
 use model::{
     Consumer, Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
@@ -22,33 +18,22 @@ use super::{
 };
 use crate::{
     admin::server::{Context, Refusal},
-    cluster::{
-        member::{Member, others},
-        peer_service,
+    cluster::member::Member,
+    node::{
+        Node,
+        wait::{self, Goal},
     },
-    node::Node,
-    tasks::{purges::AwaitPurge, rotation},
+    tasks::rotation,
 };
 
 /// Default time limit for a write.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum timeout that a client may request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// The backoff before an unreachable member is queried again.
-const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// The longest time that a change may wait for its confirmation.
 const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(3_600);
 /// The longest idempotency key, in bytes.
 const KEY_BYTES_MAX: usize = 128;
-
-/// The state that a node must reach for a write to take effect there.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Goal {
-    /// Its data plane has installed this revision.
-    Installed(Revision),
-    /// Its policy types have applied the purges up to this number.
-    Purged(u64),
-}
 
 /// The options of a write, from its query and headers.
 #[derive(Clone)]
@@ -221,9 +206,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     if waits_briefly {
         // Followers learn of a commit only after the leader. If the leader failed right after its
         // answer, they would accept the caller until the next election has ended (docs/adr/0069).
-        let timeout = REVOCATION_WAIT + member.consensus.distance_allowance();
-        let briefly = WriteOptions { wait: WaitFor::All, timeout, ..options.clone() };
-        wait_for(node, member, &briefly, Goal::Installed(revision)).await;
+        wait::briefly(member, Goal::Installed(revision), REVOCATION_WAIT).await;
     }
     // A new policy can't serve requests without its first key, which the leader adds in a later revision.
     let mut usable = revision;
@@ -234,7 +217,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
                 .push("a new policy answers 503 until the leader has created its first key".to_owned()),
         }
     }
-    let lagging = wait_for(node, member, &options, Goal::Installed(usable)).await;
+    let lagging = wait_for(member, &options, Goal::Installed(usable)).await;
     if matches!(options.wait, WaitFor::All) {
         warnings.extend(warnings::stopped_members(&member.consensus.cluster().borrow()));
     }
@@ -289,80 +272,18 @@ fn revokes_access(op: &Op) -> bool {
     }
 }
 
-/// Waits up to `limit` until another member has reached the goal. A member that can't be reached
-/// may be restarting, so it is asked again.
-async fn wait_for_remote_goal(member: &Member, id: NodeId, goal: Goal, limit: Duration) -> bool {
-    let until = Instant::now() + limit;
-    let (consensus, identity) = (&member.consensus, &member.identity);
-    loop {
-        let left = until.saturating_duration_since(Instant::now());
-        let is_reached = match goal {
-            Goal::Installed(revision) => {
-                let asked = peer_service::await_installed(consensus, identity, id, revision, left).await;
-                asked.is_ok_and(|installed| installed >= revision)
-            }
-            Goal::Purged(number) => {
-                let question = AwaitPurge(number);
-                peer_service::ask(consensus, identity, id, &question, left).await.is_ok()
-            }
-        };
-        if is_reached {
-            return true;
-        }
-        if until.saturating_duration_since(Instant::now()) < RETRY_BACKOFF {
-            return false;
-        }
-        tokio::time::sleep(RETRY_BACKOFF).await;
-    }
-}
-
-/// Waits up to `limit` until this node has reached the goal.
-async fn wait_for_local_goal(node: &Node, goal: Goal, limit: Duration) -> bool {
-    let (mut installed, mut purged) = (node.installed.clone(), node.purged.clone());
-    let reached = async {
-        match goal {
-            Goal::Installed(revision) => installed.wait_for(|installed| *installed >= revision).await.is_ok(),
-            Goal::Purged(number) => purged.wait_for(|purged| *purged >= number).await.is_ok(),
-        }
-    };
-    tokio::time::timeout(limit, reached).await.unwrap_or(false)
-}
-
 /// Waits until the nodes that the client named have reached the goal. Returns the late nodes.
-pub(crate) async fn wait_for(
-    node: &Node,
-    member: &Member,
-    options: &WriteOptions,
-    goal: Goal,
-) -> Vec<NodeId> {
-    let me = member.identity.node_id;
-    let all = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();
-    let (enough, nodes) = match options.wait {
-        WaitFor::Nobody => return Vec::new(),
-        WaitFor::Node(id) => (1, vec![id]),
-        WaitFor::All => (usize::MAX, all),
+pub(crate) async fn wait_for(member: &Member, options: &WriteOptions, goal: Goal) -> Vec<NodeId> {
+    match options.wait {
+        WaitFor::Nobody => Vec::new(),
+        WaitFor::Node(id) => wait::for_members(member, vec![id], 1, goal, options.timeout).await,
+        WaitFor::All => wait::for_all(member, goal, options.timeout).await,
         WaitFor::Quorum => {
             let voters = member.consensus.status().voters;
-            (voters.len() / 2 + 1, voters)
-        }
-    };
-    let wait = |id: NodeId| async move {
-        match id == me {
-            true => (id, wait_for_local_goal(node, goal, options.timeout).await),
-            false => (id, wait_for_remote_goal(member, id, goal, options.timeout).await),
-        }
-    };
-    let mut waiting: FuturesUnordered<_> = nodes.iter().copied().map(wait).collect();
-    let mut done = Vec::new();
-    while let Some((id, is_reached)) = waiting.next().await {
-        if is_reached {
-            done.push(id);
-        }
-        if done.len() >= enough {
-            return Vec::new();
+            let majority = voters.len() / 2 + 1;
+            wait::for_members(member, voters, majority, goal, options.timeout).await
         }
     }
-    nodes.into_iter().filter(|id| !done.contains(id)).collect()
 }
 
 #[cfg(test)]

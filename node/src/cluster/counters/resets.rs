@@ -1,4 +1,4 @@
-//! The questions with which an admin's reset finds its keys, and waits for all nodes.
+//! Finds the keys of an admin's reset, and waits until the limiter has applied it.
 
 use std::{num::NonZeroU64, sync::Arc};
 
@@ -29,18 +29,6 @@ impl Question for FindKeys {
     type Answer = Vec<QuotaUsage>;
 }
 
-/// Waits until a node has applied this number of resets to a key.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct AwaitReset {
-    pub(crate) key: u64,
-    pub(crate) resets: u32,
-}
-
-impl Question for AwaitReset {
-    const NAME: &'static str = "await_reset";
-    type Answer = ();
-}
-
 pub(super) async fn find_keys(view: Arc<View>, question: FindKeys) -> Result<Vec<QuotaUsage>, String> {
     let find = move |view: &View| {
         let names = view.names(&question.selection);
@@ -56,11 +44,10 @@ pub(super) async fn find_keys(view: Arc<View>, question: FindKeys) -> Result<Vec
     view.scan(find).await
 }
 
-pub(super) async fn await_reset(view: Arc<View>, question: AwaitReset) -> Result<(), String> {
-    let key = NonZeroU64::new(question.key).ok_or("0 is not a key")?;
-    let mut seeded = view.seeded.subscribe();
-    let is_applied = seeded.wait_for(|()| view.rates.limiter().resets(key) >= question.resets);
-    // No timeout of the caller ends the question of the node itself.
-    let waited = tokio::time::timeout(policy::cluster::ANSWER_TIMEOUT, is_applied).await;
-    waited.map(drop).map_err(|_| "the reset is not applied yet".to_owned())
+impl View {
+    /// Waits until the limiter has applied this number of resets to a key.
+    pub(crate) async fn until_reset(&self, key: NonZeroU64, resets: u32) {
+        // The sender is a field, so this can't fail.
+        let _ = self.seeded.subscribe().wait_for(|()| self.rates.limiter().resets(key) >= resets).await;
+    }
 }

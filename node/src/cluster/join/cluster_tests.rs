@@ -3,19 +3,19 @@
 use base::clock;
 use gateway::Registry;
 use model::{
-    Change, Config, NodeId, Revision, Violation,
+    Change, Config, NodeId, Violation,
     cluster::{ClusterChange, ClusterOutcome},
 };
 use raft::{Admission, Consensus, Settings, Storage};
 use tempfile::TempDir;
-use tokio::{net::UdpSocket, sync::watch};
+use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::{
     auth_failures::AuthFailures,
     cluster::{
-        gossip::{self, Facts, Gossip, Health, RemovedSenderLog},
+        gossip::{self, Facts, Gossip, Health, LocalBoot, RemovedSenderLog},
         member, peer_service, questions,
     },
     identity::renew,
@@ -33,7 +33,7 @@ struct Member {
     identity: NodeIdentity,
     consensus: Consensus,
     gossip: Gossip,
-    installed: watch::Sender<Revision>,
+    boot: LocalBoot,
     _data: TempDir,
 }
 
@@ -65,18 +65,10 @@ async fn start(identity: NodeIdentity, data: TempDir, listener: TcpListener, soc
     let (who, members) = (identity.raft_identity(String::new()), (*identity.members).clone());
     let consensus =
         Consensus::start(storage, who, &tls, members, Arc::new(Anything), settings).await.unwrap();
-    let (installed, installs) = watch::channel(Revision(0));
     let boot = gossip::record_start(data.path()).unwrap();
     let auth_failures = Arc::new(AuthFailures::new(&gateway::Registry::new()).unwrap());
     let responders = questions::Responders::default();
-    let routes = peer_service::routes(
-        &consensus,
-        &identity,
-        boot.clone(),
-        installs,
-        responders,
-        (auth_failures, None),
-    );
+    let routes = peer_service::routes(&consensus, &identity, boot.clone(), responders, (auth_failures, None));
     let serving = consensus.clone();
     tokio::spawn(async move {
         serving.serve(listener, &tls, routes, Arc::new(|_, _| {}), CancellationToken::new()).await
@@ -88,11 +80,12 @@ async fn start(identity: NodeIdentity, data: TempDir, listener: TcpListener, soc
     let rates = crate::cluster::counters::Counters::for_tests(&registry);
     let exchanges =
         (rates, crate::cluster::health_gossip::HealthGossip::without_targets(&registry), Default::default());
-    let ask = member::ask(&consensus, &identity, &boot);
+    let ask = member::ask(&consensus, &boot);
     let removed = RemovedSenderLog::new(|_| false);
-    let starting = Gossip::start(id, &name, boot, ask, removed, socket, cluster, facts, exchanges, &registry);
+    let starting =
+        Gossip::start(id, &name, boot.clone(), ask, removed, socket, cluster, facts, exchanges, &registry);
     let gossip = starting.await.unwrap();
-    Member { identity, consensus, gossip, installed, _data: data }
+    Member { identity, consensus, gossip, boot, _data: data }
 }
 
 async fn until(what: &str, condition: impl Fn() -> bool) {
@@ -142,10 +135,6 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
     let before = last.identity.certificate_pem();
     renew::renew(&last.identity, &last.consensus.cluster().borrow()).unwrap();
     assert_ne!(before, last.identity.certificate_pem());
-    last.installed.send_replace(Revision(3));
-    let id = last.identity.node_id;
-    let limit = Duration::from_secs(20);
-    let installed =
-        peer_service::await_installed(&leader.consensus, &leader.identity, id, Revision(3), limit).await;
-    assert_eq!(installed.unwrap(), Revision(3));
+    let session = peer_service::confirm_start(&leader.consensus, last.identity.node_id, &leader.boot).await;
+    assert!(session.unwrap().boot == last.boot.boot());
 }

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use cluster_proto::common::KnownMember;
 use model::{
     NodeId,
     cluster::{ClusterChange, ClusterOutcome},
 };
 use raft::Consensus;
-use tonic::Status;
 
 /// How long a proposal may take to be committed and applied.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -23,9 +21,6 @@ pub(crate) trait Group: Clone + Send + Sync + 'static {
 
     /// A mutually authenticated channel to another member.
     fn channel(&self, node: NodeId) -> Result<raft::Channel, raft::Error>;
-
-    /// Returns the reply to a question of another member: see [`Consensus::send_answer`].
-    async fn send_answer(&self, to: NodeId, key: Bytes, answer: Bytes) -> Result<Bytes, Status>;
 
     /// The members and their public keys.
     fn members(&self) -> Vec<KnownMember>;
@@ -42,10 +37,6 @@ impl Group for Consensus {
 
     fn channel(&self, node: NodeId) -> Result<raft::Channel, raft::Error> {
         Consensus::channel(self, node)
-    }
-
-    async fn send_answer(&self, to: NodeId, key: Bytes, answer: Bytes) -> Result<Bytes, Status> {
-        Consensus::send_answer(self, to, key, answer).await
     }
 
     fn members(&self) -> Vec<KnownMember> {

@@ -8,26 +8,18 @@ use async_trait::async_trait;
 use base::clock;
 use cluster_proto::{common::KnownMember, peer::join_server::Join};
 use model::{
-    NodeId, Revision,
+    NodeId,
     cluster::{Cluster, ClusterChange, ClusterOutcome, Node, Role},
 };
 use raft::server_name;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio_stream::{StreamExt, wrappers::TcpListenerStream};
-use tonic::{
-    service::Routes,
-    transport::{Server, server::TlsConnectInfo},
-};
+use tonic::{service::Routes, transport::Server};
 
 use super::*;
 use crate::{
     auth_failures::AuthFailures,
-    cluster::{
-        gossip::LocalBoot,
-        peer_service::{self, PeerService},
-        questions,
-    },
     identity::{found, renew},
 };
 
@@ -63,15 +55,6 @@ impl Group for Shared {
         Ok(raft::Channel::new(tower::ServiceExt::map_err(channel, |error| raft::CallError(error.into()))))
     }
 
-    async fn send_answer(
-        &self,
-        _: NodeId,
-        _: bytes::Bytes,
-        answer: bytes::Bytes,
-    ) -> Result<bytes::Bytes, tonic::Status> {
-        Ok(answer)
-    }
-
     fn members(&self) -> Vec<KnownMember> {
         let member = |(id, node): (&NodeId, &Node)| KnownMember {
             node_id: id.0,
@@ -105,37 +88,19 @@ async fn listen() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").await.unwrap()
 }
 
-/// Serves a member's join and peer services until the test ends.
-fn serve(group: &Shared, listener: TcpListener) -> watch::Sender<Revision> {
-    let (installing, installed) = watch::channel(Revision(0));
+/// Serves a member's join service until the test ends.
+fn serve(group: &Shared, listener: TcpListener) {
     let cluster = group.cluster.subscribe();
     let auth_failures = Arc::new(AuthFailures::new(&gateway::Registry::new()).unwrap());
-    let joins = JoinService::new(group.clone(), group.identity.clone(), cluster.clone(), auth_failures, None)
-        .server();
-    // These tests identify nodes by the key in the client certificate, and real nodes by its name.
-    let by_name = |extensions: &tonic::Extensions| {
-        let info = extensions.get::<TlsConnectInfo<tonic::transport::server::TcpConnectInfo>>()?;
-        let certificates = info.peer_certs()?;
-        let (_, leaf) = x509_parser::parse_x509_certificate(certificates.first()?).ok()?;
-        let name = leaf.subject().iter_common_name().next()?.as_str().ok()?;
-        name.strip_prefix("node-")?.split('.').next()?.parse().ok().map(NodeId)
-    };
-    let (identity, boot) = (group.identity.clone(), LocalBoot::new(1));
-    let responders = questions::Responders::default();
-    let peers =
-        PeerService { group: group.clone(), identity, cluster, boot, installed, responders, caller: by_name };
+    let joins =
+        JoinService::new(group.clone(), group.identity.clone(), cluster, auth_failures, None).server();
     let acceptor = TlsAcceptor::from(group.identity.peer_tls().unwrap().server);
     let incoming = TcpListenerStream::new(listener).then(move |stream| {
         let acceptor = acceptor.clone();
         async move { acceptor.accept(stream?).await }
     });
     let incoming = incoming.filter(Result::is_ok);
-    tokio::spawn(
-        Server::builder()
-            .add_routes(Routes::new(joins).add_service(peers.server()))
-            .serve_with_incoming(incoming),
-    );
-    installing
+    tokio::spawn(Server::builder().add_routes(Routes::new(joins)).serve_with_incoming(incoming));
 }
 
 /// A cluster with one running node.
@@ -144,7 +109,6 @@ struct Fixture {
     address: String,
     token: tokens::Join,
     data: TempDir,
-    _installed: watch::Sender<Revision>,
 }
 
 impl Fixture {
@@ -165,8 +129,8 @@ impl Fixture {
             cluster: Arc::new(watch::channel(Arc::new(cluster)).0),
             identity: founded.identity,
         };
-        let _installed = serve(&group, listener);
-        Self { group, address: info.advertise, token, data, _installed }
+        serve(&group, listener);
+        Self { group, address: info.advertise, token, data }
     }
 
     fn before(&self) -> Arc<Cluster> {
@@ -208,7 +172,7 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
         .await
         .unwrap();
     let follower = Shared { me: two.node_id, identity: two.clone(), ..fixture.group.clone() };
-    let installed = serve(&follower, listener);
+    serve(&follower, listener);
 
     let (other, listener) = (tempfile::tempdir().unwrap(), listen().await);
     let third_info = node_info("three", &listener);
@@ -224,13 +188,7 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
     assert_ne!(before, two.certificate_pem());
     assert_eq!(NodeIdentity::load(data.path()).unwrap().unwrap().certificate_pem(), two.certificate_pem());
 
-    installed.send_replace(Revision(5));
-    let limit = Duration::from_secs(20);
-    let one = &fixture.group;
-    let found = peer_service::await_installed(one, &one.identity, two.node_id, Revision(4), limit).await;
-    assert_eq!(found.unwrap(), Revision(5));
-
-    one.propose(ClusterChange::Remove { node_id: two.node_id }, "").await.unwrap();
+    fixture.group.propose(ClusterChange::Remove { node_id: two.node_id }, "").await.unwrap();
     let error = renew::renew(&two, &cluster.borrow()).unwrap_err();
     assert_eq!(
         (error.code(), error.to_string().contains("no longer a member")),

@@ -128,7 +128,7 @@ macro_rules! each {
 fn others(bytes: &[u8]) {
     each!(bytes;
         common::Header, forward::ReadIndexReply, forward::TransferRequest, forward::TransferReply,
-        peer::AwaitRequest, peer::AwaitReply, wire::AppendReply, wire::VoteRequest, wire::VoteReply,
+        peer::AskRequest, peer::AskReply, wire::AppendReply, wire::VoteRequest, wire::VoteReply,
         wire::SnapshotRequest, wire::SnapshotReply, wire::TransferLeaderRequest, wire::TransferLeaderReply,
     );
 }

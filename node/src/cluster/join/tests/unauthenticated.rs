@@ -33,7 +33,7 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
     let two =
         join(data.path(), &fixture.address, &Invitation::Token(&text), &second, &listener).await.unwrap();
     let follower = Shared { me: two.node_id, identity: two.clone(), ..fixture.group.clone() };
-    let _installed = serve(&follower, listener);
+    serve(&follower, listener);
 
     // The listeners stay open. Otherwise the system could give the same address to the next one.
     let mut listeners = Vec::new();

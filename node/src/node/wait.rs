@@ -1,0 +1,132 @@
+//! Waits until a change has taken effect on members (docs/adr/0007 and 0128).
+
+use std::{num::NonZeroU64, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use gateway::Gateway;
+use model::{NodeId, Revision};
+use raft::Past;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::Node;
+use crate::cluster::{
+    member::{Member, others},
+    questions::{BoxError, Question},
+};
+
+/// The maximum time for which a node waits for a goal. The asking node usually gives up earlier.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The backoff before an unreachable member is asked again.
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+/// Time limit for [`until_served`].
+const SERVED_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The state that a node must reach for a change to take effect there.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Goal {
+    /// Its data plane has installed this revision.
+    Installed(Revision),
+    /// Its policy types have applied the purges up to this number.
+    Purged(u64),
+    /// Its limiter has applied this number of resets to a key.
+    Reset { key: u64, resets: u32 },
+    /// Its data plane serves all that was committed. The end of a first phase and the steps of
+    /// canaries make no revision that one could wait for.
+    Served,
+}
+
+/// Asks a node to answer once it has reached a goal.
+#[derive(Serialize, Deserialize)]
+pub(super) struct AwaitGoal(Goal);
+
+impl Question for AwaitGoal {
+    const NAME: &'static str = "await_goal";
+    type Answer = ();
+}
+
+pub(super) async fn respond(node: Arc<Node>, AwaitGoal(goal): AwaitGoal) -> Result<(), String> {
+    let reached = timeout(WAIT_MAX, Box::pin(reach(&node, goal))).await;
+    reached.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+}
+
+/// Returns once this node has reached the goal. Fails if the node is stopping.
+async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
+    match goal {
+        Goal::Installed(revision) => drop(node.installed.clone().wait_for(|now| *now >= revision).await?),
+        Goal::Purged(number) => drop(node.purged.clone().wait_for(|now| *now >= number).await?),
+        Goal::Reset { key, resets } => {
+            let (member, key) = (node.member.require()?, NonZeroU64::new(key).ok_or("0 is not a key")?);
+            member.limits.until_reset(key, resets).await;
+        }
+        Goal::Served => {
+            let (member, mut installed) = (node.member.require()?, node.with_gateway(Gateway::installed)?);
+            member.consensus.read_barrier(SERVED_TIMEOUT).await?;
+            while !is_served(node, member.consensus.past())? {
+                installed.changed().await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// True if the data plane serves all of this state that applies to this node.
+fn is_served(node: &Node, Past { config, history }: Past) -> Result<bool, String> {
+    let plan = node.with_gateway(Gateway::plan)?;
+    let is_on_one_node = history.unconfirmed().is_some_and(|open| open.first_node().is_some());
+    let served = plan.config();
+    Ok(served.revision >= config.revision
+        && served.canaries == config.canaries
+        && (served.held_back.is_none() || is_on_one_node))
+}
+
+/// Waits up to `limit` until `enough` of these members have reached the goal. Returns no members
+/// then, and otherwise the late ones.
+pub(crate) async fn for_members(
+    member: &Member,
+    mut nodes: Vec<NodeId>,
+    mut enough: usize,
+    goal: Goal,
+    limit: Duration,
+) -> Vec<NodeId> {
+    let wait = |id: NodeId| async move {
+        // Another member that can't be reached may be restarting.
+        while member.ask_one(id, &AwaitGoal(goal), limit).await.is_err() {
+            if id == member.identity.node_id {
+                return None;
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
+        Some(id)
+    };
+    let mut waiting = FuturesUnordered::new();
+    for id in &nodes {
+        waiting.push(timeout(limit, wait(*id)));
+    }
+    while let Some(result) = waiting.next().await {
+        let Ok(Some(done)) = result else { continue };
+        nodes.retain(|id| *id != done);
+        enough = enough.saturating_sub(1);
+        if enough == 0 {
+            return Vec::new();
+        }
+    }
+    nodes
+}
+
+/// Like [`for_members`], for this node and all others that have not shut down gracefully.
+pub(crate) async fn for_all(member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
+    let me = member.identity.node_id;
+    let all = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();
+    for_members(member, all, usize::MAX, goal, limit).await
+}
+
+/// Like [`for_all`], with a `limit` that is meant for nearby members.
+pub(crate) async fn briefly(member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
+    for_all(member, goal, limit + member.consensus.distance_allowance()).await
+}
+
+/// Waits briefly until all members serve what was committed.
+pub(crate) async fn until_served(member: &Member) {
+    briefly(member, Goal::Served, SERVED_TIMEOUT).await;
+}
