@@ -7,7 +7,6 @@ pub(crate) mod refusals;
 pub(crate) mod wait;
 
 use std::{
-    collections::BTreeMap,
     path::PathBuf,
     sync::{
         Arc, OnceLock, Weak,
@@ -18,7 +17,7 @@ use std::{
 
 use gateway::{Catalog, Gateway, Lease};
 use model::{
-    Code, Config, Op, Revision,
+    Code, Config, Revision,
     api::{JoinResult, NewCluster},
 };
 use parking_lot::Mutex;
@@ -104,8 +103,6 @@ pub(crate) struct Node {
     pub(crate) dns: Dns,
     /// The newest committed config.
     pub(crate) config: watch::Receiver<Arc<Config>>,
-    /// The changes that this node wants their first node to check, by a random id.
-    pub(crate) unchecked: Mutex<BTreeMap<u64, Vec<Op>>>,
     pub(crate) installed: watch::Receiver<Revision>,
     /// The number of the newest purge that this node has applied.
     pub(crate) purged: watch::Receiver<u64>,

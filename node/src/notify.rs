@@ -43,10 +43,6 @@ const STORE_INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of other nodes that repeat a failed request.
 const RELAYS_MAX: usize = 2;
-/// The maximum size of the records in one question. A request to a node may have 128 KiB.
-const PART_BYTES_MAX: usize = 96 << 10;
-/// The maximum number of questions in one exchange of the ledger. The next round continues.
-const PARTS_MAX: usize = 16;
 /// The maximum age of a revert that is reported.
 const REVERT_AGE_MAX_MS: u64 = 3_600_000;
 
@@ -67,20 +63,9 @@ impl Notifier {
 
     /// Exchanges the ledger with all nodes.
     async fn share(&self, member: &Member) {
-        let members: Vec<NodeId> = member.consensus.cluster().borrow().nodes.keys().copied().collect();
-        join_all(members.into_iter().map(|id| self.share_with(member, id))).await;
-    }
-
-    /// Sends the ledger in parts, until the node's answer lacks no record.
-    async fn share_with(&self, member: &Member, id: NodeId) {
-        let mut part = self.ledger().missing_in(&Ledger::default(), PART_BYTES_MAX);
-        for _ in 0..PARTS_MAX {
-            let Ok(known) = member.ask_one(id, &ShareLedger(part), ANSWER_TIMEOUT).await else { return };
-            part = self.ledger().missing_in(&known, PART_BYTES_MAX);
+        let question = ShareLedger(self.ledger().clone());
+        for known in member.ask_within(&question, ANSWER_TIMEOUT).await.answers.into_values() {
             self.ledger().merge(known);
-            if part.is_empty() {
-                return;
-            }
         }
     }
 }

@@ -18,6 +18,7 @@ mod network;
 mod outgoing;
 mod probe;
 pub(crate) mod proposer;
+mod questions;
 mod removal;
 mod report;
 pub(crate) mod service;
@@ -84,8 +85,8 @@ struct Inner {
     raft: Raft<Types, StateMachine>,
     peers: Peers,
     inbox: Inbox,
-    /// The memory of the answers that this node is uploading to each member.
-    answers: Budgets,
+    /// The memory of the large questions of each member, and of the large answers to them.
+    questions: Budgets,
     /// The round trip to the farthest member that has answered the last member probe.
     round_trip_ms: AtomicU64,
     state_machine: StateMachine,
@@ -168,7 +169,7 @@ impl Consensus {
             raft,
             peers,
             inbox: Inbox::default(),
-            answers: Budgets::default(),
+            questions: Budgets::default(),
             round_trip_ms: AtomicU64::new(0),
             state_machine,
             snapshots: storage.snapshots,

@@ -26,8 +26,8 @@ use crate::{
     tokens::{self, JoinSecret},
 };
 
-/// The maximum size of a request, in bytes. A relayed ACME request for 100 hosts has up to 50 KiB.
-const REQUEST_BYTES_MAX: usize = 128 << 10;
+/// The maximum size of a request, in bytes. A larger question is uploaded.
+const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// The services of the peer port besides Raft: joining, and calls between members.
 pub(crate) fn routes(
@@ -51,17 +51,20 @@ struct PeerService {
     responders: Responders,
 }
 
+impl PeerService {
+    async fn respond(&self, question: Bytes) -> Result<Bytes, Status> {
+        let unknown = |error| Status::unimplemented(format!("this node does not know the query: {error}"));
+        let pending = self.responders.respond(&question).map_err(unknown)?;
+        pending.await.map(Bytes::from).map_err(|reason| status(Code::Unavailable, reason))
+    }
+}
+
 #[tonic::async_trait]
 impl Peer for PeerService {
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
-        let caller = self.consensus.caller(request.extensions(), request.get_ref().header.clone())?;
-        let pending = self
-            .responders
-            .respond(&request.get_ref().question)
-            .map_err(|error| Status::unimplemented(format!("this node does not know the query: {error}")))?;
-        let answer = pending.await.map_err(|reason| status(Code::Unavailable, reason))?;
-        let answer =
-            self.consensus.send_answer(caller, request.into_inner().answer_key, answer.into()).await?;
+        let (_, extensions, AskRequest { header, question, key }) = request.into_parts();
+        let caller = self.consensus.caller(&extensions, header)?;
+        let answer = self.consensus.answer(caller, &key, question, |question| self.respond(question)).await?;
         Ok(Response::new(AskReply { answer }))
     }
 
@@ -92,14 +95,13 @@ pub(crate) async fn send(
     limit: Duration,
 ) -> Result<Vec<u8>, Error> {
     let key = Bytes::copy_from_slice(&tokens::random::<8>());
-    let request = AskRequest {
-        header: Some(consensus.header(node)),
-        question: question.into(),
-        answer_key: key.clone(),
-    };
     let mut client = PeerClient::new(consensus.channel(node)?).max_decoding_message_size(REPLY_BYTES_MAX);
-    let reply = Box::pin(async move { client.ask(request).await.map(|reply| reply.into_inner().answer) });
-    let answer = consensus.receive_answer(node, key, limit, reply).await;
+    let request =
+        AskRequest { header: Some(consensus.header(node)), question: Bytes::new(), key: key.clone() };
+    let call = move |question: Bytes| async move {
+        client.ask(AskRequest { question, ..request }).await.map(|reply| reply.into_inner().answer)
+    };
+    let answer = consensus.ask(node, &key, question.into(), limit, call).await;
     let name = || consensus.cluster().borrow().name_of(node);
     Ok(answer.ok_or_else(|| timed_out(&name(), limit))??.into())
 }

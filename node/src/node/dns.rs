@@ -33,8 +33,6 @@ const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Durati
 const UNUSED_KEPT: Duration = Duration::from_secs(60);
 /// How long a new member delays readiness while it waits for addresses.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of names in a question. They fit into a request of 128 KiB.
-const NAMES_MAX: usize = 400;
 
 /// The DNS names of this node's targets.
 pub(crate) struct Dns {
@@ -164,7 +162,7 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
         sleep(DELAY).await;
         let missing = node.dns.missing();
         if !missing.is_empty() {
-            ask_members(&node, &member, &missing).await;
+            ask_members(&node, &member, missing).await;
         }
         tokio::select! {
             Ok(()) = installed.changed() => attempt = 0,
@@ -173,14 +171,9 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
     }
 }
 
-async fn ask_members(node: &Node, member: &Member, missing: &[DnsQuery]) {
-    let mut is_answered = true;
-    for names in missing.chunks(NAMES_MAX) {
-        let question = GetDnsAnswers(names.iter().cloned().collect());
-        let received = member.ask(&question).await;
-        // This node answers too.
-        is_answered &= received.silent.is_empty() || received.answers.len() > 1;
-        received.answers.values().for_each(|answers| node.dns.names.adopt(answers));
-    }
-    node.dns.has_asked.fetch_or(is_answered, Relaxed);
+async fn ask_members(node: &Node, member: &Member, missing: Vec<DnsQuery>) {
+    let received = member.ask(&GetDnsAnswers(missing.into_iter().collect())).await;
+    received.answers.values().for_each(|answers| node.dns.names.adopt(answers));
+    // This node answers too.
+    node.dns.has_asked.fetch_or(received.silent.is_empty() || received.answers.len() > 1, Relaxed);
 }

@@ -53,28 +53,6 @@ impl Ledger {
         }
     }
 
-    /// Returns the records that `other` lacks, up to about `bytes_max` in JSON.
-    pub(super) fn missing_in(&self, other: &Self, bytes_max: usize) -> Self {
-        let (mut missing, mut bytes_left) = (Self::default(), bytes_max);
-        for (sink, records) in &self.0 {
-            for (key, record) in records {
-                if other.get(sink, key).is_some_and(|known| known.counter >= record.counter) {
-                    continue;
-                }
-                let bytes = serde_json::to_vec(&(sink, key, record)).map_or(usize::MAX, |json| json.len());
-                if bytes <= bytes_left {
-                    bytes_left -= bytes;
-                    missing.add(sink, [record.clone()]);
-                }
-            }
-        }
-        missing
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Removes old records, except for the open problems of sinks that exist.
     pub(super) fn prune(&mut self, exists: impl Fn(&str) -> bool, now_ms: u64) {
         self.0.retain(|sink, records| {

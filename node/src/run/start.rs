@@ -145,7 +145,6 @@ pub(super) async fn start(
             dns: Dns::new(gateway.names(), dns_answers),
             gateway: Mutex::new(Some(gateway)),
             config: storage.config(),
-            unchecked: Mutex::default(),
             installed,
             purged,
             lease,

@@ -1,5 +1,5 @@
-//! Moves large data between members: log entries, snapshots, forwarded changes, and answers to
-//! questions (docs/adr/0093).
+//! Moves large data between members: log entries, snapshots, forwarded changes, questions and
+//! answers (docs/adr/0093).
 //!
 //! The sender uploads the data in small parts, over a connection that carries no heartbeats. The
 //! call that needs the data then only names the upload. The receiver keeps the parts that it has,

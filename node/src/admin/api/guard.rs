@@ -1,20 +1,18 @@
 //! Prepares the guard of a write: its duration, its first node, and the moves of requests.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use base64::{Engine, engine::general_purpose::STANDARD};
+use cluster_proto::{codec, command};
 use model::{
-    Change, Config, Kind, Name, NodeId, Op, Revision, Violation,
+    Change, Config, Kind, Name, NodeId, Op, Violation,
     api::{GuardChoice, Reroute},
     cluster::Cluster,
     duration,
     rollout::{DefaultGuard, Guard, NO_ROUTE, check_guard_duration},
     usage::NodeProcess,
 };
-use parking_lot::MutexGuard;
+use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{history, reroutes, warnings};
@@ -23,15 +21,14 @@ use crate::{
     cluster::{
         admission,
         member::Member,
-        questions::{Question, Responders},
+        questions::{BoxError, Question, Responders},
     },
     node::Node,
-    tokens,
 };
 
 /// Time limit for the nodes to report their load.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time limit for the first node to fetch a change and the newest config.
+/// Time limit for the first node to fetch the newest config.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of moves in a guard, which must fit into one record.
 const MOVES_MAX: usize = 50;
@@ -40,7 +37,6 @@ const MOVES_MAX: usize = 50;
 pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, get_load);
     responders.add(node, check_change);
-    responders.add(node, get_unchecked);
 }
 
 /// Which node serves a change first.
@@ -93,7 +89,7 @@ pub(super) async fn prepare(
     if status.leader == Some(first) && status.voters.len() > 1 && can_succeed() {
         member.consensus.transfer(None, timeout).await?;
     }
-    let Checked { process, moves, warnings } = ask_to_check(node, member, first, ops, timeout).await?;
+    let Checked { process, moves, warnings } = ask_to_check(member, first, ops, timeout).await?;
     let moves = moves.map_err(Refusal::violations)?;
     Ok(Prepared {
         guard: Some(Guard { duration_ms, first_node: Some(process), moves }),
@@ -193,11 +189,20 @@ async fn find_healthy(member: &Member, first: FirstNode) -> Result<NodeId, Refus
     }
 }
 
-/// Asks the first node to check a change. It fetches the operations, because only answers may be large.
+/// Asks the first node to check a change. Contains the operations as in a log entry, in Base64.
 #[derive(Serialize, Deserialize)]
-struct CheckChange {
-    from: NodeId,
-    id: u64,
+struct CheckChange(String);
+
+impl CheckChange {
+    fn new(ops: &[Op]) -> Self {
+        let change = command::Change { base: 0, ops: ops.iter().map(Into::into).collect() };
+        Self(STANDARD.encode(change.encode_to_vec()))
+    }
+
+    fn into_ops(self) -> Result<Vec<Op>, BoxError> {
+        let change: command::Change = codec::decode(&STANDARD.decode(self.0)?)?;
+        Ok(Change::try_from(change)?.ops)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -212,31 +217,14 @@ impl Question for CheckChange {
     type Answer = Checked;
 }
 
-fn unchecked(node: &Node) -> MutexGuard<'_, BTreeMap<u64, Vec<Op>>> {
-    node.unchecked.lock()
-}
-
-/// Offers operations to their first node until it is dropped.
-struct Offer<'a>(&'a Node, u64);
-
-impl Drop for Offer<'_> {
-    fn drop(&mut self) {
-        unchecked(self.0).remove(&self.1);
-    }
-}
-
 async fn ask_to_check(
-    node: &Node,
     member: &Member,
     first: NodeId,
     ops: &[Op],
     timeout: Duration,
 ) -> Result<Checked, Refusal> {
-    let offer = Offer(node, u64::from_be_bytes(tokens::random()));
-    unchecked(node).insert(offer.1, ops.to_vec());
-    let question = CheckChange { from: member.identity.node_id, id: offer.1 };
     // Clients repeat neither this status nor its request, which could crash the next node.
-    member.ask_one(first, &question, timeout).await.map_err(|error| {
+    member.ask_one(first, &CheckChange::new(ops), timeout).await.map_err(|error| {
         Refusal::invalid(format!(
             "node {} did not finish the check of this change, so nothing was changed. If the node has crashed, \
              don't repeat the change: see its log. The cause: {error}",
@@ -245,16 +233,10 @@ async fn ask_to_check(
     })
 }
 
-async fn check_change(node: Arc<Node>, CheckChange { from, id }: CheckChange) -> Result<Checked, String> {
-    let (process, ops) = {
-        let member = node.member.require()?;
-        member.consensus.read_barrier(FETCH_TIMEOUT).await.map_err(|error| error.to_string())?;
-        let fetched = member
-            .ask_one(from, &GetUnchecked(id), FETCH_TIMEOUT)
-            .await
-            .map_err(|error| error.to_string())?;
-        (member.process(), fetched.into_iter().map(Op::from).collect::<Vec<_>>())
-    };
+async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked, String> {
+    let member = node.member.require()?;
+    member.consensus.read_barrier(FETCH_TIMEOUT).await.map_err(|error| error.to_string())?;
+    let (process, ops) = (member.process(), question.into_ops().map_err(|error| error.to_string())?);
     let routing_ops = warnings::routing_ops(&ops);
     let moves = find_moves(&node, ops).await;
     let mut checked = Checked { process, moves, warnings: Vec::new() };
@@ -282,43 +264,6 @@ async fn find_moves(node: &Node, ops: Vec<Op>) -> Result<Vec<Vec<String>>, Vec<V
         return Err(violations);
     }
     Ok(group_moves(&reroutes::find(node, &config, ops).await.reroutes))
-}
-
-/// Asks for the operations of a [`CheckChange`].
-#[derive(Serialize, Deserialize)]
-struct GetUnchecked(u64);
-
-impl Question for GetUnchecked {
-    const NAME: &'static str = "unchecked_change";
-    type Answer = Vec<WireOp>;
-}
-
-/// An [`Op`] in JSON.
-#[derive(Serialize, Deserialize)]
-enum WireOp {
-    Put(Kind, Name, String),
-    Delete(Kind, Name),
-    SetCreated(Kind, Name, Revision),
-}
-
-impl From<WireOp> for Op {
-    fn from(op: WireOp) -> Self {
-        match op {
-            WireOp::Put(kind, name, doc) => Self::Put { kind, name, doc: doc.into_bytes().into() },
-            WireOp::Delete(kind, name) => Self::Delete { kind, name },
-            WireOp::SetCreated(kind, name, created) => Self::SetCreated { kind, name, created },
-        }
-    }
-}
-
-async fn get_unchecked(node: Arc<Node>, GetUnchecked(id): GetUnchecked) -> Result<Vec<WireOp>, String> {
-    let ops = unchecked(&node).get(&id).cloned().ok_or("the write has ended")?;
-    let encode = |op| match op {
-        Op::Put { kind, name, doc } => WireOp::Put(kind, name, String::from_utf8_lossy(&doc).into_owned()),
-        Op::Delete { kind, name } => WireOp::Delete(kind, name),
-        Op::SetCreated { kind, name, created } => WireOp::SetCreated(kind, name, created),
-    };
-    Ok(ops.into_iter().map(encode).collect())
 }
 
 /// Returns the sets of routes that these moves connect.

@@ -146,17 +146,3 @@ fn a_revert_is_sent_once_to_the_sinks_that_existed_and_is_never_resolved() {
     sender.round.reverts.clear();
     assert_eq!(sender.run(5), "");
 }
-
-#[test]
-fn a_large_ledger_reaches_another_node_in_small_parts() {
-    let problems = (0..50).map(|number| problem(ProblemKind::TargetsOut, &number.to_string(), &[2]));
-    let (mut sender, mut copy) = (Fixture::new(problems.collect()), Ledger::default());
-    sender.run(2);
-    for _ in 0..20 {
-        let part = sender.ledger.missing_in(&copy, 1_000);
-        assert!(serde_json::to_vec(&part).unwrap().len() <= 1_000);
-        copy.merge(part);
-    }
-    assert_eq!(copy.open("ops@5").len(), 50);
-    assert!(sender.ledger.missing_in(&copy, 1_000).is_empty());
-}

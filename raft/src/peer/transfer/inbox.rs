@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use cluster_proto::{ANSWER_BYTES_MAX, MESSAGE_BYTES_MAX, common::Upload, raft::UploadKind};
+use cluster_proto::{MESSAGE_BYTES_MAX, QUESTION_BYTES_MAX, common::Upload, raft::UploadKind};
 use journal::OpenFile;
 use model::{
     NodeId,
@@ -112,7 +112,7 @@ impl Inbox {
     pub(crate) fn begin(&self, from: NodeId, kind: UploadKind, upload: &Upload) -> Result<u64, Status> {
         let bytes_max = match kind {
             UploadKind::Changes => MESSAGE_BYTES_MAX,
-            UploadKind::Answer => ANSWER_BYTES_MAX,
+            UploadKind::Question => QUESTION_BYTES_MAX,
             UploadKind::Snapshot => return Err(Status::invalid_argument("a snapshot has its own call")),
         };
         let Some(bytes) = usize::try_from(upload.bytes).ok().filter(|bytes| *bytes <= bytes_max) else {
@@ -228,7 +228,7 @@ impl Inbox {
 
     fn record(&self, slot: &mut Slot, start: u64, end: u64) {
         let grown = slot.record(start, end);
-        if slot.kind != UploadKind::Answer {
+        if slot.kind != UploadKind::Question {
             self.received.fetch_add(grown, Ordering::Relaxed);
         }
     }
@@ -274,7 +274,7 @@ impl Inbox {
     pub(crate) fn in_progress(&self) -> Option<TransferStatus> {
         let slots = self.slots.lock();
         let active = slots.values().filter(|slot| {
-            slot.kind != UploadKind::Answer && !slot.is_complete() && slot.used.elapsed() < STALL_TIMEOUT
+            slot.kind != UploadKind::Question && !slot.is_complete() && slot.used.elapsed() < STALL_TIMEOUT
         });
         let slot = active.max_by_key(|slot| slot.total)?;
         let kind =

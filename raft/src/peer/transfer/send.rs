@@ -102,7 +102,7 @@ pub(crate) struct Uploader {
     /// The term in which this node sends the data as the leader, or 0. The receiver ends the upload
     /// once it knows a later term.
     pub(crate) term: u64,
-    /// Counts the acknowledged bytes of changes and snapshots.
+    /// Counts the acknowledged bytes.
     pub(crate) sent: Arc<AtomicU64>,
 }
 
@@ -158,9 +158,7 @@ impl Uploader {
             };
             in_flight -= bytes;
             done_bytes += bytes as u64;
-            if kind != UploadKind::Answer {
-                self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
-            }
+            self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
             if began.elapsed() >= log_at {
                 log_at = began.elapsed() + LOG_INTERVAL;
                 let bytes_per_s = (done_bytes - received) * 1_000 / millis(began.elapsed()).max(1);

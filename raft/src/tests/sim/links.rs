@@ -164,14 +164,18 @@ fn changes_and_reads_work_with_a_round_trip_of_600_ms() {
 }
 
 #[test]
-fn a_large_answer_may_take_longer_than_the_timeout_of_its_question() {
+fn a_large_question_and_its_answer_may_take_longer_than_the_timeout() {
     run(Settings::default(), async |group, [_, asking, far]| {
         group.net.set_uplink(far, THIN);
-        let (key, answer) = (Bytes::from("key"), Bytes::from(vec![7_u8; 600_000]));
-        let (sender, receiver) = (node(group, far), node(group, asking));
-        let reply = sender.send_answer(asking, key.clone(), answer.clone());
-        let received = receiver.receive_answer(far, key, Duration::from_secs(1), reply).await;
-        assert!(received.unwrap().unwrap() == answer);
+        let (key, data) = (Bytes::from("key"), Bytes::from(vec![7_u8; 600_000]));
+        // The thin link carries first the answer, and then the question.
+        for (from, to) in [(asking, far), (far, asking)] {
+            let (caller, responder) = (node(group, from), node(group, to));
+            let echo = |question: Bytes| std::future::ready(Ok(question));
+            let call = |question: Bytes| responder.answer(from, &key, question, echo);
+            let received = caller.ask(to, &key, data.clone(), Duration::from_secs(1), call).await;
+            assert!(received.unwrap().unwrap() == data);
+        }
     });
 }
 

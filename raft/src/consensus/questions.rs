@@ -1,0 +1,99 @@
+//! Carries questions and answers of any size up to 8 MiB. Small ones are in their call. Large ones
+//! are uploaded, and the call has no bytes in their place (docs/adr/0093).
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use cluster_proto::{common::Upload, raft::UploadKind};
+use model::NodeId;
+use tokio::sync::OwnedSemaphorePermit;
+use tonic::Status;
+
+use super::Consensus;
+use crate::peer::transfer::{INLINE_BYTES_MAX, send::Uploader, while_progressing};
+
+impl Consensus {
+    /// Sends a question to the member `to` with `call`, and returns the answer. `key` is a random
+    /// name for both. Returns `None` if nothing was transferred for `limit` plus the
+    /// [allowance](Consensus::distance_allowance).
+    pub async fn ask<F: Future<Output = Result<Bytes, Status>>>(
+        &self,
+        to: NodeId,
+        key: &Bytes,
+        question: Bytes,
+        limit: Duration,
+        call: impl FnOnce(Bytes) -> F,
+    ) -> Option<Result<Bytes, Status>> {
+        let sent = Arc::new(AtomicU64::new(0));
+        let asking = async {
+            let question = self.pack(to, key, question, sent.clone()).await?;
+            let answer = call(question).await?;
+            self.unpack(to, key, answer)
+        };
+        let progress = || sent.load(Ordering::Relaxed) + self.inner.inbox.received_of(to, key);
+        let answer = while_progressing(limit + self.distance_allowance(), progress, Box::pin(asking)).await;
+        self.inner.inbox.remove(to, key);
+        answer
+    }
+
+    /// Handles a call that the member `from` has made in [`Consensus::ask`]. `respond` gets the
+    /// question, and returns the answer.
+    ///
+    /// # Errors
+    /// `respond` or an upload has failed, or the member has too many large questions open.
+    pub async fn answer<F: Future<Output = Result<Bytes, Status>>>(
+        &self,
+        from: NodeId,
+        key: &Bytes,
+        question: Bytes,
+        respond: impl FnOnce(Bytes) -> F,
+    ) -> Result<Bytes, Status> {
+        let question = self.unpack(from, key, question)?;
+        let _question_memory = self.reserve(from, &question)?;
+        let answer = respond(question).await?;
+        let _answer_memory = self.reserve(from, &answer)?;
+        self.pack(from, key, answer, Arc::default()).await
+    }
+
+    /// Reserves the memory of large data in the budget of the asking member.
+    fn reserve(&self, from: NodeId, data: &Bytes) -> Result<Option<OwnedSemaphorePermit>, Status> {
+        if data.len() <= INLINE_BYTES_MAX {
+            return Ok(None);
+        }
+        let exhausted = || Status::resource_exhausted("this member has too many large questions open");
+        self.inner.questions.try_reserve(from, data.len()).map(Some).ok_or_else(exhausted)
+    }
+
+    /// Returns the bytes that stand for `data` in a call. An upload counts its progress in `sent`.
+    async fn pack(
+        &self,
+        to: NodeId,
+        key: &Bytes,
+        data: Bytes,
+        sent: Arc<AtomicU64>,
+    ) -> Result<Bytes, Status> {
+        if data.len() <= INLINE_BYTES_MAX {
+            return Ok(data);
+        }
+        let uploader = self.uploader(to).map_err(|error| Status::unavailable(error.to_string()))?;
+        let uploader = Uploader { sent, ..uploader };
+        Box::pin(uploader.send(UploadKind::Question, key.clone(), data)).await.map(|_| Bytes::new())
+    }
+
+    /// Returns the data that the member `from` has passed to [`Self::pack`].
+    fn unpack(&self, from: NodeId, key: &Bytes, packed: Bytes) -> Result<Bytes, Status> {
+        if !packed.is_empty() {
+            return Ok(packed);
+        }
+        let inbox = &self.inner.inbox;
+        let data = inbox.read(from, &Upload { key: key.clone(), bytes: inbox.received_of(from, key) });
+        inbox.remove(from, key);
+        data
+    }
+}
