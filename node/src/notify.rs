@@ -5,7 +5,6 @@
 
 mod ledger;
 mod message;
-mod stored;
 mod tracker;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
@@ -31,8 +30,11 @@ use crate::{
     },
     doctor::{self, Doctor},
     node::Node,
+    os::stored_file::StoredFile,
 };
 
+/// Keeps the ledger through a restart of all nodes.
+const FILE: StoredFile = StoredFile("notifications");
 /// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node without webhooks checks whether it has one now.
@@ -54,7 +56,7 @@ pub(crate) struct Notifier {
 
 impl Notifier {
     pub(crate) fn new(doctor: Arc<Doctor>, data: &Path) -> Self {
-        Self { ledger: Mutex::new(stored::load(data)), doctor }
+        Self { ledger: Mutex::new(FILE.load_json(data)), doctor }
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -162,18 +164,8 @@ pub(crate) async fn keep_stored(notifier: Arc<Notifier>, node: Arc<Node>) {
     loop {
         tokio::time::sleep(STORE_INTERVAL).await;
         let ledger = notifier.ledger().clone();
-        if ledger == written {
-            continue;
-        }
-        let data = node.settings.data.clone();
-        match panics::spawn_blocking(move || stored::save(&data, &ledger).map(|()| ledger)).await {
-            Ok(Ok(ledger)) => written = ledger,
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "can't store the delivered notifications");
-                tokio::time::sleep(INTERVAL).await;
-            }
-            // The panic was reported, or the node is stopping.
-            Err(_) => {}
+        if !FILE.update_json(&node.settings.data, ledger, &mut written).await {
+            tokio::time::sleep(INTERVAL).await;
         }
     }
 }

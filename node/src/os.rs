@@ -3,6 +3,7 @@
 pub(crate) mod data_dir;
 pub(crate) mod descriptors;
 pub(crate) mod disk;
+pub(crate) mod stored_file;
 
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeSet,
-    io::{self, ErrorKind},
     path::Path,
     sync::{
         Arc,
@@ -12,16 +11,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use base::{backoff::Backoff, file::write_atomically};
+use base::backoff::Backoff;
 use gateway::{DnsAnswers, DnsQuery, Names, Resolution};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::Node;
-use crate::cluster::{member::Member, questions::Question};
+use crate::{
+    cluster::{member::Member, questions::Question},
+    os::stored_file::StoredFile,
+};
 
-/// The name of the file in the data directory.
-const FILE: &str = "dns-answers";
+const FILE: StoredFile = StoredFile("dns-answers");
 /// The delay after a change. It combines writes, and lets the DNS answer before members are asked.
 const DELAY: Duration = Duration::from_millis(200);
 /// How often a failed write is repeated, and unused names are removed from the file.
@@ -101,37 +102,14 @@ impl Dns {
 
 /// Returns the answers in the data directory `data`. Blocks on file I/O.
 pub(crate) fn load(data: &Path) -> DnsAnswers {
-    let file = data.join(FILE);
-    let read = || -> anyhow::Result<DnsAnswers> {
-        match std::fs::read(&file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(DnsAnswers::new()),
-            sealed => Ok(serde_json::from_slice(journal::open(FILE.as_bytes(), &sealed?)?)?),
-        }
-    };
-    read().unwrap_or_else(|error| {
-        tracing::warn!(%error, file = %file.display(), "can't read the stored DNS answers; they are ignored");
-        DnsAnswers::new()
-    })
-}
-
-fn save(data: &Path, answers: &DnsAnswers) -> io::Result<()> {
-    write_atomically(&data.join(FILE), &journal::seal(FILE.as_bytes(), &serde_json::to_vec(answers)?))
+    FILE.load_json(data)
 }
 
 /// Stores the answers whenever they change.
 pub(crate) async fn keep_stored(node: Arc<Node>) {
     let (mut changes, mut written) = (node.dns.names.changes(), node.dns.stored.clone());
     loop {
-        let answers = node.dns.answers_to_store();
-        if answers != written {
-            let data = node.settings.data.clone();
-            match panics::spawn_blocking(move || save(&data, &answers).map(|()| answers)).await {
-                Ok(Ok(answers)) => written = answers,
-                Ok(Err(error)) => tracing::warn!(%error, "can't store the DNS answers"),
-                // The panic was reported, or the node is stopping.
-                Err(_) => {}
-            }
-        }
+        FILE.update_json(&node.settings.data, node.dns.answers_to_store(), &mut written).await;
         sleep(DELAY).await;
         let _ = tokio::time::timeout(WRITE_INTERVAL, changes.changed()).await;
     }

@@ -1,7 +1,7 @@
 //! Keeps the counts of long rate limit windows through restarts (docs/adr/0097). A node that stops
 //! saves its own counts in a file. A node that starts reads this file, and asks the other members.
 
-use std::{collections::BTreeMap, io::ErrorKind, path::Path, sync::Arc, time::Instant};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Instant};
 
 use base::clock;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -11,10 +11,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{Counters, NUMBERS_MAX, View};
-use crate::cluster::questions::Question;
+use crate::{cluster::questions::Question, os::stored_file::StoredFile};
 
-/// The name of the file in the data directory.
-const FILE: &str = "rate-limits";
+const FILE: StoredFile = StoredFile("rate-limits");
 /// The maximum number of records in an answer. In Base64, they take 7.2 MB.
 const RECORDS_MAX: usize = 150_000;
 
@@ -39,19 +38,7 @@ pub(super) struct Learned {
 /// Returns the counts that a former process of this node has saved in the data directory `data`.
 /// Blocks on file I/O.
 pub(crate) fn load(data: &Path) -> Vec<Record> {
-    let file = data.join(FILE);
-    let records = match std::fs::read(&file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Vec::new(),
-        Err(error) => Err(error.to_string()),
-        Ok(sealed) => match journal::open(FILE.as_bytes(), &sealed) {
-            Ok(bytes) => wire::decode_list(bytes).map_err(|error| format!("{error:?}")),
-            Err(error) => Err(error.to_string()),
-        },
-    };
-    records.unwrap_or_else(|error| {
-        tracing::warn!(error, file = %file.display(), "can't read the saved counts of rate limits; they are ignored");
-        Vec::new()
-    })
+    FILE.load(data, |bytes| wire::decode_list(bytes).map_err(|error| anyhow::anyhow!("{error:?}")))
 }
 
 fn has_requests(record: &Record) -> bool {
@@ -67,11 +54,9 @@ impl View {
 
     /// Saves this node's counts in the data directory `data`. Blocks on file I/O.
     pub(crate) fn save_windows(&self, data: &Path) {
-        let (bytes, file) = (wire::encode_list(self.own_windows()), data.join(FILE));
-        if (!bytes.is_empty() || file.exists())
-            && let Err(error) = base::file::write_atomically(&file, &journal::seal(FILE.as_bytes(), &bytes))
-        {
-            tracing::warn!(%error, file = %file.display(), "can't save the counts of rate limits");
+        let bytes = wire::encode_list(self.own_windows());
+        if !bytes.is_empty() || data.join(FILE.0).exists() {
+            FILE.save(data, &bytes);
         }
     }
 

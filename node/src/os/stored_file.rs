@@ -1,0 +1,76 @@
+//! Files in the data directory whose loss does little harm, because the other members can supply
+//! their content. Each is one record with a checksum, and is replaced atomically.
+
+use std::{io::ErrorKind, path::Path};
+
+use base::file::write_atomically;
+use serde::{Serialize, de::DeserializeOwned};
+
+/// The name of such a file. All methods get the data directory as `data`.
+#[derive(Clone, Copy)]
+pub(crate) struct StoredFile(pub(crate) &'static str);
+
+impl StoredFile {
+    /// Reads the file. A missing or damaged file counts as empty. Blocks on file I/O.
+    pub(crate) fn load<T: Default>(self, data: &Path, decode: impl Fn(&[u8]) -> anyhow::Result<T>) -> T {
+        let file = data.join(self.0);
+        let read = || -> anyhow::Result<T> {
+            match std::fs::read(&file) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+                sealed => decode(journal::open(self.0.as_bytes(), &sealed?)?),
+            }
+        };
+        read().unwrap_or_else(|error| {
+            tracing::warn!(%error, file = %file.display(), "can't read a stored file; it is ignored");
+            T::default()
+        })
+    }
+
+    /// Replaces the file. Logs an error, and returns `false` then. Blocks on file I/O.
+    pub(crate) fn save(self, data: &Path, content: &[u8]) -> bool {
+        let file = data.join(self.0);
+        write_atomically(&file, &journal::seal(self.0.as_bytes(), content))
+            .inspect_err(|error| tracing::warn!(%error, file = %file.display(), "can't store a file"))
+            .is_ok()
+    }
+
+    /// Like [`Self::load`], for JSON.
+    pub(crate) fn load_json<T: Default + DeserializeOwned>(self, data: &Path) -> T {
+        self.load(data, |json| Ok(serde_json::from_slice(json)?))
+    }
+
+    /// Saves `value` as JSON on a blocking thread, unless it equals the `written` one. Returns
+    /// `false` if that fails.
+    pub(crate) async fn update_json<T: PartialEq + Serialize>(
+        self,
+        data: &Path,
+        value: T,
+        written: &mut T,
+    ) -> bool {
+        if value != *written {
+            let (data, json) = (data.to_owned(), serde_json::to_vec(&value));
+            let saving = panics::spawn_blocking(move || json.is_ok_and(|json| self.save(&data, &json)));
+            if !saving.await.unwrap_or(false) {
+                return false;
+            }
+            *written = value;
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_missing_or_damaged_file_counts_as_empty() {
+        let (dir, file) = (tempfile::tempdir().unwrap(), StoredFile("numbers"));
+        let load = || file.load_json::<Vec<u8>>(dir.path());
+        assert!(load().is_empty());
+        assert!(file.update_json(dir.path(), vec![7_u8], &mut Vec::new()).await);
+        assert_eq!(load(), [7]);
+        std::fs::write(dir.path().join("numbers"), "[7]").unwrap();
+        assert!(load().is_empty());
+    }
+}
