@@ -13,10 +13,10 @@ use raft::{Admission, Command};
 
 /// Checks changes on the leader by the rules of the model and the data plane. The marks are
 /// generated for the first change, so that they don't delay the start.
-pub(super) struct Checks(Catalog, OnceLock<Marks>);
+pub(crate) struct Checks(Catalog, OnceLock<Marks>);
 
 impl Checks {
-    pub(super) fn new(catalog: Catalog) -> Self {
+    pub(crate) fn new(catalog: Catalog) -> Self {
         Self(catalog, OnceLock::new())
     }
 }

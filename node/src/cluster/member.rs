@@ -10,11 +10,11 @@ use arc_swap::ArcSwapOption;
 use futures::future::join_all;
 use model::{
     NodeId, Revision,
-    cluster::{Cluster, ClusterChange, Presence},
+    cluster::{Cluster, Presence},
     usage::NodeProcess,
 };
 use policy::cluster::ANSWER_TIMEOUT;
-use raft::{Consensus, OnRefusal, Storage};
+use raft::Consensus;
 use tokio::{
     net::{TcpListener, UdpSocket},
     sync::watch,
@@ -22,19 +22,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    admission::Checks,
-    counters::{Counters, Roles, View},
-    floating_ips::FloatingIps,
-    gossip::{self, Ask, Facts, Gossip, LocalBoot, RemovedSenderLog},
-    health_gossip::HealthGossip,
+    counters::View,
+    gossip::{Ask, Gossip, LocalBoot},
     peer_service,
     questions::{self, Answers, BoxError, Question, Responders},
 };
 use crate::{
-    auth_failures::{AuthFailures, PEER_PORT},
     background::{self, Tasks},
     identity::NodeIdentity,
-    os::descriptors::Descriptors,
     settings::Settings,
 };
 
@@ -90,96 +85,10 @@ pub(crate) struct Member {
     /// Cancelled when the node begins to shut down.
     pub(crate) draining: CancellationToken,
     /// Serves the peer port, which closes last.
-    server: Tasks,
-}
-
-/// The parts of the node that a member uses.
-pub(crate) struct MemberContext<'a> {
-    pub(crate) counters: Counters,
-    pub(crate) health: HealthGossip,
-    pub(crate) floating: Arc<FloatingIps>,
-    pub(crate) settings: &'a Settings,
-    pub(crate) catalog: gateway::Catalog,
-    pub(crate) installed: watch::Receiver<Revision>,
-    pub(crate) registry: &'a gateway::Registry,
-    pub(crate) auth_failures: &'a Arc<AuthFailures>,
-    pub(crate) responders: Responders,
-    pub(crate) facts: Facts,
-    pub(crate) descriptors: Descriptors,
+    pub(crate) server: Tasks,
 }
 
 impl Member {
-    /// Joins the other members. With `form`, this node is the first member and proposes this
-    /// change.
-    pub(crate) async fn start(
-        storage: Storage,
-        identity: NodeIdentity,
-        port: PeerPort,
-        form: Option<ClusterChange>,
-        context: MemberContext<'_>,
-    ) -> anyhow::Result<Self> {
-        let cluster = storage.cluster();
-        let tls = identity.peer_tls()?;
-        let settings = raft::Settings {
-            promote_after: context.settings.promote_after,
-            descriptors_end: context.descriptors.peer_end,
-            ..raft::Settings::default()
-        };
-        let who = identity.raft_identity(context.facts.advertise.clone());
-        let members = (*identity.members).clone();
-        let checks = Arc::new(Checks::new(context.catalog));
-        let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
-        consensus.follow_installed(context.installed);
-        let server = Tasks::default();
-        let boot = gossip::record_start(&context.settings.data)?;
-        let joining = (context.auth_failures.clone(), context.settings.join_secret.clone());
-        let routes =
-            peer_service::routes(&consensus, &identity, boot.clone(), context.responders.clone(), joining);
-        let (serving, stopping) = (consensus.clone(), server.stopping().clone());
-        let auth_failures = context.auth_failures.clone();
-        let on_refusal: OnRefusal =
-            Arc::new(move |address, reason| auth_failures.refuse(PEER_PORT, address, None, reason));
-        server
-            .spawn_graceful(async move { serving.serve(port.tcp, &tls, routes, on_refusal, stopping).await });
-        if let Some(form) = form {
-            let address = context.facts.advertise.clone();
-            consensus.form(&address, form).await.context("form the cluster")?;
-        }
-        let limits = context.counters.view();
-        let mut counters = context.counters;
-        counters.follow(consensus.usage(), cluster.borrow().nodes.len());
-        let group = consensus.clone();
-        counters.follow_roles(move || Roles::read(&group));
-        let asking = ask(&consensus, &boot);
-        let members = consensus.clone();
-        let starting = Gossip::start(
-            identity.node_id,
-            &identity.cluster_id,
-            boot.clone(),
-            asking,
-            RemovedSenderLog::new(move |node| members.is_gone(node)),
-            port.udp,
-            cluster,
-            context.facts,
-            (counters, context.health, context.floating),
-            context.registry,
-        );
-        // Boxed, because the future is large.
-        let gossip = Box::pin(starting).await.context("start gossip")?;
-        tracing::info!(address = %gossip.address(), "gossiping");
-        Ok(Self {
-            consensus,
-            identity,
-            gossip,
-            limits,
-            since: Instant::now(),
-            boot,
-            responders: context.responders,
-            draining: CancellationToken::new(),
-            server,
-        })
-    }
-
     /// Returns the term if this node is the leader and has a quorum.
     pub(crate) fn leading_term(&self) -> Option<u64> {
         self.consensus.status().leading_term()

@@ -1,24 +1,31 @@
 //! Makes the node a member of its cluster, and starts the tasks that only members run.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context;
 use model::cluster::ClusterChange;
-use raft::Storage;
+use raft::{Consensus, OnRefusal, Storage};
 use tokio::{net::TcpListener, sync::watch};
+use tokio_util::sync::CancellationToken;
 
 use super::Runner;
 use crate::{
     admin,
-    background::restarted,
+    auth_failures::PEER_PORT,
+    background::{Tasks, restarted},
     backup::schedule::Scheduler,
     cluster::{
         address,
-        counters::Counters,
-        gossip::Facts,
+        admission::Checks,
+        counters::{Counters, Roles},
+        gossip::{self, Facts, Gossip, RemovedSenderLog},
         health_gossip::HealthGossip,
         join,
-        member::{Member, MemberContext, PeerPort},
+        member::{self, Member, PeerPort},
+        peer_service,
         questions::Responders,
     },
     doctor, floating_ips,
@@ -139,21 +146,50 @@ async fn start_member(
     identity: NodeIdentity,
     form: Option<ClusterChange>,
 ) -> anyhow::Result<Member> {
-    let MemberParts { storage, port, counters, health, responders } = parts;
-    let context = MemberContext {
-        counters,
-        health,
-        floating: node.floating.clone(),
-        responders,
-        settings: &node.settings,
-        catalog: node.catalog.clone(),
-        installed: node.installed.clone(),
-        registry: &node.registry,
-        auth_failures: &node.auth_failures,
-        facts: Facts { certificate_expires_at_ms: identity.certificate_expires_at_ms(), ..node.facts(None) },
-        descriptors: node.descriptors,
+    let MemberParts { storage, port: PeerPort { tcp, udp }, mut counters, health, responders } = parts;
+    let facts = Facts { certificate_expires_at_ms: identity.certificate_expires_at_ms(), ..node.facts(None) };
+    let (cluster, tls) = (storage.cluster(), identity.peer_tls()?);
+    let settings = raft::Settings {
+        promote_after: node.settings.promote_after,
+        descriptors_end: node.descriptors.peer_end,
+        ..raft::Settings::default()
     };
-    Member::start(storage, identity, port, form, context).await
+    let (who, members) = (identity.raft_identity(facts.advertise.clone()), (*identity.members).clone());
+    let checks = Arc::new(Checks::new(node.catalog.clone()));
+    let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
+    consensus.follow_installed(node.installed.clone());
+
+    let (server, boot) = (Tasks::default(), gossip::record_start(&node.settings.data)?);
+    let joining = (node.auth_failures.clone(), node.settings.join_secret.clone());
+    let routes = peer_service::routes(&consensus, &identity, boot.clone(), responders.clone(), joining);
+    let (serving, stop, failures) =
+        (consensus.clone(), server.stopping().clone(), node.auth_failures.clone());
+    let on_refusal: OnRefusal = Arc::new(move |address, why| failures.refuse(PEER_PORT, address, None, why));
+    server.spawn_graceful(async move { serving.serve(tcp, &tls, routes, on_refusal, stop).await });
+    if let Some(form) = form {
+        consensus.form(&facts.advertise, form).await.context("form the cluster")?;
+    }
+
+    let (limits, roles, members) = (counters.view(), consensus.clone(), consensus.clone());
+    counters.follow(consensus.usage(), cluster.borrow().nodes.len());
+    counters.follow_roles(move || Roles::read(&roles));
+    let starting = Gossip::start(
+        identity.node_id,
+        &identity.cluster_id,
+        boot.clone(),
+        member::ask(&consensus, &boot),
+        RemovedSenderLog::new(move |node| members.is_gone(node)),
+        udp,
+        cluster,
+        facts,
+        (counters, health, node.floating.clone()),
+        &node.registry,
+    );
+    // Boxed, because the future is large.
+    let gossip = Box::pin(starting).await.context("start gossip")?;
+    tracing::info!(address = %gossip.address(), "gossiping");
+    let (since, draining) = (Instant::now(), CancellationToken::new());
+    Ok(Member { consensus, identity, gossip, limits, since, boot, responders, draining, server })
 }
 
 /// Keeps the node's entry in the list of members up to date until the node drains. Sends the reason
