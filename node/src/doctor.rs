@@ -32,7 +32,7 @@ use model::{
     NodeId,
     api::{FoundProblem, ProblemKind, Severity},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, Opts};
 use raft::{Fault, Followers};
 use serde::{Deserialize, Serialize};
@@ -164,16 +164,12 @@ impl Doctor {
         })
     }
 
-    fn incidents(&self) -> MutexGuard<'_, Incidents> {
-        self.incidents.lock()
-    }
-
     /// Judges the traffic of the routes. Returns `true` if an incident is open, or has just ended.
     async fn judge(&self, node: &Node, member: &Member) -> bool {
-        let (now_s, watched) = (clock::unix_s(), self.incidents().watched());
+        let (now_s, watched) = (clock::unix_s(), self.incidents.lock().watched());
         let was_open = !watched.is_empty();
         let evidence = routes::collect(node, member, watched, now_s).await;
-        let mut incidents = self.incidents();
+        let mut incidents = self.incidents.lock();
         if let Some(evidence) = evidence {
             incidents.judge(&evidence, &node.traffic.history(), member, now_s);
         }
@@ -202,7 +198,7 @@ impl Doctor {
         for one in &mut found {
             one.since_ms = *since.entry((one.problem, one.subject.clone())).or_insert(now_ms);
         }
-        self.incidents().add_to(&mut found);
+        self.incidents.lock().add_to(&mut found);
         self.outages.lock().add_to(&mut found);
         for kind in ProblemKind::ALL {
             let open = found.iter().filter(|one| one.problem == *kind && one.ended_ms.is_none());

@@ -63,7 +63,7 @@ impl Outputs {
 pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Member>) {
     let mut config = node.config.clone();
     loop {
-        *node.floating.machine() = None;
+        *node.floating.machine.lock() = None;
         outputs.handovers.send_replace(Handovers::new());
         outputs.is_handed_over.send_replace(true);
         outputs.held.reset();
@@ -126,7 +126,7 @@ impl<'a> Driver<'a> {
             () = tokio::time::sleep(TICK) => {}
             () = floating.tick_due.notified() => {}
             conflicts = self.announcer.next_conflicts() => {
-                if let Some(machine) = &mut *floating.machine() {
+                if let Some(machine) = &mut *floating.machine.lock() {
                     conflicts.into_iter().for_each(|(ip, mac)| machine.record_conflict(ip, mac, floating.now_ms()));
                 }
             }
@@ -167,7 +167,7 @@ impl<'a> Driver<'a> {
 
     /// Ticks the state machine. Returns its packets, its reports before and after, and its steps.
     fn advance(&mut self, me: NodeId, inputs: &Inputs) -> (Vec<(IpAddr, Packet)>, Report, Report, Handovers) {
-        let mut machine = self.node.floating.machine();
+        let mut machine = self.node.floating.machine.lock();
         let now_ms = self.node.floating.now_ms();
         let machine = machine.get_or_insert_with(|| Machine::new(me.0, now_ms));
         if let Some(Ok((at_ms, drained))) = self.search.try_join_next() {

@@ -13,7 +13,7 @@ use base::clock;
 use futures::future::join_all;
 use gateway::{Gateway, WEBHOOK_TIMEOUT, Webhook};
 use model::{Name, NodeId};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{task::JoinSet, time::Instant};
 
@@ -59,15 +59,11 @@ impl Notifier {
         Self { ledger: Mutex::new(FILE.load_json(data)), doctor }
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock()
-    }
-
     /// Exchanges the ledger with all nodes.
     async fn share(&self, member: &Member) {
-        let question = ShareLedger(self.ledger().clone());
+        let question = ShareLedger(self.ledger.lock().clone());
         for known in member.ask_within(&question, ANSWER_TIMEOUT).await.answers.into_values() {
-            self.ledger().merge(known);
+            self.ledger.lock().merge(known);
         }
     }
 }
@@ -119,7 +115,7 @@ async fn merge_ledger(
     question: ShareLedger,
 ) -> Result<Ledger, String> {
     let subscribers: Vec<Subscriber> = node.with_gateway(Gateway::webhooks)?.iter().map(subscriber).collect();
-    let mut ledger = notifier.ledger();
+    let mut ledger = notifier.ledger.lock();
     ledger.merge(question.0);
     ledger.prune(|sink| subscribers.iter().any(|subscriber| subscriber.id == sink), clock::unix_ms());
     Ok(ledger.clone())
@@ -163,7 +159,7 @@ pub(crate) async fn keep_stored(notifier: Arc<Notifier>, node: Arc<Node>) {
     let mut written = Ledger::default();
     loop {
         tokio::time::sleep(STORE_INTERVAL).await;
-        let ledger = notifier.ledger().clone();
+        let ledger = notifier.ledger.lock().clone();
         if !FILE.update_json(&node.settings.data, ledger, &mut written).await {
             tokio::time::sleep(INTERVAL).await;
         }
@@ -193,7 +189,7 @@ impl Sender {
             self.busy.remove(&sink);
         }
         let subscribers: Vec<Subscriber> = webhooks.iter().map(subscriber).collect();
-        let due = self.tracker.advance(&observation, &subscribers, &self.notifier.ledger());
+        let due = self.tracker.advance(&observation, &subscribers, &self.notifier.ledger.lock());
         let mut waiting = BTreeSet::new();
         for (webhook, records) in webhooks.iter().zip(due).filter(|(_, records)| !records.is_empty()) {
             waiting.insert(&webhook.name);
@@ -259,7 +255,7 @@ async fn deliver(
     if let Err(reason) = &outcome {
         tracing::warn!(sink = %webhook.name, %reason, "notifications were not delivered, and are sent again");
     } else {
-        notifier.ledger().add(&subscriber(&webhook).id, records);
+        notifier.ledger.lock().add(&subscriber(&webhook).id, records);
         notifier.share(&member).await;
     }
     notifier.doctor.webhooks.record(&webhook.name, outcome);

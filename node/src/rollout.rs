@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 
 use base::clock;
 use model::{Config, Revision, rollout::Reason};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use raft::Past;
 use tokio::{sync::watch, time::Instant};
 use traffic::{SLICE_S, Symptom};
@@ -62,10 +62,6 @@ impl Rollouts {
     /// The configs for the data plane. [`serve`] publishes them.
     pub(crate) fn served(&self) -> watch::Receiver<Arc<Config>> {
         self.served.subscribe()
-    }
-
-    fn local(&self) -> MutexGuard<'_, LocalState> {
-        self.local.lock()
     }
 }
 

@@ -145,10 +145,6 @@ impl Traffic {
         self.disk_bytes.set(i64::try_from(self.store.bytes() + copies).unwrap_or(i64::MAX));
     }
 
-    fn current(&self) -> MutexGuard<'_, CurrentStep> {
-        self.current.lock()
-    }
-
     /// Aggregates the workers' batches until all workers have exited.
     fn collect(&self, from_workers: &Receiver<Batch>, mut installed: watch::Receiver<Installed>) {
         // The first revision was installed before this start.
@@ -165,7 +161,7 @@ impl Traffic {
             // reported on drop.
             drop(panics::catch(|| self.count(received.ok().as_ref(), first..=newest.0, has_ended)));
             // All minutes before the current step are stored.
-            let now_s = self.current().from_s;
+            let now_s = self.current.lock().from_s;
             if closed_hour != Some(now_s / HOUR_S) && self.clocks.borrow().is_reliable() {
                 // The step may have begun before the time was corrected.
                 let now_s = now_s.min(clock::unix_s());
@@ -192,7 +188,7 @@ impl Traffic {
     /// Counts a batch and the revisions that were installed, and ends the step if it is due.
     fn count(&self, batch: Option<&Batch>, revisions: RangeInclusive<u64>, is_last: bool) {
         let now_s = clock::unix_s();
-        let mut current = self.current();
+        let mut current = self.current.lock();
         revisions.for_each(|revision| current.counts.install(revision, now_s));
         if let Some(batch) = batch {
             current.newest.add_batch(batch);
@@ -216,7 +212,7 @@ impl Traffic {
 
     /// Adds the requests of the unfinished slice to the history. Returns the time in Unix seconds.
     pub(crate) fn update_history(&self) -> u64 {
-        let (mut current, now_s) = (self.current(), clock::unix_s());
+        let (mut current, now_s) = (self.current.lock(), clock::unix_s());
         self.add_to_history(&mut current, now_s);
         now_s
     }
@@ -232,7 +228,7 @@ impl Traffic {
     fn end_step(&self, now_s: u64, is_last: bool) {
         let mut steps = self.steps.write();
         let CurrentStep { from_s, counts, .. } =
-            std::mem::replace(&mut *self.current(), CurrentStep::new(now_s));
+            std::mem::replace(&mut *self.current.lock(), CurrentStep::new(now_s));
         // The clock may have been set back.
         let to_s = now_s.max(from_s) + u64::from(is_last);
         steps.push(&counts.summary(from_s, to_s, Parts::ALL));
@@ -271,7 +267,7 @@ impl Traffic {
             self.store.read(length_max_s, times_s.clone(), parts, each);
         }
         steps.read(times_s, !needs_disk, parts, each);
-        let current = self.current();
+        let current = self.current.lock();
         let to_s = clock::unix_s().max(current.from_s);
         if current.from_s < times_s.end && times_s.start <= to_s {
             let present =
@@ -321,9 +317,9 @@ mod tests {
         const FIRST_S: u64 = 20_000 * DAY_S;
         let folder = tempfile::tempdir().unwrap();
         let traffic = Traffic::for_tests(folder.path());
-        traffic.current().from_s = FIRST_S;
+        traffic.current.lock().from_s = FIRST_S;
         for now_s in [60, 2 * DAY_S, 120, 180, 240] {
-            traffic.current().counts.count(&Record::default());
+            traffic.current.lock().counts.count(&Record::default());
             traffic.end_step(FIRST_S + now_s, false);
         }
         traffic.close_hours(FIRST_S + DAY_S);
@@ -336,13 +332,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let open = || Traffic::for_tests(folder.path());
         let traffic = open();
-        traffic.current().from_s = FIRST_S;
+        traffic.current.lock().from_s = FIRST_S;
         // Ten and a half minutes, with one request in each step.
         for step in 1..=63 {
-            traffic.current().counts.count(&Record::default());
+            traffic.current.lock().counts.count(&Record::default());
             traffic.end_step(FIRST_S + step * STEP_S, false);
         }
-        traffic.current().counts.count(&Record::default());
+        traffic.current.lock().counts.count(&Record::default());
         let since = |traffic: &Traffic, start_s: u64| {
             let (counts, from_s) = traffic.sum(&(FIRST_S + start_s..FIRST_S + 640), Parts::default());
             (counts.totals().stats.tally.requests, from_s.unwrap() - FIRST_S)

@@ -6,13 +6,13 @@ use std::{net::IpAddr, time::Instant};
 use base::clock::millis;
 use floating::{Machine, Malformed, Report, Trouble};
 use model::NodeId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Which node holds which floating IP.
 pub(crate) struct FloatingIps {
     /// `None` while the config has no floating IP.
-    machine: Mutex<Option<Machine>>,
+    pub(crate) machine: Mutex<Option<Machine>>,
     started_at: Instant,
     /// Notified when the report of another member has changed.
     pub(crate) tick_due: Notify,
@@ -32,10 +32,6 @@ impl Default for FloatingIps {
 }
 
 impl FloatingIps {
-    pub(crate) fn machine(&self) -> MutexGuard<'_, Option<Machine>> {
-        self.machine.lock()
-    }
-
     /// The time of the state machine.
     pub(crate) fn now_ms(&self) -> u64 {
         millis(self.started_at.elapsed())
@@ -43,7 +39,7 @@ impl FloatingIps {
 
     /// Stores the report in a heartbeat of the member `from`.
     pub(crate) fn receive(&self, from: NodeId, report: &[u8]) -> Result<(), Malformed> {
-        if let Some(machine) = &mut *self.machine()
+        if let Some(machine) = &mut *self.machine.lock()
             && machine.receive(from.0, Report::decode(report)?, self.now_ms())
         {
             self.tick_due.notify_one();
@@ -53,18 +49,20 @@ impl FloatingIps {
 
     /// Appends this node's report to a heartbeat.
     pub(crate) fn write_report(&self, heartbeat: &mut Vec<u8>) {
-        if let Some(machine) = self.machine().as_ref().filter(|machine| !machine.is_paused(self.now_ms())) {
+        if let Some(machine) =
+            self.machine.lock().as_ref().filter(|machine| !machine.is_paused(self.now_ms()))
+        {
             machine.report().encode(heartbeat);
         }
     }
 
     /// Returns the addresses that a member holds, as far as this node hears it.
     pub(crate) fn held_by(&self, id: NodeId) -> Vec<IpAddr> {
-        self.machine().iter().flat_map(|machine| machine.held_by(id.0)).collect()
+        self.machine.lock().iter().flat_map(|machine| machine.held_by(id.0)).collect()
     }
 
     /// Returns why clients can't rely on the address, if this node can tell.
     pub(crate) fn trouble(&self, ip: IpAddr) -> Option<Trouble> {
-        self.machine().as_ref()?.trouble(ip)
+        self.machine.lock().as_ref()?.trouble(ip)
     }
 }

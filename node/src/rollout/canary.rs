@@ -112,7 +112,7 @@ pub(super) async fn respond(
     (rollouts, node): (Arc<Rollouts>, Arc<Node>),
     _: GetCanaryTraffic,
 ) -> Result<BTreeMap<Name, NodeStep>, String> {
-    let reading = node.traffic.run_blocking(move |traffic| rollouts.local().steps.read(traffic));
+    let reading = node.traffic.run_blocking(move |traffic| rollouts.local.lock().steps.read(traffic));
     reading.await.map_err(|error| error.to_string())
 }
 

@@ -170,7 +170,7 @@ pub(super) async fn respond(
     let (process, is_leader) = (member.process(), member.leading_term().is_some());
     let reading = node.traffic.run_blocking(move |traffic| {
         let is_serving = includes(&rollouts.served.borrow(), revision);
-        let mut local = rollouts.local();
+        let mut local = rollouts.local.lock();
         let left = local
             .phase_end
             .filter(|(of, _)| is_leader && *of == revision)

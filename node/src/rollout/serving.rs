@@ -36,7 +36,7 @@ pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
             now.config.clone()
         };
         count_change(&rollouts, &node, now, &config, &mut reverted_s).await;
-        rollouts.local().steps.follow(&config, &node.traffic);
+        rollouts.local.lock().steps.follow(&config, &node.traffic);
         rollouts.served.send_replace(Arc::new(config));
         let failure = async {
             let Some((revision, _)) = first else { return std::future::pending().await };
@@ -46,7 +46,7 @@ pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
             changed = past.changed() => if changed.is_err() { return },
             (revision, fault) = failure => {
                 tracing::warn!(%revision, "this node serves the old config again, because it {fault}");
-                rollouts.local().fault = Some((revision, fault));
+                rollouts.local.lock().fault = Some((revision, fault));
             }
         }
     }
@@ -58,7 +58,8 @@ fn own_first_phase(rollouts: &Rollouts, node: &Node, past: &Past) -> Option<(Rev
     let me = open
         .first_node()
         .filter(|first| node.member.get().is_some_and(|member| member.process() == *first))?;
-    let has_failed = rollouts.local().fault.as_ref().is_some_and(|(revision, _)| *revision == open.revision);
+    let has_failed =
+        rollouts.local.lock().fault.as_ref().is_some_and(|(revision, _)| *revision == open.revision);
     (!has_failed).then_some((open.revision, me))
 }
 
@@ -89,7 +90,8 @@ async fn count_change(
     reverted_s: &mut Vec<Range<u64>>,
 ) {
     let open = past.history.unconfirmed().and_then(|open| Some((open.revision, open.guard.clone()?)));
-    let ended = rollouts.local().change.take_if(|old| Some(old.revision) != open.as_ref().map(|open| open.0));
+    let ended =
+        rollouts.local.lock().change.take_if(|old| Some(old.revision) != open.as_ref().map(|open| open.0));
     if let Some(ended) = ended {
         let report = past.history.event_of(ended.revision).and_then(|event| event.action.guard.as_ref());
         if report.is_some_and(|report| report.verdict == Verdict::Reverted) {
@@ -108,7 +110,7 @@ async fn count_change(
             ChangeCounters::start(revision, rows, &node.traffic, &ignored_s)
         });
         let counters = starting.await.ok();
-        rollouts.local().change = counters;
+        rollouts.local.lock().change = counters;
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use model::NodeId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use traffic::{Parts, Summary};
 
@@ -88,17 +88,13 @@ impl Copies {
         copies
     }
 
-    fn index(&self) -> MutexGuard<'_, Index> {
-        self.index.lock()
-    }
-
     pub(super) fn bytes(&self) -> u64 {
-        self.index().bytes()
+        self.index.lock().bytes()
     }
 
     /// All copies, the oldest first.
     pub(super) fn days(&self) -> Vec<Day> {
-        self.index().files.values().map(|(day, _)| *day).collect()
+        self.index.lock().files.values().map(|(day, _)| *day).collect()
     }
 
     /// Returns the nodes with copies that overlap `times_s`.
@@ -109,7 +105,7 @@ impl Copies {
     /// True if this day is missing and may fit. Days after tomorrow are rejected, because such
     /// bogus days would evict all real ones.
     pub(super) fn lacks(&self, day: Day, now_s: u64) -> bool {
-        self.bytes_max > 0 && day.number <= now_s / DAY_S + 1 && self.index().lacks(day)
+        self.bytes_max > 0 && day.number <= now_s / DAY_S + 1 && self.index.lock().lacks(day)
     }
 
     /// Stores the summary of a day. It is durable when this returns.
@@ -130,7 +126,7 @@ impl Copies {
     /// Adds a file to the index. Of two files for the same day, the one with fewer requests is
     /// deleted.
     fn insert(&self, day: Day, bytes: u64) {
-        let mut index = self.index();
+        let mut index = self.index.lock();
         let stored = index.files.entry((day.number, day.node)).or_insert((day, bytes));
         if stored.0.requests < day.requests {
             self.remove_file(std::mem::replace(stored, (day, bytes)).0);
@@ -141,7 +137,7 @@ impl Copies {
 
     /// Removes the days that are too old at this time.
     pub(super) fn remove_expired(&self, now_s: u64) {
-        let mut index = self.index();
+        let mut index = self.index.lock();
         index.first_number = index.first_number.max((now_s / DAY_S).saturating_sub(DAYS_MAX));
         drop(index);
         self.remove_oldest();
@@ -149,7 +145,7 @@ impl Copies {
 
     /// Removes the days before the first wanted one, and then the oldest until the rest fits.
     fn remove_oldest(&self) {
-        let mut index = self.index();
+        let mut index = self.index.lock();
         let first_number = index.first_number;
         let mut bytes = index.bytes();
         while let Some(oldest) = index.files.first_entry()
@@ -178,7 +174,7 @@ impl Copies {
             Ok(summary) => Some(summary.to_vec()),
             Err(error) => {
                 tracing::warn!(%error, file = name, "the daily statistics of another node are damaged");
-                self.index().files.retain(|_, (stored, _)| *stored != day);
+                self.index.lock().files.retain(|_, (stored, _)| *stored != day);
                 self.remove_file(day);
                 None
             }

@@ -16,7 +16,7 @@ use model::{
     NodeId,
     cluster::{Cluster, NODES_MAX},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::CertificateDer;
 use tokio::{sync::watch, time::Instant};
@@ -217,7 +217,7 @@ impl Directory {
         let PeerCertificate { node_id, public_key } = certificate;
         let cluster = self.cluster.borrow();
         let applied = *self.applied.borrow();
-        let reports = self.reports();
+        let reports = self.reports.lock();
         let is_reported = |nodes: &BTreeSet<NodeId>| nodes.contains(node_id) && !reports.is_state_current();
         let (known, status) = if is_reported(&reports.gone) {
             return PeerStatus::Removed(format!("the other members say that node {node_id} was removed"));
@@ -270,12 +270,12 @@ impl Directory {
         known
             .or_else(|| cluster.leaving.get(&node))
             .cloned()
-            .or_else(|| self.reports().announced_key(node, &cluster, applied))
+            .or_else(|| self.reports.lock().announced_key(node, &cluster, applied))
     }
 
     /// The members that others have announced, and that the applied state does not contain yet.
     pub(crate) fn announced(&self) -> Vec<NodeId> {
-        self.reports().new.keys().copied().collect()
+        self.reports.lock().new.keys().copied().collect()
     }
 
     /// Updates the list of joined and removed nodes from the answers of the other members, if most
@@ -300,7 +300,7 @@ impl Directory {
             .collect();
         // In a cluster that scales, all members may be new to a node that was down.
         let new = new.into_iter().take(NODES_MAX).collect();
-        let mut reports = self.reports();
+        let mut reports = self.reports.lock();
         (reports.removed, reports.gone) = (removed, gone);
         // Without an answer, nothing new is known.
         if answers.len() + refusals > 0 {
@@ -326,24 +326,20 @@ impl Directory {
     /// while, a single member can't make this node believe that others were removed. Announced
     /// members are forgotten, because this state contains the real ones.
     pub(crate) fn confirm_state(&self) {
-        let mut reports = self.reports();
+        let mut reports = self.reports.lock();
         reports.confirmed_at = Some(Instant::now());
         reports.new.clear();
     }
 
     /// True if a majority has confirmed the applied state lately.
     pub(crate) fn is_state_current(&self) -> bool {
-        self.reports().is_state_current()
+        self.reports.lock().is_state_current()
     }
 
     /// True if the other members say that this node itself was removed from the cluster.
     pub(crate) fn is_removed_itself(&self) -> bool {
-        let reports = self.reports();
+        let reports = self.reports.lock();
         reports.is_removed_itself && !reports.is_state_current()
-    }
-
-    fn reports(&self) -> MutexGuard<'_, PeerReports> {
-        self.reports.lock()
     }
 }
 
@@ -483,7 +479,7 @@ mod tests {
         directory.update(&[liar.clone(), honest], 0);
         assert_eq!(directory.status(&certificate(1 << 40, "invented")), PeerStatus::Unknown);
         directory.update(&[liar], 0);
-        assert_eq!(directory.reports().new.len(), NODES_MAX);
+        assert_eq!(directory.reports.lock().new.len(), NODES_MAX);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::{
 };
 
 use journal::{Files, OpenFile};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::runtime::blocking;
@@ -77,7 +77,7 @@ pub(crate) struct Pending<'a> {
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        let mut operations = self.watch.lock();
+        let mut operations = self.watch.0.lock();
         if let Some(sync) = operations.pending.remove(&self.number).filter(|it| it.access == Access::Sync) {
             operations.sync_delays = [sync.due.elapsed(), operations.sync_delays[0]];
             operations.last_sync = Some((sync, Instant::now()));
@@ -86,14 +86,10 @@ impl Drop for Pending<'_> {
 }
 
 impl DiskWatch {
-    fn lock(&self) -> MutexGuard<'_, Operations> {
-        self.0.lock()
-    }
-
     /// Begins an operation that moves `bytes` bytes.
     pub(crate) fn begin(&self, access: Access, path: Arc<Path>, bytes: usize) -> Pending<'_> {
         let due = Instant::now() + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
-        let mut operations = self.lock();
+        let mut operations = self.0.lock();
         operations.begun += 1;
         let number = operations.begun;
         operations.pending.insert(number, Operation { access, path, due });
@@ -117,11 +113,11 @@ impl DiskWatch {
 
     /// Records the error of a probe, or with `None` its success.
     pub(crate) fn set_failure(&self, failure: Option<String>) {
-        self.lock().failure = failure;
+        self.0.lock().failure = failure;
     }
 
     pub(crate) fn state(&self) -> DiskState {
-        let operations = self.lock();
+        let operations = self.0.lock();
         let oldest = operations.pending.values().min_by_key(|operation| operation.due);
         let running = oldest.map_or(Duration::ZERO, |operation| operation.due.elapsed());
         let [last, before] = operations.sync_delays;

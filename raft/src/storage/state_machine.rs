@@ -9,7 +9,7 @@ use openraft::{
     OptionalSend, RaftSnapshotBuilder, SnapshotMeta as RaftSnapshotMeta,
     storage::{EntryResponder, RaftStateMachine, Snapshot},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{
@@ -125,16 +125,12 @@ impl StateMachine {
     /// Returns the outcome that is stored under this idempotency key, or an error if the key was
     /// used for a different request.
     pub(crate) fn outcome(&self, key: &str, fingerprint: u32) -> Option<Result<Response, Error>> {
-        self.lock().outcome(key, fingerprint)
+        self.state.lock().outcome(key, fingerprint)
     }
 
     /// The state after the last log entry that is applied on this node.
     pub(crate) fn state(&self) -> State {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        self.state.lock().clone()
     }
 
     /// Publishes a state that the next start can load or rebuild.
@@ -145,7 +141,7 @@ impl StateMachine {
         let (config, cluster) = (Arc::new(state.config.clone()), state.cluster.clone());
         let (usage, purges) = (state.usage.clone(), state.purges.clone());
         let (unconfirmed, past) = (state.history.unconfirmed().cloned(), state.past());
-        *self.lock() = state;
+        *self.state.lock() = state;
         self.waiting.send_if_modified(|old| {
             let differs = old.as_ref().map(|old| &old.change) != unconfirmed.as_ref();
             if differs {
@@ -212,7 +208,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
         let _own_snapshot = self.own_snapshot.lock().await;
-        let state = self.lock().clone();
+        let state = self.state.lock().clone();
         let snapshots = self.snapshots.clone();
         let meta = meta(&state);
         let snapshot = blocking::run(move || snapshots.write(&state)).await??;
@@ -227,7 +223,7 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        let state = self.lock();
+        let state = self.state.lock();
         Ok((state.applied, state.membership.clone()))
     }
 

@@ -6,7 +6,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use base::{address::network, connection_limiter::ConnectionLimiter};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of unauthenticated connections (no valid token in the last request). It is high
@@ -52,16 +52,12 @@ impl Connections {
     /// remote connection evicts an older one.
     pub(super) fn admit(self: &Arc<Self>, address: IpAddr, is_full: bool) -> Permit {
         let (address, evicted) = (network(address), Eviction::default());
-        let mut open = self.lock();
+        let mut open = self.0.lock();
         if is_full && !address.is_loopback() {
             open.remote.evict();
         }
         open.limiter(address).add(address, evicted.clone());
         Permit { connections: self.clone(), address, evicted }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.0.lock()
     }
 }
 
@@ -75,7 +71,7 @@ impl Permit {
     /// Records whether the last request had a valid token, which protects from eviction.
     pub(super) fn set_has_token(&self, has_token: bool) {
         let is_own = |other: &Eviction| Arc::ptr_eq(other, &self.evicted);
-        let mut open = self.connections.lock();
+        let mut open = self.connections.0.lock();
         if has_token && open.token_holders.len() < TOKEN_HOLDERS_MAX {
             let own = open.limiter(self.address).remove(is_own);
             open.token_holders.extend(own);
@@ -94,7 +90,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let is_own = |other: &Eviction| Arc::ptr_eq(other, &self.evicted);
-        let mut open = self.connections.lock();
+        let mut open = self.connections.0.lock();
         open.token_holders.retain(|other| !is_own(other));
         open.limiter(self.address).remove(is_own);
     }
@@ -110,7 +106,7 @@ mod tests {
 
     /// Counts the tracked connections from the addresses that the tests use.
     fn open_count(connections: &Connections) -> usize {
-        let open = connections.lock();
+        let open = connections.0.lock();
         (0..=255).map(|last| open.remote.count(address(last))).sum::<usize>() + open.token_holders.len()
     }
 

@@ -18,7 +18,7 @@ use model::{
     api::KeySelection,
     usage::{Count, NodeProcess, QuotaUsage},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::windows::Learned;
@@ -37,7 +37,7 @@ pub(crate) struct View {
     me: AtomicU64,
     started_ms: AtomicU64,
     pub(super) rates: Arc<RateLimits>,
-    seen: Mutex<ViewState>,
+    pub(super) seen: Mutex<ViewState>,
     pub(super) learned: Mutex<Vec<Learned>>,
     /// Signals that the limiter has received changes of the committed usage.
     pub(super) seeded: watch::Sender<()>,
@@ -126,7 +126,7 @@ impl View {
     /// Updates the known processes, and collects the key names that workers have reported.
     /// Returns true if there were any.
     pub(super) fn update(&self, starts: impl Iterator<Item = (NodeProcess, bool)>) -> bool {
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         seen.starts.clear();
         seen.starts.extend(starts);
         let has_new_names = self.take_names(&mut seen);
@@ -145,10 +145,6 @@ impl View {
         has_new_names
     }
 
-    pub(super) fn seen(&self) -> MutexGuard<'_, ViewState> {
-        self.seen.lock()
-    }
-
     /// Returns true if there were any.
     fn take_names(&self, seen: &mut ViewState) -> bool {
         let mut names = std::iter::from_fn(|| self.rates.next_name()).peekable();
@@ -164,7 +160,7 @@ impl View {
 
     /// The known names of the selected keys, without those of periods that have ended.
     pub(super) fn names(&self, selection: &KeySelection) -> HashMap<NonZeroU64, KeyName> {
-        let (mut seen, now_s) = (self.seen(), clock::unix_s());
+        let (mut seen, now_s) = (self.seen.lock(), clock::unix_s());
         self.take_names(&mut seen);
         let selected = seen.names.values().filter(|name| {
             name.quota.is_none_or(|quota| quota.ends_at_s > now_s)
@@ -179,7 +175,7 @@ impl View {
         count: usize,
         selection: &KeySelection,
     ) -> Vec<(GaugeUsage, Option<KeyName>)> {
-        let seen = self.seen();
+        let seen = self.seen.lock();
         let named = self.rates.gauges().usage().map(|usage| (usage, seen.names.get(&usage.key)));
         let mut all: Vec<_> = named.filter(|(usage, _)| seen.is_selected(usage.key, selection)).collect();
         let full = |usage: &GaugeUsage| {
@@ -201,7 +197,7 @@ impl View {
         selection: &KeySelection,
         selected: &HashMap<NonZeroU64, KeyName>,
     ) -> (Vec<NamedKeyUsage>, usize) {
-        let seen = self.seen();
+        let seen = self.seen.lock();
         let is_wanted =
             |usage: &Usage| selected.contains_key(&usage.key) || seen.is_selected(usage.key, selection);
         let limiter = self.rates.limiter();
@@ -237,7 +233,7 @@ impl View {
     pub(crate) fn unreported(&self, agreed: &CommittedUsage) -> Vec<QuotaUsage> {
         // This scans the whole table, so do it before taking the lock that the gossip task needs.
         let known: Vec<PeriodUsage> = self.rates.limiter().periods().collect();
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         self.take_names(&mut seen);
         // Once the replicated usage is full, skip new keys. The log would reject them, and they
         // would be reported forever.
@@ -283,8 +279,10 @@ impl View {
     /// Removes the counts of quota periods that are over.
     pub(crate) fn end_periods(&self, agreed: &CommittedUsage) {
         let now_s = clock::unix_s();
+        let seen = self.seen.lock();
         let quotas: HashMap<_, _> =
-            self.seen().names.values().filter_map(|name| Some((name.key, name.quota?.ends_at_s))).collect();
+            seen.names.values().filter_map(|name| Some((name.key, name.quota?.ends_at_s))).collect();
+        drop(seen);
         self.rates.limiter().end_periods(|key, number| {
             let known =
                 quotas.get(&key).copied().or_else(|| agreed.get(key.get()).map(|used| used.ends_at_s));

@@ -62,7 +62,7 @@ impl View {
 
     /// Answers [`GetWindows`] from the node `asking`. Reads the whole table.
     pub(super) fn windows_for(&self, asking: NodeId) -> Vec<(NodeProcess, String)> {
-        let starts = self.seen().starts.clone();
+        let starts = self.seen.lock().starts.clone();
         let mut counts = BTreeMap::<NodeProcess, Vec<Record>>::new();
         for known in self.rates.limiter().long_windows(clock::unix_us()) {
             let Some(peers) = known.peers else { continue };

@@ -133,7 +133,7 @@ impl Exchange {
                 .filter_map(|(id, state)| Some((NodeId(id.node_id.parse().ok()?), read(state)?)));
             self.known.store(Arc::new(known.collect()));
             let now = Instant::now();
-            for (node, contact) in self.port.contacts().iter() {
+            for (node, contact) in self.port.contacts.lock().iter() {
                 let state = states.get(&content::id((*node, contact.boot.started_ms)));
                 let is_unknown = state.is_none_or(|state| state.max_version() == 0);
                 if (has_news || is_unknown) && contact.health(now).is_reachable() {

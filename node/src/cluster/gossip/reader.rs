@@ -125,7 +125,7 @@ impl Reader {
             self.version = members.version;
             self.opener.rekey(is_member);
             self.confirmations.retain(is_member);
-            self.port.contacts().retain(|node, _| is_member(*node));
+            self.port.contacts.lock().retain(|node, _| is_member(*node));
         }
         let now = Instant::now();
         let datagram = &mut self.buffer[..length];
@@ -160,7 +160,7 @@ impl Reader {
                 self.messages.try_send((sender, message)).map_err(|_| Drop::Busy)?;
             }
         }
-        let mut contacts = self.port.contacts();
+        let mut contacts = self.port.contacts.lock();
         let contact = contacts.entry(sender).or_insert_with(|| Contact::new(opened.boot, from, now));
         contact.record(opened.boot, from, now);
         let timeout = contact.timeout();

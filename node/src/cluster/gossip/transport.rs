@@ -20,7 +20,7 @@ use chitchat::{
 };
 use gateway::Registry;
 use model::NodeId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec, Opts};
 use strum::VariantArray;
 use tokio::{net::UdpSocket, sync::mpsc};
@@ -49,14 +49,8 @@ pub(super) struct GossipSocket {
     pub(super) boot: LocalBoot,
     pub(super) members: Arc<ArcSwap<Members>>,
     pub(super) metrics: Metrics,
-    pub(super) contacts: Mutex<HashMap<NodeId, Contact>>,
-}
-
-impl GossipSocket {
     /// The members from which a valid datagram has arrived.
-    pub(super) fn contacts(&self) -> MutexGuard<'_, HashMap<NodeId, Contact>> {
-        self.contacts.lock()
-    }
+    pub(super) contacts: Mutex<HashMap<NodeId, Contact>>,
 }
 
 /// Counts of datagrams, for `/metrics`.
@@ -179,7 +173,7 @@ impl DatagramSender {
             self.sealer.rekey();
         }
         let looked_up = *members.addresses.get(&node)?;
-        let address = looked_up.or_else(|| Some(self.port.contacts().get(&node)?.from))?;
+        let address = looked_up.or_else(|| Some(self.port.contacts.lock().get(&node)?.from))?;
         Some((self.sealer.seal(&members.keyring, node, body)?, address))
     }
 }

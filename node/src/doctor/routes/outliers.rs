@@ -35,7 +35,8 @@ struct Attempts {
 /// Updates the targets of the open incidents from the statistics of all nodes.
 pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, member: &Member) {
     let since_s = doctor
-        .incidents()
+        .incidents
+        .lock()
         .0
         .iter()
         .filter(|one| one.needs_outliers())
@@ -52,7 +53,7 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
         .values()
         .flat_map(|received| received.sums.iter().flatten())
         .for_each(|summary| sum.add("", summary));
-    for incident in doctor.incidents().0.iter_mut().filter(|one| one.needs_outliers()) {
+    for incident in doctor.incidents.lock().0.iter_mut().filter(|one| one.needs_outliers()) {
         let (route, upstream) = (incident.row.routes.first().cloned(), incident.failure.upstream.clone());
         let query = Query { route, upstream, top: usize::MAX, ..Query::new(By::Target) };
         let Ok(answer) = query.answer(&sum, |_| None) else { continue };

@@ -53,7 +53,8 @@ pub(crate) async fn lead_guards(rollouts: Arc<Rollouts>, member: Arc<Member>) {
 
 async fn round(rollouts: &Rollouts, member: &Member, old: Option<PhaseWatch>) -> Option<PhaseWatch> {
     let watch = PhaseWatch::current(member, old);
-    rollouts.local().phase_end = watch.as_ref().map(|watch| (watch.revision, watch.began + watch.duration()));
+    rollouts.local.lock().phase_end =
+        watch.as_ref().map(|watch| (watch.revision, watch.began + watch.duration()));
     let mut watch = watch?;
     match Box::pin(watch.advance(member)).await {
         // A person was faster, or the next tick tries again.
