@@ -1,8 +1,8 @@
 //! Validates a change before it is proposed, and reports all violations with their paths.
 //!
-//! There is one module for each kind of object. In addition, `references` finds dangling
-//! references, `overlap` finds routes that match the same requests, and `alias` finds duplicate
-//! aliases.
+//! The limits of single fields come from the schema. For syntax and for rules between fields, there
+//! is one module for each kind of object. In addition, `references` finds dangling references,
+//! `overlap` finds routes that match the same requests, and `alias` finds duplicate aliases.
 
 mod alias;
 mod balance;
@@ -22,7 +22,7 @@ mod text;
 mod transport;
 mod upstream;
 
-use std::{fmt, ops::RangeBounds};
+use std::fmt;
 
 pub use self::floating_ip::{floating_ips_of_members, member_addresses};
 pub use self::references::upstreams_only_for_sinks;
@@ -30,8 +30,8 @@ pub(crate) use self::references::{forwarded_secrets, references_of};
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
-    Change, Config, Kind, Name, NamedSecret, Op, PolicyCatalog, Revocation, Violation, file_set,
-    floating_ip::FLOATING_IPS_MAX, named_secret, requirement::REQUIREMENTS_MAX, revocation, sink,
+    Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set, floating_ip::FLOATING_IPS_MAX,
+    named_secret, requirement::REQUIREMENTS_MAX, revocation, schema::ObjectSchema, sink,
 };
 
 /// The maximum number of objects of most kinds.
@@ -76,30 +76,10 @@ impl Violations {
         }
     }
 
-    /// Adds a violation if a list or map has more than `max` items.
+    /// Adds a violation if several lists or maps together have more than `max` items.
     fn check_length(&mut self, location: impl fmt::Display, count: usize, max: usize) {
         if count > max {
             self.add(location, format!("has {count} items, but at most {max} are allowed"));
-        }
-    }
-
-    /// Adds a violation if a number is larger than `max`.
-    fn check_max<T: PartialOrd + fmt::Display>(&mut self, location: impl fmt::Display, value: T, max: T) {
-        if value > max {
-            self.add(location, format!("is {value}, but must be at most {max}"));
-        }
-    }
-
-    /// Adds a violation if a value is outside its range. `rule` completes the message "must be".
-    fn check_range<T: PartialOrd>(
-        &mut self,
-        location: impl fmt::Display,
-        value: T,
-        range: impl RangeBounds<T>,
-        rule: &str,
-    ) {
-        if !range.contains(&value) {
-            self.add(location, format!("must be {rule}"));
         }
     }
 
@@ -125,11 +105,15 @@ pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> V
     after.apply(&Change { base: config.revision, ops: change.ops.clone() });
     let mut violations = Violations { list: Vec::new(), object: String::new() };
     for op in &change.ops {
-        let Op::Put { kind, name, .. } = op else { continue };
+        let Op::Put { kind, name, doc } = op else { continue };
         violations.set_object(*kind, name);
         if let Some(unreadable) = after.unreadable.get(&(*kind, name.clone())) {
             violations.add("", unreadable.error.clone());
             continue;
+        }
+        let value: serde_json::Value = serde_json::from_slice(doc).unwrap_or_default();
+        for Violation { path, message } in ObjectSchema::for_kind(*kind).check("", &value) {
+            violations.add(path, message);
         }
         check_object(&after, *kind, name, &mut violations);
     }
@@ -160,28 +144,11 @@ fn check_object(config: &Config, kind: Kind, name: &Name, violations: &mut Viola
         Kind::FloatingIp => {
             floating_ip::check(config, name, config.floating_ips.get(name)?.spec.ip, violations)
         }
-        Kind::Secret => check_secret(&config.secrets.get(name)?.spec, violations),
-        Kind::Revocation => check_revocation(&config.revocations.get(name)?.spec, violations),
         Kind::Consumer => route::check_labels(&config.consumers.get(name)?.spec.labels, violations),
         Kind::Policy | Kind::Group | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
-        Kind::Schema | Kind::RuleSet => {}
+        Kind::Secret | Kind::Revocation | Kind::Schema | Kind::RuleSet => {}
     }
     Some(())
-}
-
-fn check_secret(secret: &NamedSecret, violations: &mut Violations) {
-    if secret.value.0.is_empty() {
-        violations.add("value", "must not be empty");
-    }
-}
-
-fn check_revocation(revocation: &Revocation, violations: &mut Violations) {
-    let claim = revocation.tokens.claim().map(|(name, value)| (format!("tokens.{name}"), value));
-    for (location, text) in [("issuer".to_owned(), &*revocation.issuer)].into_iter().chain(claim) {
-        if text.is_empty() || text.len() > revocation::CLAIM_BYTES_MAX {
-            violations.add(location, format!("must have 1 to {} bytes", revocation::CLAIM_BYTES_MAX));
-        }
-    }
 }
 
 #[cfg(test)]

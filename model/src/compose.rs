@@ -10,10 +10,6 @@ use serde_json::Value;
 use crate::{Name, TextOrSecret, pattern, policy::POLICIES_MAX};
 
 pub(crate) const STEPS_MAX: usize = 32;
-pub(crate) const PICK_MAX: usize = 64;
-pub(crate) const SEND_MAX: usize = 32;
-pub(crate) const CALLS_MAX: u32 = 1_000;
-pub(crate) const PARALLEL_MAX: u32 = 64;
 /// The name of a variable in expressions.
 pub(crate) const VARIABLE: &str = "^[A-Za-z][A-Za-z0-9_]{0,63}$";
 
@@ -27,7 +23,7 @@ pub(crate) const VARIABLE: &str = "^[A-Za-z][A-Za-z0-9_]{0,63}$";
 pub struct Compose {
     /// The requests, by name. Each is sent as soon as its data is there. The order in the config
     /// has no meaning.
-    #[schemars(length(min = 1, max = STEPS_MAX))]
+    #[schemars(extend("minProperties" = 1, "maxProperties" = STEPS_MAX))]
     #[schemars(extend("propertyNames" = {"pattern": VARIABLE}))]
     pub steps: BTreeMap<String, Step>,
     /// The response. By default, it has the status 200 and the values of all steps by name.
@@ -40,6 +36,7 @@ pub struct Compose {
         with = "crate::size::Text",
         skip_serializing_if = "Compose::is_max_default"
     )]
+    #[schemars(extend("x-minimum" = "1B", "x-maximum" = "64MiB"))]
     pub bytes_max: u64,
 }
 
@@ -77,9 +74,11 @@ pub struct Step {
     /// Query parameters by name. An expression whose value is a list repeats the parameter, and
     /// `null` leaves it out: `"{[1, 2]}"`. A value can also be `{secret: NAME}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 64))]
     pub query: BTreeMap<String, TextOrSecret>,
     /// Headers by name. Their values work like the values of `query`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 64))]
     pub headers: BTreeMap<String, TextOrSecret>,
     /// An expression for the body, which is sent as JSON. `body` alone forwards the client's body
     /// unchanged. It also needs a `method`, such as POST.
@@ -88,7 +87,7 @@ pub struct Step {
     /// Headers of the client's request to pass on to the target, such as `authorization`. The
     /// target gets no others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = SEND_MAX))]
+    #[schemars(length(max = 32))]
     pub send: Vec<String>,
     /// A condition (an expression). If it is false, the step is skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,7 +98,7 @@ pub struct Step {
     /// The members of the response to keep. If it is a list: the members of each element. By
     /// default, all are kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = PICK_MAX))]
+    #[schemars(length(max = 64), inner(length(min = 1)))]
     pub pick: Vec<String>,
     /// Respond without the value of this step if it fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -111,9 +110,11 @@ pub struct Step {
     pub default: Option<Value>,
     /// Time limit for the step. By default, it has the time that the request has left.
     #[serde(default, with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1d"))]
     pub timeout: Option<Duration>,
     /// Steps that must finish first, even if this step needs no data from them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = STEPS_MAX))]
     pub after: Vec<String>,
     /// `true` if the request changes nothing, such as a POST that searches. By default, only GET
     /// and HEAD are safe. Steps that are not safe run one at a time, after the required steps that
@@ -164,14 +165,15 @@ pub struct Each {
     /// Put each response into its element, as the member with this name. By default, the value of
     /// the step is a list of responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1))]
     pub add: Option<String>,
     /// The maximum number of requests. With a longer list, the step fails before it sends any.
     #[serde(default = "Each::calls_default")]
-    #[schemars(range(min = 1, max = CALLS_MAX))]
+    #[schemars(range(min = 1, max = 1_000))]
     pub max_calls: u32,
     /// The maximum number of concurrent requests.
     #[serde(default = "Each::parallel_default")]
-    #[schemars(range(min = 1, max = PARALLEL_MAX))]
+    #[schemars(range(min = 1, max = 64))]
     pub parallel: u32,
 }
 
@@ -198,6 +200,7 @@ pub struct ComposedResponse {
     pub status: Option<Status>,
     /// Headers by name, with expressions in braces. `null` leaves a header out.
     #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 64))]
     pub headers: BTreeMap<String, String>,
     /// An expression for the body, which is sent as JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -8,13 +8,8 @@ use serde_json::{Map, Value};
 
 use crate::{
     Name,
-    route::{LABELS_MAX, Labels},
+    route::{Labels, declare_labels},
 };
-
-/// The maximum number of aliases of an object.
-pub(crate) const ALIASES_MAX: usize = 100;
-/// The maximum length of an alias, in bytes.
-pub(crate) const ALIAS_BYTES_MAX: usize = 256;
 
 /// A client that the gateway identifies, for example by an API key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -27,11 +22,11 @@ pub struct Consumer {
     pub disabled: bool,
     /// Other names of the consumer, such as its id at an identity provider.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = ALIASES_MAX), inner(length(min = 1, max = ALIAS_BYTES_MAX)))]
+    #[schemars(length(max = 100), inner(length(min = 1, max = 256)))]
     pub aliases: Vec<String>,
     /// Values that `gwctl usage --month` shows with the consumer, as `{customer: C-4711}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("maxProperties" = LABELS_MAX))]
+    #[schemars(transform = declare_labels)]
     pub labels: Labels,
 }
 
@@ -43,6 +38,6 @@ pub struct Group {
     pub policies: BTreeMap<Name, Map<String, Value>>,
     /// Other names of the group, such as its name at an identity provider.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = ALIASES_MAX), inner(length(min = 1, max = ALIAS_BYTES_MAX)))]
+    #[schemars(length(max = 100), inner(length(min = 1, max = 256)))]
     pub aliases: Vec<String>,
 }

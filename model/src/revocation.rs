@@ -19,6 +19,7 @@ pub const DEFAULT_DURATION_S: u64 = 30 * 86_400;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Revocation {
     /// The issuer of the tokens (`iss`).
+    #[schemars(length(min = 1, max = CLAIM_BYTES_MAX))]
     pub issuer: String,
     /// Which tokens of the issuer are refused.
     pub tokens: RevokedTokens,
@@ -35,26 +36,13 @@ pub enum RevokedTokens {
     /// All tokens of the issuer.
     All,
     /// The token with this id (`jti`).
-    Token(String),
+    Token(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX))] String),
     /// All tokens of this session (`sid`).
-    Session(String),
+    Session(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX))] String),
     /// All tokens of this person or machine (`sub`).
-    Subject(String),
+    Subject(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX))] String),
     /// All tokens that this client obtained (`client_id` or `azp`).
-    Client(String),
-}
-
-impl RevokedTokens {
-    /// Returns the name and the value of the claim, or `None` for all tokens.
-    pub fn claim(&self) -> Option<(&'static str, &str)> {
-        match self {
-            Self::All => None,
-            Self::Token(value) => Some(("token", value)),
-            Self::Session(value) => Some(("session", value)),
-            Self::Subject(value) => Some(("subject", value)),
-            Self::Client(value) => Some(("client", value)),
-        }
-    }
+    Client(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX))] String),
 }
 
 impl Revocation {

@@ -3,6 +3,8 @@
 //!
 //! The leader rotates them: see [`rotation`](crate::rotation).
 
+use std::time::Duration;
+
 use base::hex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -64,14 +66,14 @@ impl KeyAlgorithm {
     /// expired.
     pub(crate) fn retention_s(self) -> u64 {
         match self {
-            Self::ES256 | Self::RS256 => TOKEN_LIFETIME_S_MAX + 3_600,
-            Self::Session => SESSION_IDLE_S_MAX + 3_600,
+            Self::ES256 | Self::RS256 => TOKEN_LIFETIME_MAX.as_secs() + 3_600,
+            Self::Session => SESSION_IDLE_MAX.as_secs() + 3_600,
         }
     }
 }
 
 const DAY_S: u64 = 86_400;
-/// The longest lifetime of a token that the cluster issues, in seconds.
-pub const TOKEN_LIFETIME_S_MAX: u64 = DAY_S;
-/// The maximum idle timeout of a login session, in seconds.
-pub const SESSION_IDLE_S_MAX: u64 = 30 * DAY_S;
+/// The longest lifetime of a token that the cluster issues.
+pub const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(DAY_S);
+/// The maximum idle timeout of a login session.
+pub const SESSION_IDLE_MAX: Duration = Duration::from_secs(30 * DAY_S);

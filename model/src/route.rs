@@ -6,8 +6,9 @@ mod redirect;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, json};
 
 use crate::{
     Compose, Name,
@@ -30,13 +31,10 @@ pub const PROXY_TLS: &str = "proxy-tls";
 
 pub(crate) const HOSTS_MAX: usize = 64;
 pub(crate) const MATCHES_MAX: usize = 64;
-pub(crate) const PREDICATES_MAX: usize = 16;
-pub(crate) const UPSTREAMS_MAX: usize = 64;
+const PREDICATES_MAX: usize = 16;
 pub(crate) const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
-pub(crate) const MIRRORS_MAX: usize = 4;
-pub(crate) const LABELS_MAX: usize = 16;
 /// Less than half of the maximum object size, so that the body still fits when it is escaped.
-pub(crate) const BODY_BYTES_MAX: usize = 24 << 10;
+const BODY_BYTES_MAX: usize = 24 << 10;
 
 /// A route for HTTP requests. It needs exactly one action: `upstream`, `upstreams`, `redirect`,
 /// `respond` or `compose`.
@@ -60,7 +58,7 @@ pub struct Route {
     /// Exact names (`api.example`) or wildcards for one or more leading labels (`*.example`); empty
     /// takes any host.
     #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)))]
+    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)), extend("x-text" = "plain"))]
     pub hosts: Vec<String>,
     /// A request must match at least one match. Without any, the route takes every request of its
     /// hosts.
@@ -81,7 +79,7 @@ pub struct Route {
     pub raw_path: bool,
     /// Groups of this route in `gwctl traffic`, as `{team: shop, version: v1}`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("maxProperties" = LABELS_MAX))]
+    #[schemars(transform = declare_labels)]
     pub labels: Rare<Labels>,
     /// Whether all nodes write the requests of this route to the access log: `true`, `false`, or an
     /// expression that selects requests. By default, each node decides.
@@ -108,11 +106,11 @@ pub struct Route {
     pub canary: Option<Box<Canary>>,
     /// Forward to these upstreams, chosen by their conditions and divided by weight.
     #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = UPSTREAMS_MAX))]
+    #[schemars(length(max = 64))]
     pub upstreams: Vec<SplitUpstream>,
     /// Also send copies of the requests to these upstreams, and ignore the responses.
     #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = MIRRORS_MAX))]
+    #[schemars(length(max = 4))]
     pub mirror: Vec<Mirror>,
     /// Answer with this redirect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -127,6 +125,15 @@ pub struct Route {
 
 /// The labels of a route or consumer, by their names.
 pub type Labels = BTreeMap<Name, Box<str>>;
+
+/// Adds the limits of [`Labels`] to their schema.
+pub(crate) fn declare_labels(schema: &mut Schema) {
+    schema.insert("maxProperties".to_owned(), 16.into());
+    let patterns = schema.get_mut("patternProperties").and_then(Value::as_object_mut);
+    for (_, value) in patterns.into_iter().flatten() {
+        *value = json!({"type": "string", "minLength": 1, "maxLength": 253});
+    }
+}
 
 impl Blank for Labels {
     const BLANK: &'static Self = &BTreeMap::new();
@@ -173,9 +180,11 @@ pub struct Match {
     pub methods: Vec<String>,
     /// Headers by name (in any case), with a condition for their value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = PREDICATES_MAX))]
     pub headers: BTreeMap<String, ValueMatch>,
     /// Query parameters by name (in this case), with a condition for their first value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = PREDICATES_MAX))]
     pub query: BTreeMap<String, ValueMatch>,
 }
 
@@ -335,10 +344,12 @@ pub struct RouteTimeout {
     /// Time limit for the whole request with all attempts, instead of the upstream's
     /// `timeout.request`.
     #[serde(with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-maximum" = "1d"))]
     pub request: Option<Duration>,
     /// Time limit for one attempt, instead of the upstream's `timeout.attempt`. The Gateway API
     /// calls it `backendRequest`.
     #[serde(with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-maximum" = "1d"))]
     pub attempt: Option<Duration>,
 }
 
@@ -409,6 +420,7 @@ pub struct Respond {
     pub status: u16,
     /// Headers by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 64))]
     pub headers: BTreeMap<String, String>,
     /// Body, as UTF-8 text of at most 24 KiB.
     #[serde(default, skip_serializing_if = "String::is_empty")]

@@ -4,10 +4,16 @@
 //! stricter than the parser in one point: a field without a value (`tls:`) is an error, because it
 //! is probably unfinished.
 //!
+//! A schema is the only declaration of the limits of a field, and [`ObjectSchema`] enforces them.
+//! `x-minimum` and `x-maximum` are the range of a duration or size, such as `"1h"` or `"16MiB"`.
+//!
 //! `defaultSnippets` has examples, which editors and the console offer for a new object.
 
+mod limits;
 mod marks;
+mod object;
 mod tidy;
+mod walk;
 
 use schemars::{
     JsonSchema, Schema, SchemaGenerator,
@@ -17,7 +23,7 @@ use schemars::{
 };
 use serde_json::{Map, Value, json};
 
-pub use self::marks::Marks;
+pub use self::{marks::Marks, object::ObjectSchema};
 use crate::{
     Certificate, Consumer, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Requirement, Revocation,
     RotatingKey, Route, Sink, TcpRoute, Upstream, document, kind::DOCUMENT_KINDS,

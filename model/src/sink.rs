@@ -42,6 +42,7 @@ pub struct Sink {
     pub audit: bool,
     /// The size of each node's buffer for unsent data. If it is full, new data is dropped.
     #[serde(default = "default_buffer", with = "crate::size::Text")]
+    #[schemars(extend("x-minimum" = "1MiB", "x-maximum" = "4GiB"))]
     pub buffer: u64,
     /// The disk space of each node for data that waits. Such data is also sent after a restart. 0: data
     /// waits only in memory.
@@ -106,7 +107,8 @@ pub struct SinkLogs {
     pub when: Option<String>,
     /// Request headers to add to each line, such as `user-agent`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 16))]
+    // With these limits, a line fits into a syslog message.
+    #[schemars(length(max = 16), inner(length(max = 64)))]
     pub headers: Vec<String>,
     /// Fields to leave out of each line, such as `client`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

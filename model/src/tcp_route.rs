@@ -10,8 +10,6 @@ use crate::{Name, defaults::is_default, pattern, route::WeightedUpstream};
 
 pub(crate) const LISTENERS_MAX: usize = 64;
 pub(crate) const HOSTS_MAX: usize = 1_000;
-pub(crate) const UPSTREAMS_MAX: usize = 64;
-pub(crate) const CONNECTIONS_MAX: u32 = 16_777_216;
 
 /// A route for TCP connections. The gateway forwards all bytes unchanged in both directions, and
 /// does not terminate TLS or any other protocol.
@@ -31,23 +29,24 @@ pub struct TcpRoute {
     /// default, the route takes all connections of its listeners that no other route takes. On
     /// `proxy-tls`, connections for hosts with a certificate are excluded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)))]
+    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)), extend("x-text" = "plain"))]
     pub hosts: Vec<String>,
     /// Forward to this upstream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upstream: Option<Name>,
     /// Forward to these upstreams, divided by weight.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = UPSTREAMS_MAX))]
+    #[schemars(length(max = 64))]
     pub upstreams: Vec<WeightedUpstream>,
     /// Close the connection if no byte was sent in either direction for this time. 0s means no
     /// limit.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-maximum" = "1d"))]
     pub idle_timeout: Duration,
     /// The maximum number of concurrent connections on each node. Further connections are closed. 0
     /// means no limit.
     #[serde(skip_serializing_if = "is_default")]
-    #[schemars(range(max = CONNECTIONS_MAX))]
+    #[schemars(range(max = 16_777_216))]
     pub connections_max: u32,
 }
 

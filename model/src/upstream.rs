@@ -14,7 +14,7 @@ mod timeout;
 mod tls;
 mod token;
 
-use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -34,25 +34,6 @@ pub use sticky::{SameSite, Sticky};
 pub use timeout::Timeout;
 pub use tls::{SniFrom, TlsVersion, UpstreamTls};
 pub use token::{ClientMethod, ProviderTls, TokenClient, UpstreamToken};
-
-pub(crate) const TARGETS_MAX: usize = 1_000;
-pub(crate) const ATTEMPTS_MAX: u32 = 10;
-pub(crate) const LIST_MAX: usize = 32;
-pub(crate) const BODY_BYTES_MAX: u64 = 1 << 20;
-pub(crate) const MIN_PER_S_MAX: u32 = 10_000;
-pub(crate) const LIMIT_MAX: u32 = 1_000_000;
-pub(crate) const HEDGES_MAX: u32 = 4;
-pub(crate) const HEADERS_MAX: usize = 64;
-
-/// The maximum size of the CA certificates in bytes of PEM.
-pub(crate) const CA_BYTES_MAX: usize = 128 * 1024;
-pub(crate) const STREAMS: RangeInclusive<u32> = 1..=1_024;
-/// The maximum number of alternative names that are accepted in a target's certificate.
-pub(crate) const NAMES_MAX: usize = 64;
-
-/// The highest priority number of a target.
-pub(crate) const PRIORITY_MAX: u16 = 127;
-pub(crate) const ZONE_BYTES_MAX: usize = 63;
 
 /// A named group of targets to which requests are forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -100,6 +81,7 @@ pub struct Upstream {
     /// The time in which the share of a new or recovered target rises to its normal value, from 0s
     /// to 1h. 0s, the default, turns this off.
     #[serde(default, with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
+    #[schemars(extend("x-maximum" = "1h"))]
     pub slow_start: Duration,
     /// If less than this percentage of the targets (by weight) is healthy, requests are sent to all
     /// targets. From 0 to 100. 0, the default, means: only if none is healthy.
@@ -107,7 +89,7 @@ pub struct Upstream {
     #[schemars(range(max = 100))]
     pub panic_percent: u32,
     /// The targets. At least one.
-    #[schemars(length(min = 1, max = TARGETS_MAX))]
+    #[schemars(length(min = 1, max = 1_000))]
     pub targets: Vec<Target>,
     /// The maximum time between two DNS lookups of a target's name, from 1s to 1h. The default is
     /// 5s. A shorter TTL or a failing address causes a lookup sooner.
@@ -116,6 +98,7 @@ pub struct Upstream {
         with = "crate::duration::Text",
         skip_serializing_if = "Upstream::is_dns_refresh_default"
     )]
+    #[schemars(extend("x-minimum" = "1s", "x-maximum" = "1h"))]
     pub dns_refresh: Duration,
     /// Health checks, which decide when a failing target is ejected.
     #[serde(default)]
@@ -141,7 +124,7 @@ pub struct Upstream {
     /// Headers for all requests to the targets, also for health checks. They replace the client's
     /// and the route's. A value is a text without expressions, or `{secret: NAME}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("maxProperties" = HEADERS_MAX))]
+    #[schemars(extend("maxProperties" = 64))]
     pub headers: BTreeMap<String, TextOrSecret>,
     /// An access token that the gateway gets for itself, and sends to the targets as
     /// `Authorization`. It replaces the client's header.
@@ -201,11 +184,11 @@ pub struct Target {
     /// Targets with a higher number only get requests that the targets with lower numbers cannot
     /// handle. From 0 (the default) to 127.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(range(max = PRIORITY_MAX))]
+    #[schemars(range(max = 127))]
     pub priority: u16,
     /// The zone of the target. A node prefers targets in its own zone (setting `zone`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = ZONE_BYTES_MAX))]
+    #[schemars(length(min = 1, max = 63))]
     pub zone: Option<String>,
 }
 

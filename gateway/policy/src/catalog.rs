@@ -10,7 +10,7 @@ pub(crate) mod route;
 pub(crate) mod spec;
 pub(crate) mod start_context;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use gateway_core::{
     message::error::Error,
@@ -20,7 +20,7 @@ use gateway_core::{
 use model::{
     Config, Kind, Name, PolicyCatalog,
     policy::{CredentialUse, Reference},
-    schema,
+    schema::{self, ObjectSchema},
 };
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value};
@@ -69,7 +69,7 @@ pub struct Registration {
     pub explain: Explain,
     /// Parses the config, and calls [`PolicyType::routes`]. An invalid config has no routes.
     pub routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
-    build: fn(&model::Policy, BuildContext<'_>) -> BuildResult,
+    build: fn(&model::Policy, &ObjectSchema, BuildContext<'_>) -> BuildResult,
     /// See [`PolicyType::request_use`].
     pub request_use: fn(&Map<String, Value>) -> RequestUse,
     /// See [`PolicyType::check_object`].
@@ -79,8 +79,16 @@ pub struct Registration {
     connect: fn(&StateMap, &Arc<dyn Cluster>, &mut ControlPlane),
     endpoints: fn() -> Vec<Endpoint>,
     schema: fn(&mut SchemaGenerator) -> Schema,
+    /// The result of `schema`, which is generated for the first policy of the type.
+    object_schema: OnceLock<Arc<ObjectSchema>>,
     references: fn(&model::Policy) -> Option<Vec<Reference>>,
     credentials: fn(&Name, &model::Policy) -> Option<CredentialUse>,
+}
+
+impl Registration {
+    fn object_schema(&self) -> &ObjectSchema {
+        self.object_schema.get_or_init(|| ObjectSchema::new(self.schema).into())
+    }
 }
 
 impl Catalog {
@@ -132,6 +140,7 @@ impl Catalog {
             endpoints: T::endpoints,
             schema: spec::schema::<T>,
             references: |policy| Some(T::references(&spec::parse::<T>("", policy).ok()?)),
+            object_schema: OnceLock::new(),
             credentials: |name, policy| Some(T::credentials(name, &parse_spec::<T>(name, policy).ok()?)),
         };
         let position = self.types.partition_point(|earlier| earlier.stage <= T::STAGE);

@@ -14,8 +14,6 @@ use http::{HeaderName, HeaderValue, StatusCode, header};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// The maximum length of a refusal's text, in bytes.
-const TEXT_BYTES_MAX: usize = 16_384;
 /// The default content type of a custom body.
 const DEFAULT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 
@@ -29,10 +27,10 @@ pub struct RefusalSpec {
     status: Option<u16>,
     /// The detail in the problem document.
     #[serde(default)]
-    #[schemars(length(max = TEXT_BYTES_MAX))]
+    #[schemars(length(max = 16_384))]
     detail: String,
     /// A body instead of the problem document.
-    #[schemars(length(max = TEXT_BYTES_MAX))]
+    #[schemars(length(max = 16_384))]
     body: Option<String>,
     /// The `Content-Type` of `body`. By default, plain text.
     content_type: Option<String>,
@@ -70,18 +68,9 @@ impl RefusalSpec {
         let before = violations.len();
         let mut error =
             |field: &str, message: &str| violations.add(format!("{path}.{field}"), message.to_owned());
-        let status = self.status.map(|status| {
-            let status = StatusCode::from_u16(status).ok().filter(|_| (400..600).contains(&status));
-            status.ok_or_else(|| error("status", "must be 400 to 599"))
-        });
-        let status = status.and_then(Result::ok);
+        let status = self.status.and_then(|status| StatusCode::from_u16(status).ok());
         if self.body.is_some() && !self.detail.is_empty() {
             error("detail", "has no effect, because body replaces the problem document");
-        }
-        for (field, text) in [("detail", Some(&self.detail)), ("body", self.body.as_ref())] {
-            if text.is_some_and(|text| text.len() > TEXT_BYTES_MAX) {
-                error(field, "is longer than 16,384 bytes");
-            }
         }
         if self.content_type.is_some() && self.body.is_none() {
             error("content_type", "needs a body");
@@ -91,8 +80,6 @@ impl RefusalSpec {
             error("content_type", "is not a valid header value");
         }
         let body = kind.ok().zip(self.body.map(Bytes::from));
-        let place = format!("{path}.headers");
-        header_map::check_count(self.headers.len(), header_map::CONFIGURED_MAX, &place, violations);
         let mut headers = Vec::with_capacity(self.headers.len());
         for (name, value) in &self.headers {
             let place = format!("{path}.headers.{name}");

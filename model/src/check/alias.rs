@@ -1,11 +1,7 @@
 //! Checks that the aliases of consumers and groups are unique.
 
 use super::Violations;
-use crate::{
-    Change, Config, Kind, Name, Op,
-    config::Aliases,
-    consumer::{ALIAS_BYTES_MAX, ALIASES_MAX},
-};
+use crate::{Change, Config, Kind, Name, Op, config::Aliases};
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     for op in &change.ops {
@@ -27,16 +23,10 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
         if let Some(holder) = find_other_holder(known, name.as_str(), name) {
             violations.add("", format!("the name is an alias of the {kind} {holder}"));
         }
-        if aliases.len() > ALIASES_MAX {
-            violations.add("aliases", format!("may have {ALIASES_MAX} entries at most"));
-        }
         for (at, alias) in aliases.iter().enumerate() {
             let location = format!("aliases[{at}]");
-            if alias.is_empty() || alias.len() > ALIAS_BYTES_MAX || alias.contains(char::is_control) {
-                let message = format!(
-                    "must have 1 to {ALIAS_BYTES_MAX} bytes, and no line breaks or control characters"
-                );
-                violations.add(location, message);
+            if alias.contains(char::is_control) {
+                violations.add(location, "must have no line breaks or control characters");
             } else if let Some(holder) = find_other_holder(known, alias, name) {
                 violations.add(location, format!("{alias:?} is an alias of the {kind} {holder} already"));
             } else if is_name(alias) {

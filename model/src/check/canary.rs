@@ -1,11 +1,7 @@
 //! Validates the canary of a route.
 
-use std::{ops::RangeInclusive, time::Duration};
-
 use super::{Violations, balance};
 use crate::Route;
-
-const EVERY: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(86_400);
 
 pub(super) fn check(route: &Route, violations: &mut Violations) {
     let Some(canary) = &route.canary else { return };
@@ -18,10 +14,9 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
         Some(_) => {}
     }
     let steps = &canary.steps;
-    if steps.first() == Some(&0) || steps.last() != Some(&100) || !steps.is_sorted_by(|a, b| a < b) {
+    if steps.last().is_some_and(|last| *last != 100) || !steps.is_sorted_by(|a, b| a < b) {
         violations.add("canary.steps", "must be rising percentages that end with 100, as [5, 25, 50, 100]");
     }
-    violations.check_range("canary.every", canary.every, EVERY, "from 10s to 24h");
     if let Some(key) = &canary.by {
         balance::check_key("canary.by", key, violations);
     }

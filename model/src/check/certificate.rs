@@ -3,7 +3,6 @@
 use super::{Violations, text};
 use crate::{Acme, AcmeDns, Certificate};
 
-const HOSTS_MAX: usize = 1_000;
 /// The maximum number of hosts in a certificate of Let's Encrypt.
 const ACME_HOSTS_MAX: usize = 100;
 
@@ -68,12 +67,6 @@ pub(super) fn check(certificate: &Certificate, violations: &mut Violations) {
     }
     if let Some(acme) = &certificate.acme {
         check_acme(certificate, acme, violations);
-    }
-    if certificate.hosts.len() > HOSTS_MAX {
-        violations.add(
-            "hosts",
-            format!("has {} hosts, but at most {HOSTS_MAX} are allowed", certificate.hosts.len()),
-        );
     }
     for (at, host) in certificate.hosts.iter().enumerate() {
         if let Err(error) = text::check_host_pattern(host) {

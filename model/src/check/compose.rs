@@ -1,22 +1,17 @@
 //! Validates the composition of a route, except for its expressions, which only the data plane can
 //! read.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use super::{Violations, route::check_policies, text, upstream::TOTAL_MAX};
+use super::{Violations, route::check_policies, text};
 use crate::{
     Route,
-    compose::{
-        CALLS_MAX, Compose, ComposedResponse, Each, PARALLEL_MAX, PICK_MAX, SEND_MAX, STEPS_MAX, Status, Step,
-    },
+    compose::{Compose, ComposedResponse, STEPS_MAX, Status, Step},
     document::unknown_word,
     route::{Match, PathMatch},
     template,
 };
 
-const BYTES_MAX: u64 = 64 << 20;
-/// The maximum number of headers, and also of query parameters.
-const VALUES_MAX: usize = 64;
 /// The maximum number of requests that one request of a client can cause.
 const REQUESTS_MAX: u32 = 1_000;
 /// Reserved names: expression variables, and words that have a special meaning in logs.
@@ -48,20 +43,15 @@ const CEL_KEYWORDS: [&str; 21] = [
 
 pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violations) {
     let steps = &compose.steps;
-    if steps.is_empty() {
-        violations.add("compose.steps", "has no steps: write one, as user: {upstream: users, path: /me}");
-    }
     if steps.len() > STEPS_MAX {
-        // The checks below compare each step with the others.
-        return violations.check_length("compose.steps", steps.len(), STEPS_MAX);
+        // The schema refuses this. The checks below would compare each step with all others.
+        return;
     }
-    violations.check_range("compose.max", compose.bytes_max, 1..=BYTES_MAX, "from 1B to 64MiB");
     check_names(compose, route, violations);
     let known: Vec<&str> = steps.keys().map(String::as_str).collect();
     for (name, step) in steps {
         let location = format!("compose.steps.{name}");
         check_step(&location, step, violations);
-        violations.check_length(format!("{location}.after"), step.after.len(), STEPS_MAX);
         for (at, other) in step.after.iter().enumerate().take(STEPS_MAX) {
             let location = format!("{location}.after[{at}]");
             if other == name {
@@ -166,10 +156,6 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
     if !step.path.starts_with('/') {
         violations.add(format!("{location}.path"), format!("{:?} must begin with /", step.path));
     }
-    violations.check_length(format!("{location}.query"), step.query.len(), VALUES_MAX);
-    violations.check_length(format!("{location}.headers"), step.headers.len(), VALUES_MAX);
-    violations.check_length(format!("{location}.pick"), step.pick.len(), PICK_MAX);
-    violations.check_length(format!("{location}.send"), step.send.len(), SEND_MAX);
     check_policies(&format!("{location}.policies"), &step.policies, violations);
     for name in step.headers.keys().filter(|name| !name.eq_ignore_ascii_case("host")) {
         violations.report(format!("{location}.headers.{name}"), text::check_header_is_changeable(name));
@@ -186,12 +172,8 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
             checked => violations.report(location, checked),
         }
     }
-    if let Some(each) = &step.each {
-        check_each(&format!("{location}.each"), each, violations);
-    }
-    let timeout = step.timeout.unwrap_or(TOTAL_MAX);
-    if timeout == Duration::ZERO || timeout > TOTAL_MAX {
-        violations.add(format!("{location}.timeout"), "must be from 1ms to 1d; leave it out for no limit");
+    if let Some(name) = step.each.as_ref().and_then(|each| each.add.as_ref()) {
+        violations.report(format!("{location}.each.add"), check_member(name));
     }
     if step.default.is_some() && !step.optional && step.when.is_none() {
         violations.add(format!("{location}.default"), "has no effect: also set optional to true, or when");
@@ -206,21 +188,9 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
     }
 }
 
-fn check_each(location: &str, each: &Each, violations: &mut Violations) {
-    for (field, value, max) in
-        [("max_calls", each.max_calls, CALLS_MAX), ("parallel", each.parallel, PARALLEL_MAX)]
-    {
-        violations.check_range(format!("{location}.{field}"), value, 1..=max, &format!("from 1 to {max}"));
-    }
-    if let Some(name) = &each.add {
-        violations.report(format!("{location}.add"), check_member(name));
-    }
-}
-
 /// Checks that a member name is a plain name, not a path to a nested member.
 fn check_member(name: &str) -> Result<(), String> {
     match name.split_once('.') {
-        _ if name.is_empty() => Err("must not be empty: write the name of a member, as product".to_owned()),
         Some((first, _)) => {
             Err(format!("{name:?} is no member of the value itself: write its name only, as {first:?}"))
         }
@@ -229,15 +199,11 @@ fn check_member(name: &str) -> Result<(), String> {
 }
 
 fn check_respond(respond: &ComposedResponse, violations: &mut Violations) {
-    if let Some(Status::Fixed(status)) = respond.status {
-        if !(200..=599).contains(&status) {
-            let message = format!("is {status}, but must be from 200 to 599");
-            violations.add("compose.respond.status", message);
-        } else if matches!(status, 204 | 205 | 304) && respond.body.is_some() {
-            violations.add("compose.respond.body", format!("must be left out, since {status} has no body"));
-        }
+    if let Some(Status::Fixed(status @ (204 | 205 | 304))) = respond.status
+        && respond.body.is_some()
+    {
+        violations.add("compose.respond.body", format!("must be left out, since {status} has no body"));
     }
-    violations.check_length("compose.respond.headers", respond.headers.len(), VALUES_MAX);
     for name in respond.headers.keys() {
         let location = format!("compose.respond.headers.{name}");
         violations.report(location, text::check_header_is_changeable(name));

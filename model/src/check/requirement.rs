@@ -7,12 +7,8 @@ use crate::{
 };
 
 pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
-    if requirement.policies.is_empty() {
-        violations.add("policies", "needs at least one policy");
-    }
     check_policies("policies", &requirement.policies, violations);
     for (field, shares) in [("for", &requirement.shares), ("except", &requirement.except)] {
-        violations.check_length(field, shares.len(), SHARES_MAX);
         for (at, share) in shares.iter().enumerate().take(SHARES_MAX) {
             violations.report(format!("{field}[{at}]"), check_share(share));
             if shares[..at].contains(share) {

@@ -2,35 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use super::{Violations, canary, compose, path, text, upstream::TOTAL_MAX};
+use super::{Violations, canary, compose, path, text};
 use crate::{
     Name, Route, TextOrSecret,
-    policy::POLICIES_MAX,
     route::{
-        BODY_BYTES_MAX, HOSTS_MAX, HeaderChanges, LABELS_MAX, Labels, MATCHES_MAX, MIRRORS_MAX, Match,
-        PREDICATES_MAX, REDIRECT_STATUSES, Redirect, RequestChanges, Respond, ResponseChanges, UPSTREAMS_MAX,
+        HeaderChanges, Labels, Match, REDIRECT_STATUSES, Redirect, RequestChanges, Respond, ResponseChanges,
         ValueMatch,
     },
 };
 
-const LABEL_BYTES_MAX: usize = 253;
 const CHANGES_MAX: usize = 64;
 
 /// Checks the labels of a route or consumer.
 pub(super) fn check_labels(labels: &Labels, violations: &mut Violations) {
-    violations.check_length("labels", labels.len(), LABELS_MAX);
     for (name, value) in labels {
-        if value.is_empty() || value.len() > LABEL_BYTES_MAX || value.chars().any(char::is_control) {
-            violations
-                .add(format!("labels.{name}"), "must be a text of 1 to 253 bytes without control characters");
+        if value.contains(char::is_control) {
+            violations.add(format!("labels.{name}"), "must have no line breaks or control characters");
         }
     }
 }
 
 pub(super) fn check(route: &Route, violations: &mut Violations) {
-    violations.check_length("hosts", route.hosts.len(), HOSTS_MAX);
-    violations.check_length("match", route.matches.len(), MATCHES_MAX);
-    violations.check_length("upstreams", route.upstreams.len(), UPSTREAMS_MAX);
     for (at, host) in route.hosts.iter().enumerate() {
         violations.report(format!("hosts[{at}]"), text::check_host_pattern(host));
         if route.hosts[..at].contains(host) {
@@ -58,11 +50,6 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
             format!("needs matches for both http and https: remove match[{at}].scheme or https_redirect"),
         );
     }
-    for (location, timeout) in [("request", route.timeout.request), ("attempt", route.timeout.attempt)] {
-        if timeout.is_some_and(|timeout| timeout > TOTAL_MAX) {
-            violations.add(format!("timeout.{location}"), "must be at most 1d; 0s means no limit");
-        }
-    }
 }
 
 /// Checks the request and response changes of a route, or of one of its upstreams.
@@ -85,7 +72,6 @@ fn check_changes(
 }
 
 pub(super) fn check_policies(location: &str, policies: &[Name], violations: &mut Violations) {
-    violations.check_length(location, policies.len(), POLICIES_MAX);
     for (at, policy) in policies.iter().enumerate() {
         if policies[..at].contains(policy) {
             violations.add(format!("{location}[{at}]"), format!("{policy} occurs twice"));
@@ -98,13 +84,9 @@ fn check_match(at: usize, matching: &Match, is_raw: bool, violations: &mut Viola
     if let Some(condition) = &matching.path {
         path::check_match(&location("path"), condition, is_raw, violations);
     }
-    if matching.port == Some(0) {
-        violations.add(location("port"), "must be 1 to 65535");
-    }
     for (n, method) in matching.methods.iter().enumerate() {
         violations.report(location(&format!("methods[{n}]")), text::check_method(method));
     }
-    violations.check_length(location("methods"), matching.methods.len(), PREDICATES_MAX);
     check_values(&location("headers"), &matching.headers, true, violations);
     check_values(&location("query"), &matching.query, false, violations);
 }
@@ -115,7 +97,6 @@ fn check_values(
     headers: bool,
     violations: &mut Violations,
 ) {
-    violations.check_length(location, values.len(), PREDICATES_MAX);
     let mut seen = std::collections::BTreeSet::new();
     for (name, value) in values {
         let location = format!("{location}.{name}");
@@ -177,13 +158,10 @@ fn check_action(route: &Route, violations: &mut Violations) {
 }
 
 fn check_mirrors(route: &Route, violations: &mut Violations) {
-    violations.check_length("mirror", route.mirror.len(), MIRRORS_MAX);
     if !route.mirror.is_empty() && route.upstream.is_none() && route.upstreams.is_empty() {
         violations.add("mirror", "only works for forwarded requests: also set upstream or upstreams");
     }
     for (at, mirror) in route.mirror.iter().enumerate() {
-        let location = format!("mirror[{at}].percent");
-        violations.check_range(location, mirror.percent, 1..=100, "a percentage from 1 to 100");
         check_header_changes(&format!("mirror[{at}].request.headers"), &mirror.request.headers, violations);
     }
 }
@@ -199,9 +177,6 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
     if let Some(host) = &redirect.host {
         violations.report("redirect.host", text::check_host(host));
     }
-    if redirect.port == Some(0) {
-        violations.add("redirect.port", "must be 1 to 65535");
-    }
     if route.matches_or_any().any(|matching| route.redirects_to_itself(matching)) {
         violations.add(
             "redirect",
@@ -213,16 +188,9 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
 }
 
 fn check_respond(respond: &Respond, violations: &mut Violations) {
-    if !(200..=599).contains(&respond.status) {
-        violations.add("respond.status", format!("is {}, but must be from 200 to 599", respond.status));
-    }
-    if respond.body.len() > BODY_BYTES_MAX {
-        violations.add("respond.body", format!("is larger than {BODY_BYTES_MAX} bytes"));
-    }
     if !respond.body.is_empty() && matches!(respond.status, 204 | 205 | 304) {
         violations.add("respond.body", format!("must be empty for status {}", respond.status));
     }
-    violations.check_length("respond.headers", respond.headers.len(), CHANGES_MAX);
     for (name, value) in &respond.headers {
         violations.report(format!("respond.headers.{name}"), text::check_header_is_changeable(name));
         violations.report(format!("respond.headers.{name}"), text::check_header_value(value));

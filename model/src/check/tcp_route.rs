@@ -2,16 +2,10 @@
 
 use std::net::Ipv4Addr;
 
-use super::{Violations, text, upstream::TOTAL_MAX};
-use crate::{
-    Change, Config, Kind, Name, Op, TcpRoute,
-    tcp_route::{CONNECTIONS_MAX, HOSTS_MAX, LISTENERS_MAX, UPSTREAMS_MAX},
-};
+use super::{Violations, text};
+use crate::{Change, Config, Kind, Name, Op, TcpRoute};
 
 pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
-    violations.check_length("listeners", route.listeners.len(), LISTENERS_MAX);
-    violations.check_length("hosts", route.hosts.len(), HOSTS_MAX);
-    violations.check_length("upstreams", route.upstreams.len(), UPSTREAMS_MAX);
     if route.listeners.is_empty() && route.hosts.is_empty() {
         violations.add("", "matches no connections: set listeners, hosts or both");
     }
@@ -40,8 +34,6 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
         }
         (None, _) => {}
     }
-    violations.check_range("idle_timeout", route.idle_timeout, ..=TOTAL_MAX, "at most 1d; 0s means no limit");
-    violations.check_max("connections_max", route.connections_max, CONNECTIONS_MAX);
 }
 
 /// Adds a violation for each TCP route whose upstream has TLS settings. The client's TLS connection

@@ -126,7 +126,10 @@ fn errors_in_upstreams_are_reported() {
             "upstreams.x.hedge.after",
         ),
         (upstream_with(json!({"hedge": {"after": "soon"}})), "upstreams.x"),
-        (upstream_with(json!({"hedge": {"after": "1s", "max": 5}})), "upstreams.x.hedge.max"),
+        (
+            upstream_with(json!({"hedge": {"after": "1s", "max": 5}, "retry": {"attempts": 5}})),
+            "upstreams.x.hedge.max",
+        ),
         (upstream_with(json!({"hedge": {"after": "1s"}, "retry": {"attempts": 0}})), "upstreams.x.hedge.max"),
         (upstream_with(json!({"limits": {"connections": 1_000_001}})), "upstreams.x.limits.connections"),
         (upstream_with(json!({"http2": {}})), "upstreams.x.http2"),
@@ -224,6 +227,20 @@ fn errors_in_upstreams_are_reported() {
 }
 
 #[test]
+fn limits_are_checked_for_all_kinds() {
+    let sink = json!({"type": "syslog", "upstream": "u", "audit": true, "buffer": "4KiB"});
+    let revocation = json!({"issuer": "a", "tokens": {"token": ""}, "issued_before_s": 1, "ends_at_s": 2});
+    for (kind, object, path) in [
+        (Kind::Sink, sink, "sinks.x.buffer"),
+        (Kind::Secret, json!({"value": ""}), "secrets.x.value"),
+        (Kind::Revocation, revocation, "revocations.x.tokens.token"),
+        (Kind::Consumer, json!({"labels": {"a": ""}}), "consumers.x.labels.a"),
+    ] {
+        assert_eq!(violation_paths(vec![put(kind, "x", &object)]), [path]);
+    }
+}
+
+#[test]
 fn errors_in_routes_are_reported() {
     let cases = [
         (json!({}), "routes.x"),
@@ -300,7 +317,7 @@ fn a_canary_needs_another_upstream_and_rising_steps() {
         (with(json!({"upstream": "u"})), "routes.x.canary.upstream"),
         (with(json!({"upstream": "gone"})), "routes.x.canary.upstream"),
         (with(json!({"upstream": "v", "steps": []})), "routes.x.canary.steps"),
-        (with(json!({"upstream": "v", "steps": [0, 100]})), "routes.x.canary.steps"),
+        (with(json!({"upstream": "v", "steps": [0, 100]})), "routes.x.canary.steps[0]"),
         (with(json!({"upstream": "v", "steps": [5, 50]})), "routes.x.canary.steps"),
         (with(json!({"upstream": "v", "steps": [5, 5, 100]})), "routes.x.canary.steps"),
         (with(json!({"upstream": "v", "every": "9s"})), "routes.x.canary.every"),
@@ -417,7 +434,7 @@ fn an_alias_belongs_to_one_consumer_or_group() {
         ),
         (vec![group("x", json!(["g"]))], vec!["groups.x.aliases[0]"]),
         (
-            vec![group("x", json!(["", "a\nb", "a".repeat(257)]))],
+            vec![group("x", json!(["", "a".repeat(257), "a\nb"]))],
             vec!["groups.x.aliases[0]", "groups.x.aliases[1]", "groups.x.aliases[2]"],
         ),
         (vec![group("x", (0..101).map(|number| number.to_string()).collect())], vec!["groups.x.aliases"]),

@@ -1,18 +1,12 @@
 //! Validates the HTTP/2 and TLS settings of an upstream.
 
-use std::{net::IpAddr, ops::RangeInclusive, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use super::{Violations, text};
-use crate::{
-    Upstream,
-    upstream::{CA_BYTES_MAX, Http2, NAMES_MAX, STREAMS},
-};
+use crate::{Upstream, upstream::Http2};
 
-const STREAM_WINDOW: RangeInclusive<u64> = 16 << 10..=16 << 20;
 /// The maximum total size of the flow-control windows on one HTTP/2 connection.
 const CONNECTION_WINDOW_MAX: u64 = 1 << 30;
-const FRAME: RangeInclusive<u64> = 16 << 10..=1 << 20;
-const PING: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3_600);
 
 pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if let Some(http2) = &upstream.http2 {
@@ -46,9 +40,6 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
             }
         }
     }
-    if tls.ca.as_ref().is_some_and(|ca| ca.len() > CA_BYTES_MAX) {
-        violations.add("tls.ca", format!("is larger than {CA_BYTES_MAX} bytes"));
-    }
 }
 
 /// True for a DNS name in lower case, or an IP address without brackets.
@@ -58,7 +49,6 @@ fn is_name_or_address(name: &str) -> bool {
 
 /// Checks the names and URIs that certificates of targets may have.
 fn check_names(names: &[String], violations: &mut Violations) {
-    violations.check_length("tls.names", names.len(), NAMES_MAX);
     for (at, name) in names.iter().enumerate() {
         let is_uri = name.split_once("://").is_some_and(|(scheme, rest)| {
             let is_scheme = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
@@ -80,28 +70,11 @@ fn check_http2(http2: &Http2, upstream: &Upstream, violations: &mut Violations) 
     if !upstream.can_use_http2() {
         violations.add("http2", "has no effect, because the targets are not used with HTTP/2: set protocol: http2, or protocol: auto with tls");
     }
-    if !STREAMS.contains(&http2.streams_max) {
-        let (least, most) = (STREAMS.start(), STREAMS.end());
-        violations.add(
-            "http2.streams_max",
-            format!("is {}, but must be from {least} to {most}", http2.streams_max),
-        );
-    }
-    for (location, bytes, range) in
-        [("stream_window", http2.stream_window, STREAM_WINDOW), ("frame_max", http2.frame_max, FRAME)]
-    {
-        if !range.contains(&bytes) {
-            let [bytes, least, most] = [bytes, *range.start(), *range.end()].map(crate::size::format);
-            violations
-                .add(format!("http2.{location}"), format!("is {bytes}, but must be from {least} to {most}"));
-        }
-    }
     if http2.stream_window.saturating_mul(u64::from(http2.streams_max)) > CONNECTION_WINDOW_MAX {
         let most = crate::size::format(CONNECTION_WINDOW_MAX);
         violations.add("http2.stream_window", format!("multiplied by streams_max, must be at most {most}"));
     }
-    if !http2.ping_interval.is_zero() && !PING.contains(&http2.ping_interval) {
-        violations.add("http2.ping_interval", "must be from 1s to 1h; 0s means never");
+    if !http2.ping_interval.is_zero() && http2.ping_interval < Duration::from_secs(1) {
+        violations.add("http2.ping_interval", "must be at least 1s; 0s means never");
     }
-    violations.check_range("http2.ping_timeout", http2.ping_timeout, PING, "from 1s to 1h");
 }

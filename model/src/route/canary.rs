@@ -22,6 +22,7 @@ pub struct Canary {
     pub steps: Vec<u8>,
     /// The minimum duration of a step, from 10s to 24h. A step also needs 100 requests.
     #[serde(default = "default_every", with = "duration::Text", skip_serializing_if = "is_default_every")]
+    #[schemars(extend("x-minimum" = "10s", "x-maximum" = "24h"))]
     pub every: Duration,
     /// The part of a request that identifies a client. The default is the client's address, also for
     /// requests without this part.

@@ -2,7 +2,10 @@
 
 use serde_json::{Map, Value};
 
-use super::{PolicyType, component, components};
+use super::{
+    PolicyType, component, components,
+    walk::{FieldSchema, entries, items, target},
+};
 use crate::{Kind, Op, feature::FeatureLevel};
 
 /// The keyword that gives a part of a schema its feature level.
@@ -40,66 +43,34 @@ impl Marks {
         FeatureLevel::from_number(levels.max().unwrap_or(0))
     }
 
+    /// Returns the highest mark among the parts of the schema that the document uses.
     fn document_level(&self, kind: Kind, doc: &[u8]) -> Option<u64> {
-        let schema = self.0.get(component(kind))?;
-        // The checks of the change refuse a document that is not JSON.
-        self.level(schema, &serde_json::from_slice(doc).ok()?)
-    }
-
-    /// Returns the highest mark among the parts of the schema that the value uses.
-    fn level(&self, schema: &Value, value: &Value) -> Option<u64> {
-        if !schema.is_object() || value.is_null() {
+        if !self.0.contains_key(component(kind)) {
             return None;
         }
-        let alternatives = items(&schema["anyOf"]).chain(items(&schema["oneOf"]));
-        let applying = alternatives
-            .filter(|alternative| selects(value, alternative))
-            .chain(items(&schema["allOf"]))
-            .chain(schema.get("then").filter(|_| selects(value, &schema["if"])))
-            .chain(self.target(schema));
-        let own = applying.map(|part| self.level(part, value)).fold(mark(schema), Option::max);
-        let fields = entries(value).map(|(name, field)| match schema["properties"].get(name) {
-            Some(declared) => self.level(declared, field),
-            None => entries(&schema["patternProperties"])
-                .map(|(_, part)| self.level(part, field))
-                .fold(self.level(&schema["additionalProperties"], field), Option::max),
-        });
-        let elements = items(value).enumerate().map(|(index, element)| {
-            self.level(schema["prefixItems"].get(index).unwrap_or(&schema["items"]), element)
-        });
-        fields.chain(elements).fold(own, Option::max)
-    }
-
-    /// Returns the schema that `$ref` points to, if that schema leads to a mark.
-    fn target(&self, schema: &Value) -> Option<&Value> {
-        self.0.get(schema["$ref"].as_str()?.rsplit_once('/')?.1)
+        // The checks of the change refuse a document that is not JSON.
+        let value: Value = serde_json::from_slice(doc).ok()?;
+        let mut level = None;
+        FieldSchema::new(&self.0, component(kind), &value).walk(
+            &mut String::new(),
+            &value,
+            &mut |_, field, _| {
+                level = field.parts.iter().map(|part| mark(part)).fold(level, Option::max);
+            },
+        );
+        level
     }
 
     fn leads_to_mark(&self, schema: &Value) -> bool {
         let mut parts = entries(schema).map(|(_, part)| part).chain(items(schema));
-        mark(schema).is_some() || self.target(schema).is_some() || parts.any(|part| self.leads_to_mark(part))
+        mark(schema).is_some()
+            || target(&self.0, schema).is_some()
+            || parts.any(|part| self.leads_to_mark(part))
     }
 }
 
 fn mark(schema: &Value) -> Option<u64> {
     schema[MARK].as_u64()
-}
-
-/// True if the value has the constants and required fields that identify a variant of an enum, or a
-/// type of policy.
-fn selects(value: &Value, schema: &Value) -> bool {
-    let has_constant = |schema: &Value, value: &Value| schema.get("const").is_none_or(|only| only == value);
-    has_constant(schema, value)
-        && items(&schema["required"]).filter_map(Value::as_str).all(|name| value.get(name).is_some())
-        && entries(value).all(|(name, field)| has_constant(&schema["properties"][name], field))
-}
-
-fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
-fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
 }
 
 #[cfg(test)]

@@ -12,6 +12,12 @@ pub(super) fn tidy(schema: &mut Schema) {
     let Some(fields) = schema.as_object_mut() else { return };
     remove_null(fields);
     shorten(fields);
+    // Editors know only the standard keywords. These apply to a size that is written as a number.
+    for (own, standard) in [("x-minimum", "minimum"), ("x-maximum", "maximum")] {
+        if let Some(Ok(bytes)) = fields.get(own).and_then(Value::as_str).map(crate::size::parse) {
+            fields.insert(standard.to_owned(), bytes.into());
+        }
+    }
     // The types accept unknown fields for forward compatibility, but documents must not have any.
     if fields.get("type").is_some_and(|kind| kind == "object") && fields.contains_key("properties") {
         fields.entry("additionalProperties").or_insert(false.into());
@@ -95,14 +101,14 @@ fn merge_variants(fields: &mut Fields) {
             return;
         }
     }
-    let mut forms = Vec::new();
+    // A walk takes the first alternative that fits.
+    let mut forms = marked;
     if !words.is_empty() {
         forms.push(json!({"type": "string", "enum": words, "markdownEnumDescriptions": descriptions}));
     }
     if !contents.is_empty() {
         forms.push(json!({"type": "object", "properties": contents, "minProperties": 1, "maxProperties": 1}));
     }
-    forms.append(&mut marked);
     fields.remove("oneOf");
     match &mut forms[..] {
         [Value::Object(only)] => fields.append(only),

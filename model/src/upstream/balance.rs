@@ -38,9 +38,9 @@ pub enum HashKey {
     /// The value of this header, after all policies have run.
     Header(String),
     /// The value of this cookie.
-    Cookie(String),
+    Cookie(#[schemars(length(max = 256))] String),
     /// The first value of this query parameter.
-    Query(String),
+    Query(#[schemars(length(min = 1, max = 256))] String),
     /// The address of the client, which may be reported by a trusted proxy.
     Address,
 }

@@ -29,14 +29,17 @@ pub struct Passive {
     /// The time for which a target is ejected. It doubles with each consecutive ejection, up to 16
     /// times the value.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
     pub eject: Duration,
     /// The conditions that count as failures. The default is `connect`, `reset`, `timeout` and
     /// `gateway_error`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
     pub on: Vec<Condition>,
     /// A response whose header takes longer than this also counts as a failure. 0s means no limit.
     /// Requests with a body are excluded, because their duration depends on the client.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
+    #[schemars(extend("x-maximum" = "1h"))]
     pub slow: Duration,
     /// Ejects a target if a percentage of its requests fails.
     #[serde(skip_serializing_if = "is_default")]
@@ -71,9 +74,11 @@ pub struct FailureRate {
     pub percent: u32,
     /// The minimum number of requests in the window, from 1 to 10,000. With fewer requests, the
     /// target is not ejected.
+    #[schemars(range(min = 1, max = 10_000))]
     pub requests: u32,
     /// The length of the window.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-minimum" = "100ms", "x-maximum" = "1h"))]
     pub window: Duration,
 }
 
@@ -98,16 +103,21 @@ pub struct Active {
     pub grpc: Option<GrpcCheck>,
     /// The time between two checks of a target. It varies randomly by 10 %.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-minimum" = "100ms", "x-maximum" = "1h"))]
     pub interval: Duration,
     /// The time limit for a check. If `interval` is shorter, that is the limit.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-minimum" = "1ms"))]
     pub timeout: Duration,
     /// The number of consecutive successful checks after which a target is used again.
+    #[schemars(range(min = 1, max = 100))]
     pub healthy: u32,
     /// The number of consecutive failed checks after which a target is no longer used.
+    #[schemars(range(min = 1, max = 100))]
     pub unhealthy: u32,
     /// The number of nodes that check each target and share their results, from 0 to 64. With 0,
     /// every node checks all targets for itself.
+    #[schemars(range(max = 64))]
     pub checkers: u32,
 }
 
@@ -138,6 +148,7 @@ impl Default for Active {
 #[serde(default)]
 pub struct HttpCheck {
     /// The path, with an optional query.
+    #[schemars(length(max = 4_096))]
     pub path: String,
     /// The method: GET or HEAD.
     pub method: String,
@@ -146,6 +157,7 @@ pub struct HttpCheck {
     pub host: String,
     /// The response statuses of a healthy target, such as `[2xx, 401]`. The default is `2xx`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
     pub statuses: Vec<StatusPattern>,
 }
 
@@ -165,5 +177,6 @@ pub struct TcpCheck {}
 pub struct GrpcCheck {
     /// The name of the service to check. By default, the server as a whole is checked.
     #[serde(skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 200))]
     pub service: String,
 }

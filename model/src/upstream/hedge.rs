@@ -5,8 +5,6 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::HEDGES_MAX;
-
 /// Sends a slow request to further targets, and uses the response that arrives first (J. Dean, L.
 /// A. Barroso, "The Tail at Scale", Communications of the ACM 56, 2013).
 ///
@@ -16,11 +14,12 @@ use super::HEDGES_MAX;
 pub struct Hedge {
     /// The time without a response header after which the request is sent to another target.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-minimum" = "1ms"))]
     pub after: Duration,
     /// The maximum number of additional targets, from 1 (the default) to 4. Each is used after
     /// another period of `after`.
     #[serde(default = "Hedge::max_default")]
-    #[schemars(range(min = 1, max = HEDGES_MAX))]
+    #[schemars(range(min = 1, max = 4))]
     pub max: u32,
 }
 

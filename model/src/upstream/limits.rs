@@ -3,23 +3,21 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::LIMIT_MAX;
-
 /// Limits on the load that one node sends to an upstream. Requests above a limit are refused with
 /// status 503.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Limits {
     /// The maximum number of requests in flight. 0 means no limit.
-    #[schemars(range(max = LIMIT_MAX))]
+    #[schemars(range(max = 1_000_000))]
     pub requests: u32,
     /// The maximum number of connections to all targets together, including idle ones. 0 means no
     /// limit.
-    #[schemars(range(max = LIMIT_MAX))]
+    #[schemars(range(max = 1_000_000))]
     pub connections: u32,
     /// The maximum number of requests that wait for a connection when `connections` is reached.
     /// Each waits for at most `timeout.connect`.
-    #[schemars(range(max = LIMIT_MAX))]
+    #[schemars(range(max = 1_000_000))]
     pub pending: u32,
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ATTEMPTS_MAX, BODY_BYTES_MAX, Condition, LIST_MAX, MIN_PER_S_MAX};
+use super::Condition;
 use crate::{defaults::is_default, pattern};
 
 /// When a failed request is sent again. The next attempt uses another target, if there is one.
@@ -16,23 +16,23 @@ use crate::{defaults::is_default, pattern};
 #[serde(default)]
 pub struct Retry {
     /// The maximum number of retries, from 0 to 10.
-    #[schemars(range(max = ATTEMPTS_MAX))]
+    #[schemars(range(max = 10))]
     pub attempts: u32,
     /// The conditions that are retried. The default is `connect` and `reset`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = LIST_MAX))]
+    #[schemars(length(max = 32))]
     pub on: Vec<Condition>,
     /// The methods that can be retried after the request was sent. The default is the idempotent
     /// methods (RFC 9110, section 9.2.2), and gRPC calls after `UNAVAILABLE`. The client's method
     /// counts, also if a policy changes it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = LIST_MAX), inner(pattern(pattern::METHOD)))]
+    #[schemars(length(max = 32), inner(pattern(pattern::METHOD)))]
     pub methods: Vec<String>,
     /// The maximum size of a request body that is buffered for retries, at most 1MiB. With 0, the
     /// default, only gRPC calls are buffered, up to 64KiB. A body that the gateway has made is always
     /// kept.
     #[serde(with = "crate::size::Text", skip_serializing_if = "is_default")]
-    #[schemars(range(max = BODY_BYTES_MAX))]
+    #[schemars(extend("x-maximum" = "1MiB"))]
     pub body_bytes_max: u64,
     /// Limits the number of retries compared with normal requests.
     pub budget: Budget,
@@ -62,7 +62,7 @@ pub struct Budget {
     #[schemars(range(max = 100))]
     pub percent: u32,
     /// The number of retries per second that are always allowed, from 0 to 10,000.
-    #[schemars(range(max = MIN_PER_S_MAX))]
+    #[schemars(range(max = 10_000))]
     pub min_per_s: u32,
 }
 
@@ -83,6 +83,7 @@ pub struct Backoff {
     pub base: Duration,
     /// The maximum delay before any retry.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-maximum" = "1m"))]
     pub max: Duration,
 }
 

@@ -11,13 +11,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Sticky {
     /// The name of the cookie.
+    #[schemars(length(max = 256))]
     pub cookie: String,
     /// The lifetime of the cookie (`Max-Age`), from 1s to 400d. By default, the client keeps it
     /// until the browser is closed.
     #[serde(default, with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    // Browsers keep no cookie for longer (RFC 6265bis, section 5.5).
+    #[schemars(extend("x-minimum" = "1s", "x-maximum" = "400d"))]
     pub ttl: Option<Duration>,
     /// The path for which the client sends the cookie. The default is `/`.
     #[serde(default = "Sticky::path_default")]
+    #[schemars(length(max = 1_024))]
     pub path: String,
     /// The `SameSite` attribute of the cookie. By default, the cookie has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -11,25 +11,31 @@ use serde::{Deserialize, Serialize};
 pub struct Timeout {
     /// For opening a connection.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
     pub connect: Duration,
     /// From the last byte of the request to the response header. Then the client gets status 504.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
     pub response: Duration,
     /// For one attempt, from its start to the response header. Then the next attempt starts, or the
     /// client gets status 504. 0s means no limit.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
+    #[schemars(extend("x-maximum" = "1h"))]
     pub attempt: Duration,
     /// Between two parts of the response body. Then the response is aborted. 0s means no limit.
     #[serde(with = "crate::duration::Text")]
+    #[schemars(extend("x-maximum" = "1d"))]
     pub idle: Duration,
     /// For the whole exchange with all attempts, until the last byte of the response. Then the
     /// client gets status 504, or the response is aborted. 0s means no limit.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
+    #[schemars(extend("x-maximum" = "1d"))]
     pub request: Duration,
     /// How long an unused connection stays open for further requests, at most 1h. Choose less than
     /// the time after which the target itself closes it, for example 4s for Node.js. 0s means that
     /// each request gets a new connection.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Timeout::is_keep_alive_default")]
+    #[schemars(extend("x-maximum" = "1h"))]
     pub keep_alive: Duration,
 }
 

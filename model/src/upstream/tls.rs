@@ -3,7 +3,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{CA_BYTES_MAX, NAMES_MAX};
 use crate::{Name, defaults::is_default};
 
 /// TLS settings for connections to targets. The versions 1.2 and 1.3 are supported.
@@ -28,13 +27,12 @@ pub struct UpstreamTls {
     /// instead of `name`. For targets with names of their own, and for service meshes:
     /// `spiffe://cluster.example/shop`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = NAMES_MAX))]
+    #[schemars(length(max = 64))]
     pub names: Vec<String>,
     /// The certificates that the gateway trusts, in PEM format: certificate authorities that may
     /// sign the target's certificate, or the certificate of the target itself. The default is the
     /// trust store of the node's operating system.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = CA_BYTES_MAX))]
     pub ca: Option<String>,
     /// The name of the certificate that the gateway presents if a target requests a client
     /// certificate.

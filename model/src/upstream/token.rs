@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::CA_BYTES_MAX;
 use crate::{Name, TextOrSecret, defaults::is_default};
 
 /// An access token that the gateway gets from an identity provider for itself, and sends to the targets
@@ -43,7 +42,6 @@ pub struct ProviderTls {
     /// The certificate authorities that may sign the provider's certificate, in PEM format. The default
     /// is the trust store of the node's operating system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = CA_BYTES_MAX))]
     pub ca: Option<String>,
 }
 

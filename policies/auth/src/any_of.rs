@@ -19,16 +19,13 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// The maximum number of policies in a list.
-const POLICIES_MAX: usize = 16;
-
 /// Accepts callers with any of several credentials.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// Names of policies that check a credential, such as `api-key` and `jwt`. The first one whose
     /// credential a request has decides alone.
-    #[schemars(length(min = 1, max = POLICIES_MAX))]
+    #[schemars(length(min = 1, max = 16))]
     policies: Vec<Name>,
     /// What to do with requests that have none of these credentials.
     #[serde(default)]
@@ -75,11 +72,8 @@ impl PolicyType for AnyOf {
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        if spec.policies.is_empty() || spec.policies.len() > POLICIES_MAX {
-            violations.add("policies", format!("needs 1 to {POLICIES_MAX} policies"));
-        }
         let mut policies = Vec::with_capacity(spec.policies.len());
-        for (at, member) in spec.policies.iter().enumerate().take(POLICIES_MAX) {
+        for (at, member) in spec.policies.iter().enumerate() {
             match find(member, context) {
                 Ok(_) if spec.policies[..at].contains(member) => {
                     violations.add(format!("policies[{at}]"), format!("{member} is in the list already"));

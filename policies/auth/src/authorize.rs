@@ -36,7 +36,7 @@ pub(crate) struct Spec {
     #[schemars(length(max = ENTRIES_MAX))]
     deny: Vec<RuleSpec>,
     /// Accept only requests that match a rule in this list. By default, all that are not denied.
-    #[schemars(length(max = ENTRIES_MAX))]
+    #[schemars(length(min = 1, max = ENTRIES_MAX))]
     allow: Option<Vec<RuleSpec>>,
 }
 
@@ -95,14 +95,8 @@ impl PolicyType for Authorize {
         if spec.deny.is_empty() && spec.allow.is_none() {
             violations.add("", "needs allow or deny, or both".to_owned());
         }
-        if spec.allow.as_ref().is_some_and(Vec::is_empty) {
-            violations.add("allow", "would refuse every request: add a rule".to_owned());
-        }
         let scope = context.scope_with_secrets(body_scope());
         let mut compile = |rules: Vec<RuleSpec>, field: &str| -> Box<[Rule]> {
-            if rules.len() > ENTRIES_MAX {
-                violations.add(field, format!("may have {ENTRIES_MAX} rules at most"));
-            }
             let rules = rules.into_iter().enumerate();
             rules
                 .map(|(index, rule)| rule.compile(&format!("{field}[{index}]"), &scope, &mut violations))
@@ -151,19 +145,10 @@ impl PolicyType for Authorize {
 
 impl RuleSpec {
     fn compile(self, path: &str, scope: &Scope, violations: &mut Violations) -> Rule {
-        let lengths = [
-            ("groups", self.groups.as_ref().map(BTreeSet::len)),
-            ("consumers", self.consumers.as_ref().map(BTreeSet::len)),
-            ("methods", self.methods.as_ref().map(Vec::len)),
-            ("addresses", self.addresses.as_ref().map(Vec::len)),
-            ("scopes", self.scopes.as_ref().map(Vec::len)),
-        ];
-        for (field, length) in lengths {
-            if length.is_some_and(|length| !(1..=ENTRIES_MAX).contains(&length)) {
-                violations.add(format!("{path}.{field}"), format!("needs 1 to {ENTRIES_MAX} values"));
-            }
-        }
-        if self.when.is_none() && lengths.iter().all(|(_, length)| length.is_none()) {
+        if matches!(
+            self,
+            Self { groups: None, consumers: None, methods: None, addresses: None, scopes: None, when: None }
+        ) {
             violations.add(path.to_owned(), "matches every request: add a condition".to_owned());
         }
         let addresses = self

@@ -118,15 +118,9 @@ fn check_subjects(name: &Name, policy: &model::Policy) -> Vec<Violation> {
 }
 
 fn check(allow: &Allow, violations: &mut Violations) {
-    let lists =
-        [("subjects", &allow.subjects), ("names", &allow.names), ("fingerprints", &allow.fingerprints)];
-    if lists.iter().all(|(_, list)| list.is_empty()) {
+    if allow.subjects.is_empty() && allow.names.is_empty() && allow.fingerprints.is_empty() {
         violations
             .add("allow", "would refuse every request: name subjects, names or fingerprints".to_owned());
-    }
-    for (field, list) in lists.into_iter().filter(|(_, list)| list.len() > ENTRIES_MAX) {
-        let message = format!("has {} entries; at most {ENTRIES_MAX} are allowed", list.len());
-        violations.add(format!("allow.{field}"), message);
     }
     for text in &allow.names {
         if !matches!(text.split_once(':'), Some(("dns" | "uri" | "email", rest)) if !rest.is_empty()) {

@@ -21,10 +21,6 @@ use crate::key::{
 pub(crate) const TYPE_NAME: &str = "cache";
 
 const MIB: u64 = 1 << 20;
-/// The largest `max`.
-const BYTES_MAX: u64 = 1 << 30;
-/// A shorter time would cause needless requests during a normal leader election.
-const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
 
 /// The compiled settings of a policy.
 #[derive(Debug)]
@@ -89,6 +85,7 @@ pub(crate) struct Spec {
     set_cookie: SetCookie,
     /// Larger bodies are not stored. At most 1GiB.
     #[serde(default = "max_default", with = "model::size::Text")]
+    #[schemars(extend("x-maximum" = "1GiB"))]
     max: u64,
     /// Whether clients may ask for new responses with `Cache-Control`.
     #[serde(default)]
@@ -99,6 +96,8 @@ pub(crate) struct Spec {
     /// How long a node must be without contact to a majority of the cluster until it counts as
     /// partitioned, at least 5s.
     #[serde(default = "partition_after_default", with = "model::duration::Text")]
+    // A shorter time would cause needless requests during a normal leader election.
+    #[schemars(extend("x-minimum" = "5s"))]
     partition_after: Duration,
     /// Report in `Cache-Status` what the cache has done.
     #[serde(default = "yes")]
@@ -127,9 +126,11 @@ enum StoredFor {
 struct Stale {
     /// While a new response is fetched.
     #[serde(with = "model::duration::Text")]
+    #[schemars(extend("x-maximum" = "365d"))]
     while_revalidate: Duration,
     /// If the target fails.
     #[serde(with = "model::duration::Text")]
+    #[schemars(extend("x-maximum" = "365d"))]
     if_error: Duration,
 }
 
@@ -188,33 +189,15 @@ fn yes() -> bool {
 }
 
 impl Spec {
-    /// Reports values that make no sense, or that exceed a limit.
+    /// Reports fields that contradict each other.
     fn check(&self, violations: &mut Violations) {
         if self.overrides && self.ttl.is_empty() {
             let message = "needs ttl: without it, no response would be stored";
             violations.add("override", message.to_owned());
         }
-        if !(0.0..=1.0).contains(&self.heuristic) {
-            violations.add("heuristic", "must be 0 to 1".to_owned());
-        }
-        if self.max > BYTES_MAX {
-            violations.add("max", "may be at most 1GiB".to_owned());
-        }
-        if self.partition_after < PARTITION_AFTER_MIN {
-            violations.add("partition_after", "must be 5s or more".to_owned());
-        }
         if !self.query.ignore.is_empty() && !self.query.only.is_empty() {
             let message = "excludes only: name the parameters that count, or the others";
             violations.add("query.ignore", message.to_owned());
-        }
-        let lists = [
-            ("by", self.by.0.len()),
-            ("tags", self.tags.len()),
-            ("query.ignore", self.query.ignore.len()),
-            ("query.only", self.query.only.len()),
-        ];
-        for (field, _) in lists.into_iter().filter(|(_, length)| *length > LIST_MAX) {
-            violations.add(field, format!("may have {LIST_MAX} entries at most"));
         }
     }
 

@@ -3,13 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use model::{Name, Violation};
-use policy::{BuildContext, Violations, stats::PolicyStats};
+use policy::{BuildContext, stats::PolicyStats};
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// The upper bound for `max`.
-const BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Lets your own gRPC service check and change requests and responses (Envoy's `ext_proc`).
 #[derive(Deserialize, JsonSchema)]
@@ -25,9 +21,11 @@ pub(crate) struct Spec {
     response: Mode,
     /// How long to wait for each answer, at most 1m.
     #[serde(default = "timeout_default", with = "model::duration::Text")]
+    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1m"))]
     timeout: Duration,
     /// The maximum size of a `buffered` body, at most 16MiB. Larger bodies are refused.
     #[serde(default = "max_default", with = "model::size::Text")]
+    #[schemars(extend("x-maximum" = "16MiB"))]
     max: u64,
     /// What happens if the processor fails. By default, `closed`.
     #[serde(default)]
@@ -88,23 +86,12 @@ impl Spec {
     /// Compiles the config.
     pub(crate) fn compile(self, context: BuildContext<'_>) -> Result<Processor, Vec<Violation>> {
         let Self { upstream, request, response, timeout, max, on_failure } = self;
-        let mut violations = Violations::default();
-        let mut error = |field: &str, text: &str| violations.add(field, text.to_owned());
-        if timeout.is_zero() || timeout > TIMEOUT_MAX {
-            error("timeout", "must be 1ms to 1m");
-        }
         let bytes_max = usize::try_from(max).unwrap_or(usize::MAX);
-        if bytes_max > BYTES_MAX {
-            error("max", "may be at most 16MiB: use the mode `streamed` for larger bodies");
-        }
         let modes = [request, response];
         if modes == [Mode::None; 2] {
-            error(
-                "response",
-                "can't be `none` if `request` is `none`, because the processor would get nothing",
-            );
+            let message = "can't be `none` if `request` is `none`, because the processor would get nothing";
+            return Err(vec![Violation { path: "response".to_owned(), message: message.to_owned() }]);
         }
-        violations.into_result()?;
         let (name, stats, is_shadow) = (context.name.clone(), context.stats.clone(), context.is_shadow);
         Ok(Processor { name, stats, is_shadow, upstream, modes, timeout, bytes_max, on_failure })
     }

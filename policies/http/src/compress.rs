@@ -53,7 +53,7 @@ pub(crate) struct Spec {
     levels: Levels,
     /// The media types to compress: `text/html`, `text/*`, `+json` or `*/*`. By default, text,
     /// JSON, XML, scripts and other formats that are not compressed already.
-    #[schemars(length(min = 1, max = types::TYPES_MAX))]
+    #[schemars(length(min = 1, max = 64))]
     types: Option<Vec<String>>,
     /// Smaller bodies are not compressed, if their size is known in advance.
     #[serde(default = "min_size_default", with = "model::size::Text")]
@@ -92,16 +92,12 @@ impl PolicyType for Compress {
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        if spec.encodings.is_empty() {
-            violations.add("encodings", "needs at least one of zstd, br and gzip".to_owned());
-        }
         for (index, encoding) in spec.encodings.iter().enumerate() {
             if spec.encodings[..index].contains(encoding) {
                 violations
                     .add(format!("encodings[{index}]"), format!("{} is in the list twice", encoding.name()));
             }
         }
-        spec.levels.check("levels", &mut violations);
         let types = match &spec.types {
             Some(types) => Types::compile(types, "types", &mut violations),
             None => Types::default_types(),

@@ -27,10 +27,6 @@ use serde::Deserialize;
 
 use self::origin::{OriginSpec, Origins};
 
-/// The maximum number of entries in a list.
-const NAMES_MAX: usize = 64;
-/// The upper bound for `max_age`. No browser caches preflight responses for more than a day.
-const MAX_AGE_MAX: Duration = Duration::from_secs(86_400);
 const ANY: HeaderValue = HeaderValue::from_static("*");
 const TRUE: HeaderValue = HeaderValue::from_static("true");
 
@@ -61,27 +57,29 @@ pub(crate) struct Spec {
     /// The origins whose pages may read responses: `https://shop.example`, or
     /// `https://*.shop.example` for all hosts below it, `*` for all origins, or a regular
     /// expression for the whole origin.
-    #[schemars(length(min = 1, max = origin::ORIGINS_MAX))]
+    #[schemars(length(min = 1, max = 256))]
     origins: Vec<OriginSpec>,
     /// The methods that pages may use besides GET, HEAD and POST. `*` allows all.
     #[serde(default)]
-    #[schemars(length(max = NAMES_MAX))]
+    #[schemars(length(max = 64))]
     methods: Vec<String>,
     /// The headers that pages may send. Browsers send common headers such as `Accept` in any case.
     /// `*` allows all.
     #[serde(default)]
-    #[schemars(length(max = NAMES_MAX))]
+    #[schemars(length(max = 64))]
     headers: Vec<String>,
     /// The response headers that pages may read. Common headers such as `Content-Type`, and the
     /// headers of the gateway and its policies, are always readable. `*` allows all.
     #[serde(default)]
-    #[schemars(length(max = NAMES_MAX))]
+    #[schemars(length(max = 64))]
     expose: Vec<String>,
     /// Let browsers send cookies and other credentials. Not possible with the origin `*`.
     #[serde(default)]
     credentials: bool,
     /// How long browsers may cache the answer to a preflight request, at most 1d.
     #[serde(default = "max_age_default", with = "model::duration::Text")]
+    // No browser caches preflight responses for longer.
+    #[schemars(extend("x-maximum" = "1d"))]
     max_age: Duration,
     /// What to do with requests from all other origins.
     #[serde(default)]
@@ -146,15 +144,9 @@ impl PolicyType for Cors {
             let message = "would permit every web page to act as the visiting user: list the origins that may use credentials";
             violations.add("credentials", message.to_owned());
         }
-        if spec.max_age > MAX_AGE_MAX {
-            violations.add("max_age", "must be 1d or less".to_owned());
-        }
         let is_method = |text: &str| Method::from_bytes(text.as_bytes()).is_ok();
         let is_header = |text: &str| HeaderName::from_bytes(text.as_bytes()).is_ok();
         let mut names = |field: &str, names: &[String], what: &str, is_one: &dyn Fn(&str) -> bool| {
-            if names.len() > NAMES_MAX {
-                violations.add(field, format!("has more than {NAMES_MAX}"));
-            }
             for (index, text) in names.iter().enumerate().filter(|(_, text)| !is_one(text)) {
                 violations.add(format!("{field}[{index}]"), format!("{text:?} is not a {what}"));
             }

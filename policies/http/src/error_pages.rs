@@ -22,8 +22,6 @@ use smallvec::SmallVec;
 
 use self::page::{Page, PageSpec, PlaceholderValues};
 
-/// The maximum number of pages in a policy.
-const PAGES_MAX: usize = 64;
 /// The value of `{{code}}` for errors of targets.
 const UPSTREAM_CODE: &str = "upstream";
 /// Headers that describe the replaced body.
@@ -48,7 +46,7 @@ pub(crate) struct Spec {
     #[serde(default)]
     of: Of,
     /// The pages, by status (`"404"`) or class of statuses (`4xx`, `5xx`).
-    #[schemars(extend("minProperties" = 1, "maxProperties" = PAGES_MAX))]
+    #[schemars(extend("minProperties" = 1, "maxProperties" = 64))]
     pages: BTreeMap<String, PageSpec>,
 }
 
@@ -86,9 +84,6 @@ impl PolicyType for ErrorPages {
 
     fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        if spec.pages.is_empty() || spec.pages.len() > PAGES_MAX {
-            violations.add("pages", format!("must have 1 to {PAGES_MAX}"));
-        }
         let mut pages = Pages { of: spec.of, by_status: BTreeMap::new(), by_class: [None, None] };
         for (of, page) in spec.pages {
             let path = format!("pages.{of}");

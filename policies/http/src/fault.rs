@@ -37,8 +37,6 @@ use serde::Deserialize;
 
 use self::panic::PanicSpec;
 
-/// The longest delay.
-const DELAY_MAX: Duration = Duration::from_secs(300);
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const MESSAGE: &str = "This error was injected on purpose for a test.";
 /// The names of gRPC's status codes from 1 on (grpc/doc/statuscodes.md).
@@ -100,6 +98,7 @@ struct DelaySpec {
     percent: f64,
     /// How long to delay a request, at most 5m.
     #[serde(with = "model::duration::Text")]
+    #[schemars(extend("x-maximum" = "5m"))]
     duration: Duration,
 }
 
@@ -159,19 +158,6 @@ impl PolicyType for FaultInjection {
         if spec.delay.is_none() && spec.abort.is_none() && spec.panic.is_none() {
             violations.add("", "needs delay, abort or panic".to_owned());
         }
-        let percents = [
-            ("delay", spec.delay.as_ref().map(|delay| delay.percent)),
-            ("abort", spec.abort.as_ref().map(|abort| abort.percent)),
-            ("panic", spec.panic.as_ref().map(|panic| panic.percent)),
-        ];
-        for (field, percent) in percents {
-            if percent.is_some_and(|percent| !(0.0..=100.0).contains(&percent)) {
-                violations.add(format!("{field}.percent"), "must be 0 to 100".to_owned());
-            }
-        }
-        if spec.delay.as_ref().is_some_and(|delay| delay.duration > DELAY_MAX) {
-            violations.add("delay.duration", "must be 5m or less".to_owned());
-        }
         let abort = spec.abort.and_then(|abort| abort.compile("abort", &mut violations));
         Ok(Arc::new(FaultInjection {
             when: violations.require(when)?,
@@ -195,13 +181,7 @@ impl PolicyType for FaultInjection {
 impl AbortSpec {
     fn compile(self, path: &str, violations: &mut Violations) -> Option<(f64, Abort)> {
         let abort = match (self.status, self.grpc) {
-            (Some(status), None) => {
-                let good = StatusCode::from_u16(status).ok().filter(|_| (400..600).contains(&status));
-                if good.is_none() {
-                    violations.add(format!("{path}.status"), "must be 400 to 599".to_owned());
-                }
-                Abort::Http(good?)
-            }
+            (Some(status), None) => Abort::Http(StatusCode::from_u16(status).ok()?),
             (None, Some(name)) => match (1..).zip(GRPC_CODES).find(|(_, known)| *known == name) {
                 Some((code, _)) => Abort::Grpc(code),
                 None => {
@@ -346,8 +326,12 @@ mod tests {
             (r#"{"type": "fault", "abort": {"status": 200}}"#, &["policies.p.abort.status"]),
             (r#"{"type": "fault", "abort": {"grpc": "ok"}}"#, &["policies.p.abort.grpc"]),
             (
-                r#"{"type": "fault", "match": {"methods": ["A B"]}, "delay": {"percent": 101, "duration": "1h"}}"#,
-                &["policies.p.match.methods[0]", "policies.p.delay.percent", "policies.p.delay.duration"],
+                r#"{"type": "fault", "match": {"methods": ["A B"]}, "delay": {"duration": "1s"}}"#,
+                &["policies.p.match.methods[0]"],
+            ),
+            (
+                r#"{"type": "fault", "delay": {"percent": 101, "duration": "1h"}}"#,
+                &["policies.p.delay.duration", "policies.p.delay.percent"],
             ),
         ] {
             let found: Vec<String> =

@@ -63,12 +63,15 @@ pub(crate) struct Spec {
 struct AdaptiveSpec {
     /// The lowest limit.
     #[serde(default = "min_default")]
+    #[schemars(range(min = 1))]
     min: u32,
     /// The highest limit.
     #[serde(default = "max_default")]
+    #[schemars(range(max = ConcurrencyLimit::LIMIT_MAX))]
     max: u32,
     /// How many times slower than usual the upstream may get before the limit falls.
     #[serde(default = "tolerance_default")]
+    #[schemars(range(min = 1, max = 100))]
     tolerance: f64,
 }
 
@@ -111,10 +114,6 @@ impl PolicyType for Concurrency {
                 let by = partition::compile(spec.by.unwrap_or_default(), "by", &mut violations);
                 let scope = spec.scope.unwrap_or_default().compile(spec.on_partition, &mut violations);
                 let limit = ConcurrencyLimit::new(limit, scope);
-                if limit.is_none() {
-                    let message = format!("must be 1 to {}", ConcurrencyLimit::LIMIT_MAX);
-                    violations.add("limit", message);
-                }
                 let group = group_with_own_counters(&by, context.group);
                 let on_partition = spec.on_partition.unwrap_or_default();
                 limit.map(|limit| Limit::Fixed { by, group, limit, on_partition })
@@ -144,16 +143,8 @@ impl PolicyType for Concurrency {
 
 impl AdaptiveSpec {
     fn compile(&self, path: &str, violations: &mut Violations) -> Bounds {
-        let mut wrong =
-            |field: &str, message: &str| violations.add(format!("{path}.{field}"), message.to_owned());
-        if self.min == 0 {
-            wrong("min", "must be 1 or more");
-        }
-        if self.max < self.min || self.max > ConcurrencyLimit::LIMIT_MAX {
-            wrong("max", "must be min to 1,073,741,823");
-        }
-        if !(1.0..=100.0).contains(&self.tolerance) {
-            wrong("tolerance", "must be 1 to 100");
+        if self.max < self.min {
+            violations.add(format!("{path}.max"), "must be at least min".to_owned());
         }
         Bounds { min: self.min, max: self.max, tolerance: self.tolerance }
     }

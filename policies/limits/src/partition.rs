@@ -107,24 +107,14 @@ pub(super) type By = OneOrList<Word, PROPERTIES_MAX>;
 /// Compiles the properties. Errors are reported at this path.
 pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[Property]> {
     let mut parts = Vec::with_capacity(by.0.len());
-    if by.0.len() > PROPERTIES_MAX {
-        violations.add(path.to_owned(), format!("has more than {PROPERTIES_MAX}"));
-    }
-    for one in by.0.into_iter().take(PROPERTIES_MAX) {
+    for one in by.0 {
         let part = match one {
             Word::Consumer => Property::Consumer,
             Word::Group => Property::Group,
             Word::Key => Property::Key,
             Word::Route => Property::Route,
             Word::Address => Property::Network { v4: v4_default(), v6: v6_default() },
-            Word::Network { v4, v6 } if v4 <= 32 && v6 <= 128 => Property::Network { v4, v6 },
-            Word::Network { .. } => {
-                violations.add(
-                    path.to_owned(),
-                    "a network has at most 32 bits for IPv4 and 128 for IPv6".to_owned(),
-                );
-                continue;
-            }
+            Word::Network { v4, v6 } => Property::Network { v4, v6 },
             Word::Expression(text) => match Program::compile(&text, body_scope()) {
                 Ok(program) => Property::Expression(Computed { text: text.into(), program }),
                 Err(problems) => {

@@ -41,6 +41,7 @@ struct Spec {
     secrets: Vec<Name>,
     /// How far the signed timestamp may be from the node's clock. By default, 5m. Not for `github`.
     #[serde(default, with = "model::duration::OptionalText")]
+    #[schemars(extend("x-minimum" = "1s"))]
     tolerance: Option<Duration>,
 }
 
@@ -62,16 +63,11 @@ impl PolicyType for Signature {
         let Spec { format, secrets, tolerance } = spec;
         let mut violations = Violations::default();
         let mut error = |field: &str, message: String| violations.add(field, message);
-        if !(1..=SECRETS_MAX).contains(&secrets.len()) {
-            error("secrets", format!("needs 1 to {SECRETS_MAX} secrets"));
-        }
         if format == Format::Github && tolerance.is_some() {
             error("tolerance", "has no effect, because GitHub signs no timestamp: remove it".to_owned());
-        } else if tolerance.is_some_and(|tolerance| tolerance.as_secs() == 0) {
-            error("tolerance", "must be at least 1s".to_owned());
         }
         let mut keys = Vec::new();
-        for (at, secret) in secrets.iter().enumerate().take(SECRETS_MAX) {
+        for (at, secret) in secrets.iter().enumerate() {
             match load_key(format, secret, context) {
                 Ok(key) => keys.push(key),
                 Err(message) => error(&format!("secrets[{at}]"), message),

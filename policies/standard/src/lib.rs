@@ -1,9 +1,17 @@
 //! The policy types that Phalanx comes with.
 
+use std::sync::LazyLock;
+
 use policy::Catalog;
 
 /// Returns the catalog of the standard policy types.
 pub fn standard() -> Catalog {
+    // Clones share the schemas, which are slow to generate.
+    static CATALOG: LazyLock<Catalog> = LazyLock::new(register_all);
+    CATALOG.clone()
+}
+
+fn register_all() -> Catalog {
     // Within a stage, types run in this order.
     let families = [
         policies_auth::register,

@@ -40,9 +40,6 @@ use self::{
 };
 use crate::schemas::{self, Files};
 
-/// The upper bound for `max`.
-const BYTES_MAX: u64 = 16 << 20;
-
 /// Offers a gRPC service as a JSON API, at the paths that its `google.api.http` options name.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -75,6 +72,7 @@ pub(crate) struct Spec {
     defaults: bool,
     /// The maximum size of a request body and of a response message; at most 16MiB.
     #[serde(default = "max_default", with = "model::size::Text")]
+    #[schemars(extend("x-maximum" = "16MiB"))]
     max: u64,
 }
 
@@ -125,10 +123,6 @@ impl PolicyType for Transcode {
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        if spec.max > BYTES_MAX {
-            let message = "may be at most 16MiB: the whole body is kept in memory";
-            violations.add("max", message.to_owned());
-        }
         if !spec.base.is_empty() && (!spec.base.starts_with('/') || spec.base.ends_with('/')) {
             violations.add("base", "must begin with a slash, and not end with one".to_owned());
         }

@@ -33,9 +33,6 @@ use self::{
 };
 use crate::schemas::{self, Files};
 
-/// The upper bound for `max`.
-const BYTES_MAX: u64 = 16 << 20;
-
 /// Refuses messages that the description of an API does not allow.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -50,6 +47,7 @@ pub(crate) struct Spec {
     responses: bool,
     /// The maximum body size, at most 16MiB. Requests with a larger one are refused.
     #[serde(default = "max_default", with = "model::size::Text")]
+    #[schemars(extend("x-maximum" = "16MiB"))]
     max: u64,
 }
 
@@ -77,10 +75,6 @@ impl PolicyType for Validate {
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        if spec.max > BYTES_MAX {
-            let message = "may be at most 16MiB: the whole body is kept in memory";
-            violations.add("max", message.to_owned());
-        }
         let options = Options { base: spec.base, has_responses: spec.responses };
         let compiled = compile(&spec.schema, &options, context).unwrap_or_else(|problems| {
             for problem in problems {

@@ -8,14 +8,8 @@ use serde::Deserialize;
 
 use crate::{firewall::Exceptions, programs::PARANOIA_MAX};
 
-/// The largest `max`.
-const BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The largest `max_files`.
-const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The largest `threshold`. The engine stops after 100 findings, so a higher score could be missed.
 const THRESHOLD_MAX: u32 = 100 * CRITICAL;
-/// The maximum number of exceptions in a policy.
-const EXCEPTIONS_MAX: usize = 1_000;
 
 /// Refuses requests that carry attacks, such as SQL injection and cross-site scripting.
 #[derive(Deserialize, JsonSchema)]
@@ -38,14 +32,16 @@ pub(crate) struct Spec {
     pub(super) threshold: u32,
     /// Values that look like attacks but are harmless.
     #[serde(default)]
-    #[schemars(length(max = EXCEPTIONS_MAX))]
+    #[schemars(length(max = 1_000))]
     except: Vec<ExceptionSpec>,
     /// The maximum size of an inspected body, up to 16MiB. Uploaded files don't count.
     #[serde(with = "model::size::Text", default = "max_default")]
+    #[schemars(extend("x-maximum" = "16MiB"))]
     pub(super) max: u64,
     /// The additional size that the files of a multipart body may have, up to 1GiB. They are buffered, so
     /// that the fields after them are inspected.
     #[serde(with = "model::size::Text", default = "max_files_default")]
+    #[schemars(extend("x-maximum" = "1GiB"))]
     pub(super) max_files: u64,
     /// What to do with a request whose body is larger.
     #[serde(default)]
@@ -116,21 +112,6 @@ impl Spec {
                 let message = "needs `rules`: the name of a rule set, such as the OWASP Core Rule Set";
                 violations.add(field, message.to_owned());
             }
-        }
-        if self.paranoia.is_some_and(|level| !(1..=PARANOIA_MAX).contains(&level)) {
-            violations.add("paranoia", format!("must be from 1 to {PARANOIA_MAX}"));
-        }
-        if !(1..=THRESHOLD_MAX).contains(&self.threshold) {
-            violations.add("threshold", format!("must be from 1 to {THRESHOLD_MAX}"));
-        }
-        if self.max > BYTES_MAX {
-            violations.add("max", "may be at most 16MiB".to_owned());
-        }
-        if self.max_files > FILE_BYTES_MAX {
-            violations.add("max_files", "may be at most 1GiB".to_owned());
-        }
-        if self.except.len() > EXCEPTIONS_MAX {
-            violations.add("except", format!("may have {EXCEPTIONS_MAX} exceptions at most"));
         }
         let mut exceptions = Vec::new();
         for (index, spec) in self.except.iter().enumerate() {

@@ -68,7 +68,10 @@ impl CompiledHeaders {
         let with_secrets = stored.map(|stored| secrets::extend_scope(scope, stored));
         let scope = with_secrets.as_ref().unwrap_or(scope);
         let count = spec.set.len() + spec.add.len();
-        header_map::check_count(count, header_map::CONFIGURED_MAX, path, violations);
+        if count > header_map::CONFIGURED_MAX {
+            violations
+                .add(path.to_owned(), format!("may have {} headers at most", header_map::CONFIGURED_MAX));
+        }
         let mut remove = Vec::with_capacity(spec.remove.len());
         for (index, name) in spec.remove.iter().enumerate() {
             remove.extend(header_name(name, format!("{path}.remove[{index}]"), violations));

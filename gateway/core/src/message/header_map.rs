@@ -11,8 +11,6 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header::IntoHeaderName};
 
-use crate::support::violations::Violations;
-
 /// The maximum number of headers that one field of the config adds to a message.
 pub const CONFIGURED_MAX: usize = 64;
 
@@ -36,13 +34,6 @@ impl AppendLine for HeaderMap {
     #[inline]
     fn append_line(&mut self, name: impl IntoHeaderName, value: HeaderValue) -> bool {
         self.try_append(name, value).expect("each source of headers has a limit")
-    }
-}
-
-/// Adds a violation if the field at `path` has more than `max` headers.
-pub fn check_count(count: usize, max: usize, path: &str, violations: &mut Violations) {
-    if count > max {
-        violations.add(path.to_owned(), format!("may have {max} headers at most"));
     }
 }
 

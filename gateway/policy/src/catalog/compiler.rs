@@ -79,7 +79,10 @@ impl<'a> Compiler<'a> {
             compiler: &self,
         };
         let inner: Arc<dyn Policy> = match kind {
-            Some(kind) => panics::with_label("policy", || name.as_str(), || (kind.build)(policy, context))?,
+            Some(kind) => {
+                let build = || (kind.build)(policy, kind.object_schema(), context);
+                panics::with_label("policy", || name.as_str(), build)?
+            }
             None => Arc::new(RemovedPolicy),
         };
         Ok(Arc::new(CompiledPolicy::new(inner, kind, context)))

@@ -64,6 +64,7 @@ pub trait PolicyType: 'static {
     type Spec: PolicySpec;
 
     /// Compiles a policy. This also runs for each check of a change, so it must have no side effects.
+    /// All values of `spec` are within the ranges and lengths of its schema.
     ///
     /// # Errors
     /// All errors in the config, each with the path of its field, such as `allow[0]`. An empty path
@@ -206,8 +207,7 @@ pub fn parse_part<T: DeserializeOwned, E: serde::de::Error>(value: &Value) -> Re
     })
 }
 
-/// A config field with one value, or with a list of values. `MAX` is the maximum length of the list
-/// in the JSON schema. The policy must check the length itself.
+/// A config field with one value, or with a list of values. `MAX` is the maximum length of the list.
 #[derive(Debug)]
 pub struct OneOrList<T, const MAX: usize>(pub Vec<T>);
 

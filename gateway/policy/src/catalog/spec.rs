@@ -1,7 +1,7 @@
 //! Reads the config of a policy, and adds what all types share: the field `shadow`, and the path of
 //! the policy in errors.
 
-use model::{Name, Violation, document};
+use model::{Name, Violation, document, schema::ObjectSchema};
 use schemars::{Schema, SchemaGenerator};
 use serde_json::json;
 
@@ -35,13 +35,34 @@ pub(super) fn parse<T: PolicyType>(path: &str, policy: &model::Policy) -> Result
     Err(violations)
 }
 
+/// Like [`parse_spec`], but also checks the limits in the schema.
+fn parse_within_limits<T: PolicyType>(
+    name: &Name,
+    policy: &model::Policy,
+    schema: &ObjectSchema,
+) -> Result<T::Spec, Vec<Violation>> {
+    let mut outside = schema.check(&format!("policies.{name}"), &policy.body.clone().into());
+    match parse_spec::<T>(name, policy) {
+        Ok(spec) if outside.is_empty() => Ok(spec),
+        parsed => {
+            let unparsed = parsed.err().unwrap_or_default();
+            outside.retain(|one| unparsed.iter().all(|other| other.path != one.path));
+            Err([unparsed, outside].concat())
+        }
+    }
+}
+
 /// Compiles a policy of the type `T`. The paths of its errors begin with `policies.NAME`.
-pub(super) fn build<T: PolicyType>(policy: &model::Policy, context: BuildContext<'_>) -> BuildResult {
+pub(super) fn build<T: PolicyType>(
+    policy: &model::Policy,
+    schema: &ObjectSchema,
+    context: BuildContext<'_>,
+) -> BuildResult {
     let with_policy = |Violation { path, message }: Violation| {
         let dot = if path.is_empty() { "" } else { "." };
         Violation { path: format!("policies.{}{dot}{path}", context.name), message }
     };
-    let built = T::build(parse_spec::<T>(context.name, policy)?, context);
+    let built = T::build(parse_within_limits::<T>(context.name, policy, schema)?, context);
     built.map_err(|violations| violations.into_iter().map(with_policy).collect())
 }
 

@@ -15,9 +15,6 @@ use serde::Deserialize;
 pub use crate::declaration::source::{CredentialSource, Subprotocol};
 use crate::{caller::HiddenCredentials, exchange::Exchange, sentence::list};
 
-/// The maximum number of sources in a list.
-const SOURCES_MAX: usize = 64;
-
 /// Why a request has no credential that can be checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotFound {
@@ -62,7 +59,7 @@ pub enum SourceSpec {
     /// In this cookie.
     Cookie(String),
     /// In this query parameter.
-    Query(String),
+    Query(#[schemars(length(min = 1))] String),
     /// In `Sec-WebSocket-Protocol`, for WebSockets of web pages.
     Subprotocol(Subprotocol),
 }
@@ -74,7 +71,7 @@ pub enum SourceSpec {
 #[expect(missing_docs, reason = "comments on the variants would appear in the schema of the config")]
 pub enum SourcesSpec {
     One(SourceSpec),
-    Several(Vec<SourceSpec>),
+    Several(#[schemars(length(min = 1, max = 64))] Vec<SourceSpec>),
 }
 
 impl Default for SourcesSpec {
@@ -108,10 +105,6 @@ impl SourceSpec {
                 violations.add(format!("{path}.cookie"), format!("{name:?} is not the name of a cookie"));
                 None
             }
-            Self::Query(name) if name.is_empty() => {
-                violations.add(format!("{path}.query"), "must not be empty".to_owned());
-                None
-            }
             Self::Query(name) => Some(CredentialSource::Query(name.into())),
             Self::Subprotocol(entry) => {
                 entry.check(&format!("{path}.subprotocol"), violations);
@@ -128,9 +121,6 @@ impl SourcesSpec {
             Self::One(spec) => return spec.compile(path, violations).into_iter().collect(),
             Self::Several(specs) => specs,
         };
-        if specs.is_empty() || specs.len() > SOURCES_MAX {
-            violations.add(path.to_owned(), format!("needs 1 to {SOURCES_MAX} sources"));
-        }
         let mut sources = Vec::with_capacity(specs.len());
         for (at, spec) in specs.into_iter().enumerate() {
             let path = format!("{path}[{at}]");

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use gateway_core::{
-    message::{header_map, secrets},
+    message::secrets,
     observe::{
         access::{
             Condition, Field, Fields, LogField,
@@ -32,13 +32,8 @@ const RESERVED: [HeaderName; 6] = [
 ];
 /// Request headers that always carry credentials, and so must not be logged.
 const CREDENTIALS: [&str; 4] = ["authorization", "proxy-authorization", "cookie", "x-api-key"];
-/// The maximum number of request headers in a log line, and the maximum length of their names. With
-/// these limits, a line fits into a syslog message.
-const LOGGED_HEADERS_MAX: usize = 16;
-const LOGGED_NAME_BYTES_MAX: usize = 64;
-/// The minimum size of a buffer or spool, and the maximum size of a buffer.
-const SIZE_MIN: u64 = 1 << 20;
-const BUFFER_BYTES_MAX: u64 = 4 << 30;
+/// The minimum size of a spool that is turned on.
+const SPOOL_BYTES_MIN: u64 = 1 << 20;
 /// The maximum number of bytes in flight to a sink.
 const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
 
@@ -151,9 +146,6 @@ fn compile(
     let before = violations.len();
     check_fields(spec, &path, violations);
     let traces = spec.traces.as_ref().and_then(|traces| {
-        if !(0.0..=100.0).contains(&traces.percent) {
-            violations.add(format!("{path}.traces.percent"), "must be from 0 to 100".to_owned());
-        }
         let always =
             Condition::compile(&traces.always, policy_fields, &format!("{path}.traces.always"), violations)?;
         Some(TraceRule { percent: traces.percent, always })
@@ -229,7 +221,7 @@ fn parse_path(path: &str) -> Option<Uri> {
     path.parse::<PathAndQuery>().ok().filter(|_| path.starts_with('/')).map(Uri::from)
 }
 
-/// Checks the sizes, and that the fields are valid for the sink's type.
+/// Checks that the fields are valid for the sink's type.
 fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
     let is_webhook = spec.kind == SinkType::Webhook;
     if !is_webhook && spec.traces.is_none() && spec.logs.is_none() && !spec.audit {
@@ -249,8 +241,7 @@ fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
         ("ignore", !is_webhook && !spec.ignore.is_empty(), only_webhook),
         ("path", is_syslog && spec.has_path(), not_syslog),
         ("headers", is_syslog && !spec.headers.is_empty(), not_syslog),
-        ("buffer", !(SIZE_MIN..=BUFFER_BYTES_MAX).contains(&spec.buffer), "must be from 1MiB to 4GiB"),
-        ("spool", !is_webhook && (1..SIZE_MIN).contains(&spec.spool), "must be at least 1MiB"),
+        ("spool", !is_webhook && (1..SPOOL_BYTES_MIN).contains(&spec.spool), "must be at least 1MiB"),
     ] {
         if is_wrong {
             violations.add(format!("{path}.{field}"), message.to_owned());
@@ -281,22 +272,17 @@ fn compile_lines(
             violations.add(format!("{path}.omit[{at}]"), message);
         }
     }
-    if spec.headers.len() > LOGGED_HEADERS_MAX {
-        violations.add(format!("{path}.headers"), format!("may have at most {LOGGED_HEADERS_MAX} names"));
-    }
     let mut headers = Vec::new();
     for (at, name) in spec.headers.iter().enumerate() {
         let mut refuse = |message: String| violations.add(format!("{path}.headers[{at}]"), message);
-        match HeaderName::try_from(name.as_str()).ok().filter(|_| name.len() <= LOGGED_NAME_BYTES_MAX) {
+        match HeaderName::try_from(name.as_str()).ok() {
             Some(name) if CREDENTIALS.contains(&name.as_str()) => {
                 refuse(format!(
                     "{name} contains credentials. The field consumer says who has sent a request"
                 ));
             }
             Some(name) => headers.push(name),
-            None => refuse(format!(
-                "must be the name of a header, with at most {LOGGED_NAME_BYTES_MAX} characters"
-            )),
+            None => refuse("must be the name of a header".to_owned()),
         }
     }
     LineRule { when, fields, omitted, headers }
@@ -304,7 +290,6 @@ fn compile_lines(
 
 /// Returns the headers for requests to the sink.
 fn compile_headers(spec: &Sink, config: &Config, path: &str, violations: &mut Violations) -> HeaderMap {
-    header_map::check_count(spec.headers.len(), sink::HEADERS_MAX, &format!("{path}.headers"), violations);
     let mut headers = HeaderMap::new();
     for (name, value) in spec.headers.iter().take(sink::HEADERS_MAX) {
         let path = format!("{path}.headers.{name}");
@@ -345,14 +330,14 @@ mod tests {
     #[test]
     fn every_violation_is_reported_with_its_path() {
         let logs = json!({"omit": ["client", "ip"], "headers": ["user-agent", "Cookie", "a b"]});
-        let spec = json!({"type": "syslog", "upstream": "u", "logs": logs, "buffer": "4KiB", "spool": 1});
+        let spec = json!({"type": "syslog", "upstream": "u", "logs": logs,  "spool": 1});
         let (spec, mut violations) = (serde_json::from_value(spec).unwrap(), Violations::default());
         assert!(
             compile(&Name::new("s").unwrap(), &spec, &Config::default(), &[], None, &mut violations)
                 .is_none()
         );
         let paths: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
-        let expected = ["buffer", "spool", "logs.omit[1]", "logs.headers[1]", "logs.headers[2]"];
+        let expected = ["spool", "logs.omit[1]", "logs.headers[1]", "logs.headers[2]"];
         assert_eq!(paths, expected.map(|path| format!("sinks.s.{path}")));
     }
 }

@@ -4,6 +4,8 @@
 //! The check may refuse a value. Otherwise a gateway installs the config and gets requests. No thread
 //! may panic. The tests are a program of their own, because a panic hook applies to a whole process.
 //!
+//! A value just outside a limit of the schema must be refused.
+//!
 //! A field is only tested in an object that is valid otherwise. If a new field or policy needs other
 //! fields for that, add an object to `examples.yaml`.
 
@@ -16,6 +18,7 @@ mod values;
 
 use std::cmp::Reverse;
 
+use model::Violation;
 use serde_json::Value;
 
 use self::{
@@ -30,9 +33,8 @@ fn find_example(rig: &mut Rig, field: &Field) -> Option<(Value, Value)> {
     examples.into_iter().find_map(|example| {
         let present = field.follow(&example).nth(field.path.len()).cloned();
         let mut values = present.into_iter().chain(field.ordinary.iter().cloned());
-        let value = values.find(|value| {
-            field.shape.fits(value) && rig.check(field, &field.set(&example, value)).is_some()
-        })?;
+        let value = values
+            .find(|value| field.shape.fits(value) && rig.check(field, &field.set(&example, value)).is_ok())?;
         Some((example, value))
     })
 }
@@ -47,9 +49,19 @@ async fn try_extremes(is_selected: fn(Shape) -> bool) {
             rig.failures.push(format!("{field}: no valid object has it: add one to examples.yaml"));
             continue;
         };
+        for (value, bound) in values::outside(field, &ordinary) {
+            let violations = rig.check(field, &field.set(&example, &value)).err();
+            // A list of long items reaches the maximum size of an object first.
+            let too_large = format!("but may have at most {}", model::document::OBJECT_BYTES_MAX);
+            let is_expected =
+                |one: &Violation| one.message.contains(&bound) || one.message.ends_with(&too_large);
+            if !violations.iter().flatten().any(is_expected) {
+                rig.failures.push(format!("{field}: a value just outside {bound:?} gives {violations:?}"));
+            }
+        }
         for series in values::extremes(field, &ordinary) {
             let objects = series.iter().map(|value| field.set(&example, value));
-            let mut accepted: Vec<_> = objects.filter_map(|object| rig.check(field, &object)).collect();
+            let mut accepted: Vec<_> = objects.filter_map(|object| rig.check(field, &object).ok()).collect();
             let largest = accepted.pop();
             for case in accepted.into_iter().take(1).chain(largest) {
                 rig.serve(case).await;

@@ -26,7 +26,7 @@ use hyper_util::{
     server::conn::auto,
 };
 use model::{
-    Config, Kind, Name, Op,
+    Config, Kind, Name, Op, Violation,
     config::Secrets,
     document::{self, Document},
 };
@@ -102,8 +102,8 @@ impl Rig {
         }
     }
 
-    /// Checks a document with this object as `x`, like the admin API. Returns `None` if it is refused.
-    pub(crate) fn check(&mut self, field: &Field, object: &Value) -> Option<Case> {
+    /// Checks a document with this object as `x`, like the admin API.
+    pub(crate) fn check(&mut self, field: &Field, object: &Value) -> Result<Case, Vec<Violation>> {
         let value = field.follow(object).last().unwrap().to_string();
         let label = format!("{field} = {value:.60} ({} bytes)", value.len());
         let route = match field.kind {
@@ -121,13 +121,13 @@ impl Rig {
             let change = document.change(&self.base, false);
             violations.extend(model::check::check(&self.base, &change, &policies::standard()));
             violations.extend(gateway::check(&policies::standard(), &self.base, &change));
-            violations.is_empty().then_some(change)
+            if violations.is_empty() { Ok(change) } else { Err(violations) }
         }));
         self.collect_panics(&label);
-        let change = checked.ok().flatten()?;
+        let change = checked.unwrap_or(Err(Vec::new()))?;
         let mut config = self.base.clone();
         config.apply(&change);
-        Some(Case { label, kind: field.kind, config })
+        Ok(Case { label, kind: field.kind, config })
     }
 
     /// Installs the config, and sends the requests.

@@ -1,6 +1,6 @@
 //! The extreme values of fields.
 
-use model::document::OBJECT_BYTES_MAX;
+use model::{document::OBJECT_BYTES_MAX, duration, size};
 use serde_json::{Value, json};
 
 use crate::fields::{Field, Shape};
@@ -23,12 +23,45 @@ pub(crate) fn extremes(field: &Field, ordinary: &Value) -> Vec<Vec<Value>> {
         Shape::Duration => words(DURATIONS),
         Shape::Size => words(SIZES),
         Shape::Text => match ordinary.as_str().unwrap() {
-            text if model::duration::parse(text).is_ok() => words(DURATIONS),
+            text if duration::parse(text).is_ok() => words(DURATIONS),
             text => texts(text),
         },
         Shape::List | Shape::Map => vec![collections(&field.schema, ordinary)],
         Shape::Any => vec![vec![Value::Null, (0..100).fold(Value::Null, |inner, _| json!([inner]))]],
     }
+}
+
+/// Returns the values just outside the limits of the field, each with a part of the expected message.
+pub(crate) fn outside(field: &Field, ordinary: &Value) -> Vec<(Value, String)> {
+    let schema = &field.schema;
+    let keywords = match field.shape {
+        _ if schema.get("x-minimum").or(schema.get("x-maximum")).is_some() => ["x-minimum", "x-maximum"],
+        Shape::Number => ["minimum", "maximum"],
+        Shape::Text => ["minLength", "maxLength"],
+        Shape::List => ["minItems", "maxItems"],
+        Shape::Map => ["minProperties", "maxProperties"],
+        Shape::Duration | Shape::Size | Shape::Any => return Vec::new(),
+    };
+    let step_outside = |(keyword, step): (&str, i64)| {
+        let bound = schema.get(keyword)?;
+        if let Some(text) = bound.as_str() {
+            let value = match duration::parse(text) {
+                Ok(time) => format!("{}ms", i64::try_from(time.as_millis()).unwrap() + step),
+                Err(_) => format!("{}B", i64::try_from(size::parse(text).unwrap()).unwrap() + step),
+            };
+            return Some((json!(value), text.to_owned()));
+        }
+        let number = bound.as_i64().unwrap() + step;
+        let value = match field.shape {
+            Shape::Number => json!(number),
+            Shape::Text => json!("a".repeat(usize::try_from(number).ok()?)),
+            _ => collection(schema, ordinary, usize::try_from(number).ok()?),
+        };
+        // The parser has its own messages for negative numbers, and for empty names.
+        let is_named = number > 0 || (number == 0 && field.shape == Shape::Number);
+        Some((value, if is_named { bound.to_string() } else { String::new() }))
+    };
+    keywords.into_iter().zip([-1, 1]).filter_map(step_outside).collect()
 }
 
 fn numbers(schema: &Value) -> Vec<Value> {
@@ -61,13 +94,15 @@ fn collections(schema: &Value, ordinary: &Value) -> Vec<Value> {
     };
     let maximum = schema["maxItems"].as_u64().or(schema["maxProperties"].as_u64());
     let lengths = [Some(0), maximum.map(|max| usize::try_from(max).unwrap()), Some(LONG_BYTES / entry_bytes)];
-    let collection = |length: usize| -> Value {
-        match entry {
-            Some((name, value)) => (0..length).map(|at| (format!("{name}{at}"), value.clone())).collect(),
-            None => (0..length).map(|at| numbered(&ordinary[0], &schema["items"], at)).collect(),
-        }
-    };
-    lengths.into_iter().flatten().map(collection).collect()
+    lengths.into_iter().flatten().map(|length| collection(schema, ordinary, length)).collect()
+}
+
+/// Returns a list or map of this length, with items like the first one of `ordinary`.
+fn collection(schema: &Value, ordinary: &Value, length: usize) -> Value {
+    match ordinary.as_object().and_then(|entries| entries.iter().next()) {
+        Some((name, value)) => (0..length).map(|at| (format!("{name}{at}"), value.clone())).collect(),
+        None => (0..length).map(|at| numbered(&ordinary[0], &schema["items"], at)).collect(),
+    }
 }
 
 /// Makes the items of a list differ, if they are texts that can end with a number.

@@ -30,7 +30,7 @@ fn only_policies_that_check_credentials_can_be_in_the_list() {
     let list = |policies: Value| vec![put("x", json!({"type": "any-of", "policies": policies}))];
     assert_eq!(violations(list(json!(["logins", "keys"]))), [""; 0]);
     for (ops, want) in [
-        (list(json!([])), "policies.x.policies: needs 1 to 16 policies"),
+        (list(json!([])), "policies.x.policies: must not be empty"),
         (list(json!(["keys", "gone"])), "policies.x.policies[1]: there is no policy gone"),
         (list(json!(["keys", "keys"])), "policies.x.policies[1]: keys is in the list already"),
         (

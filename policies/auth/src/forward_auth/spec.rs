@@ -17,8 +17,6 @@ use crate::identity::OwnFields;
 
 /// The maximum number of headers in a list.
 const HEADERS_MAX: usize = 64;
-const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-const CACHED_MAX: Duration = Duration::from_secs(3_600);
 
 /// Asks another service whether to accept each request.
 #[derive(Deserialize, JsonSchema)]
@@ -46,6 +44,7 @@ pub(crate) struct Spec {
     client_headers: Vec<String>,
     /// How long to wait for the service, at most 1m. After that, the request is refused with 503.
     #[serde(default = "timeout_default", with = "model::duration::Text")]
+    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1m"))]
     timeout: Duration,
     /// Cache the decision if the service allows a request. By default, the service is called for
     /// each request.
@@ -63,6 +62,7 @@ struct CacheSpec {
     by: Vec<String>,
     /// How long a decision is cached, at most 1h.
     #[serde(with = "model::duration::Text")]
+    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
     ttl: Duration,
 }
 
@@ -88,9 +88,6 @@ impl Spec {
             let message = format!("{:?} is not a path: write one that begins with /", self.path);
             violations.add("path", message);
         }
-        if self.timeout.is_zero() || self.timeout > TIMEOUT_MAX {
-            violations.add("timeout", "must be 1ms to 1m".to_owned());
-        }
         let mut names = |field: &str, names: &[String]| header_names(field, names, violations);
         let send = self.send.as_ref().map(|send| names("send", send));
         let (take, client_headers) =
@@ -109,9 +106,6 @@ impl Spec {
 }
 
 fn header_names(path: &str, names: &[String], violations: &mut Violations) -> Vec<HeaderName> {
-    if names.len() > HEADERS_MAX {
-        violations.add(path.to_owned(), format!("may have {HEADERS_MAX} headers at most"));
-    }
     let compile =
         |(index, name): (usize, &String)| changes::header_name(name, format!("{path}[{index}]"), violations);
     names.iter().enumerate().filter_map(compile).collect()
@@ -124,12 +118,6 @@ impl CacheSpec {
         send: Option<&[HeaderName]>,
         violations: &mut Violations,
     ) -> Option<Decisions> {
-        if self.ttl.is_zero() || self.ttl > CACHED_MAX {
-            violations.add(format!("{path}.ttl"), "must be 1ms to 1h".to_owned());
-        }
-        if self.by.is_empty() || self.by.len() > HEADERS_MAX {
-            violations.add(format!("{path}.by"), format!("needs 1 to {HEADERS_MAX} entries"));
-        }
         let by: Option<Vec<KeyPart>> = self.by.iter().map(|text| KeyPart::from_text(text)).collect();
         let Some(by) = by else {
             let message = "names headers, method, path or address, such as [authorization, path]";

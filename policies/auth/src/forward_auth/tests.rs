@@ -123,7 +123,8 @@ fn violations_name_their_fields() {
         (r#""hide": true"#, &["hide"]),
         (r#""consumer": "claim.a""#, &["consumer"]),
         (r#""cache": {"by": ["authorization"], "ttl": "10s"}"#, &["cache"]),
-        (r#""send": ["cookie"], "cache": {"by": ["path"], "ttl": "2h"}"#, &["cache.ttl", "cache.by"]),
+        (r#""send": ["cookie"], "cache": {"by": ["path"], "ttl": "2h"}"#, &["cache.ttl"]),
+        (r#""send": ["cookie"], "cache": {"by": ["path"], "ttl": "1h"}"#, &["cache.by"]),
         (r#""send": ["cookie"], "cache": {"by": ["a b"], "ttl": "1s"}"#, &["cache.by"]),
     ] {
         let violations =

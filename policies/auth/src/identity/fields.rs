@@ -13,11 +13,6 @@ use serde_json::{Map, Value};
 
 use super::Identity;
 
-/// The maximum number of headers for targets.
-const HEADERS_MAX: usize = 64;
-/// A shorter time would refuse requests during a normal leader election.
-const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
-
 /// The config fields that all authentication policies share.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -30,6 +25,7 @@ pub(crate) struct SharedFields {
     groups: Option<String>,
     /// Headers for targets. The values may have expressions in braces, such as `{claims.email}`.
     #[serde(default)]
+    #[schemars(extend("maxProperties" = 64))]
     headers: BTreeMap<String, String>,
     /// Remove the credential from the request before it is forwarded.
     #[serde(default = "yes")]
@@ -40,6 +36,8 @@ pub(crate) struct SharedFields {
     /// How long a node must be without contact to a quorum until it counts as partitioned, at least
     /// 5s.
     #[serde(default = "partition_after_default", with = "model::duration::Text")]
+    // A shorter time would refuse requests during a normal leader election.
+    #[schemars(extend("x-minimum" = "5s"))]
     partition_after: Duration,
 }
 
@@ -104,9 +102,6 @@ impl SharedFields {
 
     /// Compiles the fields.
     pub(crate) fn compile(self, name: &Name, violations: &mut Violations) -> Identity {
-        if self.partition_after < PARTITION_AFTER_MIN {
-            violations.add("partition_after", "must be 5s or more".to_owned());
-        }
         let headers = templates(&self.headers, "headers", violations);
         Identity {
             name: name.clone(),
@@ -133,9 +128,6 @@ fn templates(
     path: &str,
     violations: &mut Violations,
 ) -> Vec<(HeaderName, Template)> {
-    if headers.len() > HEADERS_MAX {
-        violations.add(path.to_owned(), format!("may have {HEADERS_MAX} headers at most"));
-    }
     let mut templates = Vec::with_capacity(headers.len());
     for (name, text) in headers {
         let path = format!("{path}.{name}");

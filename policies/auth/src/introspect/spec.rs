@@ -14,9 +14,6 @@ use crate::{
     provider::{KeySource, Providers, TlsSpec, client::ClientSpec},
 };
 
-/// The maximum time for which an answer is cached.
-const CACHE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-
 /// Asks the identity provider about each token. For tokens that only the provider can read.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -52,12 +49,15 @@ pub(crate) struct Spec {
 pub(super) struct CacheSpec {
     /// For a valid token.
     #[serde(with = "model::duration::Text")]
+    #[schemars(extend("x-maximum" = "24h"))]
     pub(super) ttl: Duration,
     /// For a token that is not valid.
     #[serde(with = "model::duration::Text")]
+    #[schemars(extend("x-maximum" = "24h"))]
     pub(super) negative_ttl: Duration,
     /// How much longer the answer for a valid token is used while the provider can't be reached.
     #[serde(with = "model::duration::Text")]
+    #[schemars(extend("x-maximum" = "24h"))]
     pub(super) stale_if_error: Duration,
 }
 
@@ -88,14 +88,6 @@ impl Spec {
         for (field, url) in urls.into_iter().filter_map(|(field, url)| Some((field, url?))) {
             if let Err(problem) = resolve_url(url, &self.issuer, internal_url) {
                 violations.add(field, format!("{url:?} {problem}"));
-            }
-        }
-        let CacheSpec { ttl, negative_ttl, stale_if_error } = self.cache;
-        for (field, duration) in
-            [("ttl", ttl), ("negative_ttl", negative_ttl), ("stale_if_error", stale_if_error)]
-        {
-            if duration > CACHE_MAX {
-                violations.add(format!("cache.{field}"), "may be 24h at most".to_owned());
             }
         }
         let ca = self.tls.compile(violations);

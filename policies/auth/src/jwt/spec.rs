@@ -20,9 +20,6 @@ use crate::{
     token_issuer::{self, keys::published},
 };
 
-/// The maximum number of audiences, and of scopes.
-const ENTRIES_MAX: usize = 64;
-
 /// Accepts only callers with a valid JSON Web Token of an identity provider.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -35,7 +32,7 @@ pub(crate) struct Spec {
     internal_url: Option<String>,
     /// The accepted values of `aud`.
     #[serde(default)]
-    #[schemars(length(max = ENTRIES_MAX))]
+    #[schemars(length(max = 64))]
     audience: Vec<String>,
     /// With `false`, tokens without `aud` pass too, and `audience` may be left out. Every service that
     /// gets such a token can then use it here.
@@ -55,7 +52,7 @@ pub(crate) struct Spec {
     /// The scopes that clients should ask for. The metadata of `resource` and responses with 401 name
     /// them. To require scopes, use an `authorize` policy.
     #[serde(default)]
-    #[schemars(length(max = ENTRIES_MAX))]
+    #[schemars(length(max = 64))]
     resource_scopes: Vec<String>,
 }
 
@@ -68,7 +65,7 @@ fn require_audience_default() -> bool {
 #[serde(untagged, expecting = "an address such as https://idp.example, or {policy: NAME}")]
 #[schemars(inline)]
 enum IssuerSpec {
-    Other(#[schemars(length(min = 1))] String),
+    Other(String),
     Own(OwnIssuer),
 }
 
@@ -175,15 +172,13 @@ impl Spec {
         if !scopes.is_empty() && self.resource.is_none() {
             violations.add("resource_scopes", "needs the field resource".to_owned());
         }
-        if scopes.len() > ENTRIES_MAX || !scopes.iter().all(|scope| is_scope(scope)) {
-            let message = format!("may have {ENTRIES_MAX} scopes without spaces, quotes and backslashes");
-            violations.add("resource_scopes", message);
+        if !scopes.iter().all(|scope| is_scope(scope)) {
+            let message = "must have only visible ASCII characters, without quotes and backslashes";
+            violations.add("resource_scopes", message.to_owned());
         }
-        if (self.audience.is_empty() && self.require_audience) || self.audience.len() > ENTRIES_MAX {
-            let message = format!(
-                "needs 1 to {ENTRIES_MAX} values; for tokens without aud, set require_audience: false"
-            );
-            violations.add("audience", message);
+        if self.audience.is_empty() && self.require_audience {
+            let message = "needs a value; for tokens without aud, set require_audience: false";
+            violations.add("audience", message.to_owned());
         }
         self.check_internal_url(violations);
         let sources = self.sources.compile("in", violations);

@@ -6,7 +6,7 @@ use gateway_core::message::{
     host,
     oauth::{check_internal_url, encode_parameters, resolve_url},
 };
-use model::rotating_key::SESSION_IDLE_S_MAX;
+use model::{duration, rotating_key::SESSION_IDLE_MAX};
 use policy::{BuildContext, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -18,12 +18,6 @@ use crate::{
     token::Expected,
 };
 
-/// The maximum number of scopes, and of claims.
-const ENTRIES_MAX: usize = 64;
-/// The minimum idle timeout and lifetime of a session, in seconds.
-const SESSION_S_MIN: u64 = 60;
-/// The maximum lifetime of a session, in seconds.
-const SESSION_S_MAX: u64 = 365 * 86_400;
 /// Parameters of a login that the gateway sets, or that would change how the provider answers.
 const RESERVED_PARAMETERS: [&str; 10] = [
     "code_challenge",
@@ -55,7 +49,7 @@ pub(crate) struct Spec {
     tls: TlsSpec,
     /// What the gateway may learn and do at the provider. `openid` is necessary.
     #[serde(default = "scopes_default")]
-    #[schemars(length(min = 1, max = ENTRIES_MAX))]
+    #[schemars(length(min = 1, max = 64))]
     scopes: Vec<String>,
     /// Further parameters for the login page of the provider, such as `audience` or `prompt`. People can
     /// change them in their browser, so they don't limit who gets access.
@@ -76,12 +70,14 @@ pub(crate) struct Spec {
 struct SessionSpec {
     /// People must log in again after this time without a request, from 1m to 30d.
     #[serde(with = "model::duration::Text")]
+    #[schemars(extend("x-minimum" = "1m", "x-maximum" = duration::format(SESSION_IDLE_MAX)))]
     idle: Duration,
     /// People must log in again after this time in any case, from 1m to 365d.
     #[serde(with = "model::duration::Text")]
+    #[schemars(extend("x-minimum" = "1m", "x-maximum" = "365d"))]
     lifetime: Duration,
     /// The claims to store. By default, all.
-    #[schemars(length(max = ENTRIES_MAX))]
+    #[schemars(length(max = 64))]
     claims: Option<Vec<String>>,
     /// Share the session among this domain and all hosts below it, as `corp.example`. Browsers send the
     /// cookies to each of these hosts. By default, a session is for one host.
@@ -149,22 +145,9 @@ impl Spec {
         // RFC 6749, section 3.3.
         let is_scope =
             |scope: &String| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
-        if !self.scopes.iter().any(|scope| scope == "openid")
-            || !self.scopes.iter().all(is_scope)
-            || self.scopes.len() > ENTRIES_MAX
-        {
-            let message = "needs openid, and may have 63 other scopes without spaces";
+        if !self.scopes.iter().any(|scope| scope == "openid") || !self.scopes.iter().all(is_scope) {
+            let message = "needs openid, and no scope may have spaces";
             violations.add("scopes", message.to_owned());
-        }
-        let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.lifetime.as_secs());
-        if !(SESSION_S_MIN..=SESSION_IDLE_S_MAX).contains(&idle_s) {
-            violations.add("session.idle", "must be from 1m to 30d".to_owned());
-        }
-        if !(SESSION_S_MIN..=SESSION_S_MAX).contains(&max_s) {
-            violations.add("session.lifetime", "must be from 1m to 365d".to_owned());
-        }
-        if self.session.claims.as_ref().is_some_and(|claims| claims.len() > ENTRIES_MAX) {
-            violations.add("session.claims", format!("may have {ENTRIES_MAX} names at most"));
         }
         if let Some(domain) = &self.session.domain
             && let Err(problem) = check_domain(domain)

@@ -147,18 +147,14 @@ fn violations_name_their_fields() {
     assert!(KIT.policy(good).is_ok());
     let bad = r#"{"type": "login", "issuer": "a", "client": {"id": "", "secret": "s"}, "scopes": ["email"],
         "session": {"idle": "31d", "lifetime": "1s"}}"#;
-    let violations = KIT.policy(bad).unwrap_err();
-    let paths: Vec<&str> = violations.iter().map(|violation| &*violation.path).collect();
+    let paths = |doc: &str| Vec::from_iter(KIT.policy(doc).unwrap_err().into_iter().map(|one| one.path));
     assert_eq!(
-        paths,
-        [
-            "policies.p.issuer",
-            "policies.p.scopes",
-            "policies.p.session.idle",
-            "policies.p.session.lifetime",
-            "policies.p.client.id"
-        ]
+        paths(bad),
+        ["policies.p.client.id", "policies.p.session.idle", "policies.p.session.lifetime"]
     );
+    let bad =
+        r#"{"type": "login", "issuer": "a", "client": {"id": "a", "secret": "s"}, "scopes": ["email"]}"#;
+    assert_eq!(paths(bad), ["policies.p.issuer", "policies.p.scopes"]);
     let hidden = KIT.policy(&good.replace("\"type\"", "\"hide\": false, \"type\"")).unwrap_err();
     assert!(hidden[0].path.contains("hide"), "{hidden:?}");
 }

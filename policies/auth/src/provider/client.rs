@@ -18,6 +18,7 @@ use super::Endpoints;
 #[schemars(inline)]
 pub(crate) struct ClientSpec {
     /// The id that the provider has given to the gateway.
+    #[schemars(length(min = 1))]
     pub(crate) id: String,
     /// The name of the secret with the client secret.
     secret: Name,
@@ -38,9 +39,6 @@ impl ClientSpec {
         config: Option<&Config>,
         violations: &mut Violations,
     ) -> Option<Credentials> {
-        if self.id.is_empty() {
-            violations.add("client.id", "must not be empty".to_owned());
-        }
         // Without a config, only the syntax is checked.
         let secret = match config {
             None => "",

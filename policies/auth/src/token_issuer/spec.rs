@@ -3,19 +3,14 @@
 use std::time::Duration;
 
 use model::{
-    Config, Name, Violation,
-    rotating_key::{KeyAlgorithm, TOKEN_LIFETIME_S_MAX},
+    Config, Name, Violation, duration,
+    rotating_key::{KeyAlgorithm, TOKEN_LIFETIME_MAX},
 };
 use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::{identity::Allow, token::is_scope};
-
-/// The maximum number of audiences, and of scopes.
-const ENTRIES_MAX: usize = 64;
-/// The shortest lifetime of a token, in seconds.
-const LIFETIME_S_MIN: u64 = 10;
 
 /// Gives machines short-lived access tokens for their API keys. Routes don't name this policy, but
 /// accept its tokens with a `jwt` policy.
@@ -27,16 +22,17 @@ pub(crate) struct Spec {
     #[schemars(length(min = 1))]
     pub(super) host: String,
     /// The services for which the tokens are (`aud`).
-    #[schemars(length(min = 1, max = ENTRIES_MAX))]
+    #[schemars(length(min = 1, max = 64))]
     pub(super) audience: Vec<String>,
     /// Give tokens only to these callers. By default, to all callers with a valid key.
     pub(super) allow: Option<Allow>,
     /// The scopes that clients can get. They get all of them if they don't ask for some.
     #[serde(default)]
-    #[schemars(length(max = ENTRIES_MAX))]
+    #[schemars(length(max = 64))]
     scopes: Vec<String>,
     /// How long tokens are valid, from 10s to 24h.
     #[serde(default = "lifetime_default", with = "model::duration::Text")]
+    #[schemars(extend("x-minimum" = "10s", "x-maximum" = duration::format(TOKEN_LIFETIME_MAX)))]
     lifetime: Duration,
     /// How tokens are signed.
     #[serde(default)]
@@ -111,25 +107,15 @@ impl Spec {
         config: Option<&Config>,
     ) -> Result<IssuerTerms, Vec<Violation>> {
         let mut violations = Violations::default();
-        let is_host = !self.host.is_empty()
-            && self.host.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
+        let is_host = self.host.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
         if !is_host {
             let message =
                 format!("{:?} is not a host name: write it in lower case and without a port", self.host);
             violations.add("host", message);
         }
-        if self.audience.is_empty() || self.audience.len() > ENTRIES_MAX {
-            violations.add("audience", format!("needs 1 to {ENTRIES_MAX} values"));
-        }
-        if self.scopes.len() > ENTRIES_MAX {
-            violations.add("scopes", format!("may have at most {ENTRIES_MAX} values"));
-        }
         for (index, _) in self.scopes.iter().enumerate().filter(|(_, scope)| !is_scope(scope)) {
             let message = "must have only visible ASCII characters, without quotes and backslashes";
             violations.add(format!("scopes[{index}]"), message.to_owned());
-        }
-        if !(LIFETIME_S_MIN..=TOKEN_LIFETIME_S_MAX).contains(&self.lifetime.as_secs()) {
-            violations.add("lifetime", "must be from 10s to 24h".to_owned());
         }
         if let Some(allow) = &self.allow {
             allow.check(&mut violations);

@@ -8,8 +8,6 @@ use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// The longest duration: a year.
-const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The statuses of a plain `ttl`, as for `proxy_cache_valid` in nginx.
 const DEFAULT_STATUSES: [StatusCode; 3] = [StatusCode::OK, StatusCode::MOVED_PERMANENTLY, StatusCode::FOUND];
 
@@ -19,9 +17,16 @@ const DEFAULT_STATUSES: [StatusCode; 3] = [StatusCode::OK, StatusCode::MOVED_PER
 #[schemars(inline)]
 pub(super) enum Ttl {
     /// For the statuses 200, 301 and 302.
-    Plain(#[serde(with = "model::duration::Text")] Duration),
+    Plain(
+        #[schemars(extend("x-maximum" = "365d"))]
+        #[serde(with = "model::duration::Text")]
+        Duration,
+    ),
     /// By status, or by class of statuses.
-    ByStatus(BTreeMap<String, String>),
+    ByStatus(
+        #[schemars(extend("additionalProperties" = {"type": "string", "x-maximum": "365d"}))]
+        BTreeMap<String, String>,
+    ),
 }
 
 impl Default for Ttl {
@@ -73,10 +78,10 @@ impl Ttl {
     }
 }
 
-/// Converts a duration of the config to seconds. Reports fractions, and more than a year.
+/// Converts a duration of the config to seconds. Reports fractions.
 pub(super) fn seconds(duration: Duration, path: String, violations: &mut Violations) -> u32 {
-    if duration.subsec_nanos() != 0 || duration > DURATION_MAX {
-        violations.add(path, "must be whole seconds, and at most 365d".to_owned());
+    if duration.subsec_nanos() != 0 {
+        violations.add(path, "must be whole seconds".to_owned());
     }
     u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
 }

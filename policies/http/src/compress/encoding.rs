@@ -2,7 +2,6 @@
 
 use std::io::{self, Write};
 
-use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -13,10 +12,6 @@ pub(crate) const ENCODINGS: [Encoding; 3] = [Encoding::Gzip, Encoding::Br, Encod
 /// content, but need more memory in the gateway and the client.
 const WINDOW_BITS: u32 = 18;
 const KIB: usize = 1024;
-/// The maximum levels. Higher ones take too much memory and time for on-the-fly compression.
-const GZIP_MAX: u8 = 9;
-const BR_MAX: u8 = 6;
-const ZSTD_MAX: u8 = 9;
 
 /// How a body is encoded (RFC 9110, section 8.4.1; RFC 7932; RFC 8878).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -29,18 +24,19 @@ pub(crate) enum Encoding {
 }
 
 /// The compression level of each encoding.
+// Higher levels take too much memory and time for on-the-fly compression.
 #[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(inline)]
 pub(super) struct Levels {
     /// The level of gzip, from 1 to 9.
-    #[schemars(range(min = 1, max = GZIP_MAX))]
+    #[schemars(range(min = 1, max = 9))]
     gzip: u8,
     /// The level of Brotli, from 1 to 6.
-    #[schemars(range(min = 1, max = BR_MAX))]
+    #[schemars(range(min = 1, max = 6))]
     br: u8,
     /// The level of Zstandard, from 1 to 9.
-    #[schemars(range(min = 1, max = ZSTD_MAX))]
+    #[schemars(range(min = 1, max = 9))]
     zstd: u8,
 }
 
@@ -57,17 +53,6 @@ impl Levels {
             Encoding::Gzip => self.gzip,
             Encoding::Br => self.br,
             Encoding::Zstd => self.zstd,
-        }
-    }
-
-    /// Adds an error for each level that is out of range.
-    pub(super) fn check(&self, path: &str, violations: &mut Violations) {
-        for (encoding, max) in
-            [(Encoding::Gzip, GZIP_MAX), (Encoding::Br, BR_MAX), (Encoding::Zstd, ZSTD_MAX)]
-        {
-            if !(1..=max).contains(&self.get(encoding)) {
-                violations.add(format!("{path}.{}", encoding.name()), format!("must be 1 to {max}"));
-            }
         }
     }
 }

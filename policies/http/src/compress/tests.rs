@@ -349,7 +349,7 @@ fn errors_name_their_field() {
         (r#"{"type": "compress", "min_size": "1MB"}"#, &["policies.p.min_size"]),
         (
             r#"{"type": "compress", "levels": {"gzip": 0, "br": 11, "zstd": 22}}"#,
-            &["policies.p.levels.gzip", "policies.p.levels.br", "policies.p.levels.zstd"],
+            &["policies.p.levels.br", "policies.p.levels.gzip", "policies.p.levels.zstd"],
         ),
     ] {
         let found: Vec<String> =

@@ -4,8 +4,6 @@ use base::media_type;
 use http::HeaderValue;
 use policy::Violations;
 
-/// The maximum number of media types in a policy.
-pub(super) const TYPES_MAX: usize = 64;
 /// The types that are compressed by default: all kinds of text. Images, videos, archives and most
 /// fonts are already compressed.
 const DEFAULT_TYPES: [&str; 19] = [
@@ -53,9 +51,6 @@ impl Types {
     }
 
     pub(super) fn compile(texts: &[String], path: &str, violations: &mut Violations) -> Self {
-        if texts.is_empty() || texts.len() > TYPES_MAX {
-            violations.add(path.to_owned(), format!("must have 1 to {TYPES_MAX}"));
-        }
         let parse = |text: &str| {
             Type::read(text)
                 .ok_or_else(|| format!("{text:?} is not a media type: write text/html, text/*, +json or */*"))
@@ -152,8 +147,7 @@ mod tests {
         assert!(!all.matches(&HeaderValue::from_static("application/grpc+proto")));
         assert_eq!(violations.len(), 0);
         types(&["text", "*/html", "a/b c", "+"], &mut violations);
-        types(&[], &mut violations);
         let paths: Vec<String> = violations.into_vec().into_iter().map(|found| found.path).collect();
-        assert_eq!(paths, ["t[0]", "t[1]", "t[2]", "t[3]", "t"]);
+        assert_eq!(paths, ["t[0]", "t[1]", "t[2]", "t[3]"]);
     }
 }

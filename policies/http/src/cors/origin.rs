@@ -7,9 +7,6 @@ use regex::Regex;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// The maximum number of origins in a policy.
-pub(super) const ORIGINS_MAX: usize = 256;
-
 /// An origin.
 #[derive(Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "an origin, as https://shop.example or https://*.shop.example, or {regex: …}")]
@@ -58,13 +55,7 @@ fn is_host_byte(byte: u8) -> bool {
 impl Origins {
     pub(super) fn compile(specs: &[OriginSpec], path: &str, violations: &mut Violations) -> Self {
         let mut origins = Self::default();
-        if specs.is_empty() {
-            violations.add(path.to_owned(), "needs at least one origin, or \"*\" for all".to_owned());
-        }
-        if specs.len() > ORIGINS_MAX {
-            violations.add(path.to_owned(), format!("has more than {ORIGINS_MAX}"));
-        }
-        for (index, spec) in specs.iter().take(ORIGINS_MAX).enumerate() {
+        for (index, spec) in specs.iter().enumerate() {
             let path = format!("{path}[{index}]");
             match spec {
                 OriginSpec::Regex { regex } => {
@@ -206,6 +197,5 @@ mod tests {
         let bad = r#"["shop.example", "https://a/b", "https://a.*.b", "https://", "https://a:99999", "1://a", {"regex": "("}, "ok://a"]"#;
         let paths: Vec<String> = (0..6).map(|at| format!("o[{at}]")).chain(["o[6].regex".into()]).collect();
         assert_eq!(origins(bad).unwrap_err(), paths);
-        assert_eq!(origins("[]").unwrap_err(), ["o"]);
     }
 }

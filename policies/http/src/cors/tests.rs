@@ -156,9 +156,10 @@ fn errors_name_their_field() {
         (r#"{"type": "cors", "origins": ["*"], "credentials": true}"#, &["policies.p.credentials"]),
         (
             r#"{"type": "cors", "origins": ["https://a"], "methods": ["A B"], "headers": ["x", "a b"], "expose": ["*"],
-                "credentials": true, "max_age": "2d"}"#,
-            &["policies.p.max_age", "policies.p.methods[0]", "policies.p.headers[1]", "policies.p.expose"],
+                "credentials": true}"#,
+            &["policies.p.methods[0]", "policies.p.headers[1]", "policies.p.expose"],
         ),
+        (r#"{"type": "cors", "origins": ["*"], "max_age": "2d"}"#, &["policies.p.max_age"]),
     ] {
         let found: Vec<String> =
             KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();

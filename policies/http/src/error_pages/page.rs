@@ -8,9 +8,6 @@ use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// The maximum size of a page in each format, in bytes.
-const TEXT_BYTES_MAX: usize = 16_384;
-
 /// The formats of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {
@@ -40,13 +37,13 @@ impl Format {
 #[schemars(inline)]
 pub(super) struct PageSpec {
     /// The page as JSON.
-    #[schemars(length(max = TEXT_BYTES_MAX))]
+    #[schemars(length(max = 16_384))]
     json: Option<String>,
     /// The page as plain text.
-    #[schemars(length(max = TEXT_BYTES_MAX))]
+    #[schemars(length(max = 16_384))]
     text: Option<String>,
     /// The page as HTML.
-    #[schemars(length(max = TEXT_BYTES_MAX))]
+    #[schemars(length(max = 16_384))]
     html: Option<String>,
 }
 
@@ -78,13 +75,7 @@ impl PageSpec {
             return None;
         }
         let mut compile = |field: &str, text: Option<String>| {
-            let text = text?;
-            let path = format!("{path}.{field}");
-            if text.len() > TEXT_BYTES_MAX {
-                violations.add(path, "is longer than 16,384 bytes".to_owned());
-                return None;
-            }
-            parse_template(&text).map_err(|error| violations.add(path, error)).ok()
+            parse_template(&text?).map_err(|error| violations.add(format!("{path}.{field}"), error)).ok()
         };
         Some(Page([compile("json", self.json), compile("text", self.text), compile("html", self.html)]))
     }
@@ -196,6 +187,5 @@ mod tests {
     fn unknown_placeholders_are_rejected() {
         assert!(page("html", "{{path}}").unwrap_err()[0].contains("path"));
         assert!(page("text", "{{ {{}} {{Status}} }}").is_ok());
-        assert!(page("text", &"x".repeat(TEXT_BYTES_MAX + 1)).is_err());
     }
 }

@@ -94,8 +94,11 @@ fn fixed_responses_of_routes_are_not_replaced() {
 
 #[test]
 fn errors_name_their_field() {
+    let long = serde_json::json!({"type": "error-pages", "pages": {"404": {"text": "x".repeat(16_385)}}})
+        .to_string();
     for (doc, paths) in [
         (r#"{"type": "error-pages", "pages": {}}"#, &["policies.p.pages"][..]),
+        (long.as_str(), &["policies.p.pages.404.text"]),
         (
             r#"{"type": "error-pages", "pages": {"200": {"html": ""}, "404": {}, "6xx": {"text": ""}, "500": {"json": "{{path}}"}}}"#,
             &[

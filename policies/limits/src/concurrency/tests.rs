@@ -97,16 +97,16 @@ fn all_errors_are_reported_with_their_field() {
     assert_eq!(paths(r#"{"type":"concurrency"}"#), ["policies.p"]);
     assert_eq!(paths(r#"{"type":"concurrency","limit":1,"adaptive":{}}"#), ["policies.p"]);
     assert_eq!(
-        paths(r#"{"type":"concurrency","limit":0,"by":["key","key"],"refusal":{"status":1}}"#),
-        ["policies.p.by", "policies.p.limit", "policies.p.refusal.status"]
+        paths(r#"{"type":"concurrency","limit":0,"refusal":{"status":1}}"#),
+        ["policies.p.limit", "policies.p.refusal.status"]
+    );
+    assert_eq!(paths(r#"{"type":"concurrency","limit":1,"by":["key","key"]}"#), ["policies.p.by"]);
+    assert_eq!(
+        paths(r#"{"type":"concurrency","by":"key","adaptive":{"min":2,"max":1}}"#),
+        ["policies.p.by", "policies.p.adaptive.max"]
     );
     assert_eq!(
-        paths(r#"{"type":"concurrency","by":"key","adaptive":{"min":0,"max":4294967295,"tolerance":0.5}}"#),
-        [
-            "policies.p.by",
-            "policies.p.adaptive.min",
-            "policies.p.adaptive.max",
-            "policies.p.adaptive.tolerance"
-        ]
+        paths(r#"{"type":"concurrency","adaptive":{"min":0,"max":4294967295,"tolerance":0.5}}"#),
+        ["policies.p.adaptive.max", "policies.p.adaptive.min", "policies.p.adaptive.tolerance"]
     );
 }

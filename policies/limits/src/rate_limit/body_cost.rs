@@ -28,6 +28,7 @@ pub(super) struct BodyCostSpec {
     /// An expression about the request. Its value, a whole number, is charged at admission.
     reserve: String,
     /// The objects with the usage in a JSON response or in each server-sent event, as `message.usage`.
+    #[schemars(extend("minItems" = 1))]
     from: OneOrList<String, PATHS_MAX>,
     /// An expression for the final cost. It can read `usage`, `request` and `caller`.
     value: String,
@@ -56,11 +57,8 @@ impl BodyCostSpec {
         };
         let reserve = compile("reserve", &self.reserve, facts::body_scope());
         let value = compile("value", &self.value, &VALUE_SCOPE);
-        if !(1..=PATHS_MAX).contains(&self.from.0.len()) {
-            violations.add(format!("{path}.from"), format!("needs 1 to {PATHS_MAX} paths, such as usage"));
-        }
         let mut sources = Sources::default();
-        for source in self.from.0.iter().take(PATHS_MAX) {
+        for source in &self.from.0 {
             if let Err(message) = sources.add(source) {
                 violations.add(format!("{path}.from"), format!("{source:?}: {message}"));
             }

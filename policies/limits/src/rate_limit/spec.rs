@@ -30,8 +30,6 @@ use crate::{
     scope::{Counting, OnPartition},
 };
 
-/// The maximum number of limits in a policy.
-const LIMITS_MAX: usize = 8;
 /// The shortest window. Nodes can't synchronize their counts faster.
 const WINDOW_MS_MIN: u64 = 100;
 
@@ -49,7 +47,7 @@ pub(crate) struct Spec<A> {
     limit: Option<A>,
     /// Several limits, each with a name. A request must be within all of them.
     #[serde(default)]
-    #[schemars(extend("maxProperties" = LIMITS_MAX))]
+    #[schemars(extend("maxProperties" = 8))]
     limits: BTreeMap<Name, A>,
     /// How much of the limit a request uses: a number, or a header, an expression or the response body
     /// with the number.
@@ -106,9 +104,6 @@ impl CompileLimit for Quota {
             let message =
                 format!("{:?} is not a time zone: write for example Europe/Berlin or UTC", self.time_zone);
             violations.add(format!("{path}.time_zone"), message);
-        }
-        if !(1..=Rule::LIMIT_MAX).contains(&self.requests) {
-            violations.add(format!("{path}.requests"), format!("must be 1 to {}", Rule::LIMIT_MAX));
         }
         Calendar::new(self.requests, self.per, zone.ok()?).map(Span::Calendar)
     }
@@ -283,13 +278,10 @@ impl<A> Spec<A> {
             let span = quota.span(scope, "limit", &mut violations);
             limits.extend(span.map(|span| Limit { name: None, label: name.to_string(), span }));
         }
-        for (which, quota) in self.limits.iter().take(LIMITS_MAX) {
+        for (which, quota) in &self.limits {
             let span = quota.span(scope, &format!("limits.{which}"), &mut violations);
             let label = format!("{name}/{which}");
             limits.extend(span.map(|span| Limit { name: Some(which.clone()), label, span }));
-        }
-        if self.limits.len() > LIMITS_MAX {
-            violations.add("limits", format!("has more than {LIMITS_MAX}"));
         }
         limits.sort_by_key(|limit| std::cmp::Reverse(limit.order()));
         for pair in limits.windows(2) {
@@ -333,11 +325,6 @@ impl Rate {
     /// window is the time in which `burst` requests are permitted on average.
     fn rule(&self, path: &str, violations: &mut Violations) -> Option<Rule> {
         let burst = self.burst.unwrap_or(self.requests);
-        if !(1..=Rule::LIMIT_MAX).contains(&self.requests) || !(1..=Rule::LIMIT_MAX).contains(&burst) {
-            let field = if burst == self.requests { "requests" } else { "burst" };
-            violations.add(format!("{path}.{field}"), format!("must be 1 to {}", Rule::LIMIT_MAX));
-            return None;
-        }
         let per_ms = self.per.as_millis();
         let window_ms = (per_ms * u128::from(burst)).div_ceil(u128::from(self.requests));
         let window_ms = u64::try_from(window_ms).unwrap_or(u64::MAX);
@@ -366,10 +353,6 @@ impl CostSpec {
             Some(CostHeader { name, default: from.default, max: from.max })
         };
         match self {
-            Self::Fixed(0) => {
-                violations.add(path.to_owned(), "must be 1 or more".to_owned());
-                None
-            }
             Self::Fixed(cost) => Some(Cost::Fixed(cost)),
             Self::Header(CostSource::RequestHeader(from)) => header(from, violations).map(Cost::Request),
             Self::Header(CostSource::ResponseHeader(from)) => {

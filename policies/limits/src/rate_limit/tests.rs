@@ -387,22 +387,19 @@ fn reported_names_hide_credentials() {
 
 #[test]
 fn all_errors_are_reported_with_their_field() {
-    let text = r#"{"type":"rate-limit","by":[{"header":"a b"},"route","route",{"network":{"v4":33}}],"scope":"node","on_partition":"share",
-        "limits":{"a":{"requests":0,"per":"1s"},"b":{"requests":5,"per":"2d"},"c":{"requests":5,"per":"1m","burst":100000},
+    let text = r#"{"type":"rate-limit","by":[{"header":"a b"},"route","route"],"scope":"node","on_partition":"share",
+        "limits":{"b":{"requests":5,"per":"2d"},"c":{"requests":5,"per":"1m","burst":100000},
         "d":{"requests":5,"per":"1m"},"e":{"requests":6,"per":"1m"}},"cost":{"request_header":{"name":"","max":9}},
-        "refusal":{"status":200,"body":"x","detail":"y","headers":{"retry-after":"1","connection":"close"}}}"#;
+        "refusal":{"body":"x","detail":"y","headers":{"retry-after":"1","connection":"close"}}}"#;
     let found = errors(text);
     for path in [
         "policies.p.by: \"a b\"",
         "policies.p.by: has the same property twice",
-        "policies.p.by: a network has",
         "policies.p.on_partition: ",
-        "policies.p.limits.a.requests: ",
         "policies.p.limits.b.per: ",
         "policies.p.limits.c.burst: is refilled in",
         "policies.p.limits: has the same window as p/",
         "policies.p.cost: ",
-        "policies.p.refusal.status: ",
         "policies.p.refusal.detail: ",
         "policies.p.refusal.headers.retry-after: ",
         "policies.p.refusal.headers.connection: ",
@@ -417,6 +414,9 @@ fn all_errors_are_reported_with_their_field() {
     assert_eq!(errors(dear), ["policies.p.cost: can exceed 9, the smallest limit"]);
     for (bad, expected) in [
         (r#""cost":-1"#, "policies.p.cost: "),
+        (r#""by":["key",{"network":{"v4":33}}]"#, "policies.p.by[1].network.v4: must be from 0 to 32"),
+        (r#""limits":{"a":{"requests":0,"per":"1s"}}"#, "policies.p.limits.a.requests: must be from 1"),
+        (r#""refusal":{"status":200}"#, "policies.p.refusal.status: must be from 400 to 599"),
         (r#""by":"colour""#, "policies.p.by: \"colour\" is not known"),
         (r#""limit":{"requests":1,"per":"soon"}"#, "policies.p.limit.per: \"soon\" is not a duration"),
     ] {
@@ -491,15 +491,16 @@ fn a_request_in_another_period_does_not_change_the_usage_of_this_one() {
 #[test]
 fn errors_in_quotas_are_reported_with_their_field() {
     let text =
-        r#"{"type":"quota","limit":{"requests":0,"per":"day","time_zone":"Mars/Base"},"scope":"node"}"#;
+        r#"{"type":"quota","limit":{"requests":1,"per":"day","time_zone":"Mars/Base"},"scope":"node"}"#;
     let found = errors(text);
     for path in [
         "policies.p.limit: is not possible for a quota",
-        "policies.p.limit.requests: ",
         "policies.p.limit.time_zone: \"Mars/Base\" is not a time zone",
     ] {
         assert_eq!(found.iter().filter(|one| one.starts_with(path)).count(), 1, "{path} in {found:?}");
     }
+    let none = errors(r#"{"type":"quota","limit":{"requests":0,"per":"day"}}"#);
+    assert!(none[0].starts_with("policies.p.limit.requests: "), "{none:?}");
     assert!(
         errors(r#"{"type":"quota","limit":{"requests":1,"per":"30d"}}"#)[0]
             .starts_with("policies.p.limit.per: must be day (1d), week (7d) or month")

@@ -9,7 +9,7 @@ fn wrong_settings_are_refused() {
         (r#"{"type":"transcode"}"#, "schema"),
         (r#"{"type":"transcode","schema":"s","base":"v1"}"#, "base: must begin with a slash"),
         (r#"{"type":"transcode","schema":"s","base":"/v1/"}"#, "base: must begin with a slash"),
-        (r#"{"type":"transcode","schema":"s","max":"17MiB"}"#, "max: may be at most 16MiB"),
+        (r#"{"type":"transcode","schema":"s","max":"17MiB"}"#, "max: must be at most 16MiB"),
         (r#"{"type":"transcode","schema":"s","unknown_query":"keep"}"#, "unknown_query"),
     ] {
         let problems = KIT.policy(config).unwrap_err();

@@ -32,8 +32,6 @@ use super::{
     spec::{EditSpec, MappingSpec, Otherwise},
 };
 
-/// The upper bound for `max`.
-const BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The memory budget of a mapping, per byte of `max`.
 const MEMORY_PER_BYTE: usize = 16;
 /// The lower bound on `max` when the memory budget is computed.
@@ -175,9 +173,6 @@ impl Mapping {
         if spec.body.is_some() && spec.edit.is_some() {
             violations
                 .add(format!("{path}.edit"), "can't be combined with body: remove one of them".to_owned());
-        }
-        if spec.max > BYTES_MAX {
-            violations.add(format!("{path}.max"), "may be at most 16MiB".to_owned());
         }
         let edit = spec.edit.map(|edit| compile_edit(edit, scope, &format!("{path}.edit"), violations));
         let formats =

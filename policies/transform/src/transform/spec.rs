@@ -52,6 +52,7 @@ pub(crate) struct RequestSpec {
     query: QueryChanges,
     /// The maximum size of a body that is read, up to 16MiB.
     #[serde(with = "model::size::Text", default = "max_default")]
+    #[schemars(extend("x-maximum" = "16MiB"))]
     max: u64,
     /// What to do with a request whose body is larger: refuse it, or forward it unchanged.
     #[serde(default)]
@@ -98,6 +99,7 @@ pub(crate) struct MappingSpec {
     pub(super) query: QueryChanges,
     /// The maximum size of a body that is read, up to 16MiB.
     #[serde(with = "model::size::Text", default = "max_default")]
+    #[schemars(extend("x-maximum" = "16MiB"))]
     pub(super) max: u64,
     /// What to do with a response whose body is larger: answer with 502, or pass it on unchanged.
     #[serde(default)]

@@ -139,7 +139,6 @@ fn violations_name_their_fields() {
         "body": "1",
         "headers": {"set": {"host": "a", "x-a": "{requst.path}"}},
         "query": {"set": {"q": "{"}},
-        "max": "17MiB",
     }, "response": {"status": "response.stat"}});
     let violations = KIT.policy(&doc.to_string()).unwrap_err();
     let paths: Vec<&str> = violations.iter().map(|violation| &*violation.path).collect();
@@ -148,7 +147,6 @@ fn violations_name_their_fields() {
         [
             "policies.p.request.when",
             "policies.p.request.edit",
-            "policies.p.request.max",
             "policies.p.request.edit.remove[0]",
             "policies.p.request.edit.rename.a.b",
             "policies.p.request.edit.set.x",
@@ -158,7 +156,9 @@ fn violations_name_their_fields() {
             "policies.p.response.status",
         ]
     );
-    assert!(violations[5].message.contains("body"), "{violations:?}");
+    assert!(violations[4].message.contains("body"), "{violations:?}");
+    let large = KIT.policy(r#"{"type": "transform", "request": {"max": "17MiB"}}"#).unwrap_err();
+    assert_eq!(large[0].path, "policies.p.request.max");
     assert!(KIT.policy(r#"{"type": "transform"}"#).unwrap_err()[0].message.contains("request"));
 }
 

@@ -94,7 +94,7 @@ fn a_wrong_composition_is_reported_with_its_field_and_what_to_write() {
         format!("{{steps: {{a: {{upstream: users, {one}}}, b: {{upstream: users, {other}}}}}}}")
     };
     for (compose, path, message) in [
-        ("{steps: {}}".to_owned(), ".steps", "has no steps"),
+        ("{steps: {}}".to_owned(), ".steps", "must not be empty"),
         ("{steps: {a: {upstream: usrs}}}".to_owned(), ".steps.a.upstream", "there is no upstream usrs"),
         ("{steps: {a-b: {upstream: users}}}".to_owned(), ".steps.a-b", "as \"a_b\""),
         ("{steps: {id: {upstream: users}}}".to_owned(), ".steps.id", "already the name of the variable"),

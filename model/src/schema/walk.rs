@@ -1,0 +1,120 @@
+//! Follows a JSON value along its schema.
+
+use std::fmt::Write;
+
+use serde_json::{Map, Value};
+
+/// The parts of a schema that apply to one value: those of its field, of its type, and of its
+/// variant.
+pub(super) struct FieldSchema<'s> {
+    definitions: &'s Map<String, Value>,
+    pub(super) parts: Vec<&'s Value>,
+}
+
+impl<'s> FieldSchema<'s> {
+    /// Returns the schema of a value whose type has this name in `definitions`.
+    pub(super) fn new(definitions: &'s Map<String, Value>, name: &str, value: &Value) -> Self {
+        Self { definitions, parts: Vec::new() }.narrow(definitions.get(name), value)
+    }
+
+    /// Returns the schema of a field of a struct, or of an entry of a map.
+    pub(super) fn member(&self, name: &str, value: &Value) -> Self {
+        let schemas = self.parts.iter().filter_map(|&part| {
+            let by_pattern = || entries(&part["patternProperties"]).next().map(|(_, schema)| schema);
+            part["properties"].get(name).or_else(by_pattern).or_else(|| part.get("additionalProperties"))
+        });
+        self.narrow(schemas, value)
+    }
+
+    /// Returns the schema of an item of a list.
+    pub(super) fn item(&self, index: usize, value: &Value) -> Self {
+        let schemas = self.parts.iter().map(|&part| part["prefixItems"].get(index).unwrap_or(&part["items"]));
+        self.narrow(schemas, value)
+    }
+
+    /// Calls `visit` for the value and for all values in it, with their paths and schemas.
+    /// `path` is the path of the value.
+    pub(super) fn walk(&self, path: &mut String, value: &Value, visit: &mut dyn FnMut(&str, &Self, &Value)) {
+        visit(path, self, value);
+        let length = path.len();
+        for (name, field) in entries(value) {
+            path.extend([if length == 0 { "" } else { "." }, name.as_str()]);
+            self.member(name, field).walk(path, field, visit);
+            path.truncate(length);
+        }
+        for (index, item) in items(value).enumerate() {
+            // Writing to a `String` can't fail.
+            let _ = write!(path, "[{index}]");
+            self.item(index, item).walk(path, item, visit);
+            path.truncate(length);
+        }
+    }
+
+    fn narrow(&self, schemas: impl IntoIterator<Item = &'s Value>, value: &Value) -> Self {
+        let mut narrowed = Self { definitions: self.definitions, parts: Vec::new() };
+        schemas.into_iter().for_each(|schema| narrowed.add(schema, value));
+        narrowed
+    }
+
+    /// Adds a schema, and its parts that apply to the value. Like serde, this takes the first
+    /// variant that fits.
+    fn add(&mut self, schema: &'s Value, value: &Value) {
+        if !schema.is_object() || value.is_null() {
+            return;
+        }
+        self.parts.push(schema);
+        let variant = variants(schema).find(|variant| self.fits(variant, value));
+        let then = schema.get("then").filter(|_| self.fits(&schema["if"], value));
+        let parts = target(self.definitions, schema).into_iter().chain(variant).chain(then);
+        parts.chain(items(&schema["allOf"])).for_each(|part| self.add(part, value));
+    }
+
+    /// True if the value has the type, the constants and the required fields that identify a variant
+    /// of an enum, or a type of policy.
+    fn fits(&self, schema: &Value, value: &Value) -> bool {
+        if schema.get("$ref").is_some() {
+            return target(self.definitions, schema).is_some_and(|target| self.fits(target, value));
+        }
+        has_type(schema, value)
+            && is_listed(schema, value)
+            && items(&schema["required"]).filter_map(Value::as_str).all(|name| value.get(name).is_some())
+            && entries(&schema["properties"])
+                .all(|(name, declared)| declared.get("const").is_none_or(|only| *only == value[name]))
+            && (variants(schema).next().is_none() || variants(schema).any(|one| self.fits(one, value)))
+    }
+}
+
+/// Returns the schema that `$ref` points to.
+pub(super) fn target<'s>(definitions: &'s Map<String, Value>, schema: &Value) -> Option<&'s Value> {
+    definitions.get(schema["$ref"].as_str()?.rsplit_once('/')?.1)
+}
+
+fn variants(schema: &Value) -> impl Iterator<Item = &Value> {
+    items(&schema["anyOf"]).chain(items(&schema["oneOf"]))
+}
+
+fn has_type(schema: &Value, value: &Value) -> bool {
+    let is_type = |name: &Value| match value {
+        Value::Null => name == "null",
+        Value::Bool(_) => name == "boolean",
+        Value::Number(number) => name == "number" || (name == "integer" && !number.is_f64()),
+        Value::String(_) => name == "string",
+        Value::Array(_) => name == "array",
+        Value::Object(_) => name == "object",
+    };
+    schema.get("type").is_none_or(|types| is_type(types) || items(types).any(is_type))
+}
+
+/// False if the schema lists its values, and this value is not among them.
+fn is_listed(schema: &Value, value: &Value) -> bool {
+    schema.get("const").is_none_or(|only| only == value)
+        && schema["enum"].as_array().is_none_or(|values| values.contains(value))
+}
+
+pub(super) fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+pub(super) fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
