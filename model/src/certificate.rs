@@ -10,6 +10,7 @@ use crate::{Name, defaults::is_default, redacted::Secret, upstream::TlsVersion};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Certificate {
     /// The certificate chain in PEM format: first the certificate of the hosts, then each issuer.
+    #[schemars(extend("x-text" = "plain"))]
     pub chain: String,
     /// The private key in PEM format (PKCS#8, SEC1 or PKCS#1).
     pub key: Secret<String>,
@@ -17,7 +18,7 @@ pub struct Certificate {
     /// (SNI, RFC 6066, section 3). By default, the names in the certificate. `*.example` stands for
     /// exactly one label before `.example` (RFC 9525, section 6.3).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 1_000))]
+    #[schemars(length(max = 1_000), extend("x-text" = "plain"))]
     pub hosts: Vec<String>,
     /// If true, the certificate is used for clients that request no host, or a host without a
     /// certificate.
@@ -52,12 +53,15 @@ impl Certificate {
 pub struct Acme {
     /// The address of its directory. The default is Let's Encrypt.
     #[serde(default = "lets_encrypt")]
+    #[schemars(extend("x-text" = "plain"))]
     pub directory: String,
     /// The email address to which it sends warnings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub contact: Option<String>,
     /// The CA certificate of the ACME server in PEM format, for a private authority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub ca: Option<String>,
     /// Your customer account, for authorities that require one, such as ZeroSSL and Google.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -74,15 +78,18 @@ pub struct Acme {
 pub struct AcmeDns {
     /// The DNS server that accepts updates of the zone (RFC 2136), as `host:port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub server: Option<String>,
     /// The name of the TSIG key at `server`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub key: Option<String>,
     /// The algorithm of the TSIG key. The default is `hmac-sha256`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub algorithm: Option<TsigAlgorithm>,
     /// The URL of a webhook. It gets `POST URL/present`, and later `POST URL/cleanup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "url"))]
     pub webhook: Option<String>,
     /// The name of a secret. For `server`, it contains the TSIG key in Base64. For `webhook`, it is
     /// optional, and contains the whole value of the header `Authorization`.
@@ -107,6 +114,7 @@ pub enum TsigAlgorithm {
 #[serde(deny_unknown_fields)]
 pub struct ExternalAccount {
     /// The key id that the authority has given you.
+    #[schemars(extend("x-text" = "plain"))]
     pub key_id: String,
     /// The name of the secret that contains the HMAC key, in Base64 as the authority shows it.
     pub secret: Name,
@@ -120,6 +128,7 @@ fn lets_encrypt() -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClientAuth {
     /// The certificate authorities that may sign client certificates, in PEM format.
+    #[schemars(extend("x-text" = "plain"))]
     pub ca: String,
     /// Whether clients must present a certificate.
     #[serde(default)]

@@ -31,7 +31,7 @@ pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set, floating_ip::FLOATING_IPS_MAX,
-    named_secret, requirement::REQUIREMENTS_MAX, revocation, schema::ObjectSchema, sink,
+    named_secret, requirement::REQUIREMENTS_MAX, revocation, schema, sink,
 };
 
 /// The maximum number of objects of most kinds.
@@ -112,7 +112,7 @@ pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> V
             continue;
         }
         let value: serde_json::Value = serde_json::from_slice(doc).unwrap_or_default();
-        for Violation { path, message } in ObjectSchema::for_kind(*kind).check("", &value) {
+        for Violation { path, message } in schema::for_kind(*kind).check("", &value) {
             violations.add(path, message);
         }
         check_object(&after, *kind, name, &mut violations);

@@ -65,32 +65,34 @@ pub struct Step {
     pub upstream: Name,
     /// The method.
     #[serde(default = "Step::method_default")]
-    #[schemars(pattern(pattern::METHOD))]
+    #[schemars(pattern(pattern::METHOD), extend("x-text" = "plain"))]
     pub method: String,
     /// The path, as `/users/{id}`. An expression fills one segment, and is encoded.
     #[serde(default = "Step::path_default")]
-    #[schemars(pattern("^/"))]
+    #[schemars(pattern("^/"), extend("x-text" = "path"))]
     pub path: String,
     /// Query parameters by name. An expression whose value is a list repeats the parameter, and
     /// `null` leaves it out: `"{[1, 2]}"`. A value can also be `{secret: NAME}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("maxProperties" = 64))]
+    #[schemars(extend("maxProperties" = 64, "x-text" = "template"))]
     pub query: BTreeMap<String, TextOrSecret>,
     /// Headers by name. Their values work like the values of `query`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("maxProperties" = 64))]
+    #[schemars(extend("maxProperties" = 64, "x-text" = "template"))]
     pub headers: BTreeMap<String, TextOrSecret>,
     /// An expression for the body, which is sent as JSON. `body` alone forwards the client's body
     /// unchanged. It also needs a `method`, such as POST.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "expression"))]
     pub body: Option<String>,
     /// Headers of the client's request to pass on to the target, such as `authorization`. The
     /// target gets no others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 32))]
+    #[schemars(length(max = 32), extend("x-text" = "plain"))]
     pub send: Vec<String>,
     /// A condition (an expression). If it is false, the step is skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "expression"))]
     pub when: Option<String>,
     /// Send one request for each element of a list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -98,7 +100,7 @@ pub struct Step {
     /// The members of the response to keep. If it is a list: the members of each element. By
     /// default, all are kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 64), inner(length(min = 1)))]
+    #[schemars(length(max = 64), inner(length(min = 1)), extend("x-text" = "plain"))]
     pub pick: Vec<String>,
     /// Respond without the value of this step if it fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -114,7 +116,7 @@ pub struct Step {
     pub timeout: Option<Duration>,
     /// Steps that must finish first, even if this step needs no data from them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = STEPS_MAX))]
+    #[schemars(length(max = STEPS_MAX), extend("x-text" = "plain"))]
     pub after: Vec<String>,
     /// `true` if the request changes nothing, such as a POST that searches. By default, only GET
     /// and HEAD are safe. Steps that are not safe run one at a time, after the required steps that
@@ -157,15 +159,16 @@ fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error
 pub struct Each {
     /// An expression for the list.
     #[serde(rename = "in")]
+    #[schemars(extend("x-text" = "expression"))]
     pub list: String,
     /// The name of the current element in expressions.
     #[serde(default = "Each::item_default", rename = "as")]
-    #[schemars(pattern(VARIABLE))]
+    #[schemars(pattern(VARIABLE), extend("x-text" = "plain"))]
     pub item: String,
     /// Put each response into its element, as the member with this name. By default, the value of
     /// the step is a list of responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1))]
+    #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub add: Option<String>,
     /// The maximum number of requests. With a longer list, the step fails before it sends any.
     #[serde(default = "Each::calls_default")]
@@ -200,10 +203,11 @@ pub struct ComposedResponse {
     pub status: Option<Status>,
     /// Headers by name, with expressions in braces. `null` leaves a header out.
     #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("maxProperties" = 64))]
+    #[schemars(extend("maxProperties" = 64, "x-text" = "template"))]
     pub headers: BTreeMap<String, String>,
     /// An expression for the body, which is sent as JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "expression"))]
     pub body: Option<String>,
 }
 
@@ -214,7 +218,7 @@ pub enum Status {
     /// This status.
     Fixed(#[schemars(range(min = 200, max = 599))] u16),
     /// The value of this expression.
-    Expression(String),
+    Expression(#[schemars(extend("x-text" = "expression"))] String),
 }
 
 #[cfg(test)]

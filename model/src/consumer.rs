@@ -22,7 +22,7 @@ pub struct Consumer {
     pub disabled: bool,
     /// Other names of the consumer, such as its id at an identity provider.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 100), inner(length(min = 1, max = 256)))]
+    #[schemars(length(max = 100), inner(length(min = 1, max = 256)), extend("x-text" = "plain"))]
     pub aliases: Vec<String>,
     /// Values that `gwctl usage --month` shows with the consumer, as `{customer: C-4711}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -38,6 +38,6 @@ pub struct Group {
     pub policies: BTreeMap<Name, Map<String, Value>>,
     /// Other names of the group, such as its name at an identity provider.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 100), inner(length(min = 1, max = 256)))]
+    #[schemars(length(max = 100), inner(length(min = 1, max = 256)), extend("x-text" = "plain"))]
     pub aliases: Vec<String>,
 }

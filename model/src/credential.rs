@@ -1,5 +1,5 @@
 //! Redacts config values that can be credentials for users with the role viewer. Redaction depends
-//! on the field, not on names chosen by users ([ADR
+//! on the mark `x-text` in the schema of the field, not on names chosen by users ([ADR
 //! 0084](../../docs/adr/0084-viewers-see-structure.md)).
 
 mod literals;
@@ -7,7 +7,11 @@ mod literals;
 use serde_json::Value;
 
 pub use self::literals::{hide_in_expression, hide_in_path, hide_in_template, hide_in_urls};
-use crate::{Kind, Violation};
+use crate::{
+    Config, Kind, ObjectSchema, PolicyCatalog, Violation,
+    object_schema::{FieldSchema, TextKind},
+    schema,
+};
 
 /// The placeholder that viewers see instead of a credential. Objects that contain it are refused,
 /// because storing them would overwrite the credential.
@@ -44,90 +48,72 @@ pub fn is_credential(name: &str) -> bool {
         || words.any(|word| CREDENTIAL_WORDS.into_iter().any(|known| known.eq_ignore_ascii_case(word)))
 }
 
-/// Replaces all values in an object that can be credentials by [`HIDDEN`]: values that are sent or
-/// compared, literals in expressions, and parts of URLs.
-pub fn hide(kind: Kind, spec: &mut Value) {
-    for_each_string(&mut vec![kind.plural()], false, spec, &mut |_, text, shown| *text = shown);
+/// Replaces all texts in an object that can be credentials by [`HIDDEN`], as a whole or in parts.
+/// `config` has the types of the policies that a group overrides.
+pub fn hide(kind: Kind, spec: &mut Value, config: &Config, catalog: &dyn PolicyCatalog) {
+    let unknown = ObjectSchema::default();
+    let type_schema = |name: Option<&str>| name.and_then(|name| catalog.schema(name)).unwrap_or(&unknown);
+    let schema =
+        if kind == Kind::Policy { type_schema(spec["type"].as_str()) } else { schema::for_kind(kind) };
+    let object = schema.root(spec);
+    for (name, value) in spec.as_object_mut().into_iter().flatten() {
+        match (kind, name.as_str()) {
+            (Kind::Policy, "type") => {}
+            (Kind::Group, "policies") => {
+                for (policy, fields) in value.as_object_mut().into_iter().flatten() {
+                    let policy_type =
+                        config.policies.get(policy.as_str()).map(|entry| entry.spec.kind.as_str());
+                    redact(&type_schema(policy_type).root(fields), fields);
+                }
+            }
+            _ => redact(&object.member(name, value), value),
+        }
+    }
 }
 
-/// True if the name or format of a redacted value clearly indicates a credential.
-pub(crate) fn has_evident_credential(kind: Kind, mut spec: Value) -> bool {
-    let mut is_found = false;
-    for_each_string(&mut vec![kind.plural()], false, &mut spec, &mut |path, text, shown| {
-        is_found |= *text != shown
-            && (path.iter().any(|name| is_credential(name))
-                || is_credential(text)
-                || text.contains("://")
-                || text.to_ascii_lowercase().starts_with("basic "));
-    });
-    is_found
-}
-
-/// Calls `visit` with the path, the value and the redacted value of each string. Paths contain
-/// field names but no list indexes. `is_item` is true for a list element.
-fn for_each_string<'v>(
-    path: &mut Vec<&'v str>,
-    is_item: bool,
-    value: &'v mut Value,
-    visit: &mut impl FnMut(&[&str], &mut String, String),
-) {
+fn redact(field: &FieldSchema<'_>, value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            for (name, value) in fields {
-                path.push(name);
-                for_each_string(path, false, value, visit);
-                path.pop();
-            }
+            fields.iter_mut().for_each(|(name, value)| redact(&field.member(name, value), value));
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| for_each_string(path, true, item, visit)),
-        Value::String(text) => {
-            let shown = redact(path, is_item, text);
-            visit(path, text, shown);
+        Value::Array(items) => {
+            items.iter_mut().enumerate().for_each(|(index, item)| redact(&field.item(index, item), item));
+        }
+        Value::String(text) if !text.is_empty() => {
+            *text = match field.text_kind() {
+                // A PEM file can have a key next to its certificates.
+                _ if text.contains("PRIVATE KEY-----") => HIDDEN.to_owned(),
+                TextKind::Plain => hide_in_urls(text),
+                TextKind::Regex => return,
+                TextKind::Url => literals::hide_in_request_url(text),
+                TextKind::Path => hide_in_path(text),
+                TextKind::Expression => hide_in_expression(text),
+                TextKind::Template => hide_in_template(text),
+                TextKind::Credential => HIDDEN.to_owned(),
+            };
         }
         _ => {}
     }
 }
 
-/// Returns a field's value as viewers see it. The first matching pattern wins, so fields with
-/// user-chosen keys come first.
-fn redact(path: &[&str], is_item: bool, text: &str) -> String {
-    let hide_all: fn(&str) -> String = |_| HIDDEN.to_owned();
-    let hide: fn(&str) -> String = match path {
-        _ if text.is_empty() => str::to_owned,
-        // A PEM file can have a key next to its certificates.
-        _ if text.contains("PRIVATE KEY-----") => hide_all,
-        ["routes", "compose", "steps", _, field @ ..] => match field {
-            ["default", ..] => hide_all,
-            ["headers" | "query", _] => hide_in_template,
-            ["body" | "when"] | ["each", "in"] => hide_in_expression,
-            ["path"] => hide_in_path,
-            _ => str::to_owned,
-        },
-        // Lists contain names, for example of headers to remove.
-        _ if is_item => hide_in_urls,
-        ["policies", "keys", "set", .., "kty" | "kid" | "alg" | "crv" | "use"]
-        | ["routes", "match", "path", _]
-        | ["policies", "origins", "regex"] => str::to_owned,
-        ["routes" | "consumers", "labels", _] | [.., "edit", "rename", _] => hide_in_urls,
-        [.., "edit", "set", _] => hide_in_expression,
-        [.., "headers" | "query", _, "exact" | "regex"]
-        | ["policies", "keys", "set", ..]
-        | ["routes", "respond", ..]
-        | ["sinks", "path"]
-        | ["sinks" | "upstreams", "headers", _]
-        | [.., "refusal", "headers", _]
-        | [.., "refusal", "body"]
-        | [.., "parameters", _] => hide_all,
-        [.., "headers" | "query", "set" | "add", _] | [.., "headers", _] => hide_in_template,
-        [.., "when" | "body" | "status" | "expression" | "always" | "access_log"]
-        | [.., "expression", "value"]
-        | [.., "response_body", "reserve" | "value"]
-        | ["policies", "consumer" | "groups"] => hide_in_expression,
-        [.., "path"] | [.., "path", _] => hide_in_path,
-        [.., "url"] => literals::hide_in_request_url,
-        _ => hide_in_urls,
-    };
-    hide(text)
+/// True if the name or format of a hidden text clearly indicates a credential. `shown` is `value`
+/// after [`hide`]. `is_named` is true if a name in the path of `value` indicates a credential.
+pub(crate) fn has_evident_credential(value: &Value, shown: &Value, is_named: bool) -> bool {
+    match value {
+        Value::Object(fields) => fields.iter().any(|(name, field)| {
+            has_evident_credential(field, &shown[name], is_named || is_credential(name))
+        }),
+        Value::Array(items) => {
+            items.iter().enumerate().any(|(at, item)| has_evident_credential(item, &shown[at], is_named))
+        }
+        Value::String(text) if value != shown => {
+            is_named
+                || is_credential(text)
+                || text.contains("://")
+                || text.to_ascii_lowercase().starts_with("basic ")
+        }
+        _ => false,
+    }
 }
 
 /// Returns a violation for each value in `spec` that contains [`HIDDEN`]. `path` is the path of
@@ -155,6 +141,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::policy::NoPolicyTypes;
+
+    fn shown(kind: Kind, mut spec: Value) -> Value {
+        hide(kind, &mut spec, &Config::default(), &NoPolicyTypes);
+        spec
+    }
 
     #[test]
     fn names_of_credentials_are_recognised() {
@@ -184,38 +176,38 @@ mod tests {
             }}},
             "respond": {"status": 200, "headers": {"a": "%"}, "body": "%"},
         });
-        let policy = json!({
-            "type": "any",
-            "request": {"when": "a == '%'", "edit": {"set": {"path": "'%'"}, "rename": {"body": "a"}}},
-            "client": {"id": "a", "secret": "name"},
-            "url": "https://%@a.example/b?%",
-            "keys": {"set": {"keys": [{"kty": "EC", "d": "%"}]}},
-        });
         let sink = json!({"headers": {"a": "%", "b": {"secret": "name"}}, "logs": {"headers": ["a"]}});
         let upstream = json!({"headers": {"a": "{hush}", "b": {"secret": "name", "prefix": "Bearer "}}});
-        let mut shown = upstream.clone();
-        hide(Kind::Upstream, &mut shown);
-        assert_eq!(shown, json!({"headers": {"a": HIDDEN, "b": upstream["headers"]["b"]}}));
-        for (kind, spec) in [(Kind::Route, route), (Kind::Policy, policy), (Kind::Sink, sink)] {
+        assert_eq!(
+            shown(Kind::Upstream, upstream.clone()),
+            json!({"headers": {"a": HIDDEN, "b": upstream["headers"]["b"]}})
+        );
+        for (kind, spec) in [(Kind::Route, route), (Kind::Sink, sink)] {
             let with = |text| serde_json::from_str::<Value>(&spec.to_string().replace('%', text)).unwrap();
-            let mut shown = with("hush");
-            hide(kind, &mut shown);
-            assert_eq!(shown, with(HIDDEN));
+            assert_eq!(shown(kind, with("hush")), with(HIDDEN));
         }
     }
 
     #[test]
     fn a_token_in_the_path_of_a_url_is_hidden() {
-        let url = |token: &str| format!("https://keycloak-prod-7:8443/keys/{token}/jwks");
-        let mut policy = json!({"keys": {"url": url("x7Kq2hushhushhush")}});
-        hide(Kind::Policy, &mut policy);
-        assert_eq!(policy["keys"]["url"], url(HIDDEN));
+        let url = |token: &str| format!("https://dns-prod-7:8443/hook/{token}/a");
+        let with = |token: &str| json!({"acme": {"dns": {"webhook": url(token)}}});
+        assert_eq!(shown(Kind::Certificate, with("x7Kq2hushhushhush")), with(HIDDEN));
+    }
+
+    #[test]
+    fn texts_that_no_schema_declares_are_hidden() {
+        let policy = |text: &str| json!({"type": "unknown", "host": text, "list": [text], "port": 80});
+        assert_eq!(shown(Kind::Policy, policy("hush")), policy(HIDDEN));
+        let route = |text: &str| json!({"hosts": ["a"], "match": [{"scheme": "http", "newer": text}]});
+        assert_eq!(shown(Kind::Route, route("hush")), route(HIDDEN));
     }
 
     #[test]
     fn not_every_hidden_value_is_an_evident_credential() {
         let has = |name: &str, value: &str| {
-            has_evident_credential(Kind::Route, json!({"request": {"headers": {"set": {name: value}}}}))
+            let route = json!({"request": {"headers": {"set": {name: value}}}});
+            has_evident_credential(&route, &shown(Kind::Route, route.clone()), false)
         };
         assert!(has("x-api-key", "a") && has("x-a", "Bearer a") && has("x-a", "Basic a"));
         assert!(!has("x-team", "blue") && !has("authorization", "{caller.subject}"));

@@ -22,11 +22,11 @@ pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{
     Certificate, Change, Config, Consumer, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Op,
     Policy, Requirement, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream, Violation, credential,
-    kind::DOCUMENT_KINDS, removed, violation::VIOLATIONS_MAX,
+    kind::{DOCUMENT_KINDS, DOCUMENT_VERSION},
+    removed,
+    violation::VIOLATIONS_MAX,
 };
 
-/// The version of the document format.
-pub(crate) const VERSION: u64 = 1;
 /// The maximum size of a document in bytes. It is enough for about 200,000 routes.
 pub const DOCUMENT_BYTES_MAX: usize = 64 << 20;
 
@@ -147,7 +147,7 @@ impl Document {
         let mut violations = Vec::new();
         let mut document = Self::default();
         match top.get("version") {
-            Some(version) if version.as_u64() == Some(VERSION) => {}
+            Some(version) if version.as_u64() == Some(DOCUMENT_VERSION) => {}
             Some(other) => violations
                 .push(violation("version", format!("is {other}, but this binary only supports version 1"))),
             None => violations.push(violation("version", "is missing: write version: 1")),
@@ -203,7 +203,7 @@ impl Document {
     /// Exports the configuration as a document that [`Document::read`] accepts. Only
     /// the kinds of objects that people write in documents are included.
     pub fn export(config: &Config) -> Value {
-        let mut top = Map::from_iter([("version".to_owned(), Value::from(VERSION))]);
+        let mut top = Map::from_iter([("version".to_owned(), Value::from(DOCUMENT_VERSION))]);
         for kind in DOCUMENT_KINDS {
             let objects = config.names(kind).into_iter().filter_map(|name| {
                 let stored = config.get(kind, &name)?;

@@ -81,7 +81,7 @@ impl Text {
 }
 
 inline_schema!(Text, "Duration", {
-    "type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"],
+    "type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"], "x-text": "plain",
 });
 
 /// A duration that may be missing, for `#[serde(default, with = "model::duration::OptionalText")]`.
@@ -104,7 +104,7 @@ impl OptionalText {
 }
 
 inline_schema!(OptionalText, "Duration", {
-    "type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"],
+    "type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"], "x-text": "plain",
 });
 
 #[cfg(test)]

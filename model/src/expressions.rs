@@ -1,11 +1,11 @@
-//! Finds the references of `secret('NAME')`, without compiling the expressions.
+//! Finds the references of `secret('NAME')` in expressions and templates, without compiling them.
 //!
-//! The search misses no reference, because the compiler accepts only this spelling. It also finds a
-//! call in a text that is not an expression.
+//! The search misses no reference, because the compiler accepts only this spelling. A second lexer
+//! could miss one, and a missed reference would escape the rules for trials and freezes.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use crate::{Kind, Name, policy::Reference};
+use crate::{Kind, Name, ObjectSchema, object_schema::TextKind, policy::Reference};
 
 /// Returns the references of `secret('NAME')` in an expression or template. The compiler accepts no
 /// other spelling, except for double quotes.
@@ -22,46 +22,41 @@ pub(crate) fn secrets_in_text(field: &str, text: &str) -> Vec<Reference> {
     references
 }
 
-/// Returns the references of `secret('NAME')` in the fields of a policy, at any depth.
-pub fn secret_references(fields: &Map<String, Value>) -> Vec<Reference> {
+/// Returns the references of `secret('NAME')` in the fields that the schema marks as expressions or
+/// templates.
+pub fn secret_references(schema: &ObjectSchema, object: &Value) -> Vec<Reference> {
     let mut references = Vec::new();
-    for (name, value) in fields {
-        let found = secrets_in_value(value).into_iter();
-        references.extend(found.map(|one| Reference { field: format!("{name}{}", one.field), ..one }));
-    }
-    references
-}
-
-/// Returns references whose fields continue the path of the value.
-fn secrets_in_value(value: &Value) -> Vec<Reference> {
-    let within = |path: &str, one: Reference| Reference { field: format!("{path}{}", one.field), ..one };
-    match value {
-        Value::String(text) => secrets_in_text("", text),
-        Value::Object(fields) => secret_references(fields).into_iter().map(|one| within(".", one)).collect(),
-        Value::Array(values) => {
-            let mut references = Vec::new();
-            for (at, value) in values.iter().enumerate() {
-                references
-                    .extend(secrets_in_value(value).into_iter().map(|one| within(&format!("[{at}]"), one)));
-            }
-            references
+    schema.root(object).walk(&mut String::new(), object, &mut |path, field, value| {
+        if let (Value::String(text), TextKind::Expression | TextKind::Template) = (value, field.text_kind()) {
+            references.extend(secrets_in_text(path, text));
         }
-        _ => Vec::new(),
-    }
+    });
+    references
 }
 
 #[cfg(test)]
 mod tests {
+    use schemars::json_schema;
     use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn secrets_are_found_with_the_path_of_their_field() {
-        let when = r#"secureEquals(secret("a"), hmac.sha1(secret('b'), 'c'))"#;
-        let policy = json!({"allow": [{}, {"when": when}], "text": "no secret('d')"});
-        let found = secret_references(policy.as_object().unwrap());
+    fn secrets_are_found_in_marked_fields_with_their_paths() {
+        let schema = ObjectSchema::new(|_| {
+            json_schema!({"properties": {
+                "allow": {"items": {"properties": {"when": {"x-text": "expression"}}}},
+                "headers": {"x-text": "template"},
+            }})
+        });
+        let when = r#"a.`'` || secureEquals(secret("a"), hmac.sha1(secret('b'), 'c'))"#;
+        let policy = json!({
+            "allow": [{}, {"when": when}],
+            "headers": {"x": "it's {hmac.sha1(secret('d'), '}')}", "y": "no secret('e')"},
+            "text": "hmac.sha1(secret('f'), 'g')",
+        });
+        let found = secret_references(&schema, &policy);
         let found: Vec<_> = found.iter().map(|one| (one.field.as_str(), one.name.as_str())).collect();
-        assert_eq!(found, [("allow[1].when", "a"), ("allow[1].when", "b")]);
+        assert_eq!(found, [("allow[1].when", "a"), ("allow[1].when", "b"), ("headers.x", "d")]);
     }
 }

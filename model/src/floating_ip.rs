@@ -13,6 +13,7 @@ pub const FLOATING_IPS_MAX: usize = 64;
 pub struct FloatingIp {
     /// An unused IPv4 or IPv6 address in a subnet of the nodes, without a prefix length.
     #[serde(deserialize_with = "read_ip")]
+    #[schemars(extend("x-text" = "plain"))]
     pub ip: IpAddr,
 }
 

@@ -99,6 +99,7 @@ inline_schema!(Name, "Name", {
     "type": "string",
     "pattern": "^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$",
     "maxLength": NAME_BYTES_MAX,
+    "x-text": "plain",
 });
 
 impl<'de> Deserialize<'de> for Name {

@@ -26,11 +26,11 @@ pub struct Key {
     #[serde(default, skip_serializing_if = "is_default")]
     pub pepper: u32,
     /// The last four characters of the credential, to help people to tell keys apart.
-    #[schemars(with = "String")]
+    #[schemars(with = "String", extend("x-text" = "plain"))]
     pub hint: CompactString,
     /// A label that the operator has chosen.
     #[serde(default, skip_serializing_if = "CompactString::is_empty")]
-    #[schemars(with = "String")]
+    #[schemars(with = "String", extend("x-text" = "plain"))]
     pub label: CompactString,
     /// When the key was issued, in seconds since the Unix epoch.
     pub issued_at_s: u64,

@@ -8,6 +8,8 @@ use crate::file_set;
 
 /// The maximum size of an object in bytes of canonical JSON.
 pub const OBJECT_BYTES_MAX: usize = 64 << 10;
+/// The version of the document format.
+pub(crate) const DOCUMENT_VERSION: u64 = 1;
 /// The kinds of objects in a document. The others contain secrets or are generated, so they have
 /// their own commands.
 pub(crate) const DOCUMENT_KINDS: [Kind; 9] = [

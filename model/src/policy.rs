@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{Kind, Name, rotating_key::KeyAlgorithm};
+use crate::{Kind, Name, ObjectSchema, rotating_key::KeyAlgorithm};
 
 /// The maximum number of policies of a route, or of a step of a composition.
 pub(crate) const POLICIES_MAX: usize = 32;
@@ -49,6 +49,11 @@ pub trait PolicyCatalog {
 
     /// Returns which credentials the policy accepts and issues.
     fn credentials(&self, name: &Name, policy: &Policy) -> Option<CredentialUse>;
+
+    /// Returns the schema of the type with this name.
+    fn schema(&self, _policy_type: &str) -> Option<&ObjectSchema> {
+        None
+    }
 }
 
 /// An empty catalog, for binaries without a data plane.

@@ -26,11 +26,11 @@ pub struct Requirement {
     /// The requests that need the policies, as `HOST` or `HOST/PREFIX`: `*.corp.example`,
     /// `api.example/admin`. By default, all requests need them.
     #[serde(default, rename = "for", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)))]
+    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)), extend("x-text" = "plain"))]
     pub shares: Vec<String>,
     /// The requests that are exempt, as `HOST` or `HOST/PREFIX`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)))]
+    #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)), extend("x-text" = "plain"))]
     pub except: Vec<String>,
 }
 

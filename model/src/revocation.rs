@@ -19,7 +19,7 @@ pub const DEFAULT_DURATION_S: u64 = 30 * 86_400;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Revocation {
     /// The issuer of the tokens (`iss`).
-    #[schemars(length(min = 1, max = CLAIM_BYTES_MAX))]
+    #[schemars(length(min = 1, max = CLAIM_BYTES_MAX), extend("x-text" = "plain"))]
     pub issuer: String,
     /// Which tokens of the issuer are refused.
     pub tokens: RevokedTokens,
@@ -36,13 +36,13 @@ pub enum RevokedTokens {
     /// All tokens of the issuer.
     All,
     /// The token with this id (`jti`).
-    Token(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX))] String),
+    Token(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX), extend("x-text" = "plain"))] String),
     /// All tokens of this session (`sid`).
-    Session(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX))] String),
+    Session(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX), extend("x-text" = "plain"))] String),
     /// All tokens of this person or machine (`sub`).
-    Subject(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX))] String),
+    Subject(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX), extend("x-text" = "plain"))] String),
     /// All tokens that this client obtained (`client_id` or `azp`).
-    Client(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX))] String),
+    Client(#[schemars(length(min = 1, max = CLAIM_BYTES_MAX), extend("x-text" = "plain"))] String),
 }
 
 impl Revocation {

@@ -126,12 +126,12 @@ pub struct Route {
 /// The labels of a route or consumer, by their names.
 pub type Labels = BTreeMap<Name, Box<str>>;
 
-/// Adds the limits of [`Labels`] to their schema.
+/// Adds the limits and the mark of [`Labels`] to their schema.
 pub(crate) fn declare_labels(schema: &mut Schema) {
     schema.insert("maxProperties".to_owned(), 16.into());
     let patterns = schema.get_mut("patternProperties").and_then(Value::as_object_mut);
     for (_, value) in patterns.into_iter().flatten() {
-        *value = json!({"type": "string", "minLength": 1, "maxLength": 253});
+        *value = json!({"type": "string", "minLength": 1, "maxLength": 253, "x-text": "plain"});
     }
 }
 
@@ -154,7 +154,7 @@ pub enum AccessLog {
     Switch(bool),
     /// The requests for which this expression is true. It can use the fields of a log line, such as
     /// `status`.
-    When(Box<str>),
+    When(#[schemars(extend("x-text" = "expression"))] Box<str>),
 }
 
 /// Conditions for a request, all of which must hold.
@@ -176,7 +176,7 @@ pub struct Match {
     pub port: Option<u16>,
     /// The methods, of which the request must have one. By default, all match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = PREDICATES_MAX), inner(pattern(pattern::METHOD)))]
+    #[schemars(length(max = PREDICATES_MAX), inner(pattern(pattern::METHOD)), extend("x-text" = "plain"))]
     pub methods: Vec<String>,
     /// Headers by name (in any case), with a condition for their value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -252,15 +252,15 @@ impl Listener {
 #[serde(rename_all = "snake_case", expecting = "a path, as {prefix: /orders}")]
 pub enum PathMatch {
     /// Exactly this path.
-    Exact(#[schemars(pattern("^/"))] String),
+    Exact(#[schemars(pattern("^/"), extend("x-text" = "plain"))] String),
     /// A path that begins with these segments: `/a` takes `/a` and `/a/b`, but not `/ab`. A
     /// trailing `/` makes no difference.
-    Prefix(#[schemars(pattern("^/"))] String),
+    Prefix(#[schemars(pattern("^/"), extend("x-text" = "plain"))] String),
     /// A regular expression that matches the whole path (crate `regex`: linear time).
-    Regex(String),
+    Regex(#[schemars(extend("x-text" = "regex"))] String),
     /// A path in which `{name}` stands for any one segment, and `{name...}` at the end for the
     /// rest.
-    Template(#[schemars(pattern("^/"))] String),
+    Template(#[schemars(pattern("^/"), extend("x-text" = "plain"))] String),
 }
 
 /// A condition for the value of a header or query parameter.
@@ -288,6 +288,7 @@ pub struct SplitUpstream {
     /// upstreams whose condition is true share the request. If there are none, the upstreams without
     /// a condition do, or else the client gets 404.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "expression"))]
     pub when: Option<Box<str>>,
     /// Changes to the requests for this upstream, after the changes of the route. A path or host
     /// replaces the route's.

@@ -4,16 +4,15 @@
 //! stricter than the parser in one point: a field without a value (`tls:`) is an error, because it
 //! is probably unfinished.
 //!
-//! A schema is the only declaration of the limits of a field, and [`ObjectSchema`] enforces them.
-//! `x-minimum` and `x-maximum` are the range of a duration or size, such as `"1h"` or `"16MiB"`.
+//! A schema is the only declaration of the limits of a field, and of the kind of its text.
+//! [`ObjectSchema`] reads both.
 //!
 //! `defaultSnippets` has examples, which editors and the console offer for a new object.
 
-mod limits;
 mod marks;
-mod object;
 mod tidy;
-mod walk;
+
+use std::sync::OnceLock;
 
 use schemars::{
     JsonSchema, Schema, SchemaGenerator,
@@ -23,10 +22,11 @@ use schemars::{
 };
 use serde_json::{Map, Value, json};
 
-pub use self::{marks::Marks, object::ObjectSchema};
+pub use self::marks::Marks;
 use crate::{
-    Certificate, Consumer, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Requirement, Revocation,
-    RotatingKey, Route, Sink, TcpRoute, Upstream, document, kind::DOCUMENT_KINDS,
+    Certificate, Consumer, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, ObjectSchema,
+    Requirement, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
+    kind::{DOCUMENT_KINDS, DOCUMENT_VERSION},
 };
 
 /// The location of named schemas in an OpenAPI document.
@@ -89,6 +89,12 @@ pub fn component(kind: Kind) -> &'static str {
     }
 }
 
+/// Returns the schema of a kind. For policies, it lacks the fields of their types.
+pub(crate) fn for_kind(kind: Kind) -> &'static ObjectSchema {
+    static SCHEMAS: [OnceLock<ObjectSchema>; Kind::ALL.len()] = [const { OnceLock::new() }; _];
+    SCHEMAS[kind as usize].get_or_init(|| ObjectSchema::new(|generator| object(kind, generator, &[])))
+}
+
 fn generator(definitions_path: &'static str) -> SchemaGenerator {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = definitions_path.into());
@@ -138,8 +144,7 @@ fn description(kind: Kind) -> &'static str {
 }
 
 fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Map<String, Value> {
-    let version =
-        json!({"const": document::VERSION, "description": "The version of this document's format."});
+    let version = json!({"const": DOCUMENT_VERSION, "description": "The version of this document's format."});
     let mut fields = Map::from_iter([("version".to_owned(), version)]);
     for kind in DOCUMENT_KINDS {
         let mut value = object(kind, generator, policies).to_value();

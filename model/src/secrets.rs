@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::uses::{SecretUse, forwarded, uses};
-use crate::{Config, Kind, Name, cluster::Cluster, credential};
+use crate::{Config, Kind, Name, PolicyCatalog, cluster::Cluster, credential};
 
 /// The name under which lists of secrets show the keys of ACME accounts.
 pub const ACME_ACCOUNTS: &str = "keys of ACME accounts";
@@ -49,7 +49,12 @@ impl fmt::Display for StoredSecrets {
 /// Lists all secrets by kind, with at most `names_max` names for each kind. Names contain only
 /// printable ASCII characters. Kinds without secrets are omitted. This parses all routes, so it
 /// can take a second.
-pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredSecrets> {
+pub fn list(
+    config: &Config,
+    cluster: &Cluster,
+    catalog: &dyn PolicyCatalog,
+    names_max: usize,
+) -> Vec<StoredSecrets> {
     // All fields are listed here, so that the compiler reminds us to consider a new one.
     let Cluster {
         founding,
@@ -104,7 +109,8 @@ pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredS
             | Kind::Route
             | Kind::TcpRoute
             | Kind::Sink => {
-                let names = config.names_after(kind, "").filter(|name| has_credential(config, kind, name));
+                let names =
+                    config.names_after(kind, "").filter(|name| has_credential(config, catalog, kind, name));
                 with_credentials.extend(names.map(|name| format!("{kind} {name}")));
             }
             // There is no wildcard, so that the compiler reminds us to consider a new kind.
@@ -127,14 +133,23 @@ pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredS
 }
 
 /// True if this object has a value whose name or format indicates a credential.
-fn has_credential(config: &Config, kind: Kind, name: &Name) -> bool {
+fn has_credential(config: &Config, catalog: &dyn PolicyCatalog, kind: Kind, name: &Name) -> bool {
     let spec = config.get(kind, name).and_then(|stored| serde_json::from_slice::<Value>(&stored.doc).ok());
-    spec.is_some_and(|spec| credential::has_evident_credential(kind, spec))
+    spec.is_some_and(|spec| {
+        let mut shown = spec.clone();
+        credential::hide(kind, &mut shown, config, catalog);
+        credential::has_evident_credential(&spec, &shown, false)
+    })
 }
 
 /// Like [`list`], but only returns secrets that the cluster cannot replace automatically.
-pub fn list_manual(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredSecrets> {
-    let mut list = list(config, cluster, names_max);
+pub fn list_manual(
+    config: &Config,
+    cluster: &Cluster,
+    catalog: &dyn PolicyCatalog,
+    names_max: usize,
+) -> Vec<StoredSecrets> {
+    let mut list = list(config, cluster, catalog, names_max);
     list.retain(|secrets| [CERTIFICATES, SECRETS, CREDENTIALS, ADMIN_TOKENS].contains(&&secrets.kind[..]));
     list
 }
@@ -148,6 +163,7 @@ mod tests {
         Revision,
         cluster::{Founding, GossipKey, JoinToken, Secret},
         config::StoredObject,
+        policy::NoPolicyTypes,
     };
 
     #[test]
@@ -185,7 +201,8 @@ mod tests {
             };
             cluster.join_tokens.insert(id.to_owned(), token);
         }
-        let lines: Vec<String> = list(&config, &cluster, 2).iter().map(ToString::to_string).collect();
+        let lines: Vec<String> =
+            list(&config, &cluster, &NoPolicyTypes, 2).iter().map(ToString::to_string).collect();
         assert_eq!(
             lines,
             [
@@ -199,6 +216,6 @@ mod tests {
                 "join tokens, as digests: 3 (a, b\\u{1b}, and 1 more)",
             ]
         );
-        assert_eq!(list(&Config::default(), &Cluster::default(), 2), []);
+        assert_eq!(list(&Config::default(), &Cluster::default(), &NoPolicyTypes, 2), []);
     }
 }

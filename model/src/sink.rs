@@ -53,6 +53,7 @@ pub struct Sink {
     pub format: Option<WebhookFormat>,
     /// The problems that a webhook does not get, such as `FewFiles`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-text" = "plain"))]
     pub ignore: Vec<String>,
 }
 
@@ -95,6 +96,7 @@ pub struct SinkTraces {
     /// An expression for other requests to send, without the spans of their targets. It can use the
     /// fields of a log line, such as `status`.
     #[serde(default = "always_default")]
+    #[schemars(extend("x-text" = "expression"))]
     pub always: String,
 }
 
@@ -104,14 +106,16 @@ pub struct SinkLogs {
     /// Only requests for which this expression is true. It can use the fields of a log line, such as
     /// `status`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "expression"))]
     pub when: Option<String>,
     /// Request headers to add to each line, such as `user-agent`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     // With these limits, a line fits into a syslog message.
-    #[schemars(length(max = 16), inner(length(max = 64)))]
+    #[schemars(length(max = 16), inner(length(max = 64)), extend("x-text" = "plain"))]
     pub headers: Vec<String>,
     /// Fields to leave out of each line, such as `client`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-text" = "plain"))]
     pub omit: Vec<String>,
 }
 

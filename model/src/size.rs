@@ -72,6 +72,7 @@ inline_schema!(Text, "Size", {
     "pattern": "^[0-9]+(B|KiB|MiB|GiB)?$",
     "minimum": 0,
     "examples": ["64KiB", "1MiB"],
+    "x-text": "plain",
 });
 
 #[cfg(test)]

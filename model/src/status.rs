@@ -61,6 +61,7 @@ inline_schema!(StatusPattern, "StatusPattern", {
     "minimum": 200,
     "maximum": 599,
     "examples": [200, "2xx"],
+    "x-text": "plain",
 });
 
 #[cfg(test)]

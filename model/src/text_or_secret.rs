@@ -25,6 +25,7 @@ pub struct SecretText {
     pub secret: Name,
     /// A text before the value, such as `"Bearer "`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(extend("x-text" = "path"))]
     pub prefix: String,
 }
 

@@ -175,7 +175,7 @@ pub struct Target {
     /// `host:port` with an IPv4 address, an IPv6 address in brackets, or a DNS name. Requests to a
     /// DNS name are distributed over all of its addresses. Or the name of a service, for example
     /// `_http._tcp.orders`: its SRV records define hosts, ports, priorities and weights (RFC 2782).
-    #[schemars(pattern(pattern::ADDRESS), example = "10.0.1.11:8080")]
+    #[schemars(pattern(pattern::ADDRESS), example = "10.0.1.11:8080", extend("x-text" = "plain"))]
     pub address: String,
     /// The target's weight compared with the others, from 0 (no requests) to 65,535. For a DNS
     /// name, each address has this weight.
@@ -188,7 +188,7 @@ pub struct Target {
     pub priority: u16,
     /// The zone of the target. A node prefers targets in its own zone (setting `zone`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 63))]
+    #[schemars(length(min = 1, max = 63), extend("x-text" = "plain"))]
     pub zone: Option<String>,
 }
 

@@ -140,10 +140,10 @@ pub fn main(catalog: Catalog) -> ExitCode {
                 () = os::shutdown_signal() => Ok(()),
             }
         }),
-        Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None)),
-        Command::Restore { source, key, config, given, .. } => {
-            with_settings(given, config, |settings| finish(restore::run(source, key, Some(settings))))
-        }
+        Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None, catalog)),
+        Command::Restore { source, key, config, given, .. } => with_settings(given, config, |settings| {
+            finish(restore::run(source, key, Some(settings), catalog))
+        }),
         Command::Manual { folder } => finish(async move { Ok(clap_mangen::generate_to(command(), folder)?) }),
         Command::Describe { data } => finish(describe::run(data, catalog)),
         Command::Demo { dir } => finish(demo::run(dir)),

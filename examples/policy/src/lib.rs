@@ -35,6 +35,7 @@ pub struct Spec {
     /// The name of the secret that the sender signs with.
     secret: Name,
     /// The header with the signature. By default, `X-Hub-Signature-256`.
+    #[schemars(extend("x-text" = "plain"))]
     header: Option<String>,
 }
 

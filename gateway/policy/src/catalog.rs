@@ -18,9 +18,9 @@ use gateway_core::{
     support::violations::Violations,
 };
 use model::{
-    Config, Kind, Name, PolicyCatalog,
+    Config, Kind, Name, ObjectSchema, PolicyCatalog,
     policy::{CredentialUse, Reference},
-    schema::{self, ObjectSchema},
+    schema,
 };
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value};
@@ -199,8 +199,11 @@ impl Catalog {
 
 impl PolicyCatalog for Catalog {
     fn references(&self, policy: &model::Policy) -> Option<Vec<Reference>> {
-        let mut references = (self.get(&policy.kind)?.references)(policy)?;
-        for reference in model::expressions::secret_references(&policy.body) {
+        let kind = self.get(&policy.kind)?;
+        let mut references = (kind.references)(policy)?;
+        for reference in
+            model::expressions::secret_references(kind.object_schema(), &policy.body.clone().into())
+        {
             if !references.contains(&reference) {
                 references.push(reference);
             }
@@ -210,5 +213,9 @@ impl PolicyCatalog for Catalog {
 
     fn credentials(&self, name: &Name, policy: &model::Policy) -> Option<CredentialUse> {
         (self.get(&policy.kind)?.credentials)(name, policy)
+    }
+
+    fn schema(&self, policy_type: &str) -> Option<&ObjectSchema> {
+        self.get(policy_type).map(Registration::object_schema)
     }
 }

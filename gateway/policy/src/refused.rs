@@ -27,12 +27,13 @@ pub struct RefusalSpec {
     status: Option<u16>,
     /// The detail in the problem document.
     #[serde(default)]
-    #[schemars(length(max = 16_384))]
+    #[schemars(length(max = 16_384), extend("x-text" = "plain"))]
     detail: String,
     /// A body instead of the problem document.
     #[schemars(length(max = 16_384))]
     body: Option<String>,
     /// The `Content-Type` of `body`. By default, plain text.
+    #[schemars(extend("x-text" = "plain"))]
     content_type: Option<String>,
     /// Additional headers.
     #[serde(default)]

@@ -21,6 +21,7 @@ pub struct RequestChanges {
     pub path: Option<PathRewrite>,
     /// The Host header for the upstream. By default, it gets the client's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub host: Option<String>,
 }
 
@@ -73,12 +74,15 @@ impl Blank for ResponseChanges {
 pub struct HeaderChanges {
     /// Headers to remove.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-text" = "plain"))]
     pub remove: Vec<String>,
     /// Headers to set. Other values of the same header are replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-text" = "template"))]
     pub set: BTreeMap<String, TextOrSecret>,
     /// Headers to add. Other values of the same header stay.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-text" = "template"))]
     pub add: BTreeMap<String, TextOrSecret>,
 }
 
@@ -98,12 +102,15 @@ impl HeaderChanges {
 pub struct ResponseHeaderChanges {
     /// Headers to remove.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-text" = "plain"))]
     pub remove: Vec<String>,
     /// Headers to set. Other values of the same header are replaced.
     #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-text" = "template"))]
     pub set: BTreeMap<String, String>,
     /// Headers to add. Other values of the same header stay.
     #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-text" = "template"))]
     pub add: BTreeMap<String, String>,
 }
 
@@ -113,12 +120,15 @@ pub struct ResponseHeaderChanges {
 pub struct QueryChanges {
     /// Parameters to remove.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-text" = "plain"))]
     pub remove: Vec<String>,
     /// Parameters to set, instead of other values. A list repeats the parameter.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-text" = "template"))]
     pub set: BTreeMap<String, TextOrSecret>,
     /// Parameters to add. Other values stay.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-text" = "template"))]
     pub add: BTreeMap<String, TextOrSecret>,
 }
 
@@ -138,7 +148,7 @@ impl QueryChanges {
 pub enum PathRewrite {
     /// This path. It may contain expressions, such as `/users/{request.params.id}`, and a query, to
     /// which the client's query is added.
-    Full(#[schemars(pattern("^/"))] String),
+    Full(#[schemars(pattern("^/"), extend("x-text" = "path"))] String),
     /// Replace the matched prefix by this one. Every match of the route must have a prefix.
-    Prefix(#[schemars(pattern("^/"))] String),
+    Prefix(#[schemars(pattern("^/"), extend("x-text" = "path"))] String),
 }

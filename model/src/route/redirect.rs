@@ -19,6 +19,7 @@ pub struct Redirect {
     pub scheme: Option<String>,
     /// Name of the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub host: Option<String>,
     /// Port.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,18 +2,23 @@
 
 use serde_json::{Map, Value};
 
-use super::{
-    PolicyType, component, components,
-    walk::{FieldSchema, entries, items, target},
+use super::{PolicyType, component, components};
+use crate::{
+    Kind, Op,
+    feature::FeatureLevel,
+    object_schema::walk::{FieldSchema, entries, items, target},
 };
-use crate::{Kind, Op, feature::FeatureLevel};
 
 /// The keyword that gives a part of a schema its feature level.
 pub(super) const MARK: &str = "x-level";
 
-/// The named schemas that contain a mark, or lead to one by references.
+/// The named schemas, to find the marks in them.
 #[derive(Debug)]
-pub struct Marks(Map<String, Value>);
+pub struct Marks {
+    all: Map<String, Value>,
+    /// The schemas that contain a mark, or lead to one by references.
+    marked: Map<String, Value>,
+}
 
 impl Marks {
     /// Generates the schemas of all kinds and of these types of policies. This is slow, so keep the
@@ -23,11 +28,11 @@ impl Marks {
     }
 
     fn from_schemas(mut rest: Map<String, Value>) -> Self {
-        let mut marks = Self(Map::new());
+        let mut marks = Self { all: rest.clone(), marked: Map::new() };
         while let Some(name) =
             rest.iter().find(|(_, schema)| marks.leads_to_mark(schema)).map(|(name, _)| name.clone())
         {
-            marks.0.extend(rest.remove_entry(&name));
+            marks.marked.extend(rest.remove_entry(&name));
         }
         marks
     }
@@ -38,20 +43,20 @@ impl Marks {
         let levels = ops.iter().filter_map(|op| match op {
             Op::Put { kind, doc, .. } => self.document_level(*kind, doc),
             // Older builds can't read the name of a new kind.
-            Op::Delete { kind, .. } | Op::SetCreated { kind, .. } => mark(self.0.get(component(*kind))?),
+            Op::Delete { kind, .. } | Op::SetCreated { kind, .. } => mark(self.marked.get(component(*kind))?),
         });
         FeatureLevel::from_number(levels.max().unwrap_or(0))
     }
 
     /// Returns the highest mark among the parts of the schema that the document uses.
     fn document_level(&self, kind: Kind, doc: &[u8]) -> Option<u64> {
-        if !self.0.contains_key(component(kind)) {
+        if !self.marked.contains_key(component(kind)) {
             return None;
         }
         // The checks of the change refuse a document that is not JSON.
         let value: Value = serde_json::from_slice(doc).ok()?;
         let mut level = None;
-        FieldSchema::new(&self.0, component(kind), &value).walk(
+        FieldSchema::new(&self.all, component(kind), &value).walk(
             &mut String::new(),
             &value,
             &mut |_, field, _| {
@@ -64,7 +69,7 @@ impl Marks {
     fn leads_to_mark(&self, schema: &Value) -> bool {
         let mut parts = entries(schema).map(|(_, part)| part).chain(items(schema));
         mark(schema).is_some()
-            || target(&self.0, schema).is_some()
+            || target(&self.marked, schema).is_some()
             || parts.any(|part| self.leads_to_mark(part))
     }
 }
@@ -102,7 +107,7 @@ mod tests {
         assert_eq!(level(&marks, Kind::Route, &named_canary), 1);
         let delete = Op::Delete { kind: Kind::Route, name: Name::new("a").unwrap() };
         assert_eq!(marks.feature_level(&[delete]), FeatureLevel::first_release());
-        assert!(!marks.0.contains_key(component(Kind::Key)), "keys are not parsed");
+        assert!(!marks.marked.contains_key(component(Kind::Key)), "keys are not parsed");
     }
 
     #[test]

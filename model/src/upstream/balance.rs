@@ -36,11 +36,11 @@ pub struct Hashing {
 #[serde(rename_all = "snake_case")]
 pub enum HashKey {
     /// The value of this header, after all policies have run.
-    Header(String),
+    Header(#[schemars(extend("x-text" = "plain"))] String),
     /// The value of this cookie.
-    Cookie(#[schemars(length(max = 256))] String),
+    Cookie(#[schemars(length(max = 256), extend("x-text" = "plain"))] String),
     /// The first value of this query parameter.
-    Query(#[schemars(length(min = 1, max = 256))] String),
+    Query(#[schemars(length(min = 1, max = 256), extend("x-text" = "plain"))] String),
     /// The address of the client, which may be reported by a trusted proxy.
     Address,
 }

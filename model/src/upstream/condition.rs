@@ -93,6 +93,7 @@ inline_schema!(Condition, "Condition", {
     "pattern": format!("^({}|[45]([0-9][0-9]|xx))$", Self::WORDS.map(|(word, _)| word).join("|")),
     "minimum": 400,
     "maximum": 599,
+    "x-text": "plain",
     "examples": Self::WORDS.map(|(word, _)| word),
 });
 

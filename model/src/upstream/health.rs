@@ -148,12 +148,14 @@ impl Default for Active {
 #[serde(default)]
 pub struct HttpCheck {
     /// The path, with an optional query.
-    #[schemars(length(max = 4_096))]
+    #[schemars(length(max = 4_096), extend("x-text" = "path"))]
     pub path: String,
     /// The method: GET or HEAD.
+    #[schemars(extend("x-text" = "plain"))]
     pub method: String,
     /// The Host header. The default is the address of the target.
     #[serde(skip_serializing_if = "String::is_empty")]
+    #[schemars(extend("x-text" = "plain"))]
     pub host: String,
     /// The response statuses of a healthy target, such as `[2xx, 401]`. The default is `2xx`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -177,6 +179,6 @@ pub struct TcpCheck {}
 pub struct GrpcCheck {
     /// The name of the service to check. By default, the server as a whole is checked.
     #[serde(skip_serializing_if = "String::is_empty")]
-    #[schemars(length(max = 200))]
+    #[schemars(length(max = 200), extend("x-text" = "plain"))]
     pub service: String,
 }

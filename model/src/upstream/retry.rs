@@ -26,7 +26,7 @@ pub struct Retry {
     /// methods (RFC 9110, section 9.2.2), and gRPC calls after `UNAVAILABLE`. The client's method
     /// counts, also if a policy changes it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 32), inner(pattern(pattern::METHOD)))]
+    #[schemars(length(max = 32), inner(pattern(pattern::METHOD)), extend("x-text" = "plain"))]
     pub methods: Vec<String>,
     /// The maximum size of a request body that is buffered for retries, at most 1MiB. With 0, the
     /// default, only gRPC calls are buffered, up to 64KiB. A body that the gateway has made is always

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Sticky {
     /// The name of the cookie.
-    #[schemars(length(max = 256))]
+    #[schemars(length(max = 256), extend("x-text" = "plain"))]
     pub cookie: String,
     /// The lifetime of the cookie (`Max-Age`), from 1s to 400d. By default, the client keeps it
     /// until the browser is closed.
@@ -21,7 +21,7 @@ pub struct Sticky {
     pub ttl: Option<Duration>,
     /// The path for which the client sends the cookie. The default is `/`.
     #[serde(default = "Sticky::path_default")]
-    #[schemars(length(max = 1_024))]
+    #[schemars(length(max = 1_024), extend("x-text" = "path"))]
     pub path: String,
     /// The `SameSite` attribute of the cookie. By default, the cookie has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -15,6 +15,7 @@ pub struct UpstreamTls {
     /// The server name that is sent to the target (SNI, RFC 6066, section 3), and that its
     /// certificate must be valid for. By default, `sni_from` determines it.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub sni: Option<String>,
     /// The source of the server name if `sni` is not set.
     #[serde(skip_serializing_if = "is_default")]
@@ -22,17 +23,19 @@ pub struct UpstreamTls {
     /// The DNS name or IP address that the target's certificate must be valid for, if it differs
     /// from the server name.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub name: Option<String>,
     /// DNS names, IP addresses and URIs of which the target's certificate must have at least one,
     /// instead of `name`. For targets with names of their own, and for service meshes:
     /// `spiffe://cluster.example/shop`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 64))]
+    #[schemars(length(max = 64), extend("x-text" = "plain"))]
     pub names: Vec<String>,
     /// The certificates that the gateway trusts, in PEM format: certificate authorities that may
     /// sign the target's certificate, or the certificate of the target itself. The default is the
     /// trust store of the node's operating system.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub ca: Option<String>,
     /// The name of the certificate that the gateway presents if a target requests a client
     /// certificate.

@@ -12,19 +12,22 @@ use crate::{Name, TextOrSecret, defaults::is_default};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UpstreamToken {
     /// The address of the identity provider.
-    #[schemars(length(min = 1))]
+    #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub issuer: String,
     /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
     /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub internal_url: Option<String>,
     /// How the gateway identifies itself to the provider.
     pub client: TokenClient,
     /// The scopes that the gateway asks for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-text" = "plain"))]
     pub scopes: Vec<String>,
     /// The audience of the token, for providers that require it, such as Auth0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub audience: Option<String>,
     /// Further parameters of the request for a token, such as `resource`. A value is a text, or
     /// `{secret: NAME}`.
@@ -42,6 +45,7 @@ pub struct ProviderTls {
     /// The certificate authorities that may sign the provider's certificate, in PEM format. The default
     /// is the trust store of the node's operating system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
     pub ca: Option<String>,
 }
 
@@ -49,6 +53,7 @@ pub struct ProviderTls {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct TokenClient {
     /// The id that the provider has given to the gateway.
+    #[schemars(extend("x-text" = "plain"))]
     pub id: String,
     /// The name of the secret with the client secret.
     pub secret: Name,

@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use gateway::Catalog;
 use raft::RestoreSource;
 
 pub(crate) use self::decryption::Key;
@@ -28,7 +29,12 @@ const NAMES_MAX: usize = 1_000;
 /// Checks a backup or the data directory of a member, and lists its contents. `key` decrypts an
 /// encrypted backup. With `settings`, restores the cluster into their data directory. Write errors
 /// on stdout are ignored, because a reader such as `head` may have exited.
-pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> anyhow::Result<()> {
+pub(crate) async fn run(
+    from: PathBuf,
+    key: Key,
+    settings: Option<Settings>,
+    catalog: Catalog,
+) -> anyhow::Result<()> {
     let _source = if from.is_dir() { Some(lock_member(&from)?) } else { None };
     let (remains, days) = if from.is_dir() {
         if !key.is_none() {
@@ -59,7 +65,7 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
         let _ = writeln!(io::stdout(), "Days of traffic statistics: {}", days.count());
     }
     let _ = writeln!(io::stdout(), "It contains these secrets:");
-    for secrets in remains.secrets(NAMES_MAX) {
+    for secrets in remains.secrets(&catalog, NAMES_MAX) {
         let _ = writeln!(io::stdout(), "  {secrets}");
     }
     let Some(settings) = settings else { return Ok(()) };

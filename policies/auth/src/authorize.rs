@@ -52,15 +52,16 @@ struct RuleSpec {
     #[schemars(length(min = 1, max = ENTRIES_MAX))]
     consumers: Option<BTreeSet<Name>>,
     /// The request has a method in this list.
-    #[schemars(length(min = 1, max = ENTRIES_MAX))]
+    #[schemars(length(min = 1, max = ENTRIES_MAX), extend("x-text" = "plain"))]
     methods: Option<Vec<String>>,
     /// The client's address matches an address or CIDR range in this list.
-    #[schemars(length(min = 1, max = ENTRIES_MAX))]
+    #[schemars(length(min = 1, max = ENTRIES_MAX), extend("x-text" = "plain"))]
     addresses: Option<Vec<String>>,
     /// The caller's token has all of these scopes.
-    #[schemars(length(min = 1, max = ENTRIES_MAX))]
+    #[schemars(length(min = 1, max = ENTRIES_MAX), extend("x-text" = "plain"))]
     scopes: Option<Vec<String>>,
     /// An expression about the request and its caller, such as `caller.claims.tier == 'gold'`.
+    #[schemars(extend("x-text" = "expression"))]
     when: Option<String>,
 }
 

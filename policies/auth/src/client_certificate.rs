@@ -37,16 +37,16 @@ pub(crate) struct Spec {
 struct Allow {
     /// Subjects of certificates, as `CN=api,O=Acme` (RFC 4514).
     #[serde(default)]
-    #[schemars(length(max = ENTRIES_MAX))]
+    #[schemars(length(max = ENTRIES_MAX), extend("x-text" = "plain"))]
     subjects: BTreeSet<String>,
     /// Alternative names of certificates, as `dns:a.example`, `uri:spiffe://a/b` or `email:a@b`. In
     /// `dns:*.example`, `*` stands for one label; in `uri:spiffe://a/*`, for any text.
     #[serde(default)]
-    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^(dns|uri|email):.")))]
+    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^(dns|uri|email):.")), extend("x-text" = "plain"))]
     names: BTreeSet<String>,
     /// SHA-256 fingerprints of certificates, as 64 hexadecimal digits.
     #[serde(default)]
-    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^[0-9A-Fa-f]{64}$")))]
+    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^[0-9A-Fa-f]{64}$")), extend("x-text" = "plain"))]
     fingerprints: BTreeSet<String>,
 }
 

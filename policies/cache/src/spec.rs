@@ -78,7 +78,7 @@ pub(crate) struct Spec {
     query: QueryRules,
     /// Response headers with tags for purges.
     #[serde(default = "tags_default")]
-    #[schemars(length(max = LIST_MAX))]
+    #[schemars(length(max = LIST_MAX), extend("x-text" = "plain"))]
     tags: Vec<String>,
     /// What happens to responses that set cookies.
     #[serde(default)]
@@ -116,7 +116,7 @@ enum StoredFor {
     /// The subject of the caller's token.
     Subject,
     /// Requests with the same value of this header.
-    Header(String),
+    Header(#[schemars(extend("x-text" = "plain"))] String),
 }
 
 /// For how long stale responses are used.

@@ -53,7 +53,7 @@ pub(crate) struct Spec {
     levels: Levels,
     /// The media types to compress: `text/html`, `text/*`, `+json` or `*/*`. By default, text,
     /// JSON, XML, scripts and other formats that are not compressed already.
-    #[schemars(length(min = 1, max = 64))]
+    #[schemars(length(min = 1, max = 64), extend("x-text" = "plain"))]
     types: Option<Vec<String>>,
     /// Smaller bodies are not compressed, if their size is known in advance.
     #[serde(default = "min_size_default", with = "model::size::Text")]

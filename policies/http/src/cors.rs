@@ -57,21 +57,21 @@ pub(crate) struct Spec {
     /// The origins whose pages may read responses: `https://shop.example`, or
     /// `https://*.shop.example` for all hosts below it, `*` for all origins, or a regular
     /// expression for the whole origin.
-    #[schemars(length(min = 1, max = 256))]
+    #[schemars(length(min = 1, max = 256), extend("x-text" = "plain"))]
     origins: Vec<OriginSpec>,
     /// The methods that pages may use besides GET, HEAD and POST. `*` allows all.
     #[serde(default)]
-    #[schemars(length(max = 64))]
+    #[schemars(length(max = 64), extend("x-text" = "plain"))]
     methods: Vec<String>,
     /// The headers that pages may send. Browsers send common headers such as `Accept` in any case.
     /// `*` allows all.
     #[serde(default)]
-    #[schemars(length(max = 64))]
+    #[schemars(length(max = 64), extend("x-text" = "plain"))]
     headers: Vec<String>,
     /// The response headers that pages may read. Common headers such as `Content-Type`, and the
     /// headers of the gateway and its policies, are always readable. `*` allows all.
     #[serde(default)]
-    #[schemars(length(max = 64))]
+    #[schemars(length(max = 64), extend("x-text" = "plain"))]
     expose: Vec<String>,
     /// Let browsers send cookies and other credentials. Not possible with the origin `*`.
     #[serde(default)]

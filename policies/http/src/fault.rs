@@ -80,6 +80,7 @@ pub(crate) struct Spec {
 #[schemars(inline)]
 struct Conditions {
     /// The methods, of which the request must have one.
+    #[schemars(extend("x-text" = "plain"))]
     methods: Vec<String>,
     /// Headers by name, with a condition for their value.
     headers: BTreeMap<String, ValueMatch>,

@@ -17,9 +17,11 @@ use serde::Deserialize;
 pub(crate) struct Spec {
     /// Accept only these addresses and CIDR ranges. By default, all addresses that are not denied.
     #[serde(default)]
+    #[schemars(extend("x-text" = "plain"))]
     allow: Vec<String>,
     /// Refuse these addresses and CIDR ranges, even if `allow` has them.
     #[serde(default)]
+    #[schemars(extend("x-text" = "plain"))]
     deny: Vec<String>,
 }
 

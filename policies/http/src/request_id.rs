@@ -20,6 +20,7 @@ use serde::Deserialize;
 pub(crate) struct Spec {
     /// The header with the id. Upstreams also get the id in `X-Request-Id`.
     #[serde(default = "header_default")]
+    #[schemars(extend("x-text" = "plain"))]
     header: String,
     /// Keep the id that a client sends in this header. Not possible for `X-Request-Id`.
     #[serde(default)]

@@ -77,9 +77,9 @@ pub(super) enum Word {
     /// The route.
     Route,
     /// The value of this header.
-    Header(String),
+    Header(#[schemars(extend("x-text" = "plain"))] String),
     /// The value of this expression.
-    Expression(String),
+    Expression(#[schemars(extend("x-text" = "expression"))] String),
     /// The client's network.
     Network {
         /// How many bits of an IPv4 address count, from 0 to 32.

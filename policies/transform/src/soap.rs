@@ -20,9 +20,11 @@ pub(crate) struct Spec {
     version: VersionSpec,
     /// The action of requests, as the description of the service (WSDL) names it.
     #[serde(default)]
+    #[schemars(extend("x-text" = "plain"))]
     action: String,
     /// Prefixes with their namespaces, for the names of elements in expressions.
     #[serde(default)]
+    #[schemars(extend("x-text" = "plain"))]
     namespaces: BTreeMap<String, String>,
     /// Changes to requests, as in `transform`. Its `body` is the content of the envelope.
     #[serde(default)]

@@ -48,6 +48,7 @@ pub(crate) struct Spec {
     schema: Name,
     /// The path before the paths of the service, such as `/v1`.
     #[serde(default)]
+    #[schemars(extend("x-text" = "plain"))]
     base: String,
     /// Also pass gRPC calls on, for the methods whose JSON paths all belong to the same route. Other
     /// policies don't see the JSON form of these calls.

@@ -41,6 +41,7 @@ pub(crate) struct Spec {
     /// bodies.
     schema: Name,
     /// The path before the paths of the description, such as `/v1`. By default, its `servers` name it.
+    #[schemars(extend("x-text" = "plain"))]
     base: Option<String>,
     /// Also check the responses of targets. A wrong one becomes 502.
     #[serde(default)]

@@ -56,9 +56,11 @@ struct ExceptionSpec {
     /// The ids of the rules.
     rules: Option<Vec<u32>>,
     /// A tag of the rules, instead of their ids.
+    #[schemars(extend("x-text" = "plain"))]
     tag: Option<String>,
     /// The value, as in ModSecurity: `ARGS:comment`, or `REQUEST_COOKIES:/^pref_/` with a pattern for its
     /// name. Without it, the rules ignore the request.
+    #[schemars(extend("x-text" = "plain"))]
     target: Option<String>,
 }
 

@@ -4,7 +4,8 @@ use std::{io, sync::Arc};
 
 use journal::OpenFile;
 use model::{
-    Revision,
+    Config, PolicyCatalog, Revision,
+    cluster::Cluster,
     secrets::{self, StoredSecrets},
 };
 
@@ -23,8 +24,8 @@ pub struct Backup {
     pub revision: Revision,
     /// The size of the backup.
     pub bytes: u64,
-    /// The secrets in the backup, with the first 10 names of each kind.
-    pub secrets: Vec<StoredSecrets>,
+    config: Config,
+    cluster: Arc<Cluster>,
     file: Arc<dyn OpenFile>,
     _file: SnapshotFile,
 }
@@ -36,8 +37,13 @@ impl Backup {
         let failed = |error: io::Error| Error::io(snapshot.path(), &error);
         let file = snapshot.open().map_err(failed)?;
         let bytes = file.length().map_err(failed)?;
-        let secrets = secrets::list(&state.config, &state.cluster, NAMES_MAX);
-        Ok(Self { revision: state.config.revision, bytes, secrets, file, _file: snapshot })
+        let (config, cluster) = (state.config.clone(), state.cluster.clone());
+        Ok(Self { revision: config.revision, bytes, config, cluster, file, _file: snapshot })
+    }
+
+    /// Lists the secrets in the backup, with the first 10 names of each kind.
+    pub fn secrets(&self, catalog: &dyn PolicyCatalog) -> Vec<StoredSecrets> {
+        secrets::list(&self.config, &self.cluster, catalog, NAMES_MAX)
     }
 
     /// Reads from byte `at` on. Returns the number of bytes read, which is 0 at the end.

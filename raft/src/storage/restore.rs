@@ -14,7 +14,7 @@ use std::{
 
 use journal::SystemFiles;
 use model::{
-    NodeId, Revision,
+    NodeId, PolicyCatalog, Revision,
     cluster::{Cluster, GossipKey, Node},
     rotation,
     secrets::{self, StoredSecrets},
@@ -93,8 +93,8 @@ impl RestoreSource {
     }
 
     /// The stored secrets, with at most `names_max` names of each kind.
-    pub fn secrets(&self, names_max: usize) -> Vec<StoredSecrets> {
-        secrets::list(&self.state.config, &self.state.cluster, names_max)
+    pub fn secrets(&self, catalog: &dyn PolicyCatalog, names_max: usize) -> Vec<StoredSecrets> {
+        secrets::list(&self.state.config, &self.state.cluster, catalog, names_max)
     }
 
     /// The id of the new cluster's first node.

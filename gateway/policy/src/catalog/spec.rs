@@ -1,7 +1,7 @@
 //! Reads the config of a policy, and adds what all types share: the field `shadow`, and the path of
 //! the policy in errors.
 
-use model::{Name, Violation, document, schema::ObjectSchema};
+use model::{Name, ObjectSchema, Violation, document};
 use schemars::{Schema, SchemaGenerator};
 use serde_json::json;
 

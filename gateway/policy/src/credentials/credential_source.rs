@@ -55,11 +55,11 @@ pub enum SourceSpec {
     /// In `Authorization: Bearer`.
     Bearer,
     /// In this header.
-    Header(String),
+    Header(#[schemars(extend("x-text" = "plain"))] String),
     /// In this cookie.
-    Cookie(String),
+    Cookie(#[schemars(extend("x-text" = "plain"))] String),
     /// In this query parameter.
-    Query(#[schemars(length(min = 1))] String),
+    Query(#[schemars(length(min = 1), extend("x-text" = "plain"))] String),
     /// In `Sec-WebSocket-Protocol`, for WebSockets of web pages.
     Subprotocol(Subprotocol),
 }

@@ -57,12 +57,12 @@ impl fmt::Display for CredentialSource {
 #[schemars(inline)]
 pub enum Subprotocol {
     /// The subprotocol that begins with this text. The rest is the credential.
-    Prefix(String),
+    Prefix(#[schemars(extend("x-text" = "plain"))] String),
     /// The subprotocol that begins with this text. The rest is the credential in base64url without
     /// padding, as for Kubernetes.
-    Base64url(String),
+    Base64url(#[schemars(extend("x-text" = "plain"))] String),
     /// The subprotocol after the one with this name.
-    After(String),
+    After(#[schemars(extend("x-text" = "plain"))] String),
 }
 
 impl fmt::Display for Subprotocol {

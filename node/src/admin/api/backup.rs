@@ -51,7 +51,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         Refusal::from_code(model::Code::Unavailable, reason)
     })?;
     let (days, silent) = (export.days.len(), export.silent.len());
-    let secrets = serde_json::to_string(&backup.secrets).unwrap_or_default();
+    let secrets = serde_json::to_string(&backup.secrets(&node.catalog)).unwrap_or_default();
     let content = Content { traffic: export, state: backup };
     let (length, revision) = (content.bytes(), content.state.revision);
     let (parts, body) = mpsc::channel(2);

@@ -14,7 +14,11 @@ use model::{
 };
 use raft::{CHANGES_MAX, Difference, Edit, Past};
 
-use super::{cluster, keys, objects, steps, write};
+use super::{
+    cluster, keys,
+    objects::{self, View},
+    steps, write,
+};
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, memory, reply},
     cluster::member::Member,
@@ -140,7 +144,7 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let changes = past.changes_of(revision)?;
     let event = past.history.event_of(revision);
     let event = event.ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
-    let (counts, steps) = steps::compare(&call.caller, &changes);
+    let (counts, steps) = steps::compare(View::new(&node, &call.caller, &past.config), &changes);
     let guard = event.action.guard.as_deref().cloned();
     if guard.is_some() && call.common.wait == Some(WaitFor::All) {
         wait::until_served(&*node.member().await?).await;
@@ -152,7 +156,8 @@ async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
     let _memory = memory::for_list().await?;
     let past = past(&node, &call).await?;
     let (from, to) = (call.parameters.from, call.parameters.to.unwrap_or(past.config.revision));
-    let (counts, steps) = steps::compare(&call.caller, &past.between(from, to)?);
+    let (counts, steps) =
+        steps::compare(View::new(&node, &call.caller, &past.config), &past.between(from, to)?);
     reply::json(&DiffReport { from, to, counts, steps })
 }
 
@@ -242,7 +247,7 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
         let (mut ops, differences) = undo.plan(&past, revision)?;
         keys::delete_expired(&past.config, &mut ops);
         undo.check_keys(&past.config, &ops, revision)?;
-        let (counts, steps) = steps::compare(&call.caller, &differences);
+        let (counts, steps) = steps::compare(View::new(node, &call.caller, &past.config), &differences);
         if dry_run {
             let super::reroutes::Effects { reroutes, unprotected } =
                 super::reroutes::find(node, &past.config, ops).await;

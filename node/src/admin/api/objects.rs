@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use gateway::Catalog;
 use http::StatusCode;
 use model::{
     Change, Config, Kind, Name, Op, Revision,
@@ -46,15 +47,34 @@ fn hide_secrets(kind: Kind, spec: &mut Value) {
     }
 }
 
-/// Returns an object as shown to this caller, with secrets redacted.
-pub(super) fn show(caller: &Caller, kind: Kind, name: &Name, stored: &model::config::StoredObject) -> Object {
-    let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
-    if !caller.role.may_see_values() {
-        credential::hide(kind, &mut spec);
+/// Shows the objects of a config to a caller.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub(super) catalog: &'a Catalog,
+    pub(super) caller: &'a Caller,
+    pub(super) config: &'a Config,
+}
+
+impl<'a> View<'a> {
+    pub(super) fn new(node: &'a Node, caller: &'a Caller, config: &'a Config) -> Self {
+        Self { catalog: &node.catalog, caller, config }
     }
-    hide_secrets(kind, &mut spec);
-    let (created, changed) = (stored.created, stored.changed);
-    Object { kind, name: name.clone(), created, changed, spec, traffic: None, required_policies: Vec::new() }
+
+    /// Returns an object with its secrets redacted.
+    pub(super) fn show(self, kind: Kind, name: &Name, stored: &model::config::StoredObject) -> Object {
+        let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
+        self.hide_credentials(kind, &mut spec);
+        hide_secrets(kind, &mut spec);
+        let (name, created, changed) = (name.clone(), stored.created, stored.changed);
+        Object { kind, name, created, changed, spec, traffic: None, required_policies: Vec::new() }
+    }
+
+    /// Hides the texts that the caller may not see. Of files, responses have only names and sizes.
+    pub(super) fn hide_credentials(self, kind: Kind, spec: &mut Value) {
+        if !self.caller.role.may_see_values() && !kind.has_files() {
+            credential::hide(kind, spec, self.config, self.catalog);
+        }
+    }
 }
 
 /// Returns the policies that only requirements add to an object. Only routes have any.
@@ -121,7 +141,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     };
     let count = memory::count_fitting(names.iter().take(limit).map(bytes));
     let object = |name: &Name| {
-        let object = show(&call.caller, kind, name, &config.get(kind, name)?);
+        let object = View::new(&node, &call.caller, &config).show(kind, name, &config.get(kind, name)?);
         let required_policies = required_policies(&config, kind, name);
         Some(Object { traffic: used.remove(name.as_str()), required_policies, ..object })
     };
@@ -144,7 +164,8 @@ async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
     let Call { context: call, parameters: GetObject { kind, name }, .. } = call;
     let config = config(&node, &call).await?;
     let stored = config.get(kind, &name).ok_or_else(|| Refusal::unknown_object(&config, kind, &name))?;
-    reply::tagged(&show(&call.caller, kind, &name, &stored), stored.changed, config.revision)
+    let object = View::new(&node, &call.caller, &config).show(kind, &name, &stored);
+    reply::tagged(&object, stored.changed, config.revision)
 }
 
 async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
@@ -183,11 +204,13 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
             return Err(Refusal::violations(all));
         }
     };
-    let before = config(&node, &call).await?.get(kind, &name);
+    let here = config(&node, &call).await?;
+    let before = here.get(kind, &name);
     let mut applied =
         write::change(&node, &call, vec![Op::Put { kind, name: name.clone(), doc }], expect, None).await?;
     hide_secrets(kind, &mut value);
-    steps::add_one(&mut applied, &call.caller, (kind, name), before.as_ref(), Some(value));
+    let view = View::new(&node, &call.caller, &here);
+    steps::add_one(&mut applied, view, (kind, name), before.as_ref(), Some(value));
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
@@ -223,7 +246,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
         return preview(&node, &call, &here, Change { base: here.revision, ops }).await;
     }
     let mut applied = write::change(&node, &call, ops, expect, None).await?;
-    steps::add_one(&mut applied, &call.caller, (kind, name), before.as_ref(), None);
+    steps::add_one(&mut applied, View::new(&node, &call.caller, &here), (kind, name), before.as_ref(), None);
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
@@ -237,7 +260,7 @@ async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));
     }
-    let (counts, steps) = steps::describe(&call.caller, config, &change.ops);
+    let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
     let warnings = warnings::bypasses(node, config, warnings::routing_ops(&change.ops));
     let reroutes::Effects { reroutes, unprotected } = reroutes::find(node, config, change.ops).await;
     let revision = config.revision;
@@ -276,7 +299,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
             }
             return preview(&node, &call, &config, change).await;
         }
-        let (counts, steps) = steps::describe(&call.caller, &config, &change.ops);
+        let (counts, steps) = steps::describe(View::new(&node, &call.caller, &config), &change.ops);
         // With prune, objects that were created in the meantime would stay. So the config must not
         // have changed since the plan.
         let base = requested_base.or_else(|| request.prune.then_some(config.revision));
@@ -295,11 +318,10 @@ async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
     let _memory = memory::for_list().await?;
     let config = history::config_at(&node, &call, call.parameters.revision).await?;
     let mut document = Document::export(&config);
-    if !call.caller.role.may_see_values() {
-        for kind in Kind::ALL {
-            let objects = document.get_mut(kind.plural()).and_then(Value::as_object_mut);
-            objects.into_iter().flatten().for_each(|(_, spec)| credential::hide(kind, spec));
-        }
+    let view = View::new(&node, &call.caller, &config);
+    for kind in Kind::ALL {
+        let objects = document.get_mut(kind.plural()).and_then(Value::as_object_mut);
+        objects.into_iter().flatten().for_each(|(_, spec)| view.hide_credentials(kind, spec));
     }
     if call.parameters.format != Some(ExportFormat::Yaml) {
         return reply::tagged(&document, config.revision, config.revision);

@@ -81,7 +81,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     let members =
         before.nodes.iter().chain(&cluster.nodes).map(|(id, node)| (*id, node.address.clone())).collect();
     let was_node_removed = was_node_removed(&before, &cluster);
-    let mut remaining = model::secrets::list_manual(&config, &cluster, NAMES_MAX);
+    let mut remaining = model::secrets::list_manual(&config, &cluster, &node.catalog, NAMES_MAX);
     if !still_active.is_empty() {
         let names = still_active.iter().take(NAMES_MAX).map(ToString::to_string).collect();
         remaining.push(StoredSecrets { kind: ACME_ACCOUNTS.to_owned(), count: still_active.len(), names });

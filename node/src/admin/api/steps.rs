@@ -1,15 +1,15 @@
 //! Describes the effect of a change on each object, for the responses of the admin API.
 
 use model::{
-    Config, Kind, Name, Op,
+    Kind, Name, Op,
     api::{Counts, Step, Verb, WriteResult},
     config::StoredObject,
 };
 use raft::Difference;
 use serde_json::Value;
 
-use super::objects::show;
-use crate::admin::server::{Caller, memory};
+use super::objects::View;
+use crate::admin::server::memory;
 
 /// The maximum number of steps in a response. The counts still cover all steps.
 const STEPS_MAX: usize = 10_000;
@@ -33,8 +33,9 @@ fn doc_bytes(stored: Option<&StoredObject>) -> usize {
     stored.map_or(0, |stored| stored.doc.len())
 }
 
-/// Summarizes these operations on `config`.
-pub(super) fn describe(caller: &Caller, config: &Config, ops: &[Op]) -> (Counts, Vec<Step>) {
+/// Summarizes these operations on the config of `view`.
+pub(super) fn describe(view: View<'_>, ops: &[Op]) -> (Counts, Vec<Step>) {
+    let config = view.config;
     let verb = |op: &Op| match op {
         Op::Delete { .. } => Verb::Delete,
         Op::Put { kind, name, .. } if config.get(*kind, name).is_none() => Verb::Create,
@@ -51,13 +52,13 @@ pub(super) fn describe(caller: &Caller, config: &Config, ops: &[Op]) -> (Counts,
             Op::Put { doc, .. } => serde_json::from_slice(doc).ok(),
             Op::Delete { .. } | Op::SetCreated { .. } => None,
         };
-        let before = config.get(kind, name).map(|stored| show(caller, kind, name, &stored).spec);
+        let before = config.get(kind, name).map(|stored| view.show(kind, name, &stored).spec);
         Step { verb, kind, name: name.clone(), before, after }
     })
 }
 
 /// Summarizes the objects that differ between two revisions.
-pub(super) fn compare(caller: &Caller, differences: &[Difference]) -> (Counts, Vec<Step>) {
+pub(super) fn compare(view: View<'_>, differences: &[Difference]) -> (Counts, Vec<Step>) {
     let verb = |one: &Difference| match (&one.before, &one.after) {
         (None, _) => Verb::Create,
         (_, None) => Verb::Delete,
@@ -65,9 +66,8 @@ pub(super) fn compare(caller: &Caller, differences: &[Difference]) -> (Counts, V
     };
     let bytes = |one: &Difference| doc_bytes(one.before.as_ref()) + doc_bytes(one.after.as_ref());
     summarize(differences, verb, bytes, |verb, Difference { kind, name, before, after }| {
-        let spec = |stored: &Option<StoredObject>| {
-            stored.as_ref().map(|stored| show(caller, *kind, name, stored).spec)
-        };
+        let spec =
+            |stored: &Option<StoredObject>| stored.as_ref().map(|stored| view.show(*kind, name, stored).spec);
         Step { verb, kind: *kind, name: name.clone(), before: spec(before), after: spec(after) }
     })
 }
@@ -75,7 +75,7 @@ pub(super) fn compare(caller: &Caller, differences: &[Difference]) -> (Counts, V
 /// Adds the step from `before` to `after` to `applied`, unless the object is unchanged.
 pub(super) fn add_one(
     applied: &mut WriteResult,
-    caller: &Caller,
+    view: View<'_>,
     (kind, name): (Kind, Name),
     before: Option<&StoredObject>,
     after: Option<Value>,
@@ -86,7 +86,7 @@ pub(super) fn add_one(
         (Some(_), Some(_)) => Verb::Update,
         (None, Some(_)) => Verb::Create,
     };
-    let before = before.map(|stored| show(caller, kind, &name, stored).spec);
+    let before = before.map(|stored| view.show(kind, &name, stored).spec);
     applied.counts = Counts::from_iter([verb]);
     applied.steps = vec![Step { verb, kind, name, before, after }];
 }
@@ -98,6 +98,7 @@ mod tests {
     use model::{Change, cluster::Role};
 
     use super::*;
+    use crate::admin::server::Caller;
 
     fn put(name: &str, text: &str) -> Op {
         Op::Put { kind: Kind::Consumer, name: Name::new(name).unwrap(), doc: Arc::from(text.as_bytes()) }
@@ -105,13 +106,14 @@ mod tests {
 
     #[test]
     fn every_change_is_counted_and_deletions_are_shown_first() {
-        let mut config = Config::default();
+        let mut config = model::Config::default();
         config.apply(&Change { base: config.revision, ops: vec![put("old", "{}"), put("gone", "{}")] });
         let mut ops: Vec<Op> = (0..STEPS_MAX).map(|number| put(&format!("new-{number}"), "{}")).collect();
         ops.push(put("old", r#"{"disabled":true}"#));
         ops.push(Op::Delete { kind: Kind::Consumer, name: Name::new("gone").unwrap() });
         let caller = Caller::new("test", Role::Operator);
-        let (counts, steps) = describe(&caller, &config, &ops);
+        let view = View { catalog: &policies::standard(), caller: &caller, config: &config };
+        let (counts, steps) = describe(view, &ops);
         assert_eq!(counts, Counts { create: STEPS_MAX, update: 1, delete: 1 });
         assert_eq!((steps.len(), counts.total()), (STEPS_MAX, STEPS_MAX + 2));
         let first: Vec<(Verb, &str)> =

@@ -25,22 +25,22 @@ pub(crate) struct Spec {
     /// Name of the upstream with the service.
     pub(super) upstream: Name,
     /// The path for requests to the service, with a query if needed.
-    #[schemars(pattern("^/"))]
+    #[schemars(pattern("^/"), extend("x-text" = "path"))]
     #[serde(default = "root")]
     path: String,
     /// Headers of the client's request that the service gets. By default, all except those in `take`.
     /// The default always includes `Authorization` and `Cookie`.
-    #[schemars(length(max = HEADERS_MAX))]
+    #[schemars(length(max = HEADERS_MAX), extend("x-text" = "plain"))]
     send: Option<Vec<String>>,
     /// Headers to copy from the service's response to the forwarded request. Expressions see them as
     /// `claims`.
     #[serde(default)]
-    #[schemars(length(max = HEADERS_MAX))]
+    #[schemars(length(max = HEADERS_MAX), extend("x-text" = "plain"))]
     take: Vec<String>,
     /// Headers to copy from the service's response to the response that the client gets, such as
     /// `set-cookie`.
     #[serde(default)]
-    #[schemars(length(max = HEADERS_MAX))]
+    #[schemars(length(max = HEADERS_MAX), extend("x-text" = "plain"))]
     client_headers: Vec<String>,
     /// How long to wait for the service, at most 1m. After that, the request is refused with 503.
     #[serde(default = "timeout_default", with = "model::duration::Text")]
@@ -58,7 +58,7 @@ pub(crate) struct Spec {
 struct CacheSpec {
     /// The cache key: headers, `method`, `path` and `address`. A decision is only reused for
     /// requests that are equal in all of these.
-    #[schemars(length(min = 1, max = HEADERS_MAX))]
+    #[schemars(length(min = 1, max = HEADERS_MAX), extend("x-text" = "plain"))]
     by: Vec<String>,
     /// How long a decision is cached, at most 1h.
     #[serde(with = "model::duration::Text")]

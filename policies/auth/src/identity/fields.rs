@@ -19,13 +19,15 @@ use super::Identity;
 pub(crate) struct SharedFields {
     /// An expression for the name or an alias of the consumer, such as `claims.client_id`. By default,
     /// the caller is no consumer.
+    #[schemars(extend("x-text" = "expression"))]
     consumer: Option<String>,
     /// An expression for names or aliases of groups, such as `claims.groups`. Groups that the config
     /// lacks are ignored.
+    #[schemars(extend("x-text" = "expression"))]
     groups: Option<String>,
     /// Headers for targets. The values may have expressions in braces, such as `{claims.email}`.
     #[serde(default)]
-    #[schemars(extend("maxProperties" = 64))]
+    #[schemars(extend("maxProperties" = 64, "x-text" = "template"))]
     headers: BTreeMap<String, String>,
     /// Remove the credential from the request before it is forwarded.
     #[serde(default = "yes")]

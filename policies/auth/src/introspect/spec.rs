@@ -19,18 +19,21 @@ use crate::{
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// The address of the provider.
-    #[schemars(length(min = 1))]
+    #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub(super) issuer: String,
     /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
     /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    #[schemars(extend("x-text" = "plain"))]
     internal_url: Option<String>,
     /// The accepted values of `aud`. By default, the provider alone decides for whom a token is.
     #[serde(default)]
+    #[schemars(extend("x-text" = "plain"))]
     audience: Vec<String>,
     /// Where clients send the token: one source, or a list.
     #[serde(rename = "in", default)]
     sources: SourcesSpec,
     /// The introspection endpoint. By default, the provider's discovery document has it.
+    #[schemars(extend("x-text" = "url"))]
     url: Option<String>,
     /// How the gateway identifies itself to the provider.
     pub(super) client: ClientSpec,

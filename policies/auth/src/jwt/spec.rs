@@ -5,7 +5,7 @@ use std::sync::Arc;
 use gateway_core::message::oauth::{check_internal_url, replace_origin};
 use model::{Config, Kind, Name, policy::Reference};
 use policy::{PolicyRoute, Violations, credential_source::SourcesSpec};
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -29,10 +29,11 @@ pub(crate) struct Spec {
     issuer: IssuerSpec,
     /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
     /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    #[schemars(extend("x-text" = "plain"))]
     internal_url: Option<String>,
     /// The accepted values of `aud`.
     #[serde(default)]
-    #[schemars(length(max = 64))]
+    #[schemars(length(max = 64), extend("x-text" = "plain"))]
     audience: Vec<String>,
     /// With `false`, tokens without `aud` pass too, and `audience` may be left out. Every service that
     /// gets such a token can then use it here.
@@ -48,11 +49,12 @@ pub(crate) struct Spec {
     tls: TlsSpec,
     /// The URL of the API, as `https://api.example/mcp`. Clients that ask for the metadata of the API then
     /// find the issuer.
+    #[schemars(extend("x-text" = "plain"))]
     resource: Option<String>,
     /// The scopes that clients should ask for. The metadata of `resource` and responses with 401 name
     /// them. To require scopes, use an `authorize` policy.
     #[serde(default)]
-    #[schemars(length(max = 64))]
+    #[schemars(length(max = 64), extend("x-text" = "plain"))]
     resource_scopes: Vec<String>,
 }
 
@@ -65,7 +67,7 @@ fn require_audience_default() -> bool {
 #[serde(untagged, expecting = "an address such as https://idp.example, or {policy: NAME}")]
 #[schemars(inline)]
 enum IssuerSpec {
-    Other(String),
+    Other(#[schemars(extend("x-text" = "plain"))] String),
     Own(OwnIssuer),
 }
 
@@ -84,12 +86,19 @@ struct OwnIssuer {
 #[schemars(inline)]
 enum KeysSpec {
     /// The URL of a JSON Web Key Set.
-    Url(String),
+    Url(#[schemars(extend("x-text" = "url"))] String),
     /// A JSON Web Key Set with public keys.
-    Set(Map<String, Value>),
+    Set(#[schemars(transform = mark_key_names)] Map<String, Value>),
     /// The name of a secret that the provider shares with the gateway, for tokens that are signed with
     /// HMAC.
     Secret(Name),
+}
+
+/// Lets viewers see the members that identify a key. The others might be private.
+fn mark_key_names(schema: &mut Schema) {
+    let members = ["kty", "kid", "alg", "crv", "use"].map(|name| (name, json!({"x-text": "plain"})));
+    let keys = json!({"keys": {"items": {"properties": Value::from_iter(members)}}});
+    schema.insert("properties".to_owned(), keys);
 }
 
 impl OwnFields for Spec {}

@@ -37,10 +37,11 @@ const RESERVED_PARAMETERS: [&str; 10] = [
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// The address of the provider, exactly as in its tokens (`iss`).
-    #[schemars(length(min = 1))]
+    #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub(super) issuer: String,
     /// The address at which the gateway reaches the provider, as `http://keycloak:8080`. It replaces the
     /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
+    #[schemars(extend("x-text" = "plain"))]
     internal_url: Option<String>,
     /// How the gateway identifies itself to the provider.
     pub(super) client: ClientSpec,
@@ -49,7 +50,7 @@ pub(crate) struct Spec {
     tls: TlsSpec,
     /// What the gateway may learn and do at the provider. `openid` is necessary.
     #[serde(default = "scopes_default")]
-    #[schemars(length(min = 1, max = 64))]
+    #[schemars(length(min = 1, max = 64), extend("x-text" = "plain"))]
     scopes: Vec<String>,
     /// Further parameters for the login page of the provider, such as `audience` or `prompt`. People can
     /// change them in their browser, so they don't limit who gets access.
@@ -77,10 +78,11 @@ struct SessionSpec {
     #[schemars(extend("x-minimum" = "1m", "x-maximum" = "365d"))]
     lifetime: Duration,
     /// The claims to store. By default, all.
-    #[schemars(length(max = 64))]
+    #[schemars(length(max = 64), extend("x-text" = "plain"))]
     claims: Option<Vec<String>>,
     /// Share the session among this domain and all hosts below it, as `corp.example`. Browsers send the
     /// cookies to each of these hosts. By default, a session is for one host.
+    #[schemars(extend("x-text" = "plain"))]
     domain: Option<String>,
 }
 

@@ -18,7 +18,7 @@ use super::Endpoints;
 #[schemars(inline)]
 pub(crate) struct ClientSpec {
     /// The id that the provider has given to the gateway.
-    #[schemars(length(min = 1))]
+    #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub(crate) id: String,
     /// The name of the secret with the client secret.
     secret: Name,

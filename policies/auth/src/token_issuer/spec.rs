@@ -19,16 +19,16 @@ use crate::{identity::Allow, token::is_scope};
 pub(crate) struct Spec {
     /// The host for requests to the issuer, as `api.example`. Clients get tokens at
     /// `https://HOST/.auth/NAME/token`.
-    #[schemars(length(min = 1))]
+    #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub(super) host: String,
     /// The services for which the tokens are (`aud`).
-    #[schemars(length(min = 1, max = 64))]
+    #[schemars(length(min = 1, max = 64), extend("x-text" = "plain"))]
     pub(super) audience: Vec<String>,
     /// Give tokens only to these callers. By default, to all callers with a valid key.
     pub(super) allow: Option<Allow>,
     /// The scopes that clients can get. They get all of them if they don't ask for some.
     #[serde(default)]
-    #[schemars(length(max = 64))]
+    #[schemars(length(max = 64), extend("x-text" = "plain"))]
     scopes: Vec<String>,
     /// How long tokens are valid, from 10s to 24h.
     #[serde(default = "lifetime_default", with = "model::duration::Text")]

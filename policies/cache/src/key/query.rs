@@ -16,10 +16,10 @@ pub(crate) const LIST_MAX: usize = 64;
 #[schemars(inline)]
 pub(crate) struct QueryRules {
     /// Remove these parameters. A name can end with `*`.
-    #[schemars(length(max = LIST_MAX))]
+    #[schemars(length(max = LIST_MAX), extend("x-text" = "plain"))]
     pub(crate) ignore: Vec<String>,
     /// Remove all other parameters.
-    #[schemars(length(max = LIST_MAX))]
+    #[schemars(length(max = LIST_MAX), extend("x-text" = "plain"))]
     pub(crate) only: Vec<String>,
     /// The order of the parameters has no meaning.
     pub(crate) sort: bool,

@@ -25,6 +25,7 @@ pub(super) enum Ttl {
     /// By status, or by class of statuses.
     ByStatus(
         #[schemars(extend("additionalProperties" = {"type": "string", "x-maximum": "365d"}))]
+        #[schemars(extend("x-text" = "plain"))]
         BTreeMap<String, String>,
     ),
 }

@@ -16,6 +16,7 @@ pub(super) enum OriginSpec {
     #[serde(rename_all = "snake_case")]
     Regex {
         /// A regular expression for the whole origin.
+        #[schemars(extend("x-text" = "regex"))]
         regex: String,
     },
 }

@@ -37,13 +37,13 @@ impl Format {
 #[schemars(inline)]
 pub(super) struct PageSpec {
     /// The page as JSON.
-    #[schemars(length(max = 16_384))]
+    #[schemars(length(max = 16_384), extend("x-text" = "plain"))]
     json: Option<String>,
     /// The page as plain text.
-    #[schemars(length(max = 16_384))]
+    #[schemars(length(max = 16_384), extend("x-text" = "plain"))]
     text: Option<String>,
     /// The page as HTML.
-    #[schemars(length(max = 16_384))]
+    #[schemars(length(max = 16_384), extend("x-text" = "plain"))]
     html: Option<String>,
 }
 

@@ -26,11 +26,13 @@ static VALUE_SCOPE: LazyLock<Scope> = LazyLock::new(|| facts::head_scope().clone
 #[schemars(inline)]
 pub(super) struct BodyCostSpec {
     /// An expression about the request. Its value, a whole number, is charged at admission.
+    #[schemars(extend("x-text" = "expression"))]
     reserve: String,
     /// The objects with the usage in a JSON response or in each server-sent event, as `message.usage`.
-    #[schemars(extend("minItems" = 1))]
+    #[schemars(extend("minItems" = 1, "x-text" = "plain"))]
     from: OneOrList<String, PATHS_MAX>,
     /// An expression for the final cost. It can read `usage`, `request` and `caller`.
+    #[schemars(extend("x-text" = "expression"))]
     value: String,
 }
 

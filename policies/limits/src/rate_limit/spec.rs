@@ -86,6 +86,7 @@ pub(crate) struct Quota {
     per: Length,
     /// The time zone in which periods begin, as `Europe/Berlin`.
     #[serde(default = "zone_default")]
+    #[schemars(extend("x-text" = "plain"))]
     time_zone: String,
 }
 
@@ -154,6 +155,7 @@ enum CostSource {
 #[schemars(inline)]
 struct CostComputed {
     /// The expression. Its value must be an integer.
+    #[schemars(extend("x-text" = "expression"))]
     value: String,
     /// The cost if the expression fails.
     #[serde(default = "cost_default")]
@@ -174,6 +176,7 @@ impl Default for CostSpec {
 #[schemars(inline)]
 struct CostFrom {
     /// The name of the header.
+    #[schemars(extend("x-text" = "plain"))]
     name: String,
     /// The cost if the header is missing or not a number.
     #[serde(default = "cost_default")]

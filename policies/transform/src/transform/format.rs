@@ -44,14 +44,19 @@ pub(super) enum Format {
 pub(super) struct XmlSpec {
     /// The name of the root element. By default, it does not change; if the body was not XML before, it
     /// is `root`.
+    #[schemars(extend("x-text" = "plain"))]
     root: Option<String>,
     /// Elements that are lists, even if there is only one.
+    #[schemars(extend("x-text" = "plain"))]
     lists: Vec<String>,
     /// Elements and attributes that are numbers.
+    #[schemars(extend("x-text" = "plain"))]
     numbers: Vec<String>,
     /// Elements and attributes that are true or false.
+    #[schemars(extend("x-text" = "plain"))]
     booleans: Vec<String>,
     /// Prefixes with their namespaces. Names of other namespaces lose their prefix.
+    #[schemars(extend("x-text" = "plain"))]
     pub(super) namespaces: BTreeMap<String, String>,
 }
 
@@ -61,10 +66,13 @@ pub(super) struct XmlSpec {
 #[schemars(inline)]
 pub(super) struct FormSpec {
     /// Fields that are lists, even if they occur only once.
+    #[schemars(extend("x-text" = "plain"))]
     lists: Vec<String>,
     /// Fields that are numbers.
+    #[schemars(extend("x-text" = "plain"))]
     numbers: Vec<String>,
     /// Fields that are true or false.
+    #[schemars(extend("x-text" = "plain"))]
     booleans: Vec<String>,
 }
 

@@ -30,6 +30,7 @@ pub(crate) struct Spec {
 #[schemars(inline)]
 pub(crate) struct RequestSpec {
     /// A condition (an expression). Other requests pass unchanged.
+    #[schemars(extend("x-text" = "expression"))]
     when: Option<String>,
     /// The format of forwarded bodies. By default, it does not change.
     pub(super) to: Option<Format>,
@@ -43,6 +44,7 @@ pub(crate) struct RequestSpec {
     /// Changes to members of a JSON body.
     edit: Option<EditSpec>,
     /// An expression for the whole body, instead of `edit`.
+    #[schemars(extend("x-text" = "expression"))]
     body: Option<String>,
     /// Changes to the headers, as in a route.
     #[serde(default)]
@@ -72,6 +74,7 @@ pub(crate) struct RequestSpec {
 pub(crate) struct MappingSpec {
     /// A condition (an expression). Other responses pass unchanged. By default, only responses with
     /// a status from 200 to 299 are changed.
+    #[schemars(extend("x-text" = "expression"))]
     pub(super) when: Option<String>,
     /// The format of bodies for clients, or a list of formats from which `Accept` chooses. By default,
     /// it does not change.
@@ -87,8 +90,10 @@ pub(crate) struct MappingSpec {
     /// Changes to members of a JSON body.
     pub(super) edit: Option<EditSpec>,
     /// An expression for the whole body, instead of `edit`.
+    #[schemars(extend("x-text" = "expression"))]
     pub(super) body: Option<String>,
     /// An expression for the status, from 200 to 599.
+    #[schemars(extend("x-text" = "expression"))]
     pub(super) status: Option<String>,
     /// Changes to the headers, as in a route.
     #[serde(default)]
@@ -144,11 +149,14 @@ impl FormatsSpec {
 #[schemars(inline)]
 pub(super) struct EditSpec {
     /// Members to remove.
+    #[schemars(extend("x-text" = "plain"))]
     pub(super) remove: Vec<String>,
     /// Members with their new names, without the path: `{customer.mail: email}` makes
     /// `customer.email`.
+    #[schemars(extend("x-text" = "plain"))]
     pub(super) rename: BTreeMap<String, String>,
     /// Members with expressions for their values. The expressions read the original body.
+    #[schemars(extend("x-text" = "expression"))]
     pub(super) set: BTreeMap<String, String>,
 }
 

@@ -6,12 +6,11 @@ use base::clock;
 use model::{
     Consumer, Kind,
     api::{AdmittedReport, ConsumerRequests, GetAdmittedRequests},
-    credential,
 };
 use serde_json::json;
 use traffic::{By, Columns, NONE, OTHERS, Query, Sum};
 
-use super::{check_names, former_nodes, times};
+use super::{super::objects::View, check_names, former_nodes, times};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::questions::Answers,
@@ -55,7 +54,7 @@ pub(super) async fn admitted_requests(
     for (name, entry) in config.consumers.iter() {
         if query.consumer.as_deref().is_none_or(|only| only == name.as_str()) {
             items.entry(name.to_string()).or_default().labels =
-                labels(&entry.spec, call.caller.role.may_see_values());
+                labels(&entry.spec, View::new(&node, &call.caller, &config));
         }
     }
     let partial = answers.iter().filter(|(id, received)| received.is_partial && !silent.contains(id));
@@ -73,10 +72,8 @@ pub(super) async fn admitted_requests(
 }
 
 /// Returns the labels of a consumer as the caller may see them in the config.
-fn labels(consumer: &Consumer, may_see_values: bool) -> BTreeMap<String, String> {
+fn labels(consumer: &Consumer, view: View<'_>) -> BTreeMap<String, String> {
     let mut spec = json!({"labels": consumer.labels});
-    if !may_see_values {
-        credential::hide(Kind::Consumer, &mut spec);
-    }
+    view.hide_credentials(Kind::Consumer, &mut spec);
     serde_json::from_value(spec["labels"].take()).unwrap_or_default()
 }

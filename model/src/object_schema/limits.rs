@@ -54,7 +54,7 @@ mod tests {
     use schemars::JsonSchema;
     use serde_json::json;
 
-    use crate::{Name, schema::ObjectSchema};
+    use crate::{Name, ObjectSchema};
 
     #[derive(JsonSchema)]
     struct Spec {

@@ -2,23 +2,46 @@
 
 use std::fmt::Write;
 
+use serde::Deserialize;
 use serde_json::{Map, Value};
+
+/// The kind of a text, which is the value of `x-text` in its schema.
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum TextKind {
+    /// A name, an address, or another text that everybody may see.
+    Plain,
+    /// A regular expression that everybody may see.
+    Regex,
+    /// The URL of a request of the gateway. Its path can have a token.
+    Url,
+    /// The path and query of such a request, with optional expressions in braces.
+    Path,
+    /// An expression.
+    Expression,
+    /// A text with expressions in braces.
+    Template,
+    /// A text that may be a credential. This includes all texts without a mark.
+    Credential,
+}
 
 /// The parts of a schema that apply to one value: those of its field, of its type, and of its
 /// variant.
-pub(super) struct FieldSchema<'s> {
+pub(crate) struct FieldSchema<'s> {
     definitions: &'s Map<String, Value>,
-    pub(super) parts: Vec<&'s Value>,
+    pub(crate) parts: Vec<&'s Value>,
+    /// The `x-text` of the value, or else of the list or map that contains it.
+    text_mark: Option<&'s Value>,
 }
 
 impl<'s> FieldSchema<'s> {
     /// Returns the schema of a value whose type has this name in `definitions`.
-    pub(super) fn new(definitions: &'s Map<String, Value>, name: &str, value: &Value) -> Self {
-        Self { definitions, parts: Vec::new() }.narrow(definitions.get(name), value)
+    pub(crate) fn new(definitions: &'s Map<String, Value>, name: &str, value: &Value) -> Self {
+        Self { definitions, parts: Vec::new(), text_mark: None }.narrow(definitions.get(name), value)
     }
 
     /// Returns the schema of a field of a struct, or of an entry of a map.
-    pub(super) fn member(&self, name: &str, value: &Value) -> Self {
+    pub(crate) fn member(&self, name: &str, value: &Value) -> Self {
         let schemas = self.parts.iter().filter_map(|&part| {
             let by_pattern = || entries(&part["patternProperties"]).next().map(|(_, schema)| schema);
             part["properties"].get(name).or_else(by_pattern).or_else(|| part.get("additionalProperties"))
@@ -27,14 +50,22 @@ impl<'s> FieldSchema<'s> {
     }
 
     /// Returns the schema of an item of a list.
-    pub(super) fn item(&self, index: usize, value: &Value) -> Self {
+    pub(crate) fn item(&self, index: usize, value: &Value) -> Self {
         let schemas = self.parts.iter().map(|&part| part["prefixItems"].get(index).unwrap_or(&part["items"]));
         self.narrow(schemas, value)
     }
 
+    /// Returns the kind of the value, if it is a text. The words of an enum are plain.
+    pub(crate) fn text_kind(&self) -> TextKind {
+        if self.parts.iter().any(|part| part.get("enum").or(part.get("const")).is_some()) {
+            return TextKind::Plain;
+        }
+        self.text_mark.and_then(|mark| TextKind::deserialize(mark).ok()).unwrap_or(TextKind::Credential)
+    }
+
     /// Calls `visit` for the value and for all values in it, with their paths and schemas.
     /// `path` is the path of the value.
-    pub(super) fn walk(&self, path: &mut String, value: &Value, visit: &mut dyn FnMut(&str, &Self, &Value)) {
+    pub(crate) fn walk(&self, path: &mut String, value: &Value, visit: &mut dyn FnMut(&str, &Self, &Value)) {
         visit(path, self, value);
         let length = path.len();
         for (name, field) in entries(value) {
@@ -51,8 +82,12 @@ impl<'s> FieldSchema<'s> {
     }
 
     fn narrow(&self, schemas: impl IntoIterator<Item = &'s Value>, value: &Value) -> Self {
-        let mut narrowed = Self { definitions: self.definitions, parts: Vec::new() };
+        let mut narrowed = Self { parts: Vec::new(), ..*self };
         schemas.into_iter().for_each(|schema| narrowed.add(schema, value));
+        // Each field of a struct needs its own mark, so that a new field is hidden.
+        let is_struct = self.parts.iter().any(|part| part.get("properties").is_some());
+        let own = narrowed.parts.iter().find_map(|&part| part.get("x-text"));
+        narrowed.text_mark = own.or(self.text_mark.filter(|_| !is_struct));
         narrowed
     }
 
@@ -85,7 +120,7 @@ impl<'s> FieldSchema<'s> {
 }
 
 /// Returns the schema that `$ref` points to.
-pub(super) fn target<'s>(definitions: &'s Map<String, Value>, schema: &Value) -> Option<&'s Value> {
+pub(crate) fn target<'s>(definitions: &'s Map<String, Value>, schema: &Value) -> Option<&'s Value> {
     definitions.get(schema["$ref"].as_str()?.rsplit_once('/')?.1)
 }
 
@@ -111,10 +146,10 @@ fn is_listed(schema: &Value, value: &Value) -> bool {
         && schema["enum"].as_array().is_none_or(|values| values.contains(value))
 }
 
-pub(super) fn items(value: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-pub(super) fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+pub(crate) fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }
