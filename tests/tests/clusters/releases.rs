@@ -1,6 +1,7 @@
 //! This build works with the data that each release in `tests/releases` wrote.
 
 mod interface;
+mod removed;
 mod schemas;
 
 use std::{
@@ -15,22 +16,26 @@ use phalanx_tests::{Node, Preload, gwctl::Gwctl, gwnode, http, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
+const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
+
+/// Unpacks an archive into a temporary directory, whose name begins with that of `folder`.
+fn unpack(folder: &Path, name: &str) -> TempDir {
+    let dir = TempDir::with_prefix(folder.file_name().unwrap()).unwrap();
+    let text = fs::read_to_string(folder.join(format!("{name}.tar.gz.base64"))).unwrap();
+    let archive = STANDARD.decode(text.lines().collect::<String>()).unwrap();
+    fs::write(dir.path().join("archive"), archive).unwrap();
+    let tar = Command::new("tar").args(["-xzf", "archive"]).current_dir(dir.path()).status();
+    assert!(tar.unwrap().success(), "can't unpack {name} of {}", folder.display());
+    dir
+}
+
 /// Unpacks the archive with this name of each release into a temporary directory.
 fn unpack_all(name: &str) -> Vec<TempDir> {
-    let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/releases")).unwrap();
+    let entries = fs::read_dir(RELEASES).unwrap();
     let releases: Vec<PathBuf> =
         entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
     assert!(!releases.is_empty(), "tests/releases contains no release");
-    let unpack = |release: &PathBuf| {
-        let dir = TempDir::with_prefix(release.file_name().unwrap()).unwrap();
-        let text = fs::read_to_string(release.join(format!("{name}.tar.gz.base64"))).unwrap();
-        let archive = STANDARD.decode(text.lines().collect::<String>()).unwrap();
-        fs::write(dir.path().join("archive"), archive).unwrap();
-        let tar = Command::new("tar").args(["-xzf", "archive"]).current_dir(dir.path()).status();
-        assert!(tar.unwrap().success(), "can't unpack {name} of {}", release.display());
-        dir
-    };
-    releases.iter().map(unpack).collect()
+    releases.iter().map(|release| unpack(release, name)).collect()
 }
 
 fn read_json(file: &Path) -> Value {
@@ -55,6 +60,21 @@ impl Recorded {
         let ahead_s = expected["at_s"].as_i64().unwrap() + 60 - now_s;
         Preload::build(dir.path()).load(&mut node, ahead_s.min(0));
         Self { node, gwctl: Gwctl::new(dir.path()), expected, dir }
+    }
+
+    /// Creates a node whose data directory is restored from the backup in `dir`.
+    fn restore(dir: TempDir) -> Self {
+        let recorded = Self::new(dir, "restored");
+        let node = &recorded.node;
+        let restored = Command::new(&node.program)
+            .args(["restore", "backup", "--data", "restored"])
+            .args(["--peer", &node.peer.to_string(), "--admin", &node.admin_tls.to_string()])
+            .envs(&node.environment)
+            .current_dir(recorded.dir.path())
+            .output()
+            .unwrap();
+        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+        recorded
     }
 
     fn start(&mut self) {
@@ -134,16 +154,6 @@ fn a_node_starts_from_the_data_directory_of_each_release() {
 #[test]
 fn the_backup_of_each_release_can_be_restored() {
     for dir in unpack_all("cluster") {
-        let recorded = Recorded::new(dir, "restored");
-        let node = &recorded.node;
-        let restored = Command::new(&node.program)
-            .args(["restore", "backup", "--data", "restored"])
-            .args(["--peer", &node.peer.to_string(), "--admin", &node.admin_tls.to_string()])
-            .envs(&node.environment)
-            .current_dir(recorded.dir.path())
-            .output()
-            .unwrap();
-        assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
-        recorded.check();
+        Recorded::restore(dir).check();
     }
 }
