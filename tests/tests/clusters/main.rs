@@ -29,7 +29,6 @@ mod doctor;
 mod drains;
 mod extremes;
 mod failures;
-mod fields;
 mod floating;
 mod gitops;
 mod gwctl;

@@ -4,10 +4,13 @@
 //! is one of:
 //!
 //! - `policies TYPE…`: these policy types, with the first sentence of their description.
+//! - `fields OBJECT [FIELD[=LINK]]…`: the fields of a policy type or another object.
 //! - `policy-order`: all policy types, in the order in which they run.
 //! - `operations`: all operations of the admin API.
 //! - `settings GROUP`: the settings with this heading in `gwnode run --help`.
 //! - `metrics NAME…`: these metrics, in this order. A final `*` stands for any text.
+
+mod fields;
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -15,6 +18,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use xshell::Shell;
 
+use self::fields::FieldTables;
 use super::Generated;
 
 const FOLDER: &str = "docs/reference";
@@ -22,21 +26,24 @@ const BEGIN: &str = "<!-- generated: ";
 const END: &str = "<!-- end -->";
 
 /// Returns the pages that have generated tables. `description` is the output of `gwnode describe`.
-/// Fails if a policy type, setting or metric is in no table.
+/// Fails if a policy type, its fields, a setting or a metric is in no table.
 pub(super) fn fill_pages(sh: &Shell, description: &Value) -> Result<Vec<Generated>> {
-    let mut tables = Tables { description, listed: BTreeSet::new() };
+    let mut tables = Tables::new(description);
     let mut pages = Vec::new();
-    for file in sh.read_dir(FOLDER)? {
-        let path = Path::new(FOLDER).join(file.file_name().unwrap_or_default());
-        if path.extension().is_none_or(|extension| extension != "md") {
-            continue;
-        }
-        let page = sh.read_file(&path)?;
-        if page.contains(BEGIN) {
-            let text = tables.fill(&page).with_context(|| path.display().to_string())?;
-            pages.push(Generated { path, text });
+    for folder in [Path::new(FOLDER).to_owned(), Path::new(FOLDER).join("policies")] {
+        for file in sh.read_dir(&folder)? {
+            let path = folder.join(file.file_name().unwrap_or_default());
+            if path.extension().is_none_or(|extension| extension != "md") {
+                continue;
+            }
+            let page = sh.read_file(&path)?;
+            if page.contains(BEGIN) {
+                let text = tables.fill(&page).with_context(|| path.display().to_string())?;
+                pages.push(Generated { path, text });
+            }
         }
     }
+    tables.fields.check_complete()?;
     tables.check_complete()?;
     Ok(pages)
 }
@@ -45,9 +52,14 @@ struct Tables<'d> {
     description: &'d Value,
     /// The names of the policy types, settings and metrics that are in a table.
     listed: BTreeSet<&'d str>,
+    fields: FieldTables<'d>,
 }
 
 impl<'d> Tables<'d> {
+    fn new(description: &'d Value) -> Self {
+        Self { description, listed: BTreeSet::new(), fields: FieldTables::new(description) }
+    }
+
     /// Returns the page with new tables between its markers.
     fn fill(&mut self, page: &str) -> Result<String> {
         let mut parts = page.split(BEGIN);
@@ -59,11 +71,12 @@ impl<'d> Tables<'d> {
                 None if request == "operations" => self.operations(),
                 None if request == "policy-order" => self.policy_order(),
                 Some(("policies", names)) => self.policies(names)?,
+                Some(("fields", object)) => self.fields.table(object)?,
                 Some(("settings", group)) => self.settings(group)?,
                 Some(("metrics", patterns)) => self.metrics(patterns)?,
                 _ => bail!(
-                    "`{request}` must be `operations`, `policy-order`, `policies TYPE…`, `settings GROUP` or \
-                     `metrics NAME…`"
+                    "`{request}` must be `operations`, `policy-order`, `policies TYPE…`, `fields OBJECT…`, \
+                     `settings GROUP` or `metrics NAME…`"
                 ),
             };
             filled.push_str(&format!("{BEGIN}{request} -->\n\n{table}\n{END}{after}"));
@@ -220,7 +233,7 @@ mod tests {
     #[test]
     fn only_the_text_between_markers_is_replaced() {
         let description = description();
-        let mut tables = Tables { description: &description, listed: BTreeSet::new() };
+        let mut tables = Tables::new(&description);
         let page =
             |table: &str| format!("a\n<!-- generated: metrics tls_total * -->\n{table}<!-- end -->\nb\n");
         let expected = page(
@@ -238,7 +251,7 @@ mod tests {
             "/healthz": {"get": {"summary": "Check the process"}},
             "/v1/apply": {"post": {"summary": "Apply a document", "x-phalanx-role": "operator"}},
         }}});
-        let table = Tables { description: &description, listed: BTreeSet::new() }.operations();
+        let table = Tables::new(&description).operations();
         assert!(table.contains("| `GET /healthz` | none | check the process |\n"), "{table}");
         assert!(table.contains("| `POST /v1/apply` | operator | apply a document |\n"), "{table}");
     }
@@ -247,7 +260,7 @@ mod tests {
     fn a_policy_type_that_is_in_no_table_is_an_error() {
         let types = json!({"enum": ["ip", "jwt"], "markdownEnumDescriptions": ["Filters. More.", "Checks."]});
         let description = json!({"schema": {"$defs": {"Policy": {"properties": {"type": types}}}}});
-        let mut tables = Tables { description: &description, listed: BTreeSet::new() };
+        let mut tables = Tables::new(&description);
         assert!(tables.policies("ip").unwrap().ends_with("| [`ip`](policies/ip.md) | filters |\n"));
         assert!(tables.policies("unknown").is_err());
         let error = tables.check_complete().unwrap_err().to_string();
@@ -257,7 +270,7 @@ mod tests {
     #[test]
     fn a_metric_that_is_in_no_table_is_an_error() {
         let description = description();
-        let mut tables = Tables { description: &description, listed: BTreeSet::new() };
+        let mut tables = Tables::new(&description);
         tables.fill("<!-- generated: metrics tls_* -->\n<!-- end -->").unwrap();
         let error = tables.check_complete().unwrap_err().to_string();
         assert!(error.contains("has requests_total."), "{error}");

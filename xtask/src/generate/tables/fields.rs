@@ -1,0 +1,212 @@
+//! The tables of the config's fields, for the request `fields OBJECT [FIELD[=LINK]]…`.
+//!
+//! `OBJECT` is a type of policy or the name of a schema, with an optional path: `cors`,
+//! `Upstream.retry`. The named fields come first, in this order. The fields of a nested object get
+//! their own rows, unless its field has a link to the section that describes them.
+
+mod cells;
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::{header, items, row, text};
+
+/// The objects that need a table, besides the policies, and upstreams with all their parts.
+const REQUIRED: [&str; 4] = ["Route", "Route.match", "Route.redirect", "TcpRoute"];
+
+/// The named schemas of the admin API. Unlike the schema of a document, they include certificates.
+#[derive(Clone, Copy)]
+struct Schemas<'d>(&'d Value);
+
+impl<'d> Schemas<'d> {
+    /// Follows the reference of a schema, if it has one.
+    fn resolve(self, schema: &'d Value) -> &'d Value {
+        match text(&schema["$ref"]).rsplit_once('/') {
+            Some((_, name)) => self.resolve(&self.0[name]),
+            None => schema,
+        }
+    }
+
+    /// Returns a keyword of a field, or else of its type.
+    fn keyword(self, field: &'d Value, name: &str) -> &'d Value {
+        field.get(name).unwrap_or_else(|| &self.resolve(field)[name])
+    }
+
+    /// Returns the object that a field has, alone or as the items of a list. Also returns the text
+    /// between the name of the field and the names of the object's fields.
+    fn nested(self, field: &'d Value) -> Option<(&'d Value, &'static str)> {
+        let own = self.resolve(field);
+        let item = self.resolve(&own["items"]);
+        [(own, "."), (item, "[].")].into_iter().find(|&(object, _)| fields(object).next().is_some())
+    }
+
+    /// Returns the name and the schema of each type of policy.
+    fn policies(self) -> impl Iterator<Item = (&'d str, &'d Value)> {
+        items(&self.0["Policy"]["allOf"])
+            .map(move |one| (text(&one["if"]["properties"]["type"]["const"]), self.resolve(&one["then"])))
+    }
+
+    /// Returns the object at a path such as `Upstream.retry`.
+    fn find(self, path: &str) -> Option<&'d Value> {
+        let mut names = path.split('.');
+        let first = names.next()?;
+        let policy = self.policies().find(|&(name, _)| name == first).map(|(_, schema)| schema);
+        let top = policy.or(self.0.get(first))?;
+        names.try_fold(top, |object, name| Some(self.nested(&object["properties"][name])?.0))
+    }
+}
+
+/// Returns the fields of an object, without the constant `type` of a policy.
+fn fields(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
+    let all = object["properties"].as_object().into_iter().flatten();
+    all.map(|(name, field)| (name.as_str(), field)).filter(|(_, field)| field.get("const").is_none())
+}
+
+/// Writes tables, and remembers which objects they describe.
+pub(super) struct FieldTables<'d> {
+    schemas: Schemas<'d>,
+    /// The paths of the objects whose fields are in a table.
+    listed: BTreeSet<String>,
+}
+
+/// A table that is being written.
+struct Table<'r> {
+    /// The fields that the request names, each with its link or an empty text.
+    named: Vec<(&'r str, &'r str)>,
+    /// The names in the first column so far.
+    labels: BTreeSet<String>,
+    text: String,
+}
+
+impl<'d> FieldTables<'d> {
+    /// `description` is the output of `gwnode describe`.
+    pub(super) fn new(description: &'d Value) -> Self {
+        Self { schemas: Schemas(&description["openapi"]["components"]["schemas"]), listed: BTreeSet::new() }
+    }
+
+    /// Returns the table for the words after `fields`.
+    pub(super) fn table(&mut self, request: &str) -> Result<String> {
+        let mut words = request.split_whitespace();
+        let path = words.next().unwrap_or_default();
+        let object = self.schemas.find(path).with_context(|| format!("the config has no object `{path}`"))?;
+        let mut table = Table {
+            named: words.map(|word| word.split_once('=').unwrap_or((word, ""))).collect(),
+            labels: BTreeSet::new(),
+            text: header(&["field", "type", "default", "meaning"]),
+        };
+        self.add_rows(&mut table, object, path, "");
+        for (name, _) in &table.named {
+            ensure!(table.labels.contains(*name), "the table of `{path}` has no field `{name}`");
+        }
+        Ok(table.text)
+    }
+
+    fn add_rows(&mut self, table: &mut Table<'_>, object: &'d Value, path: &str, prefix: &str) {
+        self.listed.insert(path.to_owned());
+        let mut rows = Vec::new();
+        for (name, field) in fields(object) {
+            let label = format!("{prefix}{name}");
+            let position = table.named.iter().position(|(named, _)| *named == label);
+            let is_required = items(&object["required"]).any(|required| text(required) == name);
+            rows.push((position, is_required, label, name, field));
+        }
+        rows.sort_by_key(|&(position, is_required, ..)| (position.unwrap_or(usize::MAX), !is_required));
+        for (position, is_required, label, name, field) in rows {
+            let link = position.map(|at| table.named[at].1).filter(|link| !link.is_empty());
+            let nested = self.schemas.nested(field);
+            let cell = link.map_or_else(|| format!("`{label}`"), |link| format!("[`{label}`]({link})"));
+            let explains_values = link.is_none() && nested.is_none();
+            let [kind, default, meaning] = cells::describe(self.schemas, field, is_required, explains_values);
+            table.text.push_str(&row(&[&cell, &kind, &default, &meaning]));
+            if let (Some((nested, separator)), None) = (nested, link) {
+                self.add_rows(table, nested, &format!("{path}.{name}"), &format!("{label}{separator}"));
+            }
+            table.labels.insert(label);
+        }
+    }
+
+    /// Fails if a policy with fields, a route or a part of an upstream has no table.
+    pub(super) fn check_complete(&self) -> Result<()> {
+        let policies = self.schemas.policies().map(|(name, _)| name);
+        let mut paths: Vec<String> = policies.chain(REQUIRED).map(str::to_owned).collect();
+        self.add_parts("Upstream", &mut paths);
+        paths.retain(|path| {
+            let has_fields = self.schemas.find(path).is_some_and(|object| fields(object).next().is_some());
+            has_fields && !self.listed.contains(path)
+        });
+        ensure!(
+            paths.is_empty(),
+            "no table has the fields of {}. Add `<!-- generated: fields OBJECT -->` and `<!-- end -->` to its page",
+            paths.join(", ")
+        );
+        Ok(())
+    }
+
+    /// Adds the path of an object, and the paths of all objects in it.
+    fn add_parts(&self, path: &str, paths: &mut Vec<String>) {
+        let Some(object) = self.schemas.find(path) else { return };
+        // An object such as `health` needs no table if it only groups other objects.
+        if fields(object).any(|(_, field)| self.schemas.nested(field).is_none()) {
+            paths.push(path.to_owned());
+        }
+        fields(object).for_each(|(name, _)| self.add_parts(&format!("{path}.{name}"), paths));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn description() -> Value {
+        let policy = |name: &str, schema: Value| json!({"if": {"properties": {"type": {"const": name}}}, "then": schema});
+        json!({"openapi": {"components": {"schemas": {
+            "Policy": {"allOf": [
+                policy("plain", json!({"properties": {"type": {"const": "plain"}}})),
+                policy("ip", json!({"properties": {"type": {"const": "ip"}, "shadow": {"type": "boolean"}}})),
+            ]},
+            "Upstream": {"required": ["targets"], "properties": {
+                "balance": {"type": "string"},
+                "retry": {"$ref": "#/components/schemas/Retry"},
+                "targets": {"type": "array", "items": {"properties": {"address": {"type": "string"}}}},
+            }},
+            "Retry": {"type": "object", "properties": {"attempts": {"type": "integer"}}},
+        }}}})
+    }
+
+    fn first_column(table: &str) -> Vec<&str> {
+        table.lines().skip(2).map(|line| line.split('|').nth(1).unwrap().trim()).collect()
+    }
+
+    #[test]
+    fn named_fields_come_first_and_then_required_ones() {
+        let description = description();
+        let table = FieldTables::new(&description).table("Upstream retry").unwrap();
+        let expected = ["`retry`", "`retry.attempts`", "`targets`", "`targets[].address`", "`balance`"];
+        assert_eq!(first_column(&table), expected);
+    }
+
+    #[test]
+    fn an_unknown_object_or_field_is_an_error() {
+        let description = description();
+        for request in ["Downstream", "Upstream.balance", "Upstream retries", "ip type"] {
+            assert!(FieldTables::new(&description).table(request).is_err(), "{request}");
+        }
+    }
+
+    #[test]
+    fn policies_and_linked_parts_of_upstreams_need_their_own_tables() {
+        let description = description();
+        let mut tables = FieldTables::new(&description);
+        let table = tables.table("Upstream retry=#retries").unwrap();
+        assert_eq!(first_column(&table)[..2], ["[`retry`](#retries)", "`targets`"]);
+        let error = tables.check_complete().unwrap_err().to_string();
+        assert!(error.contains("fields of ip, Upstream.retry. "), "{error}");
+        tables.table("Upstream.retry").unwrap();
+        assert_eq!(first_column(&tables.table("ip").unwrap()), ["`shadow`"]);
+        tables.check_complete().unwrap();
+    }
+}
