@@ -147,7 +147,7 @@ async fn route(
     let mut action = describe_action(&request, origin, request_id);
     let (head, body) = request.into_parts();
     let request = Request::from_parts(head, ());
-    let caller = check_access(node, &request, operation, origin, &action).await?;
+    let caller = check_access(node, &request, operation, origin, &action)?;
     action.role = Some(caller.role);
     action.token_id.clone_from(&caller.token_id);
     // Public operations skip the query and the body, so unauthenticated clients cause no parsing.
@@ -163,7 +163,7 @@ async fn route(
     let body = if is_open { Bytes::new() } else { read_body(body, bytes_max, body_bytes).await? };
     // The caller's token may have been deleted while the body was being received.
     if !is_open && length != Some(0) {
-        check_access(node, &request, operation, origin, &action).await?;
+        check_access(node, &request, operation, origin, &action)?;
     }
     let Parts { uri, headers, .. } = request.into_parts().0;
     let query = uri.query().filter(|_| !is_open).unwrap_or_default();

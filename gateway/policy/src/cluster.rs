@@ -31,10 +31,10 @@ pub trait Cluster: Send + Sync {
     fn explain(&self, request: &ExplainRequest) -> Result<Explanation, String>;
 
     /// Returns the members, or `None` while this node is in no cluster.
-    async fn members(&self) -> Option<Members>;
+    fn members(&self) -> Option<Members>;
 
     /// Returns the name of a node for messages, or its id if it is not a member.
-    async fn name_of(&self, node: NodeId) -> String;
+    fn name_of(&self, node: NodeId) -> String;
 
     /// Sends an encoded question to a member, which may be this node. Use `ask` or `ask_all` instead.
     async fn send(&self, node: NodeId, question: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, BoxError>;
@@ -66,11 +66,8 @@ impl dyn Cluster {
 
     /// Asks all members, including this node, and waits up to [`ANSWER_TIMEOUT`].
     pub async fn ask_all<Q: Question>(&self, question: &Q) -> Answers<Q::Answer> {
-        let nodes = self
-            .members()
-            .await
-            .into_iter()
-            .flat_map(|members| members.others.into_iter().chain([members.me]));
+        let nodes =
+            self.members().into_iter().flat_map(|members| members.others.into_iter().chain([members.me]));
         let ask = |node| async move { (node, self.ask(node, question, ANSWER_TIMEOUT).await) };
         join_all(nodes.map(ask)).await.into_iter().collect()
     }

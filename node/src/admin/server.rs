@@ -48,7 +48,7 @@ impl Origin {
 
 impl Node {
     /// Returns the membership of this node, or the refusal for a node that is in no cluster.
-    pub(super) async fn member(&self) -> Result<Arc<Member>, Refusal> {
+    pub(super) fn member(&self) -> Result<Arc<Member>, Refusal> {
         self.member.get().ok_or_else(Refusal::not_in_cluster)
     }
 }

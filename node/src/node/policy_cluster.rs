@@ -26,7 +26,7 @@ impl Cluster for Node {
         Ok(self.with_gateway(Gateway::plan)?.explain(request))
     }
 
-    async fn members(&self) -> Option<Members> {
+    fn members(&self) -> Option<Members> {
         let member = self.member.get()?;
         let (me, peers) = (member.identity.node_id, member.gossip.peers());
         let reachable = peers.iter().filter(|peer| peer.health.is_reachable()).map(|peer| peer.node_id);
@@ -37,7 +37,7 @@ impl Cluster for Node {
         })
     }
 
-    async fn name_of(&self, node: NodeId) -> String {
+    fn name_of(&self, node: NodeId) -> String {
         self.member.get().map_or_else(|| node.to_string(), |member| member.name_of(node))
     }
 

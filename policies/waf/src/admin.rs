@@ -60,7 +60,7 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
              10,000 findings"
         );
         for id in silent {
-            let node = call.cluster.name_of(id).await;
+            let node = call.cluster.name_of(id);
             detail.push_str(&format!("; node {node} did not answer"));
         }
         return Err(Failure::new(Code::NotFound, detail));

@@ -33,7 +33,7 @@ async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditRepor
 /// Asks all nodes for the attempts that they have refused.
 async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
     let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&GetRefusals).await;
     let attempts = answers.into_iter().flat_map(|(id, attempts)| {
         attempts.into_iter().map(move |attempt| RefusedAttempt { node_id: Some(id), ..attempt })

@@ -35,7 +35,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         let reason = "this node is already sending two backups. Try again later, or at another node";
         return Err(Refusal::from_code(model::Code::Exhausted, reason));
     };
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     if call.parameters.stale != Some(true) {
         catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     }

@@ -28,7 +28,7 @@ async fn renew(node: Arc<Node>, call: Call<RenewCertificate>) -> Answer<RenewalS
     let Call { context: call, parameters: RenewCertificate { name }, .. } = call;
     let config = objects::newest(&node, &call).await?;
     let target = find_target(&config, &name)?;
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let change = OrderChange::Request { name, leaf: target.leaf.clone() };
     cluster::propose(member, &call, ClusterChange::Order { change }).await?;
     reply::json(&RenewalStatus { pending: true, ..describe(member, &target) })
@@ -38,7 +38,7 @@ async fn renewal(node: Arc<Node>, call: Call<GetRenewal>) -> Answer<RenewalStatu
     let Call { context: call, parameters: GetRenewal { name }, .. } = call;
     let config = objects::config(&node, &call).await?;
     let target = find_target(&config, &name)?;
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     reply::json(&describe(member, &target))
 }
 

@@ -64,7 +64,7 @@ async fn join(node: Arc<Node>, call: Call<JoinCluster>) -> Answer<JoinResult> {
 }
 
 async fn leave(node: Arc<Node>, call: Call<LeaveCluster>) -> Answer<()> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     remove_member(&node, member, &call, member.identity.node_id).await
 }
 
@@ -84,7 +84,7 @@ async fn remove_member(node: &Node, member: &Member, call: &Context, node_id: No
 }
 
 async fn remove(node: Arc<Node>, call: Call<RemoveMember>) -> Answer<()> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     remove_member(&node, member, &call, call.parameters.id).await
 }
 
@@ -93,20 +93,20 @@ async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
     if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX || reason.chars().any(char::is_control) {
         return Err(Refusal::invalid("reason must be a line of 1 to 300 bytes"));
     }
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let by = call.caller.label.clone();
     propose(member, &call, ClusterChange::Freeze { reason, by }).await?;
     Ok(reply::empty())
 }
 
 async fn unfreeze(node: Arc<Node>, call: Call<UnfreezeConfig>) -> Answer<()> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     propose(member, &call, ClusterChange::Unfreeze).await?;
     Ok(reply::empty())
 }
 
 async fn reconnect(node: Arc<Node>, call: Call<Reconnect>) -> Answer<ReconnectResult> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let reached = member.consensus.reconnect(call.body.addresses.clone()).await?;
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, ?reached, "reconnected");
     reply::json(&ReconnectResult { reached })
@@ -114,7 +114,7 @@ async fn reconnect(node: Arc<Node>, call: Call<Reconnect>) -> Answer<ReconnectRe
 
 async fn transfer(node: Arc<Node>, call: Call<TransferLeadership>) -> Answer<TransferResult> {
     let options = WriteOptions::read(&call)?;
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     // A transfer is not a log entry, so the leader does not check the token.
     catch_up(member, &call, options.timeout()).await?;
     let leader = member.consensus.transfer(call.body.to, options.timeout()).await?;

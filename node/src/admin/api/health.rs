@@ -23,7 +23,7 @@ use crate::{
 endpoints!(targets, drain, undrain);
 
 async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetHealthReport> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let GetTargetHealth { upstream, target } = call.parameters.clone();
     if let Some(name) = &upstream {
         find_upstream(member, name)?;
@@ -34,7 +34,7 @@ async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetH
 
 async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
     let (upstream, address) = (call.parameters.name.clone(), canonical_address(&call.body.target));
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     if !has_drain(member, &upstream, &address) {
         find_target(member, &upstream, &address).await?;
@@ -45,7 +45,7 @@ async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
 
 async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainResult> {
     let (upstream, address) = (call.parameters.name.clone(), canonical_address(&call.body.target));
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
     if has_drain(member, &upstream, &address) {
         propose(member, &call, ClusterChange::Undrain { upstream, address }).await?;

@@ -40,7 +40,7 @@ const CONFLICT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// change committed before this call.
 pub(super) async fn past(node: &Node, call: &Context) -> Result<Past, Refusal> {
     objects::config(node, call).await?;
-    Ok(node.member().await?.consensus.past())
+    Ok(node.member()?.consensus.past())
 }
 
 /// Selects the events of a response.
@@ -147,7 +147,7 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let (counts, steps) = steps::compare(View::new(&node, &call.caller, &past.config), &changes);
     let guard = event.action.guard.as_deref().cloned();
     if guard.is_some() && call.common.wait == Some(WaitFor::All) {
-        wait::until_served(&*node.member().await?).await;
+        wait::until_served(&*node.member()?).await;
     }
     reply::json(&ChangeReport { event: Event::clone(event), guard, counts, steps })
 }
@@ -281,7 +281,7 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
 
 async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
     objects::newest(&node, &call).await?;
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let open = member.consensus.unconfirmed().map(|(change, _)| change);
     let revision = call.body.revision.or(open.as_ref().map(|change| change.revision)).ok_or_else(|| {
         Refusal::from_code(

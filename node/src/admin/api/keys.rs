@@ -188,7 +188,7 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
     let names = || keys.iter().map(|key| &key.name);
     let (Some(first), Some(last)) = (names().min(), names().max()) else { return Ok(Vec::new()) };
     let question = GetKeyUses { first: first.clone(), last: last.clone() };
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&question).await;
     let since_s = answers.values().map(|answer| answer.since_s).max();
     for key in keys {

@@ -30,7 +30,7 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let top = limit.unwrap_or(TOP);
     let selection =
         KeySelection { policy: policy.clone(), consumer: consumer.clone(), ..KeySelection::default() };
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let view = &member.limits;
     let (used, keys) = view.most_used(top, &selection, &find_names(member, &selection).await);
     let (nodes, cut_off) = view.reached();

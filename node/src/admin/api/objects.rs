@@ -89,13 +89,13 @@ pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, R
     if call.common.consistency == Some(Consistency::Linearizable) {
         return newest(node, call).await;
     }
-    Ok(node.member().await?.consensus.config().borrow().clone())
+    Ok(node.member()?.consensus.config().borrow().clone())
 }
 
 /// Returns a config that includes every change committed before this call.
 pub(super) async fn newest(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
     let timeout = write::WriteOptions::read(call)?.timeout().min(BARRIER_TIMEOUT);
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     write::catch_up(member, call, timeout).await?;
     Ok(member.consensus.config().borrow().clone())
 }
@@ -292,7 +292,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         keys::delete_expired(&config, &mut change.ops);
         if request.dry_run {
             if let Some(base) = requested_base.filter(|base| *base != config.revision) {
-                let member = &*node.member().await?;
+                let member = &*node.member()?;
                 let since = history::describe_since(member, base, config.revision).await;
                 let detail = format!("the config is at revision {}{since}", config.revision);
                 return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));

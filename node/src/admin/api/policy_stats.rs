@@ -19,7 +19,7 @@ async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicySta
     if let Some(name) = policy.as_ref().filter(|name| !config.policies.contains_key(*name)) {
         return Err(Refusal::not_found(format!("there is no policy {name}")));
     }
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&GetPolicyCounts { policy }).await;
     let mut report = PolicyStatsReport { silent, ..PolicyStatsReport::default() };
     for (name, counts) in answers.into_values().flatten() {

@@ -37,7 +37,7 @@ pub(super) fn adapt(admin::Endpoint { signature, start }: admin::Endpoint) -> En
             let response =
                 start(node.clone(), Box::new(Caller { node: node.clone(), context }), parameters, body)?;
             Ok(Box::pin(async move {
-                drop(node.member().await?);
+                node.member()?;
                 Ok(Reply::raw(reply::full_body(response.await?)))
             }))
         }),
@@ -65,7 +65,7 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
         return Err(Refusal::denied("purging needs the role operator; nothing was purged"));
     }
     let options = WriteOptions::read(call)?;
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     write::check_still_allowed(member, call)?;
     options.check(member)?;
     let (author, count) = (&call.caller.label, purges.len());

@@ -14,13 +14,13 @@ use crate::{
 endpoints!(list, test_sink);
 
 async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     reply::json(&doctor::report(&node, member).await)
 }
 
 async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResult> {
     let name = &call.parameters.name;
-    let member = node.member().await?;
+    let member = node.member()?;
     let webhooks = node.with_gateway(gateway::Gateway::webhooks).map_err(|_| Refusal::draining())?;
     let Some(webhook) = webhooks.iter().find(|webhook| webhook.name == *name) else {
         let config = node.config.borrow().clone();

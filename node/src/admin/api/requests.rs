@@ -30,7 +30,7 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
     if !found.items.is_empty() {
         return reply::json(&found);
     }
-    let member = node.member().await?;
+    let member = node.member()?;
     let silent: Vec<String> = found.silent.iter().map(|id| member.name_of(*id)).collect();
     let result = if silent.is_empty() {
         format!("no node has the request {id}")
@@ -50,7 +50,7 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
 async fn find(node: &Node, filter: ListFailedRequests) -> Result<FailedRequests, Refusal> {
     check(&filter)?;
     let (items_max, question) = (filter.items_max(), GetFailures(filter));
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&question).await;
     let mut items = Vec::new();
     for (node_id, requests) in answers {

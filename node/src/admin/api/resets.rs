@@ -48,7 +48,7 @@ async fn reset(
         return Err(Refusal::invalid("a reset needs consumer, by, or all with policy; nothing was reset"));
     }
     let options = WriteOptions::read(call)?;
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     // The number of resets must be the newest, or the reset would have no effect.
     write::catch_up(member, call, options.timeout()).await?;
     let keys = find_keys(member, selection, of_quotas).await;

@@ -26,7 +26,7 @@ endpoints!(status, promote, abort, restart, set_default, delete_default);
 const RETRIES: usize = 4;
 
 async fn status(node: Arc<Node>, _: Call<GetRollouts>) -> Answer<RolloutStatus> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let (change, canaries) = tokio::join!(rollout::open_change(member), rollout::canary_statuses(member));
     let default_guard = member.consensus.cluster().borrow().default_guard;
     reply::json(&RolloutStatus { change, canaries, default_guard })
@@ -68,7 +68,7 @@ async fn move_canary(
 ) -> Answer<CanaryStatus> {
     loop {
         let config = objects::newest(node, &call).await?;
-        let member = &*node.member().await?;
+        let member = &*node.member()?;
         let Some(progress) = rollout::next_step(member, &config, route).await else {
             return Err(match config.routes.get(route) {
                 Some(_) => Refusal::not_found(format!("route {route} has no canary")),
@@ -112,7 +112,7 @@ async fn change_default(node: &Node, mut call: Context, guard: Option<DefaultGua
         let order = if guard.one_node_first { ", on one node first" } else { "" };
         format!("guard all changes for {}{order}", duration::format(guard.duration))
     });
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     cluster::propose(member, &call, ClusterChange::SetDefaultGuard { guard }).await?;
     // The node that receives a write applies the default.
     wait::until_served(member).await;

@@ -35,7 +35,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 const NAMES_MAX: usize = 1_000;
 
 async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
     // A node that lags would miss the newest keys.
     write::catch_up(member, &call, APPLY_TIMEOUT).await?;
@@ -100,7 +100,7 @@ fn was_node_removed(before: &Cluster, after: &Cluster) -> bool {
 }
 
 async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     reply::json(&CaCertificate { pem: read_ca(member)? })
 }
 

@@ -40,7 +40,7 @@ async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     let missing =
         || Refusal::unauthenticated("a session begins with an admin token: Authorization: Bearer gwa1.…");
     let token = bearer(&call.headers).ok_or_else(missing)?;
-    let cluster = node.member().await?.consensus.cluster().borrow().clone();
+    let cluster = node.member()?.consensus.cluster().borrow().clone();
     let issued = issue(&cluster, token, clock::unix_s() + LIFETIME_S).ok_or_else(missing)?;
     let reply = set_cookie(describe(call.context, true)?, &issued.cookie, LIFETIME_S)?;
     Ok(reply.with_header(KEY_HEADER, header_value(&issued.key)?))

@@ -26,7 +26,7 @@ endpoints!(status);
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let (followers, pings) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), ping_all(member));
     let mut status = describe(&node, member, followers.as_ref());
     for (id, ping) in pings {

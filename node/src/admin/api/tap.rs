@@ -52,7 +52,7 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
         ));
     }
     let id = hex::encode(&tokens::random::<16>());
-    let member = node.member().await?;
+    let member = node.member()?;
     open_locally(&node, &id, &filter).await?;
     if filter.shows_content() {
         let what = describe(&filter, duration);

@@ -36,7 +36,7 @@ fn ttl_ms(text: Option<&str>) -> Result<Option<u64>, Refusal> {
 }
 
 async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<TokenInfo>> {
-    let cluster = node.member().await?.consensus.cluster().borrow().clone();
+    let cluster = node.member()?.consensus.cluster().borrow().clone();
     let tokens = cluster.join_tokens.iter().map(|(id, token)| TokenInfo {
         id: id.clone(),
         role: None,
@@ -54,7 +54,7 @@ async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJo
         return Err(Refusal::invalid("uses must be from 1 to 1,000"));
     }
     let expires_at_ms = clock::unix_ms() + ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let cluster = member.consensus.cluster().borrow().clone();
     // This node's own certificate may still be signed by a replaced CA.
     let founding = cluster.founding.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -69,14 +69,14 @@ async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJo
 }
 
 async fn delete_join(node: Arc<Node>, call: Call<DeleteJoinToken>) -> Answer<()> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let id = call.parameters.id.clone();
     cluster::propose(member, &call, ClusterChange::DeleteJoinToken { id }).await?;
     Ok(reply::empty())
 }
 
 async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<TokenInfo>> {
-    let cluster = node.member().await?.consensus.cluster().borrow().clone();
+    let cluster = node.member()?.consensus.cluster().borrow().clone();
     let tokens = cluster.admin_tokens.iter().map(|(id, token)| TokenInfo {
         id: id.clone(),
         role: Some(token.role),
@@ -98,13 +98,13 @@ async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<New
         id: token.id.clone(),
         token: token.stored(request.role, request.label, expires_at_ms),
     };
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     cluster::propose(member, &call, change).await?;
     reply::json(&NewAdminToken { id: token.id.clone(), token: token.text() })
 }
 
 async fn delete_admin(node: Arc<Node>, call: Call<DeleteAdminToken>) -> Answer<()> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let id = call.parameters.id.clone();
     cluster::propose(member, &call, ClusterChange::DeleteAdminToken { id }).await?;
     Ok(reply::empty())

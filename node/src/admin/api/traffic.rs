@@ -72,7 +72,7 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
 async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = clock::unix_s();
     let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let sums = vec![Span::new(times_s.clone(), query.parts())];
     let Answers { mut answers, mut silent } =
         ask(&node.traffic, member, TrafficQuestion { sums, steps: None }, &[]).await;
@@ -210,7 +210,7 @@ pub(super) async fn traffic_by_object(
         _ => return Err(Refusal::invalid("traffic: only routes and consumers have traffic")),
     };
     let (query, now_s) = (Query { top: usize::MAX, ..Query::new(by) }, clock::unix_s());
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let sums = vec![Span::new(times(period, now_s)?, query.parts())];
     let Answers { answers, silent } =
         ask(&node.traffic, member, TrafficQuestion { sums, ..Default::default() }, &[]).await;
@@ -236,7 +236,7 @@ pub(super) async fn traffic_by_object(
 
 async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficComparison> {
     let Revision(revision) = call.parameters.revision;
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let past = member.consensus.past();
     let newest = past.config.revision;
     if Revision(revision) > newest {
@@ -342,7 +342,7 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
     if let Some(filter) = &filter {
         filter.query().check().map_err(|error| Refusal::invalid(error.to_string()))?;
     }
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
     let steps = Some(Steps { times_s: times_s.clone(), length_s, routes: routes.clone(), filter });
     let Answers { mut answers, mut silent } =
@@ -388,7 +388,7 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     const DEFAULT_PERIOD_S: u64 = 90 * 86_400;
     let now_s = clock::unix_s();
     let from_s = now_s.saturating_sub(seconds(call.parameters.since, DEFAULT_PERIOD_S));
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
     let question = TrafficQuestion { sums: vec![span], steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &[]).await;

@@ -25,7 +25,7 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let top = limit.unwrap_or(limits::TOP);
     let selection =
         KeySelection { policy: policy.clone(), consumer: consumer.clone(), ..KeySelection::default() };
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let agreed = member.consensus.usage().borrow().clone();
     let here = member.limits.period_usage();
     let now_s = clock::unix_s();

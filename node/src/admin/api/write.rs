@@ -146,7 +146,7 @@ pub(crate) async fn change(
 /// Like [`change`], but takes an edit and fills in its remaining fields from the request.
 pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
     let options = WriteOptions::read(call)?;
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     check_still_allowed(member, call)?;
     options.check(member)?;
     check_policy_types(node, member, &edit.ops)?;

@@ -79,14 +79,14 @@ fn is_read_only<B>(request: &Request<B>) -> bool {
 
 /// Returns the caller if the operation is allowed. Records refused tokens and roles for the audit
 /// log.
-pub(crate) async fn check_access(
+pub(crate) fn check_access(
     node: &Node,
     request: &Request<()>,
     operation: &Declaration,
     origin: &Origin,
     action: &Action,
 ) -> Result<Caller, Refusal> {
-    let caller = authorize(node, request, operation, origin, action).await?;
+    let caller = authorize(node, request, operation, origin, action)?;
     check_membership(node, operation, origin)?;
     Ok(caller)
 }
@@ -103,7 +103,7 @@ fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Re
     }
 }
 
-async fn authorize(
+fn authorize(
     node: &Node,
     request: &Request<()>,
     operation: &Declaration,
@@ -120,7 +120,7 @@ async fn authorize(
                     Err(Refusal::denied(detail))
                 }
                 Declaration { role: None, path, .. } if *path != GetSession::declaration().path => Ok(None),
-                _ => identify(node, request, *address, operation.role.is_some(), action).await,
+                _ => identify(node, request, *address, operation.role.is_some(), action),
             };
             origin.set_has_token(matches!(identified, Ok(Some(_))));
             identified?.unwrap_or_else(|| Caller::new("", Role::Viewer))
@@ -142,7 +142,7 @@ async fn authorize(
 
 /// Identifies the caller by its token or session cookie. Returns `None` for an anonymous request,
 /// unless `requires_token` is set.
-async fn identify(
+fn identify(
     node: &Node,
     request: &Request<()>,
     address: IpAddr,
@@ -161,7 +161,7 @@ async fn identify(
         node.refusals.add(RefusalReason::TokenMissing, None, action.clone());
         return Err(Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…"));
     }
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let (cluster, secret) =
         (member.consensus.cluster().borrow().clone(), |text: &str| Secret(text.to_owned()));
     if let Some(token) = token {

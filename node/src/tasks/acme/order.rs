@@ -137,7 +137,7 @@ async fn place(account: &Account, target: &Target) -> Result<Order, Error> {
 
 /// Distributes the challenge responses to all nodes, and asks the authority to validate them.
 async fn answer_challenges(handles: &Handles, order: &mut Order, kind: ChallengeType) -> anyhow::Result<()> {
-    let members = handles.cluster.members().await.context("the node is in no cluster")?;
+    let members = handles.cluster.members().context("the node is in no cluster")?;
     let mut nodes = [vec![members.me], members.others].concat();
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {

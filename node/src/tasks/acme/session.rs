@@ -135,7 +135,7 @@ impl Session {
         if let Some(node) = self.node.get() {
             return self.send_through(*node, request).await;
         }
-        let members = self.handles.cluster.members().await.ok_or("the node is in no cluster")?;
+        let members = self.handles.cluster.members().ok_or("the node is in no cluster")?;
         let mut nodes = vec![members.me];
         nodes.extend(members.others.iter().filter(|node| members.reachable.contains(node)));
         let first = self.attempts % nodes.len();
@@ -146,7 +146,7 @@ impl Session {
             match self.send_through(node, request).await? {
                 // A firewall or the authority blocks the address of this node.
                 AcmeResponse { status: 403, .. } => {
-                    let name = self.handles.cluster.name_of(node).await;
+                    let name = self.handles.cluster.name_of(node);
                     Err(format!("node {name}: the authority answers 403"))
                 }
                 response => Ok((node, response)),
@@ -160,7 +160,7 @@ impl Session {
     }
 
     async fn send_through(&self, node: NodeId, request: &AcmeRequest) -> Result<AcmeResponse, String> {
-        let name = self.handles.cluster.name_of(node).await;
+        let name = self.handles.cluster.name_of(node);
         let asked = self.handles.cluster.ask(node, request, relay::REQUEST_TIMEOUT + RELAY_MARGIN).await;
         asked.map_err(|error| format!("node {name}: {error}"))
     }

@@ -51,7 +51,7 @@ async fn dispatch_refreshes(cluster: Arc<dyn Cluster>, mut jobs: mpsc::Receiver<
 }
 
 async fn ask(cluster: &Arc<dyn Cluster>, refresh: TokenRefresh) -> Refreshed {
-    let Some(members) = cluster.members().await else { return Refreshed::Here };
+    let Some(members) = cluster.members() else { return Refreshed::Here };
     let id = responsible_node(&members, &refresh.id());
     if id == members.me {
         return Refreshed::Here;

@@ -61,7 +61,7 @@ async fn announce(cluster: Arc<dyn Cluster>, mut changed: mpsc::Receiver<Mark>) 
         let marks: HashSet<Mark> = batch.drain(..).collect();
         let purges = marks.into_iter().map(|mark| Purge { mark: mark.0, is_soft: false });
         let question = DropPages(purges.collect());
-        for node in cluster.members().await.into_iter().flat_map(|members| members.others) {
+        for node in cluster.members().into_iter().flat_map(|members| members.others) {
             notify(cluster.clone(), node, question.clone(), permits.clone());
         }
         tokio::time::sleep(INTERVAL).await;

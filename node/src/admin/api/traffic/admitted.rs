@@ -26,7 +26,7 @@ pub(super) async fn admitted_requests(
     let times_s = times(&call.parameters.period, now_s)?;
     let query =
         Query { consumer: call.parameters.consumer.clone(), top: usize::MAX, ..Query::new(By::Consumer) };
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let question = TrafficQuestion { sums: vec![Span::new(times_s.clone(), query.parts())], steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &[]).await;
     let summaries =

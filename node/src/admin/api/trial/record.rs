@@ -34,7 +34,7 @@ pub(super) async fn record(
     what: &str,
     uses: &[SecretUse],
 ) -> Result<(), Refusal> {
-    let member = &*node.member().await?;
+    let member = &*node.member()?;
     let check = |obstacle: &str| match uses.iter().find(|one| one.is_new) {
         Some(SecretUse { object, secrets, .. }) => {
             let secrets = secrets.join(" and ");
