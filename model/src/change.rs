@@ -14,6 +14,16 @@ pub struct Change {
     pub ops: Vec<Op>,
 }
 
+impl Change {
+    /// Returns the names of the objects of this kind that the change creates or updates.
+    pub fn put_names(&self, wanted: Kind) -> impl Iterator<Item = &Name> {
+        self.ops.iter().filter_map(move |op| match op {
+            Op::Put { kind, name, .. } if *kind == wanted => Some(name),
+            _ => None,
+        })
+    }
+}
+
 /// An operation of a [`Change`].
 #[derive(Clone, PartialEq, Eq)]
 pub enum Op {

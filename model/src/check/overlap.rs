@@ -5,12 +5,12 @@ use ahash::HashSet;
 
 use super::Violations;
 use crate::{
-    Change, Config, Kind, Name, Op,
+    Change, Config, Kind, Name,
     claims::{self, Claim, Claims, TcpClaim},
 };
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
-    let put = put_names(change, Kind::Route);
+    let put: HashSet<&Name> = change.put_names(Kind::Route).collect();
     for name in &put {
         let Some(entry) = after.routes.get(*name) else { continue };
         violations.set_object(Kind::Route, name);
@@ -23,7 +23,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             }
         }
     }
-    let put = put_names(change, Kind::TcpRoute);
+    let put: HashSet<&Name> = change.put_names(Kind::TcpRoute).collect();
     for name in &put {
         let Some(entry) = after.tcp_routes.get(*name) else { continue };
         violations.set_object(Kind::TcpRoute, name);
@@ -36,15 +36,6 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             }
         }
     }
-}
-
-/// Returns the names of the objects of this kind that the change creates or updates.
-fn put_names(change: &Change, wanted: Kind) -> HashSet<&Name> {
-    let ops = change.ops.iter().filter_map(|op| match op {
-        Op::Put { kind, name, .. } if *kind == wanted => Some(name),
-        _ => None,
-    });
-    ops.collect()
 }
 
 /// Returns the other routes that may have the same claim as the new route `name`.

@@ -1,7 +1,7 @@
 //! Finds headers and hosts of routes that have no effect, because an upstream replaces them.
 
 use super::Violations;
-use crate::{Change, Config, Kind, Name, Op, Route, Upstream, route::HeaderChanges};
+use crate::{Change, Config, Kind, Name, Route, Upstream, route::HeaderChanges};
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     let replaces_any = |name: &Name| {
@@ -10,16 +10,10 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             .get(name)
             .is_some_and(|entry| entry.spec.token.is_some() || !entry.spec.headers.is_empty())
     };
-    let put = |wanted: Kind| {
-        change.ops.iter().filter_map(move |op| match op {
-            Op::Put { kind, name, .. } if *kind == wanted => Some(name),
-            _ => None,
-        })
-    };
-    let names: Vec<&Name> = if put(Kind::Upstream).any(replaces_any) {
+    let names: Vec<&Name> = if change.put_names(Kind::Upstream).any(replaces_any) {
         after.routes.keys().collect()
     } else {
-        put(Kind::Route).collect()
+        change.put_names(Kind::Route).collect()
     };
     for name in names {
         let Some(entry) = after.routes.get(name) else { continue };

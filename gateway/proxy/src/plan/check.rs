@@ -129,8 +129,7 @@ fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
 
 /// Checks that upstreams and routes can send the new values of their secrets.
 fn check_users_of_secrets(catalog: &Catalog, after: &Config, change: &Change, violations: &mut Violations) {
-    let put = change.ops.iter().filter(|op| matches!(op, Op::Put { kind: Kind::Secret, .. }));
-    let put: BTreeSet<&Name> = put.map(|op| op.target().1).collect();
+    let put: BTreeSet<&Name> = change.put_names(Kind::Secret).collect();
     if put.is_empty() {
         return;
     }
@@ -174,8 +173,7 @@ fn check_routes_of_policies(
     change: &Change,
     violations: &mut Violations,
 ) {
-    let put = change.ops.iter().filter(|op| matches!(op, Op::Put { kind: Kind::Policy, .. }));
-    let put: BTreeSet<&Name> = put.map(|op| op.target().1).collect();
+    let put: BTreeSet<&Name> = change.put_names(Kind::Policy).collect();
     let requirements = required::changed(before, after);
     if put.is_empty() && requirements.is_empty() {
         return;
