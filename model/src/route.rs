@@ -220,11 +220,6 @@ impl Scheme {
             Self::Https => "https",
         }
     }
-
-    /// Parses a scheme in lower case.
-    pub fn parse(text: &str) -> Option<Self> {
-        [Self::Http, Self::Https].into_iter().find(|scheme| scheme.as_str() == text)
-    }
 }
 
 /// A listener for HTTP, named after its setting.

@@ -171,9 +171,6 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
         violations
             .add("redirect.status", format!("is {}, but must be 301, 302, 303, 307 or 308", redirect.status));
     }
-    if redirect.scheme.as_deref().is_some_and(|scheme| scheme != "http" && scheme != "https") {
-        violations.add("redirect.scheme", "must be http or https");
-    }
     if let Some(host) = &redirect.host {
         violations.report("redirect.host", text::check_host(host));
     }

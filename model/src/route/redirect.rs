@@ -15,8 +15,7 @@ pub struct Redirect {
     pub status: u16,
     /// `http` or `https`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<Scheme>")]
-    pub scheme: Option<String>,
+    pub scheme: Option<Scheme>,
     /// Name of the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "plain"))]
@@ -73,8 +72,7 @@ impl Route {
     pub fn scheme(&self, matching: &Match) -> Option<Scheme> {
         let redirected = || {
             let redirect = self.redirect.as_ref()?;
-            let to = Scheme::parse(redirect.scheme.as_deref()?)?;
-            let from = if to == Scheme::Https { Scheme::Http } else { Scheme::Https };
+            let from = if redirect.scheme? == Scheme::Https { Scheme::Http } else { Scheme::Https };
             (redirect.keeps_host(&self.hosts) && redirect.keeps_path(matching)).then_some(from)
         };
         matching.scheme.or_else(redirected)
@@ -83,10 +81,7 @@ impl Route {
     /// True if this match always causes a redirect loop: the route redirects to the requested URL.
     pub(crate) fn redirects_to_itself(&self, matching: &Match) -> bool {
         let Some(redirect) = &self.redirect else { return false };
-        let keeps_scheme = redirect
-            .scheme
-            .as_deref()
-            .is_none_or(|to| self.scheme(matching).is_some_and(|of| of.as_str() == to));
+        let keeps_scheme = redirect.scheme.is_none_or(|to| self.scheme(matching) == Some(to));
         let methods = &matching.methods;
         let returns = |method: &String| {
             let next = Redirect::next_method(redirect.status, method);

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use http::StatusCode;
-use model::route::{PathRewrite, Redirect};
+use model::route::{PathRewrite, Redirect, Scheme};
 
 use crate::{
     message::path::{self, RawPath},
@@ -127,15 +127,7 @@ impl CompiledRedirect {
         if !matches!(spec.status, 301 | 302 | 303 | 307 | 308) {
             violations.add(format!("{path}.status"), "must be 301, 302, 303, 307 or 308".to_owned());
         }
-        let scheme = match spec.scheme.as_deref() {
-            None => None,
-            Some("http") => Some("http"),
-            Some("https") => Some("https"),
-            Some(other) => {
-                violations.add(format!("{path}.scheme"), format!("{other:?} is not http or https"));
-                None
-            }
-        };
+        let scheme = spec.scheme.map(Scheme::as_str);
         if let Some(host) = &spec.host
             && (host.contains(':') || host.parse::<http::uri::Authority>().is_err())
         {
@@ -256,9 +248,7 @@ mod tests {
             let see_other = CompiledRedirect { status: StatusCode::SEE_OTHER, ..redirect };
             assert!(!see_other.repeats(&request, &same));
         }
-        for bad in
-            [r#"{"status":200}"#, r#"{"scheme":"ftp"}"#, r#"{"host":"a b"}"#, r#"{"path":{"full":"x"}}"#]
-        {
+        for bad in [r#"{"status":200}"#, r#"{"host":"a b"}"#, r#"{"path":{"full":"x"}}"#] {
             let mut violations = Violations::default();
             let spec = serde_json::from_str(bad).unwrap();
             assert!(CompiledRedirect::compile(&spec, false, "r", &mut violations).is_none(), "{bad}");
