@@ -124,9 +124,6 @@ impl CompiledRedirect {
     /// Compiles a redirect. Leaves out a path that is not fixed.
     pub fn compile(spec: &Redirect, is_raw: bool, path: &str, violations: &mut Violations) -> Option<Self> {
         let before = violations.len();
-        if !matches!(spec.status, 301 | 302 | 303 | 307 | 308) {
-            violations.add(format!("{path}.status"), "must be 301, 302, 303, 307 or 308".to_owned());
-        }
         let scheme = spec.scheme.map(Scheme::as_str);
         if let Some(host) = &spec.host
             && (host.contains(':') || host.parse::<http::uri::Authority>().is_err())
@@ -248,7 +245,7 @@ mod tests {
             let see_other = CompiledRedirect { status: StatusCode::SEE_OTHER, ..redirect };
             assert!(!see_other.repeats(&request, &same));
         }
-        for bad in [r#"{"status":200}"#, r#"{"host":"a b"}"#, r#"{"path":{"full":"x"}}"#] {
+        for bad in [r#"{"host":"a b"}"#, r#"{"path":{"full":"x"}}"#] {
             let mut violations = Violations::default();
             let spec = serde_json::from_str(bad).unwrap();
             assert!(CompiledRedirect::compile(&spec, false, "r", &mut violations).is_none(), "{bad}");

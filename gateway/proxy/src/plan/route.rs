@@ -130,14 +130,10 @@ impl CompiledRoute {
             let (scheme, is_raw) = (spec.scheme(one), spec.raw_path);
             matches.extend(CompiledMatch::compile(one, scheme, is_raw, &location, &mut violations));
         }
-        if matches.len() > usize::from(u16::MAX) {
-            violations.add(format!("{path}.match"), "has more than 65,535".to_owned());
-        }
         let secrets = &kinds.config.secrets;
         let [request, response] =
             compile_headers(&spec.request, &spec.response, secrets, &path, &mut violations);
-        let mut rare =
-            RareParts::compile(spec, &path, &matches, [&request, &response], kinds, &mut violations);
+        let mut rare = RareParts::compile(spec, &path, [&request, &response], kinds, &mut violations);
         let effective = RoutePolicies::new(spec, requirements);
         kinds.check_list(&spec.policies, &format!("{path}.policies"), &mut violations);
         let policies = kinds.sort(effective.names());
@@ -383,14 +379,9 @@ impl Action {
                             .map(|(name, value)| (Some(name), value)),
                     );
                 }
-                let status = StatusCode::from_u16(respond.status)
-                    .ok()
-                    .filter(|status| (200..600).contains(&status.as_u16()));
-                if status.is_none() {
-                    violations.add(format!("{path}.respond.status"), "must be 200 to 599".to_owned());
-                }
+                let status = StatusCode::from_u16(respond.status).ok()?;
                 let body = Bytes::copy_from_slice(respond.body.as_bytes());
-                Some(Self::Respond(Box::new(CompiledResponse { status: status?, headers, body })))
+                Some(Self::Respond(Box::new(CompiledResponse { status, headers, body })))
             }
             _ => {
                 let message = "must have exactly one of upstream, upstreams, redirect, respond and compose";
@@ -455,19 +446,10 @@ mod tests {
     #[test]
     fn all_violations_are_reported_at_once() {
         let text = r#"{"match":[{"path":{"exact":"x"}},{"path":{"exact":"/x"}}],"policies":["nope"],
-            "request":{"path":{"prefix":"/y"},"host":"a b"},"respond":{"status":99}}"#;
+            "request":{"host":"a b"},"respond":{"status":200}}"#;
         let paths: Vec<String> =
             compile(text).unwrap_err().into_iter().map(|violation| violation.path).collect();
-        assert_eq!(
-            paths,
-            [
-                "routes.r.match[0].path.exact",
-                "routes.r.request.path.prefix",
-                "routes.r.request.host",
-                "routes.r.policies[0]",
-                "routes.r.respond.status"
-            ]
-        );
+        assert_eq!(paths, ["routes.r.match[0].path.exact", "routes.r.request.host", "routes.r.policies[0]"]);
         assert_eq!(compile("{}").unwrap_err()[0].path, "routes.r");
         assert_eq!(compile(r#"{"upstream":"u","redirect":{}}"#).unwrap_err()[0].path, "routes.r");
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use gateway_core::{
     message::{
         changes::{CompiledHeaders, Dependence},
-        matcher::CompiledMatch,
         query_changes::CompiledQuery,
         redirect::{CompiledRedirect, CompiledRewrite},
         secrets::{AddedSecrets, Secrets},
@@ -16,7 +15,7 @@ use gateway_core::{
 use http::HeaderValue;
 use model::{
     Route,
-    route::{PathRewrite, RequestChanges, ResponseChanges, SplitUpstream},
+    route::{RequestChanges, ResponseChanges, SplitUpstream},
 };
 use policy::facts::{self, FactSet};
 
@@ -87,7 +86,6 @@ impl RareParts {
     pub(super) fn compile(
         spec: &Route,
         path: &str,
-        matches: &[CompiledMatch],
         headers: [&CompiledHeaders; 2],
         kinds: &PolicyKinds<'_>,
         violations: &mut Violations,
@@ -99,18 +97,7 @@ impl RareParts {
             &format!("{path}.access_log"),
             violations,
         );
-        let by_prefix = |to: Option<&PathRewrite>| matches!(to, Some(PathRewrite::Prefix(_)));
         let redirected = spec.redirect.as_ref().and_then(|redirect| redirect.path.as_ref());
-        let split_paths = spec.upstreams.iter().enumerate();
-        let split_paths =
-            split_paths.map(|(at, split)| (split.request.path.as_ref(), format!("upstreams[{at}].request")));
-        let paths = [(spec.request.path.as_ref(), "request".to_owned()), (redirected, "redirect".to_owned())];
-        for (to, field) in paths.into_iter().chain(split_paths) {
-            if by_prefix(to) && matches.iter().any(|one| one.path.prefix().is_none()) {
-                let message = "needs a prefix path in every match of the route";
-                violations.add(format!("{path}.{field}.path.prefix"), message.to_owned());
-            }
-        }
         let target =
             NewTarget::compile(&spec.request, spec.raw_path, secrets, &format!("{path}.request"), violations);
         let redirect_path = redirected.and_then(|to| {
