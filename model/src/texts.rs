@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_json::Value;
 
 use crate::inline_schema::inline_schema;
 
@@ -35,41 +36,15 @@ struct Text(String);
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(Visitor)
-    }
-}
-
-struct Visitor;
-
-impl<'de> de::Visitor<'de> for Visitor {
-    type Value = Text;
-
-    fn expecting(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        to.write_str("a text in quotes")
-    }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Text, E> {
-        Ok(Text(text.to_owned()))
-    }
-
-    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Text, E> {
-        Ok(Text(value.to_string()))
-    }
-
-    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Text, E> {
-        Ok(Text(number.to_string()))
-    }
-
-    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Text, E> {
-        Ok(Text(number.to_string()))
-    }
-
-    fn visit_seq<A: de::SeqAccess<'de>>(self, _: A) -> Result<Text, A::Error> {
-        Err(de::Error::custom(IS_LIST))
-    }
-
-    fn visit_unit<E: de::Error>(self) -> Result<Text, E> {
-        Err(E::custom(IS_EMPTY))
+        match Value::deserialize(from)? {
+            Value::String(text) => Ok(Self(text)),
+            Value::Array(_) => Err(de::Error::custom(IS_LIST)),
+            Value::Null => Err(de::Error::custom(IS_EMPTY)),
+            value if value.is_object() || value.is_f64() => {
+                Err(de::Error::custom("must be a text in quotes"))
+            }
+            value => Ok(Self(value.to_string())),
+        }
     }
 }
 
