@@ -1,6 +1,4 @@
-//! Finds credentials in requests, for policies that authenticate.
+//! What policies that authenticate have in common.
 
 pub mod authenticator;
 pub mod credential_source;
-pub mod csrf;
-mod subprotocol;

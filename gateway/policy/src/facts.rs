@@ -203,15 +203,6 @@ impl Facts for MessageFacts<'_> {
     }
 }
 
-/// Has no values, so every expression that reads a variable fails.
-pub struct NoFacts;
-
-impl Facts for NoFacts {
-    fn value(&self, _: &Name) -> Option<Value> {
-        None
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -62,12 +62,12 @@
 //! | [`admin`] | operations that a type adds to the admin API |
 //! | [`cluster`] | questions to other nodes, tasks, and changes of the config |
 //! | `policy` | [`Policy`], a compiled policy |
-//! | `credentials` | [`credential_source`], [`csrf`] and [`authenticator`] |
-//! | [`facts`], [`refused`] | the values for expressions; configurable refusals |
-//! | `request` | [`exchange`], [`BodyUse`], [`hooks`], [`CostReport`], [`remaining_chain`], [`outbound`] and [`duplex`] |
+//! | `credentials` | [`credential_source`] and [`authenticator`] |
+//! | [`facts`] | the values for expressions |
+//! | `request` | [`exchange`], [`BodyUse`], [`hooks`], [`notes`], [`CostReport`], [`remaining_chain`], [`outbound`] and [`duplex`] |
 //! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
 //! | `identity` | [`caller`], [`directory`], [`known_keys`] and [`revocations`] |
-//! | [`stats`], `state`, [`sentence`] | counters of a policy; [`StateMap`]; texts for `route explain` |
+//! | [`stats`], `state` | counters of a policy; [`StateMap`] |
 
 #![warn(clippy::too_many_lines)]
 
@@ -80,9 +80,7 @@ pub mod facts;
 pub mod host;
 mod identity;
 mod policy;
-pub mod refused;
 mod request;
-pub mod sentence;
 mod state;
 pub mod stats;
 
@@ -122,10 +120,10 @@ pub use self::{
         spec::parse_spec,
         start_context::{InstalledPolicies, StartContext},
     },
-    credentials::{authenticator, credential_source, csrf},
+    credentials::{authenticator, credential_source},
     declaration::Declaration,
     identity::{caller, directory, known_keys, revocations},
     policy::{FieldNames, Policy, RequestUse},
-    request::{body::BodyUse, cost::CostReport, duplex, exchange, hooks, outbound, remaining_chain},
+    request::{body::BodyUse, cost::CostReport, duplex, exchange, hooks, notes, outbound, remaining_chain},
     state::StateMap,
 };

@@ -5,5 +5,7 @@ pub(crate) mod cost;
 pub mod duplex;
 pub mod exchange;
 pub mod hooks;
+pub mod notes;
+mod origin;
 pub mod outbound;
 pub mod remaining_chain;

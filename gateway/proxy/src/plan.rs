@@ -13,6 +13,7 @@ mod own_routes;
 pub(crate) mod paths;
 pub(crate) mod required;
 mod reroutes;
+mod revocations;
 pub(crate) mod route;
 pub(crate) mod router;
 mod shared_keys;
@@ -44,7 +45,6 @@ use policy::{
     directory::Directory,
     host::{Compiler, GroupedPolicy},
     known_keys::{Digest, KnownKey, KnownKeys},
-    revocations::Revocations,
     stats::PolicyStats,
 };
 use upstream::{
@@ -52,6 +52,7 @@ use upstream::{
     names::Names,
 };
 
+use self::revocations::Revocations;
 use crate::plan::{metrics::RouteCounts, own_routes::OwnRoutes, required::RequirementSet, router::Router};
 pub(crate) use route::{Action, CompiledRoute};
 

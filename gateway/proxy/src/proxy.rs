@@ -47,7 +47,7 @@ use gateway_core::{
 use http::{HeaderMap, HeaderValue, Method, Response, header, request::Parts};
 use model::{Name, route::Scheme};
 use policy::{
-    caller::{Caller, CallerId, HiddenCredentials},
+    caller::{Caller, HiddenCredentials},
     directory::Directory,
     exchange::ReceivedRequest,
     facts::RequestCopy,
@@ -60,6 +60,7 @@ use self::{
     client_body::{ClientBody, Ending},
     compose::ComposedRequest,
     forward::Forwarding,
+    owned_streams::CallerId,
     redirect::build_redirect,
     services::{PinnedPlan, Services},
     stream::OpenStream,

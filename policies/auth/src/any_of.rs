@@ -12,12 +12,16 @@ use policy::{
     BuildContext, BuildResult, CompiledPolicy, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
     Violations,
     authenticator::{Authenticator, Fit},
-    credential_source::{self, CredentialSource},
+    credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
-    sentence::list,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
+
+use crate::{
+    credential_source::{self, has_credential},
+    sentence::list,
+};
 
 /// Accepts callers with any of several credentials.
 #[derive(Deserialize, JsonSchema)]
@@ -182,7 +186,7 @@ impl AnyOf {
             if first.is_some_and(|first| first <= at) {
                 break;
             }
-            for source in member.sources.iter().filter(|source| source.has_credential(exchange)) {
+            for source in member.sources.iter().filter(|source| has_credential(source, exchange)) {
                 let owner = self.owner(source, at, exchange);
                 first = Some(first.map_or(owner, |first| first.min(owner)));
             }

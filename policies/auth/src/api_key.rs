@@ -9,14 +9,17 @@ use policy::{
     BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     caller::Caller,
-    credential_source::{self, CredentialSource, SourceSpec},
+    credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
-    sentence::span,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::identity::{self, Allow, Identity, OwnFields, WithShared};
+use crate::{
+    credential_source::{self, SourceSpec},
+    identity::{self, Allow, Identity, OwnFields, WithShared},
+    sentence::span,
+};
 
 /// The shared fields that don't apply, because an API key has no claims.
 pub(super) const LEFT_OUT: [&str; 3] = ["consumer", "groups", "headers"];

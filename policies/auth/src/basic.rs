@@ -17,17 +17,17 @@ use policy::{
     BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     caller::Caller,
-    credential_source::{self, CredentialSource},
+    credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
-    sentence::quoted,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::users::{Users, UsersSpec};
 use crate::{
-    api_key,
+    api_key, credential_source,
     identity::{self, Allow, Identity, OwnFields, WithShared},
+    sentence::quoted,
 };
 
 const SOURCES: [CredentialSource; 1] = [CredentialSource::Basic];

@@ -10,11 +10,12 @@ use policy::{
     BuildContext, BuildResult, Declaration, Explain, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
-    csrf,
     exchange::{Exchange, Verdict},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
+
+use crate::csrf;
 
 /// The maximum number of entries in a list.
 const ENTRIES_MAX: usize = 1_000;

@@ -18,11 +18,7 @@ use expression::{Program, Template};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
 use policy::{
-    Declaration, Reason, Refusal,
-    caller::Caller,
-    credential_source::{self, CredentialSource},
-    csrf,
-    exchange::Exchange,
+    Declaration, Reason, Refusal, caller::Caller, credential_source::CredentialSource, exchange::Exchange,
 };
 
 use self::claims::ConsumerClaim;
@@ -33,6 +29,7 @@ pub(super) use self::{
     explain::explain_consumer,
     fields::{OwnFields, WithShared},
 };
+use crate::{credential_source, csrf};
 
 /// The `Retry-After` value, in seconds, for a credential that can't be checked right now.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("5");

@@ -20,9 +20,8 @@ use policy::{
     BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, ProviderOutage, Reason, Refusal,
     Stage, StartContext, Violations,
     authenticator::{Authenticator, Fit},
-    credential_source::{self, CredentialSource},
+    credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
-    sentence::{list, quoted, span},
 };
 
 use self::{
@@ -30,8 +29,10 @@ use self::{
     spec::Spec,
 };
 use crate::{
+    credential_source,
     identity::{Identity, WithShared},
     provider::{Provider, ProviderFailure, ProviderRequest, Providers, client::Credentials},
+    sentence::{list, quoted, span},
     token::{self, Token},
 };
 

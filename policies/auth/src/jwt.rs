@@ -22,12 +22,13 @@ use policy::{
     BuildContext, BuildResult, Declaration, Error, Policy, PolicyRoute, PolicyType, ProviderOutage, Reason,
     Refusal, Stage, StartContext, Violations,
     authenticator::{Authenticator, Fit},
-    credential_source::{self, CredentialSource},
+    credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
 };
 
 use self::spec::Spec;
 use crate::{
+    credential_source,
     identity::{Identity, WithShared},
     provider::{Provider, Providers, Refresh},
     token::{self, Expected, LEEWAY_S, Token, cache::CheckedToken, key_set::KeySet, verify::Problem},

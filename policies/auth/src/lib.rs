@@ -5,6 +5,8 @@
 //! - `provider`: identity providers, and the thread that sends requests to them.
 //! - `token`: JSON Web Tokens and key sets.
 //! - `identity`: the shared config fields, and the caller that a credential names.
+//! - `credential_source` and `csrf`: where a request has its credential, and whether it may use it.
+//! - `routes` and `sentence`: routes for the endpoints of policies, and texts for `route explain`.
 
 #![warn(clippy::too_many_lines)]
 
@@ -13,6 +15,8 @@ mod api_key;
 mod authorize;
 mod basic;
 mod client_certificate;
+mod credential_source;
+mod csrf;
 mod forward_auth;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -21,6 +25,8 @@ mod introspect;
 mod jwt;
 mod login;
 mod provider;
+mod routes;
+mod sentence;
 mod token;
 mod token_issuer;
 

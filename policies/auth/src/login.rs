@@ -60,6 +60,7 @@ use self::{
 use crate::{
     identity::{self, Identity, WithShared, random_id},
     provider::{Endpoints, Provider, Providers, Refresh, client::Credentials, logouts, refresh_owner},
+    routes,
     token::{Claims, Expected, Token, verify::Problem},
 };
 
@@ -162,9 +163,9 @@ impl PolicyType for LoginPolicy {
     fn routes(name: &Name, _: &Self::Spec, _: &Config) -> Vec<PolicyRoute> {
         let path = |end: &str| format!("/.auth/{name}/{end}");
         vec![
-            PolicyRoute::answered_by(name, None, &[path("callback")]).limited(),
+            PolicyRoute { is_limited: true, ..routes::answered_by(name, None, &[path("callback")]) },
             // Logouts are never rate-limited, because a refusal would keep a session alive.
-            PolicyRoute::answered_by(name, None, &[path("logout"), path("backchannel-logout")]),
+            routes::answered_by(name, None, &[path("logout"), path("backchannel-logout")]),
         ]
     }
 }

@@ -25,7 +25,7 @@ use self::{
     keys::SigningKey,
     spec::{IssuerTerms, Spec, Terms},
 };
-use crate::identity::Allow;
+use crate::{identity::Allow, routes};
 
 /// The maximum size of a token request, in bytes.
 const FORM_BYTES_MAX: usize = 8 * 1024;
@@ -91,12 +91,15 @@ impl PolicyType for TokenIssuer {
             format!("/.well-known/oauth-authorization-server{path}"),
         ];
         vec![
-            PolicyRoute::answered_by(name, Some(host), &[format!("{path}/token")]).limited(),
-            PolicyRoute::document(host, &[format!("{path}/keys")], &keys::published(config, name)),
-            PolicyRoute::document(host, &discovery_paths, &discovery),
+            PolicyRoute {
+                is_limited: true,
+                ..routes::answered_by(name, Some(host), &[format!("{path}/token")])
+            },
+            routes::document(host, &[format!("{path}/keys")], &keys::published(config, name)),
+            routes::document(host, &discovery_paths, &discovery),
             // Token requests with a mistyped path contain credentials, so they must not reach a
             // target.
-            PolicyRoute::not_found(Some(host), [PathMatch::Prefix(path)]),
+            routes::not_found(Some(host), [PathMatch::Prefix(path)]),
         ]
     }
 }

@@ -8,6 +8,8 @@ use model::Code;
 use policy::{
     Content, Declaration, Reason, Refusal, Upload,
     exchange::{Exchange, Verdict},
+    message::headers::identifies_client,
+    notes::HadCredentials,
 };
 
 use crate::{
@@ -36,7 +38,9 @@ pub(crate) fn begin(processor: &Arc<Processor>, exchange: &mut Exchange<'_>) -> 
         return pass(&session, exchange, false);
     }
     exchange.directory.remove_private_cookies(exchange.headers);
-    exchange.record_credentials();
+    if exchange.headers.keys().any(identifies_client) {
+        exchange.hooks.notes.insert(HadCredentials);
+    }
     send_headers(&session, exchange);
     Verdict::wait(async move {
         let answer = session.answer(Direction::Request).await;

@@ -27,6 +27,7 @@ use policy::{
     Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    notes::MayBeCompressed,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -125,8 +126,10 @@ impl Policy for Compress {
             is_head: *exchange.method == Method::HEAD,
             has_compressed_copy: restore_etags(exchange.headers, &header::IF_NONE_MATCH),
         };
+        if !hook.accepted.is_empty() {
+            exchange.hooks.notes.insert(MayBeCompressed);
+        }
         exchange.hooks.on_response(hook);
-        exchange.hooks.set_compressed();
         Ok(Verdict::Pass)
     }
 }

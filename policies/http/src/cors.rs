@@ -18,9 +18,9 @@ use model::Code;
 use policy::{
     BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, ResponseBody, Stage,
     Violations,
-    csrf::{self, OriginAccess},
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    notes::OriginAccess,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -193,7 +193,7 @@ impl Policy for Cors {
         let allowed = origin.filter(|origin| self.settings.origins.contains(origin)).cloned();
         let is_unlisted = origin.is_some() && allowed.is_none();
         if allowed.is_some() {
-            exchange.hooks.allow_origin(match self.settings.credentials {
+            exchange.hooks.notes.insert(match self.settings.credentials {
                 true => OriginAccess::WithCredentials,
                 false => OriginAccess::WithoutCredentials,
             });
@@ -209,7 +209,7 @@ impl Policy for Cors {
         }
         let hook = AddCorsHeaders { settings: self.settings.clone(), origin: allowed, preflight, written };
         exchange.hooks.on_response(hook);
-        if self.foreign == Foreign::Refuse && is_unlisted && csrf::is_cross_origin(exchange) {
+        if self.foreign == Foreign::Refuse && is_unlisted && exchange.is_cross_origin() {
             let text = "Requests from this origin are not allowed.";
             return Err(Refusal::new(Code::Denied, Reason::OriginDenied, text));
         }

@@ -10,6 +10,7 @@ use policy::{
     Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    notes::AcceptedIds,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -74,7 +75,7 @@ impl Policy for RequestId {
         let accepted = self.accept.then(|| exchange.headers.get(&self.header)).flatten();
         let accepted = accepted.filter(|accepted| forwarded::is_id(accepted)).cloned();
         if let Some(accepted) = &accepted {
-            exchange.hooks.accepted_ids.push(accepted.clone());
+            exchange.hooks.notes.get_or_insert_default::<AcceptedIds>().0.push(accepted.clone());
         }
         let id = accepted.unwrap_or_else(|| exchange.id.clone());
         if self.response {

@@ -12,7 +12,6 @@ use model::{Code, Name};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
-    refused::{CustomRefusal, RefusalSpec},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -20,6 +19,7 @@ use serde::Deserialize;
 use self::adaptive::{Adaptive, AdaptiveLimits};
 use crate::{
     partition::{self, By, Partition, Property, group_with_own_counters},
+    refused::{CustomRefusal, RefusalSpec},
     scope::{Counting, OnPartition},
 };
 

@@ -7,6 +7,7 @@ mod concurrency;
 pub mod fuzzing;
 mod partition;
 mod rate_limit;
+mod refused;
 mod scope;
 mod usage;
 

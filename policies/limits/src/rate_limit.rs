@@ -23,7 +23,6 @@ use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,
-    refused::CustomRefusal,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use smallvec::SmallVec;
@@ -36,6 +35,7 @@ use self::{
 };
 use crate::{
     partition::{self, Partition, Property},
+    refused::CustomRefusal,
     scope::OnPartition,
 };
 

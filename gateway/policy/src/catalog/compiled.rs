@@ -13,6 +13,7 @@ use crate::{
     BuildContext, Declaration, Policy, Shadow, Stage,
     catalog::Registration,
     exchange::{CONSUMER_HEADER, Counting, Exchange, Verdict},
+    notes::HadCredentials,
     stats::PolicyStats,
 };
 
@@ -147,7 +148,7 @@ impl CompiledPolicy {
         if exchange.caller.take_if(|caller| caller.found_by.as_ref() == Some(decider)).is_some() {
             exchange.headers.remove(CONSUMER_HEADER);
             // The policy may have removed the credential, but the request is not anonymous.
-            exchange.hooks.had_credentials = true;
+            exchange.hooks.notes.insert(HadCredentials);
         }
     }
 }

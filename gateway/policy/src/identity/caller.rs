@@ -8,10 +8,7 @@ use gateway_core::message::reason::Reason;
 use model::{Consumer, Name};
 
 pub use super::hidden::HiddenCredentials;
-use super::{
-    directory::Directory,
-    revocations::{self, TokenGroup},
-};
+use super::revocations::{self, TokenGroup};
 
 /// The identity behind a request. Authentication policies set it; limits, logs and later policies
 /// read it.
@@ -32,36 +29,6 @@ pub struct Caller<'a> {
     pub has_checked_authorization: bool,
     /// The verified credentials that the target does not get.
     pub hidden: HiddenCredentials,
-}
-
-/// The credentials with which a caller was accepted, so that an open stream can check them again.
-#[derive(Debug, Clone)]
-pub struct CallerId {
-    consumer: Option<Name>,
-    key: Option<CompactString>,
-    token: Option<Arc<AccessToken>>,
-}
-
-impl From<Caller<'_>> for CallerId {
-    fn from(caller: Caller<'_>) -> Self {
-        Self { consumer: caller.consumer, key: caller.key, token: caller.token }
-    }
-}
-
-impl CallerId {
-    /// True if the caller would still be accepted with the same credential.
-    pub fn has_access(&self, directory: &dyn Directory, now_s: u64) -> bool {
-        let is_enabled =
-            |name: &Name| directory.consumer(name.as_str()).is_some_and(|(_, consumer)| !consumer.disabled);
-        let is_valid = |id: &str| directory.key_named(id).is_some_and(|key| !key.is_expired(now_s));
-        let is_accepted = |token: &AccessToken| {
-            !directory.is_revoked(token)
-                && token.rotating_key.as_deref().is_none_or(|id| directory.has_rotating_key(id))
-        };
-        self.consumer.as_ref().is_none_or(is_enabled)
-            && self.key.as_deref().is_none_or(is_valid)
-            && self.token.as_deref().is_none_or(is_accepted)
-    }
 }
 
 /// The claims of a verified token.

@@ -23,12 +23,13 @@ impl fmt::Debug for HiddenCredentials {
 }
 
 impl HiddenCredentials {
-    pub(crate) fn add_header(&mut self, name: HeaderName, value: HeaderValue) {
+    /// Adds a header line, or one cookie.
+    pub fn add_header(&mut self, name: HeaderName, value: HeaderValue) {
         self.headers.push((name, value));
     }
 
     /// Adds a pair such as `a=1`.
-    pub(crate) fn add_parameter(&mut self, pair: &str) {
+    pub fn add_parameter(&mut self, pair: &str) {
         self.query.extend([if self.query.is_empty() { "" } else { "&" }, pair]);
     }
 

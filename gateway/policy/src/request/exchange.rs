@@ -9,10 +9,7 @@ use gateway_core::{
         forged,
         upload::{Content, Upload},
     },
-    message::{
-        body::ResponseBody, headers::identifies_client, matcher::Arrival, pattern::PathPattern,
-        reason::Reason, refusal::Refusal,
-    },
+    message::{body::ResponseBody, matcher::Arrival, pattern::PathPattern, reason::Reason, refusal::Refusal},
     support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
     tls::client::ClientCertificate,
 };
@@ -223,12 +220,6 @@ impl<'a> Exchange<'a> {
         self.hooks.overrides.include(names);
         self.caller.iter_mut().for_each(|caller| caller.hidden.forget(names));
         forged::remove(self.headers, self.body.as_ref(), names);
-    }
-
-    /// Records whether the request has credentials. A policy that may remove them without identifying a
-    /// caller calls this first, so that a cache does not take the request for an anonymous one.
-    pub fn record_credentials(&mut self) {
-        self.hooks.had_credentials |= self.headers.keys().any(identifies_client);
     }
 
     /// Returns the headers together with the credentials that policies have [hidden](Caller::hidden).

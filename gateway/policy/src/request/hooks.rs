@@ -15,7 +15,7 @@ use gateway_core::{
     observe::access::PolicyFields,
     support::{delivery::Delivery, guard::Guard, memory::Memory, rate_limits::RateLimits},
 };
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response};
 use smallvec::SmallVec;
 
 use super::cost::CostReport;
@@ -38,9 +38,8 @@ pub struct Hooks {
     per_caller_hooks: Option<usize>,
     /// The fields that policies add to the log line.
     pub log_fields: PolicyFields,
-    /// The ids that policies have accepted from the client. `gwctl request` finds a failed request
-    /// by them, and shows them to viewers.
-    pub accepted_ids: SmallVec<[HeaderValue; 1]>,
+    /// Values that a policy leaves for later policies, by their Rust types. See [`notes`](crate::notes).
+    pub notes: Extensions,
     /// The forwarding headers that policies have set or removed.
     pub overrides: Overrides,
     /// The stored secrets that policies have added to the request. Mirrors don't get them, and TRACE
@@ -48,9 +47,6 @@ pub struct Hooks {
     pub secrets: AddedSecrets,
     guards: Vec<Box<dyn Guard>>,
     cost: Option<CostReport>,
-    is_compressed: bool,
-    pub(crate) had_credentials: bool,
-    origin_access: OriginAccess,
 }
 
 /// The hooks that see the response before all others.
@@ -58,18 +54,6 @@ pub struct Hooks {
 struct TargetHooks {
     responses: Vec<Box<dyn ResponseHook>>,
     delivery: Delivery,
-}
-
-/// The CORS access that the route grants the request's origin.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OriginAccess {
-    /// No access.
-    #[default]
-    None,
-    /// Its pages may send requests, with credentials that they add themselves.
-    WithoutCredentials,
-    /// Its pages may also use the credentials of the browser.
-    WithCredentials,
 }
 
 /// Changes a response on its way to the client.
@@ -188,31 +172,6 @@ impl Hooks {
     #[inline]
     pub fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
         self.responses.iter().any(|hook| hook.needs_whole_body(partial))
-    }
-
-    /// Records that the response may be compressed.
-    pub fn set_compressed(&mut self) {
-        self.is_compressed = true;
-    }
-
-    /// True if the response may be compressed.
-    pub fn is_compressed(&self) -> bool {
-        self.is_compressed
-    }
-
-    /// True if [`record_credentials`](crate::exchange::Exchange::record_credentials) has found any.
-    pub fn had_credentials(&self) -> bool {
-        self.had_credentials
-    }
-
-    /// Records that the route gives the origin of the request this access.
-    pub fn allow_origin(&mut self, access: OriginAccess) {
-        self.origin_access = self.origin_access.max(access);
-    }
-
-    /// Returns the access that the route gives the origin of the request.
-    pub(crate) fn origin_access(&self) -> OriginAccess {
-        self.origin_access
     }
 
     /// Records that the response is shared with other callers, as changed by the hooks registered

@@ -11,14 +11,15 @@ use http::{Response, request::Parts};
 use model::{Code, Name};
 use policy::{
     CompiledPolicy, Stage,
-    caller::{Caller, CallerId, HiddenCredentials},
+    caller::{Caller, HiddenCredentials},
     exchange::{Exchange, Resume, RoutedRequest, Verdict},
     facts::RequestCopy,
     host::GroupedPolicy,
+    notes::AcceptedIds,
 };
 use upstream::retry::ClientMethod;
 
-use super::{Flow, Rejection, Start, Target, background::RouteChain, decoded_size};
+use super::{Flow, Rejection, Start, Target, background::RouteChain, decoded_size, owned_streams::CallerId};
 use crate::plan::{Action, Matched, Plan};
 
 /// How long one policy may wait.
@@ -95,7 +96,7 @@ impl Flow<'_> {
         }
         self.ending.record.take_policy_fields(&mut exchange.hooks.log_fields);
         self.ending.cost = exchange.hooks.cost().cloned();
-        for id in &exchange.hooks.accepted_ids {
+        for id in exchange.hooks.notes.get::<AcceptedIds>().into_iter().flat_map(|ids| &ids.0) {
             self.ending.record.trail.add_id(id);
         }
         if let Some(facts) = route.expression_facts() {

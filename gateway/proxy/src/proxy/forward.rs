@@ -27,7 +27,7 @@ use http::{
 };
 use http_body::Body;
 use model::{Code, route::Scheme};
-use policy::facts::{MessageFacts, NoFacts};
+use policy::facts::MessageFacts;
 use upstream::{
     self, TargetResponse, Timeouts,
     balance::StickyCookie,
@@ -39,6 +39,7 @@ use upstream::{
 use super::{
     Flow, Rejection, Target, UpstreamRef,
     public_urls::{self, PublicUrls},
+    render::NoFacts,
     upgrade,
 };
 use crate::{

@@ -9,15 +9,51 @@ use std::{
     future::poll_fn,
     pin::Pin,
     rc::{Rc, Weak},
+    sync::Arc,
     task::{Context, Poll, Waker},
 };
 
 use bytes::Bytes;
+use compact_str::CompactString;
 use gateway_core::message::body::{BodyError, BodyStream, ResponseBody};
 use http_body::{Body, Frame, SizeHint};
-use policy::caller::CallerId;
+use model::Name;
+use policy::{
+    caller::{AccessToken, Caller},
+    directory::Directory,
+};
 
 use crate::plan::Plan;
+
+/// The credentials with which a caller was accepted, so that an open stream can check them again.
+#[derive(Debug, Clone)]
+pub(super) struct CallerId {
+    consumer: Option<Name>,
+    key: Option<CompactString>,
+    token: Option<Arc<AccessToken>>,
+}
+
+impl From<Caller<'_>> for CallerId {
+    fn from(caller: Caller<'_>) -> Self {
+        Self { consumer: caller.consumer, key: caller.key, token: caller.token }
+    }
+}
+
+impl CallerId {
+    /// True if the caller would still be accepted with the same credential.
+    fn has_access(&self, directory: &dyn Directory, now_s: u64) -> bool {
+        let is_enabled =
+            |name: &Name| directory.consumer(name.as_str()).is_some_and(|(_, consumer)| !consumer.disabled);
+        let is_valid = |id: &str| directory.key_named(id).is_some_and(|key| !key.is_expired(now_s));
+        let is_accepted = |token: &AccessToken| {
+            !directory.is_revoked(token)
+                && token.rotating_key.as_deref().is_none_or(|id| directory.has_rotating_key(id))
+        };
+        self.consumer.as_ref().is_none_or(is_enabled)
+            && self.key.as_deref().is_none_or(is_valid)
+            && self.token.as_deref().is_none_or(is_accepted)
+    }
+}
 
 /// The open streams of a worker whose callers are known.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Applies the changes of a route, which may contain expressions.
 
-use expression::COST_ON_WORKER;
+use expression::{COST_ON_WORKER, Facts};
 use gateway_core::message::{
     body::ResponseBody,
     changed_body::{self},
@@ -10,7 +10,7 @@ use gateway_core::message::{
 };
 use http::{HeaderMap, Response, StatusCode};
 use model::Code;
-use policy::facts::{MessageFacts, NoFacts};
+use policy::facts::MessageFacts;
 
 use super::{Flow, Rejection, Target};
 use crate::plan::{CompiledRoute, Matched, new_path::NewPathTemplate};
@@ -73,5 +73,14 @@ impl Flow<'_> {
             // Before the policies, only the literal values are known.
             None => changes.render(&NoFacts, COST_ON_WORKER),
         }
+    }
+}
+
+/// Has no values, so every expression that reads a variable fails.
+pub(super) struct NoFacts;
+
+impl Facts for NoFacts {
+    fn value(&self, _: &expression::Name) -> Option<expression::Value> {
+        None
     }
 }

@@ -30,12 +30,12 @@ use gateway_core::{
 };
 use http::{HeaderValue, Response};
 use policy::{
-    caller::CallerId,
     exchange::Environment,
     hooks::{ResponseFacts, ResponseHook},
 };
 use upstream::{self, client::metrics::ClientCounts, compiled::CompiledUpstream};
 
+use super::owned_streams::CallerId;
 use crate::{
     plan::Plan,
     proxy::{

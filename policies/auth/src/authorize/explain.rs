@@ -2,12 +2,10 @@
 
 use expression::Failure;
 use model::credential;
-use policy::{
-    exchange::Exchange,
-    sentence::{list, quoted},
-};
+use policy::exchange::Exchange;
 
 use super::{Authorize, IfUndecidable, Mismatch, Rule, TooManyMethods};
+use crate::sentence::{list, quoted};
 
 /// The maximum number of rules in an explanation.
 const RULES_MAX: usize = 10;

@@ -1,16 +1,13 @@
 //! Explains why an authenticated caller is refused, or is in no group.
 
 use expression::{COST_ON_WORKER, Value};
-use policy::{
-    Reason,
-    exchange::Exchange,
-    sentence::{list, quoted},
-};
+use policy::{Reason, exchange::Exchange};
 
 use super::{
     ClaimedIdentity, Identity,
     claims::{ClaimFacts, ConsumerClaim},
 };
+use crate::sentence::{list, quoted};
 
 impl Identity {
     /// Explains why these claims match no configured group, or returns `None` if they match one.

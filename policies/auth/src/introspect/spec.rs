@@ -4,12 +4,13 @@ use std::{sync::atomic::AtomicBool, time::Duration};
 
 use base::log_limit::LogLimit;
 use gateway_core::message::oauth::{check_internal_url, resolve_url};
-use policy::{BuildContext, Violations, credential_source::SourcesSpec};
+use policy::{BuildContext, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{Introspect, answers::Answers};
 use crate::{
+    credential_source::SourcesSpec,
     identity::{Identity, OwnFields},
     provider::{KeySource, Providers, TlsSpec, client::ClientSpec},
 };

@@ -2,15 +2,13 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
-use policy::{
-    Reason, credential_source,
-    exchange::Exchange,
-    sentence::{list, quoted, span},
-};
+use policy::{Reason, exchange::Exchange};
 
 use super::{Jwt, Keys, has_valid_key};
 use crate::{
+    credential_source,
     identity::Binding,
+    sentence::{list, quoted, span},
     token::{
         Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event, key_set::parse_algorithm,
         verify::may_verify,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use gateway_core::message::oauth::{check_internal_url, replace_origin};
 use model::{Config, Kind, Name, policy::Reference};
-use policy::{PolicyRoute, Violations, credential_source::SourcesSpec};
+use policy::{PolicyRoute, Violations};
 use schemars::{JsonSchema, Schema};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -14,8 +14,10 @@ use super::{
     resource::{self, MetadataLocation},
 };
 use crate::{
+    credential_source::SourcesSpec,
     identity::OwnFields,
     provider::{KeySource, Providers, TlsSpec},
+    routes,
     token::{Expected, is_scope, key_set::KeySet},
     token_issuer::{self, keys::published},
 };
@@ -145,7 +147,7 @@ impl Spec {
         if !self.resource_scopes.is_empty() {
             metadata["scopes_supported"] = json!(self.resource_scopes);
         }
-        Some(PolicyRoute::document(&host, &[path], &metadata))
+        Some(routes::document(&host, &[path], &metadata))
     }
 
     /// Checks that `internal_url` is valid, and that the keys are fetched there.

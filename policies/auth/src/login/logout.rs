@@ -11,7 +11,7 @@ use model::{
     revocation::{CLAIM_BYTES_MAX, CLOCK_DIFFERENCE_S, RevokedTokens},
 };
 use policy::{
-    Content, Reason, Refusal, ResponseBody, csrf,
+    Content, Reason, Refusal, ResponseBody,
     exchange::{Exchange, Verdict},
 };
 
@@ -34,7 +34,7 @@ impl Login {
         if !matches!(*exchange.method, Method::GET | Method::HEAD | Method::POST) {
             return Err(page::wrong_method(&Method::GET));
         }
-        if csrf::is_cross_origin(exchange) {
+        if exchange.is_cross_origin() {
             return Err(page::confirm_logout());
         }
         let Ok(open) = self.session(exchange) else { return self.finish_logout(exchange, None, true) };

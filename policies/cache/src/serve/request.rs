@@ -5,7 +5,12 @@ use std::sync::Arc;
 use cache::{Unstorable, condition, variant};
 use gateway_core::message::{headers, reading};
 use http::{HeaderValue, header};
-use policy::{Dependence, exchange::Exchange, remaining_chain::Effect};
+use policy::{
+    Dependence,
+    exchange::Exchange,
+    notes::{HadCredentials, MayBeCompressed},
+    remaining_chain::Effect,
+};
 
 use super::Cache;
 use crate::{
@@ -102,7 +107,7 @@ impl Cache {
             other: None,
             known_purge: self.node.purges.newest(),
             purged_after: None,
-            is_compressed: exchange.hooks.is_compressed()
+            is_compressed: exchange.hooks.notes.get::<MayBeCompressed>().is_some()
                 && exchange.headers.contains_key(header::ACCEPT_ENCODING),
         })
     }
@@ -123,7 +128,7 @@ impl Cache {
                 let declared = key::declared_headers(exchange);
                 let identifies = |name| headers::identifies_client(name) || declared.contains(name);
                 exchange.certificate.is_some()
-                    || exchange.hooks.had_credentials()
+                    || exchange.hooks.notes.get::<HadCredentials>().is_some()
                     || exchange.headers.keys().any(identifies)
             }
         }

@@ -13,7 +13,6 @@ use policy::{
     exchange::Exchange,
     facts::{self, body_scope},
     parse_part,
-    refused::RefusalSpec,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
@@ -27,6 +26,7 @@ use super::{
 };
 use crate::{
     partition::{self, By, group_with_own_counters},
+    refused::RefusalSpec,
     scope::{Counting, OnPartition},
 };
 

@@ -2,28 +2,26 @@
 //! and client certificates automatically, no matter which page caused the request.
 
 use base::media_type;
-use gateway_core::message::{forwarded, reading, reason::Reason, refusal::Refusal};
-use http::{HeaderName, HeaderValue, Method, header};
-use model::{Code, route::Scheme};
+use gateway_core::message::reading;
+use http::{HeaderValue, Method, header};
+use model::Code;
+use policy::{Reason, Refusal, credential_source::CredentialSource, exchange::Exchange, notes::OriginAccess};
 
-pub use crate::hooks::OriginAccess;
-use crate::{credential_source::CredentialSource, exchange::Exchange};
-
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+use crate::credential_source::has_credential;
 
 /// Checks that no cross-origin page changes state with a credential that the browser has added by
 /// itself.
 ///
 /// # Errors
 /// The response to a forged request.
-pub fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Result<(), Refusal> {
+pub(crate) fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Result<(), Refusal> {
     let is_forged = |source: &CredentialSource| {
         matches!(
             source,
             CredentialSource::Cookie(_) | CredentialSource::Basic | CredentialSource::Certificate
-        ) && is_cross_origin(exchange)
+        ) && exchange.is_cross_origin()
             && can_change_state(exchange)
-            && source.has_credential(exchange)
+            && has_credential(source, exchange)
             && !is_permitted(source, exchange)
     };
     if !sources.iter().any(is_forged) {
@@ -34,31 +32,6 @@ pub fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Result<()
     Err(Refusal::new(Code::Denied, Reason::OriginDenied, text))
 }
 
-/// True if a page of another origin has caused the request. That includes other hosts of the same site.
-pub fn is_cross_origin(exchange: &Exchange<'_>) -> bool {
-    if let Some(site) = exchange.headers.get(SEC_FETCH_SITE) {
-        // `none` means that the person has typed the address, or has opened a bookmark.
-        return site != "same-origin" && site != "none";
-    }
-    // Browsers omit `Sec-Fetch-Site` without HTTPS, and some omit it for WebSockets.
-    let origin = exchange.headers.get(header::ORIGIN);
-    origin.is_some_and(|origin| !origin.to_str().is_ok_and(|origin| is_own_origin(origin, exchange)))
-}
-
-fn is_own_origin(origin: &str, exchange: &Exchange<'_>) -> bool {
-    let (authority, default_port) = match origin.split_once("://") {
-        // A proxy in front of the gateway may terminate TLS, so the request can look like plain
-        // HTTP.
-        Some(("https", authority)) => (authority, ":443"),
-        Some(("http", authority)) if exchange.arrival.scheme(exchange.headers) == Scheme::Http => {
-            (authority, ":80")
-        }
-        _ => return false,
-    };
-    let own = forwarded::requested_authority(exchange.headers);
-    own.is_some_and(|own| own == authority || own.strip_suffix(default_port) == Some(authority))
-}
-
 /// True for unsafe methods (RFC 9110, section 9.2.1), WebSockets, and requests that override their method.
 fn can_change_state(exchange: &Exchange<'_>) -> bool {
     !exchange.method.is_safe()
@@ -67,7 +40,7 @@ fn can_change_state(exchange: &Exchange<'_>) -> bool {
 }
 
 fn is_permitted(source: &CredentialSource, exchange: &Exchange<'_>) -> bool {
-    match exchange.hooks.origin_access() {
+    match exchange.hooks.notes.get::<OriginAccess>().copied().unwrap_or_default() {
         OriginAccess::None => false,
         // The preflight has forbidden the browser to add credentials, so the page has set this header itself.
         OriginAccess::WithoutCredentials => *source == CredentialSource::Basic && needs_preflight(exchange),

@@ -3,14 +3,9 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::Bytes;
-use gateway_core::{
-    message::{
-        changes, header_map,
-        refusal::{Form, Refusal},
-    },
-    support::violations::Violations,
-};
+use gateway_core::message::{changes, header_map};
 use http::{HeaderName, HeaderValue, StatusCode, header};
+use policy::{Form, Refusal, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -21,7 +16,7 @@ const DEFAULT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 #[derive(Deserialize, Default, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Refusal")]
-pub struct RefusalSpec {
+pub(crate) struct RefusalSpec {
     /// The status, from 400 to 599. By default, 429.
     #[schemars(range(min = 400, max = 599))]
     status: Option<u16>,
@@ -43,7 +38,7 @@ pub struct RefusalSpec {
 
 /// The compiled form of a refusal.
 #[derive(Debug)]
-pub struct CustomRefusal {
+pub(crate) struct CustomRefusal {
     detail: Cow<'static, str>,
     form: Form,
     headers: Vec<(HeaderName, HeaderValue)>,
@@ -51,7 +46,7 @@ pub struct CustomRefusal {
 
 impl CustomRefusal {
     /// Applies the configured status, texts and headers to a refusal.
-    pub fn customize(&self, mut refusal: Refusal) -> Refusal {
+    pub(crate) fn customize(&self, mut refusal: Refusal) -> Refusal {
         refusal.headers.extend(self.headers.iter().cloned());
         if !self.detail.is_empty() {
             refusal.detail = self.detail.clone();
@@ -65,7 +60,7 @@ impl CustomRefusal {
 
 impl RefusalSpec {
     /// Compiles the config. Errors are reported at this path.
-    pub fn compile(self, path: &str, violations: &mut Violations) -> Option<CustomRefusal> {
+    pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Option<CustomRefusal> {
         let before = violations.len();
         let mut error =
             |field: &str, message: &str| violations.add(format!("{path}.{field}"), message.to_owned());

@@ -6,7 +6,7 @@ use std::fmt::Display;
 const MAX: (usize, usize) = (200, 10);
 
 /// Quotes a string from a request.
-pub fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     match text.char_indices().nth(MAX.0) {
         None => format!("`{text}`"),
         Some((end, _)) => format!("`{}…`", &text[..end]),
@@ -14,7 +14,7 @@ pub fn quoted(text: &str) -> String {
 }
 
 /// Joins items with commas, and the last two with `word`.
-pub fn list(texts: impl IntoIterator<Item = impl Display>, word: &str) -> String {
+pub(crate) fn list(texts: impl IntoIterator<Item = impl Display>, word: &str) -> String {
     let mut texts: Vec<String> = texts.into_iter().map(|text| text.to_string()).collect();
     if texts.len() > MAX.1 {
         let left_out = texts.split_off(MAX.1 - 1).len();
@@ -25,7 +25,7 @@ pub fn list(texts: impl IntoIterator<Item = impl Display>, word: &str) -> String
 }
 
 /// Formats a duration in its largest unit.
-pub fn span(seconds: u64) -> String {
+pub(crate) fn span(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7_200 => format!("{} min", seconds / 60),

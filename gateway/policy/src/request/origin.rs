@@ -1,0 +1,36 @@
+//! Tells the requests of other origins from those of a site's own pages.
+
+use gateway_core::message::forwarded;
+use http::{HeaderName, header};
+use model::route::Scheme;
+
+use crate::exchange::Exchange;
+
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+impl Exchange<'_> {
+    /// True if a page of another origin has caused the request. That includes other hosts of the same site.
+    pub fn is_cross_origin(&self) -> bool {
+        if let Some(site) = self.headers.get(SEC_FETCH_SITE) {
+            // `none` means that the person has typed the address, or has opened a bookmark.
+            return site != "same-origin" && site != "none";
+        }
+        // Browsers omit `Sec-Fetch-Site` without HTTPS, and some omit it for WebSockets.
+        let origin = self.headers.get(header::ORIGIN);
+        origin.is_some_and(|origin| !origin.to_str().is_ok_and(|origin| is_own_origin(origin, self)))
+    }
+}
+
+fn is_own_origin(origin: &str, exchange: &Exchange<'_>) -> bool {
+    let (authority, default_port) = match origin.split_once("://") {
+        // A proxy in front of the gateway may terminate TLS, so the request can look like plain
+        // HTTP.
+        Some(("https", authority)) => (authority, ":443"),
+        Some(("http", authority)) if exchange.arrival.scheme(exchange.headers) == Scheme::Http => {
+            (authority, ":80")
+        }
+        _ => return false,
+    };
+    let own = forwarded::requested_authority(exchange.headers);
+    own.is_some_and(|own| own == authority || own.strip_suffix(default_port) == Some(authority))
+}

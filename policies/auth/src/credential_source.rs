@@ -1,0 +1,350 @@
+//! Where clients send credentials: finds the credential of a request, and removes it.
+
+mod subprotocol;
+
+use std::{borrow::Cow, slice};
+
+use base::cookie;
+use expression::Spelling;
+use gateway_core::message::{changes, matcher::parameters, query_edit, reading};
+use http::{HeaderMap, HeaderValue, header};
+use policy::{
+    Reason, Violations,
+    caller::HiddenCredentials,
+    credential_source::{
+        CredentialSource, Subprotocol, remove_cookie_lookalikes, remove_cookies, remove_header_lookalikes,
+    },
+    exchange::Exchange,
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::sentence::list;
+
+/// Why a request has no credential that can be checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NotFound {
+    /// The request has no credential in any source.
+    Missing,
+    /// The request has several credentials. A target might use a different one than the gateway
+    /// (RFC 6750, section 2).
+    Repeated,
+    /// The credential is malformed.
+    Malformed,
+}
+
+impl NotFound {
+    /// Returns the reason for a request that needs an API key.
+    pub(crate) fn with_key(self) -> Reason {
+        match self {
+            Self::Missing => Reason::KeyMissing,
+            Self::Repeated => Reason::KeyRepeated,
+            Self::Malformed => Reason::KeyMalformed,
+        }
+    }
+
+    /// Returns the reason for a request that needs a token.
+    pub(crate) fn with_token(self) -> Reason {
+        match self {
+            Self::Missing => Reason::TokenMissing,
+            Self::Repeated => Reason::TokenRepeated,
+            Self::Malformed => Reason::TokenMalformed,
+        }
+    }
+}
+
+/// Where clients send the credential.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[schemars(inline)]
+pub(crate) enum SourceSpec {
+    /// In `Authorization: Bearer`.
+    Bearer,
+    /// In this header.
+    Header(#[schemars(extend("x-text" = "plain"))] String),
+    /// In this cookie.
+    Cookie(#[schemars(extend("x-text" = "plain"))] String),
+    /// In this query parameter.
+    Query(#[schemars(length(min = 1), extend("x-text" = "plain"))] String),
+    /// In `Sec-WebSocket-Protocol`, for WebSockets of web pages.
+    Subprotocol(Subprotocol),
+}
+
+/// Where clients send the credential: one source, or a list.
+#[derive(Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "a source such as bearer or {cookie: NAME}, or a list of sources")]
+#[schemars(inline)]
+pub(crate) enum SourcesSpec {
+    One(SourceSpec),
+    Several(#[schemars(length(min = 1, max = 64))] Vec<SourceSpec>),
+}
+
+impl Default for SourcesSpec {
+    fn default() -> Self {
+        Self::One(SourceSpec::Bearer)
+    }
+}
+
+impl SourceSpec {
+    /// Compiles the source. Errors are reported below this path.
+    pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Option<CredentialSource> {
+        let is_cookie_name = |name: &str| {
+            !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte))
+        };
+        match self {
+            Self::Bearer => Some(CredentialSource::Bearer),
+            Self::Header(name) => {
+                let path = format!("{path}.header");
+                let name = changes::header_name(&name, path.clone(), violations)?;
+                let instead = match name {
+                    header::AUTHORIZATION => "bearer",
+                    header::COOKIE => "{cookie: NAME}",
+                    header::SEC_WEBSOCKET_PROTOCOL => "{subprotocol: {prefix: TEXT}}",
+                    _ => return Some(CredentialSource::Header(name)),
+                };
+                violations.add(path, format!("write {instead} for a credential in {name}"));
+                None
+            }
+            Self::Cookie(name) if is_cookie_name(&name) => Some(CredentialSource::Cookie(name.into())),
+            Self::Cookie(name) => {
+                violations.add(format!("{path}.cookie"), format!("{name:?} is not the name of a cookie"));
+                None
+            }
+            Self::Query(name) => Some(CredentialSource::Query(name.into())),
+            Self::Subprotocol(entry) => {
+                subprotocol::check(&entry, &format!("{path}.subprotocol"), violations);
+                Some(CredentialSource::Subprotocol(entry))
+            }
+        }
+    }
+}
+
+impl SourcesSpec {
+    /// Compiles the sources. Errors are reported below this path.
+    pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Box<[CredentialSource]> {
+        let specs = match self {
+            Self::One(spec) => return spec.compile(path, violations).into_iter().collect(),
+            Self::Several(specs) => specs,
+        };
+        let mut sources = Vec::with_capacity(specs.len());
+        for (at, spec) in specs.into_iter().enumerate() {
+            let path = format!("{path}[{at}]");
+            let Some(source) = spec.compile(&path, violations) else { continue };
+            if sources.contains(&source) {
+                violations.add(path, "is in the list already".to_owned());
+            }
+            sources.push(source);
+        }
+        sources.into()
+    }
+}
+
+/// True if the request has a credential in this source, even an invalid one.
+pub(crate) fn has_credential(source: &CredentialSource, exchange: &Exchange<'_>) -> bool {
+    match source {
+        CredentialSource::Bearer => has_scheme(exchange.headers, BEARER),
+        CredentialSource::Basic => has_scheme(exchange.headers, BASIC),
+        CredentialSource::Header(name) => exchange.headers.contains_key(name),
+        CredentialSource::Cookie(name) => {
+            cookie::pairs(exchange.headers).any(|pair| cookie_value(pair, name).is_some())
+        }
+        CredentialSource::Query(name) => parameters(exchange.query.as_deref(), name).next().is_some(),
+        CredentialSource::Subprotocol(entry) => !subprotocol::credentials(entry, exchange.headers).is_empty(),
+        CredentialSource::Certificate => exchange.certificate.is_some(),
+    }
+}
+
+/// Returns the credential of a request.
+///
+/// # Errors
+/// If there is none, or more than one.
+pub(crate) fn find<'e>(
+    sources: &[CredentialSource],
+    exchange: &'e Exchange<'_>,
+) -> Result<Cow<'e, str>, NotFound> {
+    let mut found = None;
+    let mut add = |text: Cow<'e, [u8]>| {
+        if found.is_some() {
+            return Err(NotFound::Repeated);
+        }
+        let text = match text {
+            Cow::Borrowed(bytes) => std::str::from_utf8(bytes).ok().map(Cow::Borrowed),
+            Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
+        };
+        found = Some(text.ok_or(NotFound::Malformed)?);
+        Ok(())
+    };
+    for source in sources {
+        match source {
+            CredentialSource::Bearer => {
+                authorization(exchange.headers, BEARER)?.map_or(Ok(()), |text| add(text.into()))?
+            }
+            CredentialSource::Basic => {
+                authorization(exchange.headers, BASIC)?.map_or(Ok(()), |text| add(text.into()))?
+            }
+            CredentialSource::Header(name) => {
+                exchange.headers.get_all(name).iter().try_for_each(|value| add(value.as_bytes().into()))?;
+            }
+            CredentialSource::Cookie(name) => {
+                let mut values = cookie::pairs(exchange.headers).filter_map(|pair| cookie_value(pair, name));
+                values.try_for_each(|value| add(value.into()))?;
+            }
+            CredentialSource::Query(name) => {
+                let query = exchange.query.as_deref();
+                parameters(query, name).try_for_each(&mut add)?;
+                // The target could read another credential in `name[]` or `NAME`.
+                let values = reading::parameter(query, name);
+                let mut texts = values.iter();
+                if texts.next().flatten().is_some() && texts.any(|other| other.is_some()) {
+                    return Err(NotFound::Repeated);
+                }
+            }
+            CredentialSource::Subprotocol(entry) => {
+                for text in subprotocol::credentials(entry, exchange.headers) {
+                    add(text.ok_or(NotFound::Malformed)?)?;
+                }
+            }
+            // A certificate has no text form, and was verified in the handshake.
+            CredentialSource::Certificate => {}
+        }
+    }
+    found.ok_or(NotFound::Missing)
+}
+
+/// Explains why the request has no usable credential, or returns `None` if it has one. `what` names
+/// the credential, such as "API key".
+pub(crate) fn explain(sources: &[CredentialSource], exchange: &Exchange<'_>, what: &str) -> Option<String> {
+    let problem = find(sources, exchange).err()?;
+    let at = list(sources, "or");
+    let scheme = sources.iter().find_map(|source| match source {
+        CredentialSource::Bearer => Some("Bearer"),
+        CredentialSource::Basic => Some("Basic"),
+        _ => None,
+    });
+    Some(match (problem, scheme) {
+        (NotFound::Missing, Some(scheme)) if exchange.headers.contains_key(header::AUTHORIZATION) => {
+            format!("the request has no {what}: its `Authorization` header does not begin with `{scheme}`")
+        }
+        (NotFound::Missing, _) => format!("the request has no {what} in {at}"),
+        (NotFound::Repeated, _) => format!("the request has more than one credential in {at}"),
+        (NotFound::Malformed, _) => format!("the {what} in {at} is no text"),
+    })
+}
+
+/// Schemes of the `Authorization` header.
+const BEARER: &[u8] = b"bearer";
+const BASIC: &[u8] = b"basic";
+
+/// Returns the credential in an `Authorization` header, or `None` for other schemes than this one.
+fn strip_scheme<'v>(value: &'v HeaderValue, scheme: &[u8]) -> Option<&'v [u8]> {
+    let (found, credential) = value.as_bytes().split_at_checked(scheme.len())?;
+    // Some servers also accept a tab.
+    let is_separate = credential.first().is_none_or(u8::is_ascii_whitespace);
+    (is_separate && found.eq_ignore_ascii_case(scheme)).then(|| credential.trim_ascii())
+}
+
+fn has_scheme(headers: &HeaderMap, scheme: &[u8]) -> bool {
+    headers.get_all(header::AUTHORIZATION).iter().any(|value| strip_scheme(value, scheme).is_some())
+}
+
+/// Returns the credential of this scheme in the `Authorization` header, which must not be repeated.
+fn authorization<'h>(headers: &'h HeaderMap, scheme: &[u8]) -> Result<Option<&'h [u8]>, NotFound> {
+    let lines = headers.get_all(header::AUTHORIZATION);
+    let found = lines.iter().find_map(|value| strip_scheme(value, scheme));
+    if found.is_some() && lines.iter().nth(1).is_some() { Err(NotFound::Repeated) } else { Ok(found) }
+}
+
+fn cookie_value<'c>(pair: &'c [u8], name: &str) -> Option<&'c [u8]> {
+    let value = cookie::value(pair, name)?;
+    Some(value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\"")).unwrap_or(value))
+}
+
+/// Removes the credential from the forwarded request.
+pub(crate) fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+    for source in sources {
+        match source {
+            CredentialSource::Bearer | CredentialSource::Basic => {
+                if has_credential(source, exchange) {
+                    exchange.headers.remove(header::AUTHORIZATION);
+                }
+            }
+            CredentialSource::Header(name) => exchange.remove_headers(slice::from_ref(name)),
+            CredentialSource::Cookie(name) => {
+                remove_cookies(exchange.headers, |pair| cookie_value(pair, name).is_some())
+            }
+            CredentialSource::Query(name) => remove_parameters(exchange, name, |_| true),
+            CredentialSource::Subprotocol(entry) => {
+                subprotocol::ensure_selection(entry, exchange.headers, exchange.hooks);
+                subprotocol::remove(entry, exchange.headers);
+            }
+            CredentialSource::Certificate => {}
+        }
+    }
+}
+
+/// Moves a verified credential from the forwarded request to `hidden`.
+pub(crate) fn hide(
+    sources: &[CredentialSource],
+    exchange: &mut Exchange<'_>,
+    hidden: &mut HiddenCredentials,
+) {
+    for source in sources.iter().filter(|source| has_credential(source, exchange)) {
+        match source {
+            CredentialSource::Cookie(name) => {
+                let pair = cookie::pairs(exchange.headers).find(|pair| cookie_value(pair, name).is_some());
+                if let Some(value) = pair.and_then(|pair| HeaderValue::from_bytes(pair).ok()) {
+                    hidden.add_header(header::COOKIE, value);
+                }
+            }
+            CredentialSource::Query(name) => {
+                let pairs = exchange.query.as_deref().unwrap_or_default().split('&');
+                pairs
+                    .filter(|pair| query_edit::name(pair) == **name)
+                    .for_each(|pair| hidden.add_parameter(pair));
+            }
+            _ => {
+                if let Some(name) = source.header()
+                    && let Some(value) = exchange.headers.get(&name)
+                {
+                    hidden.add_header(name, value.clone());
+                }
+            }
+        }
+    }
+    remove(sources, exchange);
+}
+
+/// Leaves a verified credential in the forwarded request. A policy calls either this or [`hide`].
+pub(crate) fn forward(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+    for source in sources {
+        if let CredentialSource::Subprotocol(entry) = source {
+            subprotocol::ensure_selection(entry, exchange.headers, exchange.hooks);
+        }
+    }
+}
+
+/// Removes the headers, trailers, cookies and parameters that some servers mistake for the
+/// credential, because they were never verified.
+pub(crate) fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+    for source in sources {
+        match source {
+            CredentialSource::Header(name) => remove_header_lookalikes(exchange, slice::from_ref(name)),
+            CredentialSource::Cookie(name) => remove_cookie_lookalikes(exchange.headers, &[&**name]),
+            CredentialSource::Query(name) => remove_parameters(exchange, name, |sent| sent != &**name),
+            CredentialSource::Bearer
+            | CredentialSource::Basic
+            | CredentialSource::Subprotocol(_)
+            | CredentialSource::Certificate => {}
+        }
+    }
+}
+
+/// Removes those spellings of a parameter for which `is_removed` returns `true`.
+fn remove_parameters(exchange: &mut Exchange<'_>, name: &str, is_removed: impl Fn(&str) -> bool) {
+    let Some(query) = exchange.query.as_deref() else { return };
+    let is_removed = |sent: &str| Spelling::Parameter.matches(sent, name) && is_removed(sent);
+    if query.split(['&', ';']).any(|pair| is_removed(&query_edit::name(pair))) {
+        let left = query_edit::without(query, is_removed).join("&");
+        exchange.query = (!left.is_empty()).then_some(Cow::Owned(left));
+    }
+}
