@@ -23,12 +23,10 @@ use model::{
     schema,
 };
 use schemars::{Schema, SchemaGenerator};
-use serde_json::{Map, Value};
 
 use self::spec::parse_spec;
 use crate::{
-    BuildContext, BuildResult, Explain, PolicyRoute, PolicyType, RequestUse, Shadow, Stage, StartContext,
-    StateMap,
+    BuildContext, BuildResult, Explain, PolicyRoute, PolicyType, Shadow, Stage, StartContext, StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -57,10 +55,6 @@ pub struct Registration {
     pub one_per_route: Option<&'static str>,
     /// See [`PolicyType::READS_RECEIVED_REQUEST`].
     pub reads_received_request: bool,
-    /// See [`PolicyType::OFFERS_OPERATIONS`].
-    pub offers_operations: bool,
-    /// See [`PolicyType::NEEDS_NO_ROUTE`].
-    pub needs_no_route: Option<&'static str>,
     /// See [`PolicyType::PATHS`].
     pub paths: &'static [&'static str],
     /// See [`PolicyType::PRIVATE_COOKIES`].
@@ -70,8 +64,6 @@ pub struct Registration {
     /// Parses the config, and calls [`PolicyType::routes`]. An invalid config has no routes.
     pub routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
     build: fn(&model::Policy, &ObjectSchema, BuildContext<'_>) -> BuildResult,
-    /// See [`PolicyType::request_use`].
-    pub request_use: fn(&Map<String, Value>) -> RequestUse,
     /// See [`PolicyType::check_object`].
     pub check_object: fn(Kind, &Name, &Config, &mut Violations),
     /// See [`PolicyType::start`].
@@ -123,8 +115,6 @@ impl Catalog {
             is_for_steps: T::IS_FOR_STEPS,
             one_per_route: T::ONE_PER_ROUTE,
             reads_received_request: T::READS_RECEIVED_REQUEST,
-            offers_operations: T::OFFERS_OPERATIONS,
-            needs_no_route: T::NEEDS_NO_ROUTE,
             paths: T::PATHS,
             private_cookies: T::PRIVATE_COOKIES,
             explain: T::EXPLAIN,
@@ -133,7 +123,6 @@ impl Catalog {
                     .map_or_else(|_| Vec::new(), |spec| T::routes(name, &spec, config))
             },
             build: spec::build::<T>,
-            request_use: T::request_use,
             check_object: T::check_object,
             start: T::start,
             connect: T::connect,

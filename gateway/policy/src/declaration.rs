@@ -35,6 +35,11 @@ pub struct Declaration {
     /// True if the policy neither changes nor judges the content of messages. Otherwise, a change of
     /// the policy invalidates the responses that an earlier cache has stored.
     pub is_transparent: bool,
+    /// True if the policy checks or changes the method, the path, the query or the body. `apply` warns
+    /// if another policy lets clients send the same request in a form that bypasses this one.
+    pub reads_content: bool,
+    /// How the policy finds query parameters and members of the body.
+    pub field_names: FieldNames,
     /// The size above which the policy refuses request bodies. Policies that decide by the body read
     /// this much of it.
     pub body_bytes_max: Option<u64>,
@@ -43,6 +48,18 @@ pub struct Declaration {
     pub is_early_limit: bool,
     /// True for a limit whose refusal refunds the charges of earlier limits.
     pub refunds_earlier_limits: bool,
+}
+
+/// How a policy finds query parameters and members of a body by their names.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum FieldNames {
+    /// The policy does not look for names.
+    #[default]
+    Unused,
+    /// A name also matches in another case, and with or without underscores.
+    AnySpelling,
+    /// A name must match exactly.
+    Exact,
 }
 
 impl Declaration {

@@ -1,8 +1,15 @@
 //! What a host needs to compile and run policies. The proxy and `testkit` are hosts. A policy type
 //! needs nothing from this module.
 
-pub use crate::catalog::{
-    Registration,
-    compiler::{CompileResult, Compiler},
-    grouped::{GroupedPolicy, build_override},
+pub use crate::{
+    catalog::{
+        Registration,
+        compiler::{CompileResult, Compiler},
+        grouped::{GroupedPolicy, build_override},
+    },
+    identity::known_keys::{Digest, KnownKeys},
+    request::{
+        hooks::queue::HookQueue,
+        parts::{Environment, RoutedRequest},
+    },
 };

@@ -3,5 +3,5 @@
 pub mod caller;
 pub mod directory;
 pub(crate) mod hidden;
-pub mod known_keys;
-pub mod revocations;
+pub(crate) mod known_keys;
+pub(crate) mod revocations;

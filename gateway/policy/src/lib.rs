@@ -66,7 +66,7 @@
 //! | [`facts`] | the values for expressions |
 //! | `request` | [`exchange`], [`BodyUse`], [`hooks`], [`notes`], [`CostReport`], [`remaining_chain`], [`outbound`] and [`duplex`] |
 //! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
-//! | `identity` | [`caller`], [`directory`], [`known_keys`] and [`revocations`] |
+//! | `identity` | [`caller`] and [`directory`] |
 //! | [`stats`], `state` | counters of a policy; [`StateMap`] |
 
 #![warn(clippy::too_many_lines)]
@@ -121,9 +121,9 @@ pub use self::{
         start_context::{InstalledPolicies, StartContext},
     },
     credentials::{authenticator, credential_source},
-    declaration::Declaration,
-    identity::{caller, directory, known_keys, revocations},
-    policy::{FieldNames, Policy, RequestUse},
+    declaration::{Declaration, FieldNames},
+    identity::{caller, directory},
+    policy::{Operations, Policy},
     request::{body::BodyUse, cost::CostReport, duplex, exchange, hooks, notes, outbound, remaining_chain},
     state::StateMap,
 };

@@ -1,8 +1,9 @@
 //! The interface of a compiled policy.
 
+use std::collections::BTreeMap;
+
 use gateway_core::message::{oauth::ProviderOutage, pattern::Address, reason::Reason, refusal::Refusal};
 use model::Name;
-use serde_json::{Map, Value};
 
 use crate::{
     Declaration,
@@ -27,14 +28,9 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
         None
     }
 
-    /// Returns the operations that the policy offers, each with its name and all its addresses.
-    fn operations(&self) -> Box<dyn Iterator<Item = (&str, &[Address])> + '_> {
-        Box::new(std::iter::empty())
-    }
-
-    /// Describes how clients can use this policy to bypass the policy `name` on the same route, if
-    /// they can.
-    fn bypasses(&self, _name: &Name, _other: RequestUse) -> Option<String> {
+    /// Returns the operations of a policy that offers a service in another protocol. Only called for
+    /// the stage `Transform`.
+    fn operations(&self) -> Option<&dyn Operations> {
         None
     }
 
@@ -51,34 +47,13 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     }
 }
 
-/// The parts of a request that a policy reads to check or change it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RequestUse {
-    /// True if the policy reads the method, the path, the query or the body.
-    pub reads_content: bool,
-    /// How the policy finds query parameters and members of the body.
-    pub field_names: FieldNames,
-}
+/// The operations that a policy offers. `apply` warns if clients can reach one without the policies
+/// that protect it elsewhere.
+pub trait Operations {
+    /// Returns the name of each operation with all its addresses.
+    fn addresses(&self) -> &BTreeMap<String, Vec<Address>>;
 
-/// How a policy finds query parameters and members of a body by their names.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum FieldNames {
-    /// The policy does not look for names.
-    #[default]
-    Unused,
-    /// A name also matches in another case, and with or without underscores.
-    AnySpelling,
-    /// A name must match exactly.
-    Exact,
-}
-
-impl RequestUse {
-    /// The policy reads the content of a request, and does not look for names.
-    pub const CONTENT: Self = Self { reads_content: true, field_names: FieldNames::Unused };
-
-    /// True if the policy's fields contain any of these strings, such as a variable name.
-    pub fn is_mentioned(fields: &Map<String, Value>, texts: &[&str]) -> bool {
-        let json = serde_json::to_string(fields).unwrap_or_default();
-        texts.iter().any(|text| json.contains(text))
-    }
+    /// Describes how clients can use this policy to bypass the policy `name` on the same route, if
+    /// they can.
+    fn describe_bypass(&self, name: &Name, other: &Declaration) -> Option<String>;
 }

@@ -8,4 +8,5 @@ pub mod hooks;
 pub mod notes;
 mod origin;
 pub mod outbound;
+pub(crate) mod parts;
 pub mod remaining_chain;

@@ -42,9 +42,8 @@ use policy::{
     Catalog, Declaration, Purpose, StateMap,
     caller::AccessToken,
     credential_source,
-    directory::Directory,
-    host::{Compiler, GroupedPolicy},
-    known_keys::{Digest, KnownKey, KnownKeys},
+    directory::{Directory, KnownKey},
+    host::{Compiler, Digest, GroupedPolicy, KnownKeys},
     stats::PolicyStats,
 };
 use upstream::{

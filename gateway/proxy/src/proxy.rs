@@ -51,7 +51,7 @@ use policy::{
     directory::Directory,
     exchange::ReceivedRequest,
     facts::RequestCopy,
-    hooks::Hooks,
+    host::HookQueue,
 };
 use traffic::Variant;
 use upstream::compiled::CompiledUpstream;
@@ -144,7 +144,7 @@ struct Flow<'a> {
     plan: &'a Rc<PinnedPlan>,
     id: &'a HeaderValue,
     /// Dropped before `ending`, which reads the cost that a hook reports if the client leaves.
-    hooks: Hooks,
+    hooks: HookQueue,
     ending: Box<Ending>,
     /// The body of the request, until a target has responded.
     upload: Option<Upload>,
@@ -204,7 +204,7 @@ impl<'a> Flow<'a> {
             upload: None,
             call: None,
             client: None,
-            hooks: Hooks::default(),
+            hooks: HookQueue::default(),
             matched: None,
             side: Variant::None,
             is_from_policy: false,

@@ -24,9 +24,9 @@ use model::{Config, Kind, Name};
 use policy::{
     Catalog, CompiledPolicy,
     caller::Caller,
-    exchange::{Environment, Exchange, RoutedRequest, Verdict},
-    hooks::{Hooks, ResponseFacts},
-    host::{CompileResult, Compiler},
+    exchange::{Exchange, Verdict},
+    hooks::ResponseFacts,
+    host::{CompileResult, Compiler, Environment, HookQueue, RoutedRequest},
     outbound::{Outbound, Outcome},
 };
 use serde_json::{Value, json};
@@ -215,7 +215,7 @@ pub fn respond_to(
     problem: Option<&'static str>,
 ) -> Response<ResponseBody> {
     let plan = empty_plan();
-    let mut hooks = Hooks::default();
+    let mut hooks = HookQueue::default();
     let inspect = |exchange: &mut Exchange<'_>| std::mem::swap(exchange.hooks, &mut hooks);
     let verdict = decide(&World::default(), &plan, policy, prepare, inspect);
     let (mut response, problem) = match verdict {
@@ -243,7 +243,7 @@ pub fn respond_to(
 }
 
 /// Adds the headers and runs the hooks, none of which may need the body in memory.
-pub fn apply_hooks(hooks: &mut Hooks, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+pub fn apply_hooks(hooks: &mut HookQueue, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
     while let Some(hook) = hooks.next(response) {
         assert_eq!(hook.reads_body(response), None);
         hook.respond(response, facts);
@@ -267,7 +267,7 @@ fn decide(
 
 /// Calls a function with the exchange for `GET /`.
 fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<'_>) -> T) -> T {
-    let (mut headers, mut hooks) = (HeaderMap::new(), Hooks::default());
+    let (mut headers, mut hooks) = (HeaderMap::new(), HookQueue::default());
     let (alone, route, mut body) = (RateLimits::standalone(), Name::new("all").unwrap(), None);
     let request = RoutedRequest {
         route: &route,

@@ -11,7 +11,7 @@ use gateway_core::message::reading::{self, Ambiguous};
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, FieldNames, Policy, PolicyType, Reason, Refusal, RequestUse, Stage,
+    BodyUse, BuildContext, BuildResult, Declaration, FieldNames, Policy, PolicyType, Reason, Refusal, Stage,
     Violations,
     exchange::{Exchange, Verdict},
     facts::body_scope,
@@ -108,21 +108,6 @@ impl PolicyType for Authorize {
         violations.into_result()?;
         let reads_method = deny.iter().chain(allow.iter().flatten()).any(Rule::reads_method);
         Ok(Arc::new(Authorize { deny, allow, reads_method }))
-    }
-
-    fn request_use(fields: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
-        let mentions = |texts: &[&str]| RequestUse::is_mentioned(fields, texts);
-        if mentions(&["body.", "body[", "body)", "body,", "in body", "body ==", "body !=", "raw_body"]) {
-            return RequestUse { field_names: FieldNames::Exact, ..RequestUse::CONTENT };
-        }
-        RequestUse {
-            reads_content: mentions(&["\"methods\"", "request.method", "request.path", "request.query"]),
-            field_names: if mentions(&["request.query"]) {
-                FieldNames::AnySpelling
-            } else {
-                FieldNames::Unused
-            },
-        }
     }
 
     /// Groups and consumers must exist: a mistyped name in `deny` would let everybody pass.
@@ -273,6 +258,25 @@ impl Policy for Authorize {
                 None => self.request(exchange),
             },
         }
+    }
+
+    fn declare(&self) -> Declaration {
+        let rules = || self.deny.iter().chain(self.allow.iter().flatten());
+        let reads = |prefix: &str| {
+            rules()
+                .flat_map(|rule| &rule.when)
+                .flat_map(Program::names)
+                .any(|name| name.as_str().starts_with(prefix))
+        };
+        let field_names = if rules().any(|rule| rule.body != BodyUse::None) {
+            FieldNames::Exact
+        } else if reads("request.query") {
+            FieldNames::AnySpelling
+        } else {
+            FieldNames::Unused
+        };
+        let reads_content = field_names != FieldNames::Unused || self.reads_method || reads("request.path");
+        Declaration { reads_content, field_names, ..Declaration::default() }
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {

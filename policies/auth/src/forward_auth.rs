@@ -17,8 +17,8 @@ use http_body_util::{BodyExt, Limited};
 use model::{Kind, Name, policy::Reference};
 use panics::Operation;
 use policy::{
-    BuildContext, BuildResult, Declaration, Explain, Policy, PolicyType, Reason, Refusal, RequestUse,
-    ResponseBody, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Explain, Policy, PolicyType, Reason, Refusal, ResponseBody,
+    Stage, Violations,
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
     facts,
@@ -85,10 +85,6 @@ impl PolicyType for ForwardAuthPolicy {
         Ok(Arc::new(ForwardAuthPolicy(Arc::new(ForwardAuth { identity, service, decisions }))))
     }
 
-    fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
-        RequestUse::CONTENT
-    }
-
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {
         vec![Reference::new("upstream", Kind::Upstream, &spec.upstream)]
     }
@@ -108,6 +104,7 @@ impl Policy for ForwardAuthPolicy {
             requires_credential: false,
             delegates_authentication: true,
             hides_credential: false,
+            reads_content: true,
             response_headers: client_headers.clone(),
             ..declaration
         }

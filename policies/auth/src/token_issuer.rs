@@ -43,9 +43,8 @@ pub(crate) struct TokenIssuer {
 impl PolicyType for TokenIssuer {
     const NAME: &'static str = "token-issuer";
     const EXAMPLE: &'static str = "{host: api.example, audience: [shop-api]}";
-    const STAGE: Stage = Stage::Authenticate;
+    const STAGE: Stage = Stage::Endpoint;
     const SHADOW: Shadow = Shadow::Absent;
-    const NEEDS_NO_ROUTE: Option<&'static str> = Some("name a jwt policy that accepts its tokens");
     const PATHS: &'static [&'static str] = &["/.auth/", "/.well-known/oauth-"];
     const OVERRIDABLE: &'static [&'static str] = &["scopes", "lifetime"];
     type Spec = Spec;

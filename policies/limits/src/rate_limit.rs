@@ -24,7 +24,6 @@ use policy::{
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,
 };
-use schemars::{JsonSchema, Schema, SchemaGenerator};
 use smallvec::SmallVec;
 
 use self::{
@@ -156,10 +155,6 @@ impl PolicyType for RateLimit {
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
         Ok(spec.compile(context)?.into_policy())
     }
-
-    fn schema(generator: &mut SchemaGenerator) -> Schema {
-        with_summary(Spec::<Rate>::json_schema(generator), "Limits requests per second, minute or hour.")
-    }
 }
 
 /// The policy type `quota`: a [`RateLimit`] over calendar periods.
@@ -175,19 +170,6 @@ impl PolicyType for QuotaType {
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
         Ok(spec.compile(context)?.into_policy())
     }
-
-    fn schema(generator: &mut SchemaGenerator) -> Schema {
-        let summary = "Limits requests per day, week or month, and remembers them after a restart.";
-        with_summary(Spec::<Quota>::json_schema(generator), summary)
-    }
-}
-
-/// Overrides a schema's description, because rate limits and quotas share the doc comment of
-/// [`Spec`].
-fn with_summary(mut schema: Schema, summary: &str) -> Schema {
-    let description = format!("{summary} Needs either `limit` or `limits`.");
-    schema.insert("description".to_owned(), description.into());
-    schema
 }
 
 impl Policy for RateLimit {

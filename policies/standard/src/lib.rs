@@ -50,10 +50,10 @@ mod tests {
         let catalog = standard().with::<Added>();
         assert_eq!(
             catalog.iter().map(|one| one.name).collect::<Vec<_>>().join(" "),
-            "cors request-id grpc-web compress error-pages ip client-certificate api-key token-issuer basic \
+            "cors request-id grpc-web compress error-pages ip client-certificate api-key basic \
              jwt introspect login any-of forward-auth signature \
              authorize body-limit rate-limit quota added ext-proc cache waf \
-             validate transform soap transcode concurrency fault"
+             validate transform soap transcode concurrency fault token-issuer"
         );
     }
 

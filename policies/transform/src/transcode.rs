@@ -15,7 +15,6 @@ use gateway_core::{
             self,
             compression::{GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
         },
-        pattern::Address,
     },
     support::{
         helper::{self, Waiter},
@@ -25,7 +24,7 @@ use gateway_core::{
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Policy, PolicyType, Reason, Refusal, RequestUse, Stage, Upload,
+    BuildContext, BuildResult, Content, Operations, Policy, PolicyType, Reason, Refusal, Stage, Upload,
     Violations,
     exchange::{Exchange, Verdict},
 };
@@ -118,7 +117,6 @@ impl PolicyType for Transcode {
     const EXAMPLE: &'static str = "{schema: shop}";
     const STAGE: Stage = Stage::Transform;
     const IS_FOR_STEPS: bool = true;
-    const OFFERS_OPERATIONS: bool = true;
     const ONE_PER_ROUTE: Option<&'static str> = Some("that converts requests to another protocol");
     type Spec = Spec;
 
@@ -221,12 +219,8 @@ impl Policy for Transcode {
         }))
     }
 
-    fn operations(&self) -> Box<dyn Iterator<Item = (&str, &[Address])> + '_> {
-        Box::new(self.addresses.iter().map(|(path, addresses)| (path.as_str(), addresses.as_slice())))
-    }
-
-    fn bypasses(&self, name: &Name, other: RequestUse) -> Option<String> {
-        self.describe_bypass(name, other)
+    fn operations(&self) -> Option<&dyn Operations> {
+        Some(self)
     }
 }
 

@@ -19,7 +19,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, FieldNames, Policy, PolicyType,
-    Reason, Refusal, RequestUse, Stage, StartContext, Upload, Violations,
+    Reason, Refusal, Stage, StartContext, Upload, Violations,
     exchange::{Exchange, Verdict},
     facts::{self, MessageFacts, RequestCopy},
     stats::PolicyStats,
@@ -64,16 +64,6 @@ impl PolicyType for Transform {
 
     fn references(spec: &Spec) -> Vec<Reference> {
         spec.request.iter().flat_map(RequestSpec::references).collect()
-    }
-
-    fn request_use(fields: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
-        if !fields.contains_key("request") {
-            return RequestUse::default();
-        }
-        // Edits cover all spellings of a name, but an expression reads exactly one member.
-        let is_exact = RequestUse::is_mentioned(fields, &["body.", "body["]);
-        let field_names = if is_exact { FieldNames::Exact } else { FieldNames::AnySpelling };
-        RequestUse { field_names, ..RequestUse::CONTENT }
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
@@ -174,6 +164,8 @@ impl Policy for Transform {
                 .flat_map(|mapping| mapping.written_headers())
                 .cloned()
                 .collect(),
+            reads_content: self.request.is_some(),
+            field_names: self.request.as_ref().map_or(FieldNames::Unused, |mapping| mapping.field_names),
             dependence: mappings.map(|mapping| mapping.dependence).max().unwrap_or_default(),
             ..Declaration::default()
         }

@@ -18,8 +18,8 @@ use gateway_core::{
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Declaration, FieldNames, Policy, PolicyType, Reason, Refusal,
-    RequestUse, Stage, Violations, credential_source,
+    BuildContext, BuildResult, Content, Declaration, FieldNames, Policy, PolicyType, Reason, Refusal, Stage,
+    Violations, credential_source,
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };
@@ -92,10 +92,6 @@ impl PolicyType for Validate {
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             stats: context.stats.clone(),
         }))
-    }
-
-    fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
-        RequestUse { field_names: FieldNames::AnySpelling, ..RequestUse::CONTENT }
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {
@@ -182,7 +178,12 @@ impl Policy for Validate {
     fn declare(&self) -> Declaration {
         let reads = self.contract.header_names().into_iter().filter_map(|name| name.parse().ok());
         // In shadow mode, a header with an underscore stays as it would be without the policy.
-        Declaration { reads: reads.filter(|_| !self.is_shadow).collect(), ..Declaration::default() }
+        Declaration {
+            reads: reads.filter(|_| !self.is_shadow).collect(),
+            reads_content: true,
+            field_names: FieldNames::AnySpelling,
+            ..Declaration::default()
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use model::{
     api::{ReportedFinding, WafOutcome},
 };
 use policy::{
-    Content, LogField, Policy, Reason, Refusal,
+    Content, Declaration, LogField, Policy, Reason, Refusal,
     exchange::{Exchange, Verdict},
 };
 
@@ -43,6 +43,10 @@ impl Policy for Waf {
         exchange.hooks.settle_charges();
         let inspection = Inspection::new(self, copy_head(exchange));
         self.inspect(exchange, inspection, Part::Head, Self::continue_with_body)
+    }
+
+    fn declare(&self) -> Declaration {
+        Declaration { reads_content: true, ..Declaration::default() }
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {

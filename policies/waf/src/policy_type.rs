@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use model::{Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Error, Explain, LogField, PolicyType, RequestUse, Shadow, Stage, StartContext,
-    StateMap, Violations,
+    BuildContext, BuildResult, Error, Explain, LogField, PolicyType, Shadow, Stage, StartContext, StateMap,
+    Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -64,10 +64,6 @@ impl PolicyType for Waf {
             stats: context.stats.clone(),
             attacks: context.state(),
         }))
-    }
-
-    fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
-        RequestUse::CONTENT
     }
 
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {

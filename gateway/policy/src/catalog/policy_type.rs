@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use crate::{
-    BuildContext, Policy, PolicyRoute, RequestUse, StartContext, StateMap,
+    BuildContext, Policy, PolicyRoute, StartContext, StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -43,12 +43,8 @@ pub trait PolicyType: 'static {
     const ONE_PER_ROUTE: Option<&'static str> = None;
     /// True if such policies need [`Exchange::received`](crate::exchange::Exchange::received).
     const READS_RECEIVED_REQUEST: bool = false;
-    /// True if such policies have [`Policy::operations`] and [`Policy::bypasses`].
-    const OFFERS_OPERATIONS: bool = false;
     /// The fields that such policies add to log lines. Their names consist of `a` to `z` and `_`.
     const LOG_FIELDS: &'static [LogField] = &[];
-    /// Set if routes must not reference such policies: advice that ends the error message.
-    const NEEDS_NO_ROUTE: Option<&'static str> = None;
     /// The path prefixes of all [`routes`](Self::routes). Each must begin with `/.`. Requests for
     /// such paths may contain credentials, so taps never show their bodies.
     const PATHS: &'static [&'static str] = &[];
@@ -86,17 +82,6 @@ pub trait PolicyType: 'static {
     /// Returns the routes that a policy adds. Only called for types with [`PATHS`](Self::PATHS).
     fn routes(_name: &Name, _spec: &Self::Spec, _config: &Config) -> Vec<PolicyRoute> {
         Vec::new()
-    }
-
-    /// Returns the config's JSON schema, which is used for the reference docs and by editors.
-    fn schema(generator: &mut SchemaGenerator) -> Schema {
-        <Self::Spec as PolicySpec>::schema(generator)
-    }
-
-    /// Returns which parts of a request a policy with these fields reads. `apply` warns if another
-    /// policy lets clients send the same request in a form that bypasses this policy.
-    fn request_use(_fields: &Map<String, Value>) -> RequestUse {
-        RequestUse::default()
     }
 
     /// Checks an object that a change puts into `config`, even if no policy uses the object yet. A type
@@ -180,6 +165,8 @@ pub enum Stage {
     Transform,
     /// Runs directly before the action of the route.
     Forward,
+    /// Answers the requests for its own [routes](PolicyType::routes). No other route can have it.
+    Endpoint,
 }
 
 impl Stage {

@@ -68,7 +68,7 @@ pub(super) fn build<T: PolicyType>(
 
 /// Returns the JSON schema of the type's own fields and of `shadow`.
 pub(super) fn schema<T: PolicyType>(generator: &mut SchemaGenerator) -> Schema {
-    let mut schema = T::schema(generator);
+    let mut schema = <T::Spec as PolicySpec>::schema(generator);
     let description = "Only count the requests that would be refused, and let them pass.";
     let mut field = json!({"description": description, "type": "boolean"});
     let object = schema.ensure_object();

@@ -7,8 +7,11 @@ use expression::Value;
 use gateway_core::message::reason::Reason;
 use model::{Consumer, Name};
 
-pub use super::hidden::HiddenCredentials;
-use super::revocations::{self, TokenGroup};
+use super::revocations;
+pub use super::{
+    hidden::HiddenCredentials,
+    revocations::{TokenGroup, token_group},
+};
 
 /// The identity behind a request. Authentication policies set it; limits, logs and later policies
 /// read it.

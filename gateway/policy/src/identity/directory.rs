@@ -3,7 +3,8 @@
 use http::HeaderMap;
 use model::{Consumer, Name, key::StoredKey};
 
-use super::{caller::AccessToken, known_keys::KnownKey};
+use super::caller::AccessToken;
+pub use super::known_keys::KnownKey;
 
 /// Lets policies look up keys, consumers, groups and revocations in the config.
 pub trait Directory {

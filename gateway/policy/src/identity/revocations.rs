@@ -13,7 +13,7 @@ pub type TokenGroup = u64;
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// Returns the group of tokens that a revocation with this issuer and claim refuses.
-pub fn group(issuer: &str, tokens: &RevokedTokens) -> TokenGroup {
+pub fn token_group(issuer: &str, tokens: &RevokedTokens) -> TokenGroup {
     HASHER.hash_one((issuer, tokens))
 }
 
@@ -30,5 +30,5 @@ pub(super) fn groups(claims: &Value, issuer: &str) -> Box<[TokenGroup]> {
         client.map(RevokedTokens::Client),
     ];
     let all = std::iter::once(RevokedTokens::All).chain(of_claims.into_iter().flatten());
-    all.map(|tokens| group(&issuer, &tokens)).collect()
+    all.map(|tokens| token_group(&issuer, &tokens)).collect()
 }

@@ -30,9 +30,8 @@ use model::{
 use policy::{
     CompiledPolicy, Explain, Purpose, Stage,
     caller::{Caller, CallerFact},
-    exchange::{Environment, Exchange, RoutedRequest, Verdict},
-    hooks::Hooks,
-    host::{Compiler, GroupedPolicy},
+    exchange::{Exchange, Verdict},
+    host::{Compiler, Environment, GroupedPolicy, HookQueue, RoutedRequest},
     outbound::{Outbound, Outcome},
 };
 use tokio::{runtime::Handle, time::Instant};
@@ -140,7 +139,7 @@ impl PolicyDryRun<'_> {
         let (id, memory) =
             (HeaderValue::from_static("explain"), Memory::new(self.settings.limits.body_memory));
         let mut body = (!self.body.is_empty()).then(|| Upload::from_bytes(self.body.to_owned().into()));
-        let mut hooks = Hooks::default();
+        let mut hooks = HookQueue::default();
         let request = RoutedRequest {
             route: &matched.route.name,
             method: &request.method,

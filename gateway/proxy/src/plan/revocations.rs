@@ -3,10 +3,7 @@
 use ahash::RandomState;
 use gateway_core::support::Map;
 use model::{Name, Revocation};
-use policy::{
-    caller::AccessToken,
-    revocations::{TokenGroup, group},
-};
+use policy::caller::{AccessToken, TokenGroup, token_group};
 
 /// The revocations of a config.
 #[derive(Clone)]
@@ -27,12 +24,12 @@ impl Revocations {
     /// Adds a revocation.
     pub(crate) fn insert(&mut self, name: &Name, revocation: &Revocation) {
         let entry = Entry { name: name.clone(), issued_before_s: revocation.issued_before_s };
-        self.0.entry(group(&revocation.issuer, &revocation.tokens)).or_default().push(entry);
+        self.0.entry(token_group(&revocation.issuer, &revocation.tokens)).or_default().push(entry);
     }
 
     /// Removes a revocation.
     pub(crate) fn remove(&mut self, name: &Name, revocation: &Revocation) {
-        let group = group(&revocation.issuer, &revocation.tokens);
+        let group = token_group(&revocation.issuer, &revocation.tokens);
         let Some(entries) = self.0.get_mut(&group) else { return };
         entries.retain(|entry| entry.name != *name);
         if entries.is_empty() {

@@ -9,7 +9,7 @@ use gateway_core::message::{
 };
 use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{Config, Kind, Name, Op, PolicyCatalog, Route};
-use policy::{CompiledPolicy, Stage, host::Compiler};
+use policy::{Operations, Stage, host::Compiler};
 
 use crate::plan::{Matched, Plan, idle_caches, route::PolicyKinds, shared_keys};
 
@@ -29,34 +29,38 @@ impl Plan {
         let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &put));
         warnings.extend(idle_caches::warnings(self, after, &put).into_iter().take(ROUTES_MAX));
         let routed = LazyCell::new(|| self.with_routes_of(after));
-        let policies = after.policies.iter().take_while(|_| !put.is_empty());
-        for (name, entry) in policies.filter(|(_, entry)| {
-            self.catalog.get(&entry.spec.kind).is_some_and(|kind| kind.offers_operations)
-        }) {
-            let references = self.catalog.references(&entry.spec).unwrap_or_default();
-            let is_changed = put.contains(&(Kind::Policy, name))
-                || references.iter().any(|named| put.contains(&(named.kind, &named.name)));
+        let compile = |name: &Name, is_changed: bool| {
             let compiled = (!is_changed).then_some(&self.policies);
-            let compiler = Compiler { compiled, ..Compiler::check(&self.catalog, after) };
-            let Some(policy) = compiler.policy(name) else { continue };
+            Compiler { compiled, ..Compiler::check(&self.catalog, after) }.policy(name)
+        };
+        let is_put = |name: &Name| put.contains(&(Kind::Policy, name));
+        let kinds = PolicyKinds { catalog: &self.catalog, config: after };
+        // Only a policy that changes messages can offer operations.
+        let transforms = |name: &Name| kinds.get(name).is_some_and(|kind| kind.stage == Stage::Transform);
+        let policies = after.policies.iter().take_while(|_| !put.is_empty());
+        for (name, entry) in policies.filter(|(name, _)| transforms(name)) {
+            let references = self.catalog.references(&entry.spec).unwrap_or_default();
+            let is_changed =
+                is_put(name) || references.iter().any(|named| put.contains(&(named.kind, &named.name)));
+            let Some(policy) = compile(name, is_changed) else { continue };
+            let Some(operations) = policy.inner().operations() else { continue };
             let is_new =
                 |route: &Name| is_changed || has_new_requirement || put.contains(&(Kind::Route, route));
             let routes =
                 after.routes.iter().filter(|(_, route)| after.policies_of(&route.spec).contains(name));
             for (route, entry) in routes.take(ROUTES_MAX) {
                 let others = after.policies_of(&entry.spec).names().into_iter();
-                for other in others.filter(|other| is_new(route) || put.contains(&(Kind::Policy, *other))) {
-                    let found = after.policies.get(other).and_then(|own| {
-                        let kind = self.catalog.get(&own.spec.kind)?;
-                        policy.inner().bypasses(other, (kind.request_use)(&own.spec.body))
-                    });
+                for other in others.filter(|other| is_new(route) || is_put(other)) {
+                    let found = compile(other, is_put(other))
+                        .and_then(|own| operations.describe_bypass(other, own.declaration()));
                     warnings.extend(found.map(|sentence| format!("route {route}: {sentence}")));
                 }
                 for host in hosts_to_examine(after, &entry.spec) {
-                    warnings.extend(routed.find_guarded_grpc_call(&policy, host, route, &is_new));
-                    for (operation, addresses) in policy.inner().operations().filter(|(_, all)| all.len() > 1)
+                    warnings.extend(routed.find_guarded_grpc_call(name, operations, host, route, &is_new));
+                    for (operation, addresses) in
+                        operations.addresses().iter().filter(|(_, all)| all.len() > 1)
                     {
-                        let found = routed.find_less_protected_address(&policy, host, addresses, &is_new);
+                        let found = routed.find_less_protected_address(name, host, addresses, &is_new);
                         warnings.extend(found.map(|sentence| format!("{operation} {sentence}")));
                     }
                 }
@@ -77,7 +81,7 @@ impl Plan {
     /// `is_new` selects the routes that are worth a warning.
     fn find_less_protected_address(
         &self,
-        policy: &CompiledPolicy,
+        policy: &Name,
         host: &str,
         addresses: &[Address],
         is_new: &dyn Fn(&Name) -> bool,
@@ -94,7 +98,7 @@ impl Plan {
                 routes.push((address, new));
             }
         }
-        let offering = routes.iter().filter(|(_, matched)| runs(*matched, policy.name()));
+        let offering = routes.iter().filter(|(_, matched)| runs(*matched, policy));
         let mut pairs = offering.flat_map(|weak| routes.iter().map(move |strong| (weak, strong)));
         pairs.find_map(|((weak_at, weak), (strong_at, strong))| {
             let missing = strong.policies().find(|name| !runs(*weak, name))?;
@@ -113,7 +117,8 @@ impl Plan {
     /// worth a warning.
     fn find_guarded_grpc_call(
         &self,
-        policy: &CompiledPolicy,
+        policy: &Name,
+        operations: &dyn Operations,
         host: &str,
         name: &Name,
         is_new: &dyn Fn(&Name) -> bool,
@@ -121,7 +126,7 @@ impl Plan {
         let json = &self.config.routes.get(name)?.spec;
         let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))]);
-        policy.inner().operations().find_map(|(operation, addresses)| {
+        operations.addresses().iter().find_map(|(operation, addresses)| {
             let called = self.route_for(host, &Method::POST, operation, &headers)?;
             let other = &called.route.name;
             let grpc = &self.config.routes.get(other)?.spec;
@@ -133,7 +138,7 @@ impl Plan {
             // A catch-all route for JSON requests also gets the gRPC path. Then only a requirement
             // for that path shows that the operator wants to protect the method.
             let is_meant = |own: &Name| {
-                !runs(called, policy.name())
+                !runs(called, policy)
                     || (required_at(own, operation).is_some() && required_at(own, "/").is_none())
             };
             let is_guard =
@@ -142,7 +147,7 @@ impl Plan {
                 let method = address.method.as_ref().unwrap_or(&Method::POST);
                 let asked = self.route_for(host, method, &address.paths, &HeaderMap::new())?;
                 let missing = called.policies().find(|own| !runs(asked, own) && is_guard(own))?;
-                (asked.route.name == *name && runs(asked, policy.name())).then_some((missing, &address.paths))
+                (asked.route.name == *name && runs(asked, policy)).then_some((missing, &address.paths))
             })?;
             let cause = required_at(missing, operation)
                 .map(|requirement| format!(", because requirement {requirement} does not cover {paths}"))

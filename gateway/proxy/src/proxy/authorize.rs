@@ -12,9 +12,9 @@ use model::{Code, Name};
 use policy::{
     CompiledPolicy, Stage,
     caller::{Caller, HiddenCredentials},
-    exchange::{Exchange, Resume, RoutedRequest, Verdict},
+    exchange::{Exchange, Resume, Verdict},
     facts::RequestCopy,
-    host::GroupedPolicy,
+    host::{GroupedPolicy, RoutedRequest},
     notes::AcceptedIds,
 };
 use upstream::retry::ClientMethod;

@@ -30,8 +30,8 @@ use gateway_core::{
 };
 use http::{HeaderValue, Response};
 use policy::{
-    exchange::Environment,
     hooks::{ResponseFacts, ResponseHook},
+    host::Environment,
 };
 use upstream::{self, client::metrics::ClientCounts, compiled::CompiledUpstream};
 

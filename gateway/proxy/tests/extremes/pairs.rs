@@ -44,7 +44,7 @@ fn add_policies(config: &mut Config, examples: &Value) -> Vec<String> {
     });
     config.apply(&Change { base: config.revision, ops: schemas.collect() });
     let mut names = Vec::new();
-    for kind in policies::standard().iter().filter(|kind| kind.needs_no_route.is_none()) {
+    for kind in policies::standard().iter().filter(|kind| kind.stage != policy::Stage::Endpoint) {
         let of_type = |list: &Value| -> Vec<Value> {
             list.as_array().unwrap().iter().filter(|policy| policy["type"] == kind.name).cloned().collect()
         };

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use expression::Value;
 use model::revocation::{CLOCK_DIFFERENCE_S, RevokedTokens};
-use policy::{caller::AccessToken, revocations};
+use policy::caller::{AccessToken, token_group};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -166,7 +166,7 @@ impl Session {
         let mut token = AccessToken::new(Value::from_json(self.claims.get().to_owned()).ok()?, issuer);
         let own = [RevokedTokens::Token(self.id.to_string()), RevokedTokens::Client(client.to_owned())];
         let own = own.into_iter().chain(self.earlier_sid.clone().map(RevokedTokens::Session));
-        let own = own.map(|tokens| revocations::group(issuer, &tokens));
+        let own = own.map(|tokens| token_group(issuer, &tokens));
         token.groups = token.groups.iter().copied().chain(own).collect();
         // Revocations allow for clock skew, but this time is from our own clock. Cancel that
         // allowance, so that a new login is accepted at once.

@@ -1,6 +1,9 @@
 use gateway::Plan;
 use gateway_core::support::rate_limits::{Pushers, RateLimits};
-use policy::{CompiledPolicy, hooks::Hooks, host::Compiler};
+use policy::{
+    CompiledPolicy,
+    host::{Compiler, HookQueue},
+};
 use testkit::{World, caller, config, run_under};
 
 use super::*;
@@ -25,8 +28,8 @@ impl Node {
         &self,
         policy: &CompiledPolicy,
         prepare: impl FnOnce(&mut Exchange<'_>),
-    ) -> Result<Hooks, Refusal> {
-        let mut hooks = Hooks::default();
+    ) -> Result<HookQueue, Refusal> {
+        let mut hooks = HookQueue::default();
         run_under(&self.world, &self.plan, policy, prepare, |exchange| {
             std::mem::swap(exchange.hooks, &mut hooks);
         })?;
@@ -34,7 +37,7 @@ impl Node {
     }
 
     /// Starts this many requests, and returns the admitted ones.
-    fn in_flight(&self, policy: &CompiledPolicy, times: u32) -> Vec<Hooks> {
+    fn in_flight(&self, policy: &CompiledPolicy, times: u32) -> Vec<HookQueue> {
         (0..times).filter_map(|_| self.run(policy, |_| ()).ok()).collect()
     }
 }

@@ -36,6 +36,7 @@ const WINDOW_MS_MIN: u64 = 100;
 /// The fields of a rate limit or quota.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, bound(deserialize = "A: Deserialize<'de>"))]
+#[schemars(bound = "A: JsonSchema + CompileLimit", description = A::SUMMARY)]
 pub(crate) struct Spec<A> {
     /// Count requests separately for each of these. By default, all requests are counted together.
     #[serde(default)]
@@ -69,6 +70,9 @@ fn headers_default() -> bool {
 
 /// A config syntax for a limit.
 pub(super) trait CompileLimit {
+    /// The description of the policy type in the schema.
+    const SUMMARY: &str;
+
     /// Compiles the limit. Errors are reported at this path.
     fn span(&self, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span>;
 }
@@ -95,6 +99,8 @@ fn zone_default() -> String {
 }
 
 impl CompileLimit for Quota {
+    const SUMMARY: &str = "Limits requests per day, week or month, and remembers them after a restart. Needs either `limit` or `limits`.";
+
     fn span(&self, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span> {
         if scope != Scope::Cluster {
             let message = "is not possible for a quota: all nodes count it together. Isolated nodes use their share, or refuse requests";
@@ -318,6 +324,8 @@ impl<A> Spec<A> {
 }
 
 impl CompileLimit for Rate {
+    const SUMMARY: &str = "Limits requests per second, minute or hour. Needs either `limit` or `limits`.";
+
     fn span(&self, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span> {
         self.rule(path, violations).map(|rule| Span::Window(rule.with_scope(scope)))
     }

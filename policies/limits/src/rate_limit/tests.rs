@@ -7,8 +7,8 @@ use model::{Kind, Violation};
 use policy::{
     CompiledPolicy, ResponseBody,
     caller::Caller,
-    hooks::{Hooks, ResponseFacts},
-    host::GroupedPolicy,
+    hooks::ResponseFacts,
+    host::{GroupedPolicy, HookQueue},
 };
 use testkit::{World, caller, config, run_under};
 
@@ -28,7 +28,7 @@ struct Node {
 #[derive(Debug)]
 struct Outcome {
     refused: Option<Refusal>,
-    hooks: Hooks,
+    hooks: HookQueue,
 }
 
 impl Outcome {
@@ -52,7 +52,7 @@ impl Node {
     }
 
     fn run(&self, policy: &CompiledPolicy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Outcome {
-        let mut hooks = Hooks::default();
+        let mut hooks = HookQueue::default();
         let prepared = |exchange: &mut Exchange<'_>| {
             exchange.now_us = self.now_us;
             prepare(exchange);

@@ -7,7 +7,7 @@ use expression::Spelling;
 use gateway_core::message::{matcher::Head, pattern::Address};
 use http::Method;
 use model::{Code, Name};
-use policy::{FieldNames, Reason, Refusal, RequestUse, exchange::Exchange};
+use policy::{Declaration, FieldNames, Operations, Reason, Refusal, exchange::Exchange};
 use transcode::Schema;
 
 use super::Transcode;
@@ -61,9 +61,14 @@ impl Transcode {
             None => Err(super::unknown_method()),
         }
     }
+}
 
-    /// Describes how clients can bypass another policy of the same route, if they can.
-    pub(super) fn describe_bypass(&self, name: &Name, other: RequestUse) -> Option<String> {
+impl Operations for Transcode {
+    fn addresses(&self) -> &Addresses {
+        &self.addresses
+    }
+
+    fn describe_bypass(&self, name: &Name, other: &Declaration) -> Option<String> {
         let own = &self.name;
         if self.allows_grpc && other.reads_content {
             return Some(format!(

@@ -20,7 +20,7 @@ use gateway_core::{
 };
 use http::{HeaderMap, StatusCode, header};
 use policy::{
-    DIAGNOSTIC, Violations,
+    DIAGNOSTIC, FieldNames, Violations,
     facts::{Decision, FactSet, MessageFacts},
     stats::PolicyStats,
 };
@@ -54,6 +54,7 @@ pub(super) struct Mapping {
     pub(super) facts: FactSet,
     /// What the changes depend on, besides the URL.
     pub(super) dependence: Dependence,
+    pub(super) field_names: FieldNames,
     pub(super) bytes_max: usize,
     /// True if larger bodies pass unchanged.
     pub(super) passes_larger: bool,
@@ -188,14 +189,16 @@ impl Mapping {
             .flat_map(Program::names)
             .chain(headers.names())
             .any(|name| name.as_str() == "body");
-        let (reads_body, facts, dependence) = {
+        let (reads_body, field_names, facts, dependence) = {
             let programs = [&when, &status, &body].into_iter().flatten().flat_map(Program::names);
             let names = programs.chain(headers.names()).chain(query.names());
             let names: Vec<_> = names.chain(edit.iter().flat_map(Edit::names)).collect();
             let reads_body = names.iter().any(|name| name.as_str() == "body");
             let dependence = Dependence::from_names(names.iter().copied());
             let changes_body = body.is_some() || edit.is_some() || formats.changes_format();
-            (reads_body || changes_body, FactSet::of(names), dependence)
+            // Edits cover all spellings of a name, but an expression reads exactly one member.
+            let field_names = if reads_body { FieldNames::Exact } else { FieldNames::AnySpelling };
+            (reads_body || changes_body, field_names, FactSet::of(names), dependence)
         };
         let body = match (edit, body) {
             (Some(edit), _) => BodyChange::Edit(edit),
@@ -213,6 +216,7 @@ impl Mapping {
             head_needs_body,
             facts,
             dependence,
+            field_names,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             passes_larger: spec.larger == Otherwise::Pass,
             passes_invalid: spec.invalid == Otherwise::Pass,

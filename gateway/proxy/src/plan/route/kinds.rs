@@ -38,10 +38,11 @@ impl<'k> PolicyKinds<'k> {
     /// Reports the policies whose type needs no route. `path` is the path of the list in the config.
     pub(crate) fn check_need_routes(&self, names: &[Name], path: &str, violations: &mut Violations) {
         for (index, name) in names.iter().enumerate() {
-            if let Some(kind) = self.get(name)
-                && let Some(advice) = kind.needs_no_route
-            {
-                let message = format!("is of the type {}, which needs no route: {advice}", kind.name);
+            if let Some(kind) = self.get(name).filter(|kind| kind.stage == Stage::Endpoint) {
+                let message = format!(
+                    "is of the type {}, which needs no route and protects none: name a policy that accepts its credentials",
+                    kind.name
+                );
                 violations.add(format!("{path}[{index}]"), message);
             }
         }

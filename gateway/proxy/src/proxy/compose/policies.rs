@@ -17,8 +17,9 @@ use http::{Request, Response, header};
 use model::Name;
 use policy::{
     caller::Caller,
-    exchange::{Exchange, RoutedRequest},
-    hooks::{Hooks, ResponseFacts},
+    exchange::Exchange,
+    hooks::ResponseFacts,
+    host::{HookQueue, RoutedRequest},
 };
 use upstream::{compiled::CompiledUpstream, retry::ClientMethod};
 
@@ -38,7 +39,7 @@ pub(super) struct Start {
     /// The policy after which to resume, or `None` to start with the first policy.
     pub(super) after: Option<Name>,
     /// The hooks of earlier policies.
-    pub(super) hooks: Hooks,
+    pub(super) hooks: HookQueue,
 }
 
 /// The result of running the policies of a step on a request.
@@ -170,7 +171,12 @@ impl Upstreams<'_> {
 
     /// Lets the policies of a step change a response. They see a failure as a response with the status
     /// that the client would get, which a cache can replace by a stale one.
-    async fn change_response(&self, outcome: Outcome, mut hooks: Hooks, mut is_from_policy: bool) -> Outcome {
+    async fn change_response(
+        &self,
+        outcome: Outcome,
+        mut hooks: HookQueue,
+        mut is_from_policy: bool,
+    ) -> Outcome {
         let (mut response, mut failure, mut problem) = as_response(outcome);
         while let Some(hook) = hooks.next(&mut response) {
             let is_failure = matches!(failure, Some(StepFailure { cause: Cause::Gateway(_), .. }));

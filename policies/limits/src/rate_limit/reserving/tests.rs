@@ -16,10 +16,7 @@ use gateway_core::{
 use http::{HeaderValue, Response};
 use http_body::{Body, Frame};
 use model::Code;
-use policy::{
-    BodyError, CompiledPolicy, ResponseBody, Upload,
-    hooks::{Hooks, ResponseFacts},
-};
+use policy::{BodyError, CompiledPolicy, ResponseBody, Upload, hooks::ResponseFacts, host::HookQueue};
 use serde_json::{Value, json};
 use testkit::{World, config, run_under};
 
@@ -83,8 +80,8 @@ impl Node {
         }
     }
 
-    fn admit(&self, body: &'static str) -> Result<Hooks, Refusal> {
-        let mut hooks = Hooks::default();
+    fn admit(&self, body: &'static str) -> Result<HookQueue, Refusal> {
+        let mut hooks = HookQueue::default();
         let prepare = |exchange: &mut Exchange<'_>| {
             exchange.now_us = clock::unix_us();
             *exchange.body = Some(Upload::from_bytes(body.into()));
@@ -96,14 +93,14 @@ impl Node {
     }
 
     /// Admits a request, and lets it reach a target.
-    fn send(&self, body: &'static str) -> Hooks {
+    fn send(&self, body: &'static str) -> HookQueue {
         let hooks = self.admit(body).unwrap();
         hooks.delivery().unwrap().add_attempt();
         hooks
     }
 
     /// Returns the cost after the client has polled the response this many times, and has left.
-    fn finish(&self, mut hooks: Hooks, mut response: Response<ResponseBody>, polls: usize) -> u64 {
+    fn finish(&self, mut hooks: HookQueue, mut response: Response<ResponseBody>, polls: usize) -> u64 {
         let facts = ResponseFacts {
             problem: None,
             id: &HeaderValue::from_static("id"),
@@ -131,7 +128,7 @@ impl Node {
 
     /// Returns how many more requests of 100 tokens fit.
     fn room(&self) -> usize {
-        let open: Vec<Hooks> = (0..20).filter_map(|_| self.admit(REQUEST).ok()).collect();
+        let open: Vec<HookQueue> = (0..20).filter_map(|_| self.admit(REQUEST).ok()).collect();
         open.len()
     }
 }

@@ -1,0 +1,107 @@
+//! The host's side of [`Hooks`]: it runs what policies have registered.
+
+use std::ops::{Deref, DerefMut};
+
+use gateway_core::{
+    message::{body::ResponseBody, changed_body, header_map::AppendLine, headers},
+    support::{delivery::Delivery, guard::Guard},
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
+
+use super::{Hooks, ResponseHook};
+
+/// The [`Hooks`] of one exchange, with the methods that only their owner may call.
+#[derive(Debug, Default)]
+pub struct HookQueue(Hooks);
+
+impl Deref for HookQueue {
+    type Target = Hooks;
+
+    fn deref(&self) -> &Hooks {
+        &self.0
+    }
+}
+
+impl DerefMut for HookQueue {
+    fn deref_mut(&mut self) -> &mut Hooks {
+        &mut self.0
+    }
+}
+
+impl HookQueue {
+    /// Registers a hook that is already in a box.
+    pub fn on_boxed_response(&mut self, hook: Box<dyn ResponseHook>) {
+        self.responses.push(hook);
+    }
+
+    /// Returns the handle for the attempts, if a hook [reads](Hooks::on_target_response) the target's
+    /// response.
+    #[inline]
+    pub fn delivery(&self) -> Option<&Delivery> {
+        self.target.as_ref().map(|target| &target.delivery)
+    }
+
+    /// True if [any hook](ResponseHook::needs_whole_body) needs the whole body.
+    #[inline]
+    pub fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
+        self.responses.iter().any(|hook| hook.needs_whole_body(partial))
+    }
+
+    /// True if other callers also get the response.
+    pub fn is_response_shared(&self) -> bool {
+        self.per_caller_hooks.is_some()
+    }
+
+    /// Tells the guards that the target has responded, or has taken too long.
+    pub fn responded(&self, now_us: impl FnOnce() -> u64) {
+        if !self.guards.is_empty() {
+            let now_us = now_us();
+            self.guards.iter().for_each(|guard| guard.responded(now_us));
+        }
+    }
+
+    /// Takes the guards that must be held until the exchange ends.
+    pub fn take_guards(&mut self) -> Vec<Box<dyn Guard>> {
+        std::mem::take(&mut self.guards)
+    }
+
+    /// Takes the next hook. The registered headers are added to the response just before the first
+    /// hook that applies only to this caller's copy.
+    pub fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
+        if let Some(hook) = self.target.as_mut().and_then(|target| target.responses.pop()) {
+            return Some(hook);
+        }
+        let is_shared = self.per_caller_hooks.is_some_and(|own| own < self.responses.len());
+        if !is_shared && !self.has_added_headers {
+            self.has_added_headers = true;
+            self.add_headers(response);
+        }
+        if self.responses.is_empty() && !self.personal_headers.is_empty() {
+            for (name, value) in self.personal_headers.drain(..) {
+                response.headers_mut().append_line(name, value);
+            }
+            changed_body::make_private(response);
+        }
+        self.responses.pop()
+    }
+
+    /// Returns the headers that the response gets.
+    pub fn headers(&self) -> &[(HeaderName, HeaderValue)] {
+        &self.headers
+    }
+
+    /// Adds the headers again after the response was replaced.
+    pub fn add_headers_again(&self, response: &mut Response<ResponseBody>) {
+        if self.has_added_headers {
+            self.add_headers(response);
+        }
+    }
+
+    /// Adds the headers. Two of the same name become two lines.
+    fn add_headers(&self, response: &mut Response<ResponseBody>) {
+        let headers = response.headers_mut();
+        // If this fails, the map still grows on demand.
+        let _ = headers.try_reserve(self.headers.len());
+        headers::replace(headers, self.headers.iter().cloned());
+    }
+}
