@@ -47,9 +47,9 @@ pub struct WebhookSignature {
     counters: Counters,
 }
 
-/// Returns the reason for refusals in logs and metrics. Clients see only the code `denied`.
-fn reason() -> Reason {
-    Reason::add("signature_invalid", "denied")
+// The name is for logs and metrics. Clients see only the code `denied`.
+policy::declare_reasons! {
+    SIGNATURE_INVALID "signature_invalid" "denied",
 }
 
 impl PolicyType for WebhookSignature {
@@ -80,8 +80,7 @@ impl PolicyType for WebhookSignature {
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
-        // The reason must exist before the workers start.
-        reason();
+        Reason::add(ALL);
         let deliveries = Deliveries::default();
         deliveries.register(node.registry)?;
         node.state.insert(Arc::new(deliveries));
@@ -131,7 +130,7 @@ impl WebhookSignature {
     fn refuse(&self, exchange: &mut Exchange<'_>, result: &'static str) -> Refusal {
         self.counters.refused.inc();
         exchange.hooks.log_fields.set_text(SIGNATURE, result);
-        Refusal::new(Code::Denied, reason(), "The webhook has no valid signature.")
+        Refusal::new(Code::Denied, SIGNATURE_INVALID, "The webhook has no valid signature.")
     }
 }
 
@@ -165,15 +164,19 @@ mod tests {
     fn a_signature_is_valid_only_for_its_body() {
         let policy = compile(r#""secret": "github""#).unwrap();
         assert_eq!(deliver(&policy, VALID, BODY), Ok(()));
-        assert_eq!(deliver(&policy, VALID, "Hello, World?").unwrap_err().reason, reason());
+        assert_eq!(deliver(&policy, VALID, "Hello, World?").unwrap_err().reason, SIGNATURE_INVALID);
     }
 
     #[test]
     fn missing_shortened_and_malformed_signatures_are_refused() {
         let policy = compile(r#""secret": "github""#).unwrap();
-        assert_eq!(testkit::run(&policy, |_| ()).unwrap_err().reason, reason());
+        assert_eq!(testkit::run(&policy, |_| ()).unwrap_err().reason, SIGNATURE_INVALID);
         for signature in ["", "sha256=", "sha256=xy", &VALID[..39], &VALID[7..]] {
-            assert_eq!(deliver(&policy, signature, BODY).unwrap_err().reason, reason(), "{signature}");
+            assert_eq!(
+                deliver(&policy, signature, BODY).unwrap_err().reason,
+                SIGNATURE_INVALID,
+                "{signature}"
+            );
         }
     }
 

@@ -90,6 +90,7 @@ pub use gateway_core::{
         filter::{BodyEnd, BodyFilter},
         upload::{Content, Upload},
     },
+    declare_reasons,
     message::{
         body::{BodyError, ResponseBody},
         buffered::Missing,
@@ -98,7 +99,7 @@ pub use gateway_core::{
         grpc::Call as GrpcCall,
         oauth::ProviderOutage,
         path::normalise as normalise_path,
-        reason::{AddedReason, Reason},
+        reason::Reason,
         refusal::{Form, Refusal},
         retry_after::retry_after,
     },

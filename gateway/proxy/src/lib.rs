@@ -22,7 +22,7 @@ pub use gateway_core::{
         error::Error,
         matcher::{Arrival, Head},
         path,
-        reason::{AddedReason, Reason},
+        reason::Reason,
         retry_after::retry_after,
     },
     observe::{

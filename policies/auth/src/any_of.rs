@@ -20,6 +20,7 @@ use serde::Deserialize;
 
 use crate::{
     credential_source::{self, has_credential},
+    reasons,
     sentence::list,
 };
 
@@ -225,7 +226,7 @@ impl AnyOf {
         }
         // A 401 needs a challenge (RFC 9110, section 15.5.2). There is none for certificates.
         let code = if challenges.is_empty() { Code::Denied } else { Code::Unauthenticated };
-        let mut refusal = Refusal::new(code, Reason::CredentialMissing, "The request needs a credential.");
+        let mut refusal = Refusal::new(code, reasons::CREDENTIAL_MISSING, "The request needs a credential.");
         refusal.headers = challenges.into_iter().map(|value| (header::WWW_AUTHENTICATE, value)).collect();
         Err(refusal)
     }

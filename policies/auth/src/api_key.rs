@@ -18,6 +18,7 @@ use serde::Deserialize;
 use crate::{
     credential_source::{self, SourceSpec},
     identity::{self, Allow, Identity, OwnFields, WithShared},
+    reasons,
     sentence::span,
 };
 
@@ -122,7 +123,7 @@ impl Authenticator for ApiKey {
 pub(super) fn refusal(reason: Reason, text: &'static str, challenge: HeaderValue) -> Refusal {
     match reason {
         // The API key is valid, but its consumer may not send the request.
-        Reason::ConsumerDisabled | Reason::ConsumerNotAllowed | Reason::ConsumerDiffers => {
+        Reason::ConsumerDisabled | reasons::CONSUMER_NOT_ALLOWED | Reason::ConsumerDiffers => {
             identity::denied(reason)
         }
         _ => {
@@ -144,7 +145,7 @@ impl ApiKey {
 pub(super) fn check_allowed<'a>(caller: Caller<'a>, allow: Option<&Allow>) -> Result<Caller<'a>, Reason> {
     let is_named =
         |allow: &Allow| caller.consumer.as_ref().is_some_and(|name| allow.contains(name, &caller.groups));
-    if allow.is_none_or(is_named) { Ok(caller) } else { Err(Reason::ConsumerNotAllowed) }
+    if allow.is_none_or(is_named) { Ok(caller) } else { Err(reasons::CONSUMER_NOT_ALLOWED) }
 }
 
 /// Returns the owner of an API key.
@@ -153,18 +154,18 @@ pub(super) fn check_allowed<'a>(caller: Caller<'a>, allow: Option<&Allow>) -> Re
 /// If the key is not valid, or its owner may not send requests.
 pub(super) fn owner<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<Caller<'a>, Reason> {
     if !key::FOREIGN_BYTES.contains(&credential.len()) {
-        return Err(Reason::KeyMalformed);
+        return Err(reasons::KEY_MALFORMED);
     }
     // The checksum is only verified for unknown keys; a known key is well-formed.
     let known = exchange.directory.key(credential).ok_or_else(|| {
         let has_form = key::is_well_formed(credential) || key::is_foreign(credential);
-        if has_form { Reason::KeyUnknown } else { Reason::KeyMalformed }
+        if has_form { reasons::KEY_UNKNOWN } else { reasons::KEY_MALFORMED }
     })?;
     let key = &known.stored;
     if key.is_expired(exchange.now_s()) {
-        return Err(Reason::KeyExpired);
+        return Err(reasons::KEY_EXPIRED);
     }
-    let (name, consumer) = exchange.directory.consumer(key.consumer.as_str()).ok_or(Reason::KeyUnknown)?;
+    let (name, consumer) = exchange.directory.consumer(key.consumer.as_str()).ok_or(reasons::KEY_UNKNOWN)?;
     let mut caller = exchange.caller.clone().unwrap_or_default();
     caller.identify(name, consumer)?;
     caller.key = Some(key.id().into());
@@ -176,17 +177,17 @@ pub(super) fn owner<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<Cal
 pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason) -> Option<String> {
     let Some(key) = exchange.directory.key(credential).map(|known| &known.stored) else {
         let text = match reason {
-            Reason::KeyMalformed => "the text is no API key: it has a typo, or a part is missing",
+            reasons::KEY_MALFORMED => "the text is no API key: it has a typo, or a part is missing",
             _ => "the config has no such API key: it may have been revoked",
         };
         return Some(text.to_owned());
     };
     let (name, consumer) = (key.id(), key.consumer.as_str());
     Some(match (reason, key.expires_at_s()) {
-        (Reason::KeyExpired, Some(at_s)) => {
+        (reasons::KEY_EXPIRED, Some(at_s)) => {
             format!("the API key `{name}` has expired {} ago", span(exchange.now_s().saturating_sub(at_s)))
         }
-        (Reason::ConsumerNotAllowed, _) => {
+        (reasons::CONSUMER_NOT_ALLOWED, _) => {
             format!("`allow` names neither the consumer `{consumer}` nor one of its groups")
         }
         _ => return identity::explain_consumer(exchange, consumer, reason),

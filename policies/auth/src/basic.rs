@@ -27,6 +27,7 @@ use self::users::{Users, UsersSpec};
 use crate::{
     api_key, credential_source,
     identity::{self, Allow, Identity, OwnFields, WithShared},
+    reasons,
     sentence::quoted,
 };
 
@@ -114,7 +115,7 @@ impl Policy for Basic {
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let reason = refused?;
-        if reason == Reason::PasswordWrong {
+        if reason == reasons::PASSWORD_WRONG {
             return Some("`users` has no such user, or the password is wrong".to_owned());
         }
         let what = if self.users.is_some() { "user name and password" } else { "user name and API key" };
@@ -149,7 +150,7 @@ impl Basic {
         let caller = api_key::owner(exchange, password)?;
         let named = exchange.directory.consumer(user).map(|(name, _)| name);
         if named != caller.consumer.as_ref() {
-            return Err(Reason::UserDiffers);
+            return Err(reasons::USER_DIFFERS);
         }
         api_key::check_allowed(caller, self.allow.as_ref())
     }
@@ -185,7 +186,7 @@ fn decide(
     user: &str,
     is_right: bool,
 ) -> Result<Verdict, Refusal> {
-    let found = users.get(user).filter(|_| is_right).ok_or(Reason::PasswordWrong);
+    let found = users.get(user).filter(|_| is_right).ok_or(reasons::PASSWORD_WRONG);
     found.and_then(|caller| identity.accept(exchange, caller, &SOURCES)).map_err(refusal)?;
     Ok(Verdict::Pass)
 }
@@ -193,7 +194,7 @@ fn decide(
 /// Returns the user name and the password of a request.
 fn find(exchange: &Exchange<'_>) -> Result<(String, String), Reason> {
     let encoded = credential_source::find(&SOURCES, exchange).map_err(|problem| problem.with_key())?;
-    decode(&encoded).ok_or(Reason::KeyMalformed)
+    decode(&encoded).ok_or(reasons::KEY_MALFORMED)
 }
 
 /// Returns the user name and the password.
@@ -208,7 +209,7 @@ fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
     let Some((user, password)) = decode(&credential_source::find(&SOURCES, exchange).ok()?) else {
         return Some("the text behind `Basic` is not NAME:KEY in Base64".to_owned());
     };
-    if reason != Reason::UserDiffers {
+    if reason != reasons::USER_DIFFERS {
         return api_key::explain(exchange, &password, reason);
     }
     let key = exchange.directory.key(&password)?;

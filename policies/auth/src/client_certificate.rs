@@ -7,7 +7,7 @@ use gateway_core::tls::{ClientCertificate, distinguished_name};
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, Violation};
 use policy::{
-    BuildContext, BuildResult, Declaration, Explain, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Explain, Policy, PolicyType, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
@@ -15,7 +15,7 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::csrf;
+use crate::{csrf, reasons};
 
 /// The maximum number of entries in a list.
 const ENTRIES_MAX: usize = 1_000;
@@ -166,12 +166,12 @@ impl Policy for ClientCertificatePolicy {
             let text = "The request needs a client certificate that is allowed for it.";
             Refusal::new(Code::Denied, reason, text)
         };
-        let certificate = exchange.certificate.ok_or_else(|| refuse(Reason::CertificateMissing))?;
+        let certificate = exchange.certificate.ok_or_else(|| refuse(reasons::CERTIFICATE_MISSING))?;
         if certificate.info.not_after_s <= exchange.now_s() {
-            return Err(refuse(Reason::CertificateExpired));
+            return Err(refuse(reasons::CERTIFICATE_EXPIRED));
         }
         if self.allow.as_ref().is_some_and(|allow| !allow.matches(certificate)) {
-            return Err(refuse(Reason::CertificateNotAllowed));
+            return Err(refuse(reasons::CERTIFICATE_NOT_ALLOWED));
         }
         csrf::check(&SOURCES, exchange)?;
         let Some(by) = self.consumer else { return Ok(Verdict::Pass) };
@@ -185,7 +185,7 @@ impl Policy for ClientCertificatePolicy {
         let found = text.and_then(|text| {
             directory.consumer(text).or_else(|| directory.consumer(&text.to_ascii_lowercase()))
         });
-        let (name, consumer) = found.ok_or_else(|| refuse(Reason::ConsumerUnknown))?;
+        let (name, consumer) = found.ok_or_else(|| refuse(reasons::CONSUMER_UNKNOWN))?;
         let mut caller = exchange.caller.clone().unwrap_or_default();
         caller.identify(name, consumer).map_err(refuse)?;
         exchange.set_caller(caller, &self.name);
@@ -211,6 +211,7 @@ impl Authenticator for ClientCertificatePolicy {
 #[cfg(test)]
 mod tests {
     use model::Kind;
+    use policy::Reason;
     use rustls_pki_types::CertificateDer;
     use testkit::{config, run, run_in};
 
@@ -248,7 +249,7 @@ mod tests {
             let ran = run(&built, |exchange| exchange.certificate = Some(certificate));
             assert_eq!(ran.is_ok(), passes, "{allow}");
             let none = run(&built, |_| ()).unwrap_err();
-            assert_eq!((none.code, none.reason), (Code::Denied, Reason::CertificateMissing));
+            assert_eq!((none.code, none.reason), (Code::Denied, reasons::CERTIFICATE_MISSING));
         }
     }
 
@@ -289,7 +290,7 @@ mod tests {
         let certificate: &'static _ = Box::leak(Box::new(certificate));
         let built = KIT.policy(r#"{"type":"client-certificate"}"#).unwrap();
         let refusal = run(&built, |exchange| exchange.certificate = Some(certificate)).unwrap_err();
-        assert_eq!(refusal.reason, Reason::CertificateExpired);
+        assert_eq!(refusal.reason, reasons::CERTIFICATE_EXPIRED);
     }
 
     #[test]
@@ -320,7 +321,7 @@ mod tests {
         };
         assert_eq!(run("common-name"), Ok(Some(("acme".to_owned(), 1))));
         assert_eq!(run("dns-name"), Err(Reason::ConsumerDisabled));
-        assert_eq!(run("fingerprint"), Err(Reason::ConsumerUnknown));
+        assert_eq!(run("fingerprint"), Err(reasons::CONSUMER_UNKNOWN));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::sentence::list;
+use crate::{reasons, sentence::list};
 
 /// Why a request has no credential that can be checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,18 +37,18 @@ impl NotFound {
     /// Returns the reason for a request that needs an API key.
     pub(crate) fn with_key(self) -> Reason {
         match self {
-            Self::Missing => Reason::KeyMissing,
-            Self::Repeated => Reason::KeyRepeated,
-            Self::Malformed => Reason::KeyMalformed,
+            Self::Missing => reasons::KEY_MISSING,
+            Self::Repeated => reasons::KEY_REPEATED,
+            Self::Malformed => reasons::KEY_MALFORMED,
         }
     }
 
     /// Returns the reason for a request that needs a token.
     pub(crate) fn with_token(self) -> Reason {
         match self {
-            Self::Missing => Reason::TokenMissing,
-            Self::Repeated => Reason::TokenRepeated,
-            Self::Malformed => Reason::TokenMalformed,
+            Self::Missing => reasons::TOKEN_MISSING,
+            Self::Repeated => reasons::TOKEN_REPEATED,
+            Self::Malformed => reasons::TOKEN_MALFORMED,
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) use self::{
     explain::explain_consumer,
     fields::{OwnFields, WithShared},
 };
-use crate::{credential_source, csrf};
+use crate::{credential_source, csrf, reasons};
 
 /// The `Retry-After` value, in seconds, for a credential that can't be checked right now.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("5");
@@ -92,21 +92,21 @@ impl Identity {
         sources: &[CredentialSource],
     ) -> Result<(), Reason> {
         if found.omits_groups {
-            return Err(Reason::GroupsOmitted);
+            return Err(reasons::GROUPS_OMITTED);
         }
         let directory = exchange.directory;
         if !found.binding.is_proven(exchange) {
-            return Err(Reason::TokenBinding);
+            return Err(reasons::TOKEN_BINDING);
         }
         if directory.is_revoked(&found.token) {
-            return Err(Reason::TokenRevoked);
+            return Err(reasons::TOKEN_REVOKED);
         }
         let mut caller = exchange.caller.clone().unwrap_or_default();
         match &found.consumer {
             None => {}
-            Some(ConsumerClaim::Unreadable) => return Err(Reason::ConsumerUnknown),
+            Some(ConsumerClaim::Unreadable) => return Err(reasons::CONSUMER_UNKNOWN),
             Some(ConsumerClaim::Named(text)) => {
-                let (name, consumer) = directory.consumer(text).ok_or(Reason::ConsumerUnknown)?;
+                let (name, consumer) = directory.consumer(text).ok_or(reasons::CONSUMER_UNKNOWN)?;
                 caller.identify(name, consumer)?;
             }
         }

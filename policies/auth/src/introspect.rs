@@ -32,6 +32,7 @@ use crate::{
     credential_source,
     identity::{Identity, WithShared},
     provider::{Provider, ProviderFailure, ProviderRequest, Providers, client::Credentials},
+    reasons,
     sentence::{list, quoted, span},
     token::{self, Token},
 };
@@ -151,7 +152,7 @@ impl Introspect {
     fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let token = match credential_source::find(&self.sources, exchange) {
             Ok(token) if token.len() <= TOKEN_BYTES_MAX => token.into_owned(),
-            Ok(_) => return Err(token::refusal(Reason::TokenMalformed)),
+            Ok(_) => return Err(token::refusal(reasons::TOKEN_MALFORMED)),
             Err(problem) => return Err(token::refusal(problem.with_token())),
         };
         let key = token::digest(&token);
@@ -164,7 +165,7 @@ impl Introspect {
         // differ.
         let own_claims = Token::read(&token).and_then(|mut token| token.claims());
         if own_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
-            return Err(token::refusal(Reason::TokenUnsupported));
+            return Err(token::refusal(reasons::TOKEN_UNSUPPORTED));
         }
         let Some(request) = self.introspection_request(&token) else {
             return self.finish_without_provider(exchange, last.as_deref());
@@ -234,7 +235,7 @@ impl Introspect {
         let expires_s = claims.member("exp").and_then(|value| value.as_double());
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
         let expires_s = expires_s.map_or(u64::MAX, |seconds| seconds as u64);
-        let problem = if is_active { self.problem(&claims) } else { Some(Reason::TokenInactive) };
+        let problem = if is_active { self.problem(&claims) } else { Some(reasons::TOKEN_INACTIVE) };
         Ok(Arc::new(match problem {
             Some(reason) => Answer::Refused(reason),
             None => Answer::Accepted {
@@ -249,10 +250,10 @@ impl Introspect {
     fn problem(&self, claims: &Value) -> Option<Reason> {
         let is = |value: &Value, accepted: &str| value.as_text().as_deref() == Some(accepted);
         if claims.member("iss").is_some_and(|issuer| !is(&issuer, &self.issuer)) {
-            return Some(Reason::TokenIssuer);
+            return Some(reasons::TOKEN_ISSUER);
         }
         if token::is_refresh_or_event(claims) {
-            return Some(Reason::TokenUnsupported);
+            return Some(reasons::TOKEN_UNSUPPORTED);
         }
         if self.audience.is_empty() {
             return None;
@@ -261,14 +262,14 @@ impl Introspect {
         let values = audience.map(|value| value.elements().unwrap_or_else(|| vec![value]));
         let is_accepted = |value: &Value| self.audience.iter().any(|accepted| is(value, accepted));
         let is_for_us = values.is_some_and(|values| values.iter().any(is_accepted));
-        (!is_for_us).then_some(Reason::TokenAudience)
+        (!is_for_us).then_some(reasons::TOKEN_AUDIENCE)
     }
 
     fn finish(&self, exchange: &mut Exchange<'_>, answer: &Answer) -> Result<Verdict, Refusal> {
         let outcome = match answer {
             Answer::Refused(reason) => Err(*reason),
             Answer::Accepted { expires_s, .. } if token::is_expired(*expires_s, exchange.now_s()) => {
-                Err(Reason::TokenExpired)
+                Err(reasons::TOKEN_EXPIRED)
             }
             Answer::Accepted { identity, .. } => self.identity.accept(exchange, identity, &self.sources),
         };
@@ -294,12 +295,12 @@ impl Introspect {
         }
         let token = credential_source::find(&self.sources, exchange).ok()?;
         Some(match reason {
-            Reason::TokenInactive => "the identity provider says that the token is not active".to_owned(),
-            Reason::TokenUnsupported => "it is a refresh token, and no access token".to_owned(),
-            Reason::TokenIssuer => {
+            reasons::TOKEN_INACTIVE => "the identity provider says that the token is not active".to_owned(),
+            reasons::TOKEN_UNSUPPORTED => "it is a refresh token, and no access token".to_owned(),
+            reasons::TOKEN_ISSUER => {
                 format!("the token has another issuer than {}", quoted(&self.issuer))
             }
-            Reason::TokenAudience => {
+            reasons::TOKEN_AUDIENCE => {
                 let accepted = list(self.audience.iter().map(|one| quoted(one)), "or");
                 format!("the token is valid, but its audience is not {accepted}")
             }
@@ -318,7 +319,7 @@ impl Introspect {
                 let known = self.answers.get(&token::digest(&token));
                 let (CacheLookup::Fresh(answer) | CacheLookup::Stale(answer)) = known else { return None };
                 let Answer::Accepted { identity, expires_s, .. } = &*answer else { return None };
-                if reason != Reason::TokenExpired {
+                if reason != reasons::TOKEN_EXPIRED {
                     return self.identity.explain(exchange, identity, reason);
                 }
                 format!("the token has expired {} ago", span(exchange.now_s().saturating_sub(*expires_s)))

@@ -31,6 +31,7 @@ use crate::{
     credential_source,
     identity::{Identity, WithShared},
     provider::{Provider, Providers, Refresh},
+    reasons,
     token::{self, Expected, LEEWAY_S, Token, cache::CheckedToken, key_set::KeySet, verify::Problem},
 };
 
@@ -178,16 +179,16 @@ impl Jwt {
                 // The token may use a new key that isn't fetched yet, so don't make the client
                 // discard it.
                 let is_newer = self.is_newer_than_keys(exchange, provider);
-                let too_soon = if is_newer { Reason::KeysUnavailable } else { Reason::TokenKeyUnknown };
+                let too_soon = if is_newer { Reason::KeysUnavailable } else { reasons::TOKEN_KEY_UNKNOWN };
                 (provider, seen, too_soon, Reason::KeysUnavailable)
             }
             (Problem::WrongSignature(seen), Keys::Provider(provider))
                 if self.is_newer_than_keys(exchange, provider) =>
             {
-                (provider, Some(seen), Reason::TokenSignature, Reason::TokenSignature)
+                (provider, Some(seen), reasons::TOKEN_SIGNATURE, reasons::TOKEN_SIGNATURE)
             }
-            (Problem::WrongSignature(_), _) => return Err(self.refusal(Reason::TokenSignature)),
-            (Problem::UnknownKey(_), _) => return Err(self.refusal(Reason::TokenKeyUnknown)),
+            (Problem::WrongSignature(_), _) => return Err(self.refusal(reasons::TOKEN_SIGNATURE)),
+            (Problem::UnknownKey(_), _) => return Err(self.refusal(reasons::TOKEN_KEY_UNKNOWN)),
             (Problem::Refused(reason), _) => return Err(self.refusal(reason)),
         };
         match provider.refresh(seen, exchange.client.single(), &self.providers.waiting) {
@@ -233,7 +234,7 @@ impl Jwt {
         };
         // A token of the cluster is only valid as long as the API key that it was issued for.
         if !has_valid_key(exchange, name) {
-            return Err(Reason::TokenRevoked);
+            return Err(reasons::TOKEN_REVOKED);
         }
         self.identity.accept(exchange, &checked.identity, &self.rules.sources)?;
         if let Some(caller) = &mut exchange.caller {

@@ -25,6 +25,7 @@ mod introspect;
 mod jwt;
 mod login;
 mod provider;
+mod reasons;
 mod routes;
 mod sentence;
 mod token;
@@ -36,6 +37,7 @@ pub use self::provider::{Providers, logouts::Logout};
 
 /// Adds the policy types of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {
+    policy::Reason::add(reasons::ALL);
     catalog
         .with::<client_certificate::ClientCertificatePolicy>()
         .with::<api_key::ApiKey>()

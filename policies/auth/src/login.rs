@@ -60,7 +60,7 @@ use self::{
 use crate::{
     identity::{self, Identity, WithShared, random_id},
     provider::{Endpoints, Provider, Providers, Refresh, client::Credentials, logouts, refresh_owner},
-    routes,
+    reasons, routes,
     token::{Claims, Expected, Token, verify::Problem},
 };
 
@@ -333,7 +333,7 @@ impl Login {
             return self.ask_to_log_in(exchange, problem);
         }
         let text = "The request has no login session, or its session has expired. Open a page of this site to log in.";
-        let mut refusal = Refusal::new(Code::Unauthenticated, Reason::SessionMissing, text);
+        let mut refusal = Refusal::new(Code::Unauthenticated, reasons::SESSION_MISSING, text);
         // RFC 9110, section 15.5.2. Browsers show no dialog for a scheme that they don't know.
         refusal.headers.push((header::WWW_AUTHENTICATE, NO_SESSION));
         Err(refusal)
@@ -374,8 +374,8 @@ impl Login {
             {
                 Ok((claims, ())) => return Ok(claims),
                 Err(Problem::Refused(reason)) => return Err(reason),
-                Err(Problem::UnknownKey(seen)) => (seen, Reason::TokenKeyUnknown),
-                Err(Problem::WrongSignature(seen)) => (Some(seen), Reason::TokenSignature),
+                Err(Problem::UnknownKey(seen)) => (seen, reasons::TOKEN_KEY_UNKNOWN),
+                Err(Problem::WrongSignature(seen)) => (Some(seen), reasons::TOKEN_SIGNATURE),
             };
             let has_new_keys = match self.provider.refresh(seen, client, &self.providers.waiting) {
                 Refresh::Changed => true,

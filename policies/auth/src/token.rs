@@ -15,6 +15,7 @@ use serde::{Deserialize, Deserializer, de::IgnoredAny};
 
 use self::key_set::parse_algorithm;
 pub(crate) use self::refusal::refusal;
+use crate::reasons;
 
 /// The maximum length of a token, in bytes. An Entra token with 200 groups has about 12 KiB.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 * 1024;
@@ -84,21 +85,21 @@ impl<'t> Token<'t> {
     /// Why the token must be refused.
     pub(crate) fn read_type(text: &'t str, is_accepted: impl Fn(&str) -> bool) -> Result<Self, Reason> {
         if text.len() > TOKEN_BYTES_MAX {
-            return Err(Reason::TokenMalformed);
+            return Err(reasons::TOKEN_MALFORMED);
         }
-        let malformed = Reason::TokenMalformed;
+        let malformed = reasons::TOKEN_MALFORMED;
         let (message, signature) = text.rsplit_once('.').ok_or(malformed)?;
         let (head, claims) = message.split_once('.').ok_or(malformed)?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
         let head: JoseHeader = serde_json::from_slice(&decode(head)?).map_err(|_| malformed)?;
-        let algorithm = parse_algorithm(&head.alg).ok_or(Reason::TokenUnsupported)?;
+        let algorithm = parse_algorithm(&head.alg).ok_or(reasons::TOKEN_UNSUPPORTED)?;
         // Keys in the token itself prove nothing, and unknown extensions must not be ignored (RFC
         // 8725, section 3.10; RFC 7515, section 4.1.11).
         if head.has_extensions || head.has_key || head.has_key_set_url || head.has_certificate_url {
-            return Err(Reason::TokenUnsupported);
+            return Err(reasons::TOKEN_UNSUPPORTED);
         }
         if !head.typ.as_deref().is_none_or(is_accepted) {
-            return Err(Reason::TokenUnsupported);
+            return Err(reasons::TOKEN_UNSUPPORTED);
         }
         Ok(Self {
             algorithm,
@@ -115,9 +116,9 @@ impl<'t> Token<'t> {
     /// If the payload is not a JSON object.
     pub(crate) fn claims(&mut self) -> Result<Claims, Reason> {
         if self.payload.trim_ascii_start().first() != Some(&b'{') {
-            return Err(Reason::TokenMalformed);
+            return Err(reasons::TOKEN_MALFORMED);
         }
-        Value::from_json(std::mem::take(&mut self.payload)).map(Claims).map_err(|_| Reason::TokenMalformed)
+        Value::from_json(std::mem::take(&mut self.payload)).map(Claims).map_err(|_| reasons::TOKEN_MALFORMED)
     }
 }
 
@@ -141,17 +142,17 @@ impl Claims {
     /// Why the token must be refused.
     pub(crate) fn check(&self, expected: &Expected, now_s: u64) -> Result<u64, Reason> {
         if !self.is_from(expected) {
-            return Err(Reason::TokenIssuer);
+            return Err(reasons::TOKEN_ISSUER);
         }
         if !self.is_for(expected) {
-            return Err(Reason::TokenAudience);
+            return Err(reasons::TOKEN_AUDIENCE);
         }
-        let expires_s = self.time("exp")?.ok_or(Reason::TokenExpired)?;
+        let expires_s = self.time("exp")?.ok_or(reasons::TOKEN_EXPIRED)?;
         if is_expired(expires_s, now_s) {
-            return Err(Reason::TokenExpired);
+            return Err(reasons::TOKEN_EXPIRED);
         }
         if self.time("nbf")?.is_some_and(|from_s| from_s > now_s.saturating_add(LEEWAY_S)) {
-            return Err(Reason::TokenTooEarly);
+            return Err(reasons::TOKEN_TOO_EARLY);
         }
         Ok(expires_s)
     }
@@ -183,7 +184,7 @@ impl Claims {
         let Some(value) = self.0.member(name) else { return Ok(None) };
         let seconds = value.as_double().filter(|seconds| seconds.is_finite() && *seconds >= 0.0);
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
-        seconds.map(|seconds| Some(seconds as u64)).ok_or(Reason::TokenMalformed)
+        seconds.map(|seconds| Some(seconds as u64)).ok_or(reasons::TOKEN_MALFORMED)
     }
 }
 

@@ -19,6 +19,7 @@ pub mod fuzzing;
 mod parts;
 mod policy_type;
 mod protocol;
+mod reasons;
 mod request;
 mod response;
 mod session;
@@ -28,5 +29,6 @@ use policy::Catalog;
 
 /// Adds the policy types of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {
+    policy::Reason::add(reasons::ALL);
     catalog.with::<policy_type::ExtProc>()
 }

@@ -26,6 +26,7 @@ use crate::{
         changes::{Changes, Immediate},
         framing::{Budget, Decoder},
     },
+    reasons,
     spec::{Mode, OnFailure, Processor},
 };
 
@@ -296,9 +297,9 @@ impl State {
             Fault::NoMemory => Some(Stop::unavailable(Reason::Overloaded)),
             Fault::Processor(cause) => {
                 tracing::debug!(target: DIAGNOSTIC, policy = %processor.name, error = cause, "an external processor has failed");
-                processor.stats.count_reason(Reason::ProcessorFailed);
+                processor.stats.count_reason(reasons::PROCESSOR_FAILED);
                 (processor.on_failure == OnFailure::Closed)
-                    .then(|| Stop::unavailable(Reason::ProcessorFailed))
+                    .then(|| Stop::unavailable(reasons::PROCESSOR_FAILED))
             }
         };
         self.apply_shadow_mode(processor);

@@ -27,8 +27,8 @@ use model::{
     route::{Match, ValueMatch},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, Purpose, Reason, Refusal,
-    ResponseBody, Stage, StartContext, Violations,
+    BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, Purpose, Refusal, ResponseBody, Stage,
+    StartContext, Violations,
     exchange::{Exchange, Verdict},
 };
 use prometheus::proto::MetricType;
@@ -36,6 +36,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::panic::PanicSpec;
+use crate::reasons;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const MESSAGE: &str = "This error was injected on purpose for a test.";
@@ -249,7 +250,7 @@ impl Abort {
         match self {
             Self::Http(status) => {
                 let mut refusal =
-                    Refusal::new(Code::from_http_status(status.as_u16()), Reason::Fault, MESSAGE);
+                    Refusal::new(Code::from_http_status(status.as_u16()), reasons::FAULT, MESSAGE);
                 let form = refusal.form.insert(Box::default());
                 form.status = Some(status);
                 form.title = Some("Injected fault");
@@ -262,7 +263,7 @@ impl Abort {
                 headers.insert(header::CONTENT_TYPE, GRPC);
                 headers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status)));
                 headers.insert(GRPC_MESSAGE, HeaderValue::from_static(MESSAGE));
-                Ok(Verdict::Deny(Reason::Fault, Box::new(response)))
+                Ok(Verdict::Deny(reasons::FAULT, Box::new(response)))
             }
         }
     }

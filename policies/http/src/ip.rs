@@ -11,6 +11,8 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::reasons;
+
 /// Accepts or refuses requests by the client's address.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -53,12 +55,12 @@ impl Policy for Ip {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Some(client) = exchange.client.exact() else {
             let text = "Access denied: the client's address could not be determined.";
-            return Err(Refusal::new(Code::Denied, Reason::AddressUnreadable, text));
+            return Err(Refusal::new(Code::Denied, reasons::ADDRESS_UNREADABLE, text));
         };
         let within = |ranges: &[Cidr]| ranges.iter().any(|range| range.contains(client));
         if within(&self.deny) || !self.allow.is_empty() && !within(&self.allow) {
             let text = "Requests from this address are not allowed.";
-            return Err(Refusal::new(Code::Denied, Reason::AddressDenied, text));
+            return Err(Refusal::new(Code::Denied, reasons::ADDRESS_DENIED, text));
         }
         Ok(Verdict::Pass)
     }

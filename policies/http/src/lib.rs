@@ -8,12 +8,14 @@ mod error_pages;
 mod fault;
 mod grpc_web;
 mod ip;
+mod reasons;
 mod request_id;
 
 use policy::Catalog;
 
 /// Adds the policy types of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {
+    policy::Reason::add(reasons::ALL);
     catalog
         .with::<cors::Cors>()
         .with::<request_id::RequestId>()

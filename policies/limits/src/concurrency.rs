@@ -19,6 +19,7 @@ use serde::Deserialize;
 use self::adaptive::{Adaptive, AdaptiveLimits};
 use crate::{
     partition::{self, By, Partition, Property, group_with_own_counters},
+    reasons,
     refused::{CustomRefusal, RefusalSpec},
     scope::{Counting, OnPartition},
 };
@@ -197,7 +198,7 @@ impl Policy for Concurrency {
 
 impl Concurrency {
     fn too_many(&self) -> Refusal {
-        let mut refusal = Refusal::new(Code::Exhausted, Reason::TooManyInFlight, "");
+        let mut refusal = Refusal::new(Code::Exhausted, reasons::TOO_MANY_IN_FLIGHT, "");
         let form = refusal.form.insert(Box::default());
         form.problem = Some(QUOTA_EXCEEDED);
         form.members.insert("violated-policies".into(), serde_json::json!([self.name]));

@@ -7,6 +7,7 @@ mod concurrency;
 pub mod fuzzing;
 mod partition;
 mod rate_limit;
+mod reasons;
 mod refused;
 mod scope;
 mod usage;
@@ -15,6 +16,7 @@ use policy::Catalog;
 
 /// Adds the policy types of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {
+    policy::Reason::add(reasons::ALL);
     catalog
         .with::<body_limit::BodyLimit>()
         .with::<rate_limit::RateLimit>()

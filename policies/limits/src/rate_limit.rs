@@ -20,7 +20,7 @@ use http::HeaderValue;
 use limits::{Decision, Rule};
 use model::{Code, Name, usage::period_key};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
+    BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, Stage,
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,
 };
@@ -34,6 +34,7 @@ use self::{
 };
 use crate::{
     partition::{self, Partition, Property},
+    reasons,
     refused::CustomRefusal,
     scope::OnPartition,
 };
@@ -265,7 +266,7 @@ impl RateLimit {
     ) -> Refusal {
         let limit = &self.limits[at];
         let after_s = retry_after_us.div_ceil(1_000_000);
-        let mut refusal = Refusal::new(Code::Exhausted, Reason::RateLimited, detail);
+        let mut refusal = Refusal::new(Code::Exhausted, reasons::RATE_LIMITED, detail);
         refusal.headers.push((http::header::RETRY_AFTER, HeaderValue::from(after_s)));
         if let Some(policy) = &self.policy_header {
             let fields = [

@@ -2,9 +2,11 @@
 
 use limits::Scope;
 use model::Code;
-use policy::{Reason, Refusal, Violations, exchange::Exchange};
+use policy::{Refusal, Violations, exchange::Exchange};
 use schemars::JsonSchema;
 use serde::Deserialize;
+
+use crate::reasons;
 
 /// Whether nodes count together.
 #[derive(Debug, Deserialize, JsonSchema, Clone, Copy, Default, PartialEq, Eq)]
@@ -55,7 +57,7 @@ impl OnPartition {
     pub(super) fn check(self, exchange: &Exchange<'_>) -> Result<(), Refusal> {
         if self == Self::Deny && exchange.rates.limiter().is_isolated() {
             let text = "Rate limits can't be checked at the moment. Try again later.";
-            return Err(Refusal::new(Code::Unavailable, Reason::CutOff, text));
+            return Err(Refusal::new(Code::Unavailable, reasons::CUT_OFF, text));
         }
         Ok(())
     }

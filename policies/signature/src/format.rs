@@ -3,8 +3,11 @@
 use aws_lc_rs::{constant_time, hmac};
 use data_encoding::{BASE64, BASE64_NOPAD, Encoding, HEXLOWER_PERMISSIVE};
 use http::{HeaderMap, HeaderName};
+use policy::Reason;
 use schemars::JsonSchema;
 use serde::Deserialize;
+
+use crate::reasons;
 
 const GITHUB_SIGNATURE: &str = "x-hub-signature-256";
 const STRIPE_SIGNATURE: &str = "stripe-signature";
@@ -26,19 +29,6 @@ pub(crate) enum Format {
     Stripe,
     /// The headers `webhook-id`, `webhook-timestamp` and `webhook-signature`.
     StandardWebhooks,
-}
-
-/// Why a request has no valid signature.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Failure {
-    /// A header of the format is missing.
-    Missing,
-    /// A header is repeated, or does not follow the format.
-    Malformed,
-    /// The timestamp is outside the tolerance.
-    Expired,
-    /// No signature matches any secret.
-    Wrong,
 }
 
 /// The signatures in the headers of a request, before they are verified.
@@ -84,7 +74,7 @@ impl Format {
     }
 
     /// Reads the signatures of a request. Signatures of other versions than `v1` are ignored.
-    pub(crate) fn parse(self, headers: &HeaderMap) -> Result<Signatures, Failure> {
+    pub(crate) fn parse(self, headers: &HeaderMap) -> Result<Signatures, Reason> {
         match self {
             Self::Github => {
                 let hex = single_value(headers, GITHUB_SIGNATURE)?.strip_prefix("sha256=");
@@ -95,7 +85,7 @@ impl Format {
                 let items = single_value(headers, STRIPE_SIGNATURE)?.split(',');
                 let mut times = items.clone().filter_map(|item| item.strip_prefix("t="));
                 let (Some(time), None) = (times.next(), times.next()) else {
-                    return Err(Failure::Malformed);
+                    return Err(reasons::MALFORMED);
                 };
                 let tags =
                     decode_tags(items.filter_map(|item| item.strip_prefix("v1=")), &HEXLOWER_PERMISSIVE)?;
@@ -108,7 +98,7 @@ impl Format {
                 // With a dot in the id, the same signed bytes could be split into another id, time
                 // and body.
                 if id.is_empty() || id.contains('.') {
-                    return Err(Failure::Malformed);
+                    return Err(reasons::MALFORMED);
                 }
                 let tags = decode_tags(items.filter_map(|item| item.strip_prefix("v1,")), &BASE64)?;
                 Ok(Signatures { timestamp: Some(parse_time(time)?), prefix: format!("{id}.{time}."), tags })
@@ -132,32 +122,32 @@ impl Signatures {
 }
 
 /// Returns the value of a header. It must not be repeated: the target might read the other line.
-fn single_value<'h>(headers: &'h HeaderMap, name: &str) -> Result<&'h str, Failure> {
+fn single_value<'h>(headers: &'h HeaderMap, name: &str) -> Result<&'h str, Reason> {
     let mut lines = headers.get_all(name).into_iter();
     match (lines.next(), lines.next()) {
-        (None, _) => Err(Failure::Missing),
-        (Some(line), None) => line.to_str().map_err(|_| Failure::Malformed),
-        (Some(_), Some(_)) => Err(Failure::Malformed),
+        (None, _) => Err(reasons::MISSING),
+        (Some(line), None) => line.to_str().map_err(|_| reasons::MALFORMED),
+        (Some(_), Some(_)) => Err(reasons::MALFORMED),
     }
 }
 
 /// Parses seconds since the Unix epoch. Only digits are allowed.
-fn parse_time(text: &str) -> Result<u64, Failure> {
+fn parse_time(text: &str) -> Result<u64, Reason> {
     let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse().ok().filter(|_| is_digits).ok_or(Failure::Malformed)
+    text.parse().ok().filter(|_| is_digits).ok_or(reasons::MALFORMED)
 }
 
 /// Decodes the signatures, and skips any value that can't be an HMAC-SHA256. At least one must remain.
 fn decode_tags<'t>(
     texts: impl Iterator<Item = &'t str>,
     encoding: &Encoding,
-) -> Result<Vec<Vec<u8>>, Failure> {
+) -> Result<Vec<Vec<u8>>, Reason> {
     let texts: Vec<&str> = texts.take(SIGNATURES_MAX + 1).collect();
     if texts.len() > SIGNATURES_MAX {
-        return Err(Failure::Malformed);
+        return Err(reasons::MALFORMED);
     }
     let length = encoding.encode_len(aws_lc_rs::digest::SHA256_OUTPUT_LEN);
     let fitting = texts.into_iter().filter(|text| text.len() == length);
     let tags: Vec<Vec<u8>> = fitting.filter_map(|text| encoding.decode(text.as_bytes()).ok()).collect();
-    if tags.is_empty() { Err(Failure::Malformed) } else { Ok(tags) }
+    if tags.is_empty() { Err(reasons::MALFORMED) } else { Ok(tags) }
 }

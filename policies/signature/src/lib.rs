@@ -3,14 +3,15 @@
 #![warn(clippy::too_many_lines)]
 
 mod format;
+mod reasons;
 
 use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::hmac;
 use model::{Code, Kind, Name, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Catalog, Declaration, Error, Policy, PolicyType, Reason, Refusal,
-    Stage, StartContext, Violations,
+    BodyUse, BuildContext, BuildResult, Catalog, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
+    Violations,
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
     helper,
@@ -18,7 +19,7 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::format::{Failure, Format, Signatures};
+use crate::format::{Format, Signatures};
 
 /// The maximum number of secrets of a policy. A forged request is hashed once for each secret.
 const SECRETS_MAX: usize = 8;
@@ -27,6 +28,7 @@ const DEFAULT_TOLERANCE: Duration = Duration::from_secs(300);
 
 /// Adds the policy type of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {
+    Reason::add(reasons::ALL);
     catalog.with::<Signature>()
 }
 
@@ -80,14 +82,6 @@ impl PolicyType for Signature {
     fn references(spec: &Spec) -> Vec<Reference> {
         Reference::list("secrets", Kind::Secret, &spec.secrets)
     }
-
-    fn start(_: &mut StartContext<'_>) -> Result<(), Error> {
-        // The reasons must exist before the workers start.
-        for failure in [Failure::Missing, Failure::Malformed, Failure::Expired, Failure::Wrong] {
-            reason(failure);
-        }
-        Ok(())
-    }
 }
 
 /// Returns the key in a stored secret. An error never contains a part of the secret.
@@ -103,17 +97,6 @@ fn load_key(format: Format, name: &Name, context: BuildContext<'_>) -> Result<hm
     })
 }
 
-/// Returns the reason in logs and metrics. Clients see only the code.
-fn reason(failure: Failure) -> Reason {
-    let name = match failure {
-        Failure::Missing => "signature_missing",
-        Failure::Malformed => "signature_malformed",
-        Failure::Expired => "signature_expired",
-        Failure::Wrong => "signature_wrong",
-    };
-    Reason::add(name, "unauthenticated")
-}
-
 impl Policy for Signature {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         // The headers come first, so that no body is buffered for a request that can't pass.
@@ -121,7 +104,7 @@ impl Policy for Signature {
         if let Some(wait) = exchange.load_body(BodyUse::Raw)? {
             return Ok(wait);
         }
-        let body = exchange.raw_body().ok_or_else(|| refusal(Failure::Wrong))?;
+        let body = exchange.raw_body().ok_or_else(|| refusal(reasons::WRONG))?;
         if body.len() * self.keys.len() <= helper::DOCUMENT_BYTES_MAX {
             return decide(signatures.is_valid(&self.keys, &body));
         }
@@ -147,21 +130,22 @@ impl Policy for Signature {
 
 impl Signature {
     /// Reads the signatures in the headers, and checks their timestamp.
-    fn read_signatures(&self, exchange: &Exchange<'_>) -> Result<Signatures, Failure> {
+    fn read_signatures(&self, exchange: &Exchange<'_>) -> Result<Signatures, Reason> {
         let signatures = self.format.parse(exchange.headers)?;
         match signatures.timestamp {
-            Some(time) if time.abs_diff(exchange.now_s()) > self.tolerance.as_secs() => Err(Failure::Expired),
+            Some(time) if time.abs_diff(exchange.now_s()) > self.tolerance.as_secs() => Err(reasons::EXPIRED),
             _ => Ok(signatures),
         }
     }
 }
 
 fn decide(is_valid: bool) -> Result<Verdict, Refusal> {
-    if is_valid { Ok(Verdict::Pass) } else { Err(refusal(Failure::Wrong)) }
+    if is_valid { Ok(Verdict::Pass) } else { Err(refusal(reasons::WRONG)) }
 }
 
-fn refusal(failure: Failure) -> Refusal {
-    Refusal::new(Code::Unauthenticated, reason(failure), "The request has no valid signature.")
+/// Clients see only the code, and not the reason.
+fn refusal(reason: Reason) -> Refusal {
+    Refusal::new(Code::Unauthenticated, reason, "The request has no valid signature.")
 }
 
 #[cfg(test)]

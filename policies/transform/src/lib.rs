@@ -2,6 +2,7 @@
 
 #![warn(clippy::too_many_lines)]
 
+mod reasons;
 mod schemas;
 mod soap;
 mod transcode;
@@ -12,6 +13,7 @@ use policy::Catalog;
 
 /// Adds the policy types of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {
+    policy::Reason::add(reasons::ALL);
     catalog
         .with::<validate::Validate>()
         .with::<transform::Transform>()

@@ -37,7 +37,10 @@ use self::{
     budget::Limits,
     reply::{Decompress, ToJson},
 };
-use crate::schemas::{self, Files};
+use crate::{
+    reasons,
+    schemas::{self, Files},
+};
 
 /// Offers a gRPC service as a JSON API, at the paths that its `google.api.http` options name.
 #[derive(Deserialize, JsonSchema)]
@@ -237,7 +240,7 @@ impl Transcode {
             Match::OtherMethods(others) => {
                 let text = "This path has other methods: see the header Allow.";
                 let allow = HeaderValue::try_from(others.join(", "));
-                let mut refusal = Refusal::new(Code::NotFound, Reason::OperationUnknown, text);
+                let mut refusal = Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, text);
                 refusal.headers.extend(allow.map(|allow| (header::ALLOW, allow)));
                 Err(refusal.with_status(StatusCode::METHOD_NOT_ALLOWED))
             }
@@ -319,7 +322,7 @@ impl Transcode {
 }
 
 fn unknown_method() -> Refusal {
-    Refusal::new(Code::NotFound, Reason::OperationUnknown, "The service has no method at this path.")
+    Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, "The service has no method at this path.")
 }
 
 /// The refusal of a request that can't be converted.
@@ -339,7 +342,7 @@ fn refusal(error: &InvalidRequest, bytes_max: usize) -> Refusal {
 
 /// The refusal of a request that is invalid for its method.
 fn invalid(detail: String) -> Refusal {
-    Refusal::new(Code::Invalid, Reason::ContractBroken, detail)
+    Refusal::new(Code::Invalid, reasons::CONTRACT_BROKEN, detail)
 }
 
 #[cfg(test)]

@@ -31,7 +31,10 @@ use self::{
     budget::{Budget, Overloaded},
     response::CheckResponse,
 };
-use crate::schemas::{self, Files};
+use crate::{
+    reasons,
+    schemas::{self, Files},
+};
 
 /// Refuses messages that the description of an API does not allow.
 #[derive(Deserialize, JsonSchema)]
@@ -148,7 +151,7 @@ impl Policy for Validate {
             return self.finish(
                 exchange,
                 None,
-                Err(Refusal::new(Code::NotFound, Reason::OperationUnknown, text)),
+                Err(Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, text)),
             );
         }
         if let Err(ambiguous) = self.check_readings(exchange, &operation) {
@@ -278,7 +281,7 @@ impl Validate {
             Err(DecodeError::Larger) => Err(Refusal::body_too_large(bytes_max as u64)),
             Err(DecodeError::Invalid) => Err(Refusal::new(
                 Code::Invalid,
-                Reason::ContractBroken,
+                reasons::CONTRACT_BROKEN,
                 "The body can't be decoded: its Content-Encoding or charset is wrong or not supported.",
             )),
         };
@@ -343,14 +346,14 @@ fn content_type(headers: &HeaderMap) -> Option<&str> {
 
 fn unknown_operation() -> Refusal {
     let text = "The description of this API has no such path, or not with this method.";
-    Refusal::new(Code::NotFound, Reason::OperationUnknown, text)
+    Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, text)
 }
 
 /// The refusal of a request that violates the API description. It lists locations, but no values.
 fn refusal(violations: &[contract::Violation]) -> Refusal {
     let errors = violations.iter().map(|one| json!({"location": one.location, "expected": one.expected}));
     let detail = violations.first().map(|first| format!("{first}.")).unwrap_or_default();
-    let mut refusal = Refusal::new(Code::Invalid, Reason::ContractBroken, detail);
+    let mut refusal = Refusal::new(Code::Invalid, reasons::CONTRACT_BROKEN, detail);
     refusal.form.get_or_insert_default().members.insert("errors".to_owned(), errors.collect());
     refusal.with_status(StatusCode::BAD_REQUEST)
 }

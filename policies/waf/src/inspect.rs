@@ -30,7 +30,7 @@ use self::{
 };
 use crate::{
     firewall::{Engine, Waf},
-    log,
+    log, reasons,
 };
 
 /// The log field with the first matching rule.
@@ -214,7 +214,7 @@ impl Waf {
             Some(obstacle) => Some(refusal(obstacle)),
             None if inspection.is_denied(self) => {
                 let text = "This request looks like an attack. If it is harmless, report its id.";
-                Some(Refusal::new(Code::Denied, Reason::AttackFound, text))
+                Some(Refusal::new(Code::Denied, reasons::ATTACK_FOUND, text))
             }
             None => None,
         };
@@ -274,7 +274,7 @@ fn refusal(obstacle: Obstacle) -> Refusal {
         }
         Obstacle::Unclear(unclear) => {
             let text = format!("The gateway can't inspect this request: {unclear}.");
-            let refusal = Refusal::new(Code::Invalid, Reason::RequestUnclear, text);
+            let refusal = Refusal::new(Code::Invalid, reasons::REQUEST_UNCLEAR, text);
             match unclear {
                 Unclear::Malformed(_) => refusal,
                 Unclear::Unsupported(_) => refusal.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE),

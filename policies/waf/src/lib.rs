@@ -15,6 +15,7 @@ mod inspect;
 mod log;
 mod policy_type;
 mod programs;
+mod reasons;
 mod spec;
 
 use policy::Catalog;
@@ -23,6 +24,7 @@ pub use self::log::AttackLog;
 
 /// Adds the policy types of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {
+    policy::Reason::add(reasons::ALL);
     catalog.with::<firewall::Waf>()
 }
 

@@ -334,9 +334,9 @@ mod tests {
             (ErrorResponse::from_target(Reason::ResponseTimeout), "4"),
             (ErrorResponse::bad_request("x"), "3"),
             (ErrorResponse::body_too_large(1), "8"),
-            (ErrorResponse::refusal(Code::Exhausted, Reason::RateLimited, "", None), "8"),
-            (ErrorResponse::refusal(Code::Unauthenticated, Reason::KeyMissing, "", None), "16"),
-            (ErrorResponse::refusal(Code::Denied, Reason::AddressDenied, "", None), "7"),
+            (ErrorResponse::refusal(Code::Exhausted, Reason::Overloaded, "", None), "8"),
+            (ErrorResponse::refusal(Code::Unauthenticated, Reason::RuleDenied, "", None), "16"),
+            (ErrorResponse::refusal(Code::Denied, Reason::RuleDenied, "", None), "7"),
         ] {
             let call = Call {
                 kind: HeaderValue::from_static("application/grpc+proto"),

@@ -72,7 +72,7 @@ fn a_certificate_can_be_one_of_the_credentials() {
         sent.map_err(|refusal| (refusal.code, refusal.reason, refusal.headers.len()))
     };
     assert_eq!(send("all", Some(certificate)), Ok(()), "the second policy allows this certificate");
-    assert_eq!(send("all", None), Err((Code::Unauthenticated, Reason::CredentialMissing, 1)));
-    assert_eq!(send("only", Some(certificate)), Err((Code::Denied, Reason::CertificateNotAllowed, 0)));
-    assert_eq!(send("only", None), Err((Code::Denied, Reason::CredentialMissing, 0)));
+    assert_eq!(send("all", None), Err((Code::Unauthenticated, reasons::CREDENTIAL_MISSING, 1)));
+    assert_eq!(send("only", Some(certificate)), Err((Code::Denied, reasons::CERTIFICATE_NOT_ALLOWED, 0)));
+    assert_eq!(send("only", None), Err((Code::Denied, reasons::CREDENTIAL_MISSING, 0)));
 }

@@ -85,17 +85,17 @@ fn only_valid_keys_of_permitted_consumers_pass() {
     assert_eq!(with(any, &credential(1)), Ok(()));
     assert_eq!(with(gold, &credential(1)), Ok(()));
     assert_eq!(with(named, &credential(3)), Ok(()));
-    assert_eq!(with(gold, &credential(3)), Err((Code::Denied, Reason::ConsumerNotAllowed)));
-    assert_eq!(with(named, &credential(1)), Err((Code::Denied, Reason::ConsumerNotAllowed)));
+    assert_eq!(with(gold, &credential(3)), Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED)));
+    assert_eq!(with(named, &credential(1)), Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED)));
     assert_eq!(with(any, &credential(2)), Err((Code::Denied, Reason::ConsumerDisabled)));
-    assert_eq!(with(any, &credential(4)), Err((Code::Unauthenticated, Reason::KeyExpired)));
+    assert_eq!(with(any, &credential(4)), Err((Code::Unauthenticated, reasons::KEY_EXPIRED)));
     assert_eq!(with(any, &credential(5)), Ok(()));
-    assert_eq!(with(any, &credential(6)), Err((Code::Unauthenticated, Reason::KeyUnknown)));
-    assert_eq!(with(any, "gw_live_x"), Err((Code::Unauthenticated, Reason::KeyMalformed)));
-    assert_eq!(run(&plan, any, &[]), Err((Code::Unauthenticated, Reason::KeyMissing)));
+    assert_eq!(with(any, &credential(6)), Err((Code::Unauthenticated, reasons::KEY_UNKNOWN)));
+    assert_eq!(with(any, "gw_live_x"), Err((Code::Unauthenticated, reasons::KEY_MALFORMED)));
+    assert_eq!(run(&plan, any, &[]), Err((Code::Unauthenticated, reasons::KEY_MISSING)));
     let (one, other) = (credential(1), credential(3));
     let twice = run(&plan, any, &[("x-api-key", &one), ("x-api-key", &other)]);
-    assert_eq!(twice, Err((Code::Unauthenticated, Reason::KeyRepeated)));
+    assert_eq!(twice, Err((Code::Unauthenticated, reasons::KEY_REPEATED)));
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn the_target_gets_the_consumer_but_not_the_key() {
     assert_eq!(run_in(&plan, &KIT.policy(doc).unwrap(), prepare, seen), Ok(()));
     let twice = |exchange: &mut Exchange<'_>| exchange.query = Some(format!("k={key}&%6b=x").into());
     let refusal = run_in(&plan, &KIT.policy(doc).unwrap(), twice, |_| ()).unwrap_err();
-    assert_eq!(refusal.reason, Reason::KeyRepeated);
+    assert_eq!(refusal.reason, reasons::KEY_REPEATED);
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn basic_accepts_only_the_keys_that_allow_names_and_none_if_it_has_users() {
     };
     let gold = r#"{"type":"basic","allow":{"groups":["gold"]}}"#;
     assert_eq!(with(gold, "acme", 1), Ok(()));
-    assert_eq!(with(gold, "plain", 3), Err((Code::Denied, Reason::ConsumerNotAllowed)));
+    assert_eq!(with(gold, "plain", 3), Err((Code::Denied, reasons::CONSUMER_NOT_ALLOWED)));
     let users = r#"{"type":"basic","users":{"secret":"s"}}"#;
-    assert_eq!(with(users, "acme", 1), Err((Code::Unauthenticated, Reason::PasswordWrong)));
+    assert_eq!(with(users, "acme", 1), Err((Code::Unauthenticated, reasons::PASSWORD_WRONG)));
 }

@@ -43,7 +43,7 @@ fn a_user_needs_the_own_password_and_a_hash_is_computed_once() {
             assert_eq!(exchange.headers.contains_key(header::AUTHORIZATION), user.is_none());
         };
         let refusal = run_in(&plan, &policy, |exchange| log_in(exchange, credential), seen).err();
-        assert_eq!(refusal.map(|one| one.reason), user.is_none().then_some(Reason::PasswordWrong));
+        assert_eq!(refusal.map(|one| one.reason), user.is_none().then_some(reasons::PASSWORD_WRONG));
     }
     assert!(waits(&policy, |exchange| log_in(exchange, "ann:open-sesame")), "after a wrong password");
 }

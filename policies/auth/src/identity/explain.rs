@@ -7,7 +7,10 @@ use super::{
     ClaimedIdentity, Identity,
     claims::{ClaimFacts, ConsumerClaim},
 };
-use crate::sentence::{list, quoted};
+use crate::{
+    reasons,
+    sentence::{list, quoted},
+};
 
 impl Identity {
     /// Explains why these claims match no configured group, or returns `None` if they match one.
@@ -31,12 +34,12 @@ impl Identity {
         reason: Reason,
     ) -> Option<String> {
         let text = match (reason, &found.consumer) {
-            (Reason::GroupsOmitted, _) => {
+            (reasons::GROUPS_OMITTED, _) => {
                 "the identity provider has left out the groups, because the caller has too many"
             }
-            (Reason::TokenRevoked, _) => "a revocation refuses the token: see `gwctl revocation list`",
+            (reasons::TOKEN_REVOKED, _) => "a revocation refuses the token: see `gwctl revocation list`",
             (_, Some(ConsumerClaim::Named(name))) => return explain_consumer(exchange, name, reason),
-            (Reason::ConsumerUnknown, _) => "`consumer` gives no text for the claims of this caller",
+            (reasons::CONSUMER_UNKNOWN, _) => "`consumer` gives no text for the claims of this caller",
             _ => return None,
         };
         Some(text.to_owned())
@@ -47,7 +50,7 @@ impl Identity {
 pub(crate) fn explain_consumer(exchange: &Exchange<'_>, named: &str, reason: Reason) -> Option<String> {
     let named = quoted(named);
     Some(match reason {
-        Reason::ConsumerUnknown => format!("no consumer has the name or alias {named}"),
+        reasons::CONSUMER_UNKNOWN => format!("no consumer has the name or alias {named}"),
         Reason::ConsumerDisabled => format!("the consumer {named} is disabled"),
         Reason::ConsumerDiffers => {
             let other = exchange.caller.as_ref()?.consumer.as_ref()?;

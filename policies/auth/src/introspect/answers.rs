@@ -127,12 +127,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::reasons;
 
     #[test]
     fn refused_tokens_take_no_memory_from_valid_ones() {
         let hour = Duration::from_secs(3_600);
         let answers = Answers::new(CacheSpec { ttl: hour, negative_ttl: hour, stale_if_error: hour });
-        answers.insert([1; 32], Arc::new(Answer::Refused(Reason::TokenInactive)));
+        answers.insert([1; 32], Arc::new(Answer::Refused(reasons::TOKEN_INACTIVE)));
         assert!(matches!(answers.get(&[1; 32]), CacheLookup::Fresh(_)));
         assert_eq!(answers.accepted.iter().count(), 0);
     }

@@ -8,6 +8,7 @@ use super::{Jwt, Keys, has_valid_key};
 use crate::{
     credential_source,
     identity::Binding,
+    reasons,
     sentence::{list, quoted, span},
     token::{
         Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event, key_set::parse_algorithm,
@@ -32,30 +33,30 @@ impl Jwt {
         };
         let expected = &self.rules.expected;
         Some(match reason {
-            Reason::TokenMalformed if ["exp", "nbf"].iter().any(|name| claims.time(name).is_err()) => {
+            reasons::TOKEN_MALFORMED if ["exp", "nbf"].iter().any(|name| claims.time(name).is_err()) => {
                 "`exp` or `nbf` of the token is not a number of seconds".to_owned()
             }
-            Reason::TokenMalformed => "the head or the signature of the token is damaged".to_owned(),
-            Reason::TokenUnsupported if is_refresh_or_event(&claims.0) => {
+            reasons::TOKEN_MALFORMED => "the head or the signature of the token is damaged".to_owned(),
+            reasons::TOKEN_UNSUPPORTED if is_refresh_or_event(&claims.0) => {
                 "it is a refresh token or a logout token, and no access token".to_owned()
             }
-            Reason::TokenUnsupported => self.explain_header(&head),
-            Reason::TokenIssuer => {
+            reasons::TOKEN_UNSUPPORTED => self.explain_header(&head),
+            reasons::TOKEN_ISSUER => {
                 let accepted = quoted(&expected.issuer);
                 format!("its issuer is {}, and the policy accepts {accepted}", format_claim(&claims, "iss"))
             }
-            Reason::TokenAudience if expected.audience.is_empty() => {
+            reasons::TOKEN_AUDIENCE if expected.audience.is_empty() => {
                 format!("its audience is {}, and the policy has no `audience`", format_claim(&claims, "aud"))
             }
-            Reason::TokenAudience => {
+            reasons::TOKEN_AUDIENCE => {
                 let accepted = list(expected.audience.iter().map(|one| quoted(one)), "and");
                 format!("its audience is {}, and the policy accepts {accepted}", format_claim(&claims, "aud"))
             }
-            Reason::TokenExpired | Reason::TokenTooEarly => explain_times(&claims, exchange.now_s()),
-            Reason::TokenKeyUnknown | Reason::TokenSignature => explain_signature(&head, reason),
+            reasons::TOKEN_EXPIRED | reasons::TOKEN_TOO_EARLY => explain_times(&claims, exchange.now_s()),
+            reasons::TOKEN_KEY_UNKNOWN | reasons::TOKEN_SIGNATURE => explain_signature(&head, reason),
             Reason::KeysUnavailable if matches!(&self.rules.keys, Keys::Provider(one) if one.is_up_to_date()) =>
             {
-                let unknown = explain_signature(&head, Reason::TokenKeyUnknown);
+                let unknown = explain_signature(&head, reasons::TOKEN_KEY_UNKNOWN);
                 format!("{unknown}. If the key is new, the token passes within 30 s")
             }
             Reason::KeysUnavailable => {
@@ -67,7 +68,7 @@ impl Jwt {
                 let error = error.as_deref().unwrap_or("the provider has not answered yet");
                 format!("the keys of {issuer} can't be fetched: {error}")
             }
-            Reason::TokenBinding => match Binding::from_claims(&claims.0) {
+            reasons::TOKEN_BINDING => match Binding::from_claims(&claims.0) {
                 Binding::Certificate(_) => {
                     "the token is only valid with the client certificate for which it was issued".to_owned()
                 }
@@ -119,7 +120,7 @@ fn explain_times(claims: &Claims, now_s: u64) -> String {
 fn explain_signature(head: &Value, reason: Reason) -> String {
     let key = head.member("kid").and_then(|id| Some(quoted(&id.as_text()?)));
     match (reason, key) {
-        (Reason::TokenSignature, Some(id)) => format!("the key {id} (`kid`) has not signed this token"),
+        (reasons::TOKEN_SIGNATURE, Some(id)) => format!("the key {id} (`kid`) has not signed this token"),
         (_, Some(id)) => format!("the issuer has no key {id} (`kid`) for the algorithm of the token"),
         (_, None) => "no key of the issuer has signed this token".to_owned(),
     }

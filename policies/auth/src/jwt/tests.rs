@@ -85,15 +85,15 @@ fn forged_tokens_are_refused() {
     let deep = format!(r#"{{"a":{}1{}}}"#, "[".repeat(5_000), "]".repeat(5_000));
     let deep = format!("{}.{}.", encode(r#"{"alg":"ES256"}"#), encode(deep));
     for (what, token, want) in [
-        ("another key", other.token(json!({})), Reason::TokenSignature),
-        ("no signature", format!("{message}."), Reason::TokenSignature),
-        ("its own key", own_key, Reason::TokenUnsupported),
-        ("a key of the client", signer.token(json!({"cnf": {"jkt": "x"}})), Reason::TokenBinding),
-        ("two parts", "e30.e30".into(), Reason::TokenMalformed),
-        ("claims that are no object", no_object, Reason::TokenMalformed),
-        ("deep claims", deep, Reason::TokenMalformed),
-        ("a long token", format!("{good}{}", "A".repeat(16 * 1024)), Reason::TokenMalformed),
-        ("another alphabet", good.replace('.', ".?"), Reason::TokenMalformed),
+        ("another key", other.token(json!({})), reasons::TOKEN_SIGNATURE),
+        ("no signature", format!("{message}."), reasons::TOKEN_SIGNATURE),
+        ("its own key", own_key, reasons::TOKEN_UNSUPPORTED),
+        ("a key of the client", signer.token(json!({"cnf": {"jkt": "x"}})), reasons::TOKEN_BINDING),
+        ("two parts", "e30.e30".into(), reasons::TOKEN_MALFORMED),
+        ("claims that are no object", no_object, reasons::TOKEN_MALFORMED),
+        ("deep claims", deep, reasons::TOKEN_MALFORMED),
+        ("a long token", format!("{good}{}", "A".repeat(16 * 1024)), reasons::TOKEN_MALFORMED),
+        ("another alphabet", good.replace('.', ".?"), reasons::TOKEN_MALFORMED),
     ] {
         assert_eq!(send(&policy, &token), Err(want), "{what}");
     }
@@ -107,7 +107,7 @@ fn a_known_token_counts_only_for_the_policy_that_has_checked_it() {
     // The token is checked, found in the cache of the node, and then among the recent ones.
     for _ in 0..3 {
         assert_eq!(send(&shop, &token), Ok(()));
-        assert_eq!(send(&bank, &token), Err(Reason::TokenAudience));
+        assert_eq!(send(&bank, &token), Err(reasons::TOKEN_AUDIENCE));
     }
 }
 
@@ -119,15 +119,15 @@ fn the_head_of_a_token_must_be_that_of_an_access_token() {
         (json!({}), Ok(())),
         (json!({"typ": "JWT"}), Ok(())),
         (json!({"typ": "application/AT+JWT"}), Ok(())),
-        (json!({"typ": "logout+jwt"}), Err(Reason::TokenUnsupported)),
-        (json!({"kid": "x"}), Err(Reason::TokenKeyUnknown)),
-        (json!({"alg": "none"}), Err(Reason::TokenUnsupported)),
-        (json!({"alg": "HS256"}), Err(Reason::TokenUnsupported)),
-        (json!({"alg": "RS256"}), Err(Reason::TokenSignature)),
-        (json!({"crit": ["b64"], "b64": true}), Err(Reason::TokenUnsupported)),
-        (json!({"crit": null}), Err(Reason::TokenUnsupported)),
-        (json!({"jku": "https://eve.example"}), Err(Reason::TokenUnsupported)),
-        (json!({"x5u": "https://eve.example"}), Err(Reason::TokenUnsupported)),
+        (json!({"typ": "logout+jwt"}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (json!({"kid": "x"}), Err(reasons::TOKEN_KEY_UNKNOWN)),
+        (json!({"alg": "none"}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (json!({"alg": "HS256"}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (json!({"alg": "RS256"}), Err(reasons::TOKEN_SIGNATURE)),
+        (json!({"crit": ["b64"], "b64": true}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (json!({"crit": null}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (json!({"jku": "https://eve.example"}), Err(reasons::TOKEN_UNSUPPORTED)),
+        (json!({"x5u": "https://eve.example"}), Err(reasons::TOKEN_UNSUPPORTED)),
     ] {
         let mut head = json!({"alg": "ES256", "kid": "k"});
         head.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -140,21 +140,21 @@ fn the_claims_must_fit_the_policy_and_the_time() {
     let signer = Signer::new();
     let policy = signer.policy(json!({}));
     for (more, want) in [
-        (json!({"iss": "https://idp/"}), Err(Reason::TokenIssuer)),
-        (json!({"iss": null}), Err(Reason::TokenIssuer)),
+        (json!({"iss": "https://idp/"}), Err(reasons::TOKEN_ISSUER)),
+        (json!({"iss": null}), Err(reasons::TOKEN_ISSUER)),
         (json!({"aud": "shop"}), Ok(())),
-        (json!({"aud": "other"}), Err(Reason::TokenAudience)),
-        (json!({"aud": null}), Err(Reason::TokenAudience)),
+        (json!({"aud": "other"}), Err(reasons::TOKEN_AUDIENCE)),
+        (json!({"aud": null}), Err(reasons::TOKEN_AUDIENCE)),
         // As Cognito does it.
         (json!({"aud": null, "client_id": "shop"}), Ok(())),
-        (json!({"aud": "other", "client_id": "shop"}), Err(Reason::TokenAudience)),
+        (json!({"aud": "other", "client_id": "shop"}), Err(reasons::TOKEN_AUDIENCE)),
         (json!({"exp": NOW_S - 29}), Ok(())),
-        (json!({"exp": NOW_S - 30}), Err(Reason::TokenExpired)),
+        (json!({"exp": NOW_S - 30}), Err(reasons::TOKEN_EXPIRED)),
         (json!({"exp": 2000.5}), Ok(())),
-        (json!({"exp": null}), Err(Reason::TokenExpired)),
-        (json!({"exp": "2000"}), Err(Reason::TokenMalformed)),
+        (json!({"exp": null}), Err(reasons::TOKEN_EXPIRED)),
+        (json!({"exp": "2000"}), Err(reasons::TOKEN_MALFORMED)),
         (json!({"nbf": NOW_S + 30}), Ok(())),
-        (json!({"nbf": NOW_S + 31}), Err(Reason::TokenTooEarly)),
+        (json!({"nbf": NOW_S + 31}), Err(reasons::TOKEN_TOO_EARLY)),
     ] {
         assert_eq!(send(&policy, &signer.token(more.clone())), want, "{more}");
     }
@@ -189,12 +189,12 @@ fn a_token_is_found_in_its_source_and_removed() {
         send(&[basic.clone(), (own.clone(), &token)], ""),
         Ok(r#"{"authorization": "Basic YTpi"} None"#.to_owned())
     );
-    assert_eq!(send(&[basic], ""), Err(Reason::TokenMissing));
+    assert_eq!(send(&[basic], ""), Err(reasons::TOKEN_MISSING));
     for two in [
         [(AUTHORIZATION, &*bearer), (AUTHORIZATION, &*bearer)],
         [(AUTHORIZATION, &*bearer), (COOKIE, &cookie)],
     ] {
-        assert_eq!(send(&two, ""), Err(Reason::TokenRepeated));
+        assert_eq!(send(&two, ""), Err(reasons::TOKEN_REPEATED));
     }
 }
 
@@ -244,8 +244,8 @@ fn claims_become_consumers_groups_and_headers() {
         "a missing claim means no groups"
     );
     for (earlier, more, want) in [
-        (None, json!({}), Reason::ConsumerUnknown),
-        (None, json!({"client": "eve"}), Reason::ConsumerUnknown),
+        (None, json!({}), reasons::CONSUMER_UNKNOWN),
+        (None, json!({"client": "eve"}), reasons::CONSUMER_UNKNOWN),
         (None, json!({"client": "gone"}), Reason::ConsumerDisabled),
         (Some("other"), json!({"client": "acme"}), Reason::ConsumerDiffers),
     ] {
@@ -253,7 +253,7 @@ fn claims_become_consumers_groups_and_headers() {
     }
     let policy = signer.policy(json!({"groups": "claims.groups"}));
     let omitted = signer.token(json!({"_claim_names": {"groups": "src1"}}));
-    assert_eq!(super::tests::send(&policy, &omitted), Err(Reason::GroupsOmitted));
+    assert_eq!(super::tests::send(&policy, &omitted), Err(reasons::GROUPS_OMITTED));
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn a_token_bound_to_a_certificate_needs_this_certificate() {
         })
     };
     assert_eq!(send(certificate), Ok(()));
-    assert_eq!(send(None).unwrap_err().reason, Reason::TokenBinding);
+    assert_eq!(send(None).unwrap_err().reason, reasons::TOKEN_BINDING);
 }
 
 #[test]
@@ -340,10 +340,10 @@ fn violations_name_their_fields() {
 fn a_token_without_an_audience_passes_only_if_the_policy_says_so() {
     let signer = Signer::new();
     let (without, foreign) = (signer.token(json!({"aud": null})), signer.token(json!({"aud": "other"})));
-    assert_eq!(send(&signer.policy(json!({})), &without), Err(Reason::TokenAudience));
+    assert_eq!(send(&signer.policy(json!({})), &without), Err(reasons::TOKEN_AUDIENCE));
     for audience in [json!([]), json!(["shop"])] {
         let policy = signer.policy(json!({"audience": audience, "require_audience": false}));
         assert_eq!(send(&policy, &without), Ok(()));
-        assert_eq!(send(&policy, &foreign), Err(Reason::TokenAudience));
+        assert_eq!(send(&policy, &foreign), Err(reasons::TOKEN_AUDIENCE));
     }
 }

@@ -6,7 +6,7 @@ use base::{clock, percent};
 use gateway_core::message::matcher::parameter;
 use http::Method;
 use policy::{
-    Reason, Refusal,
+    Refusal,
     exchange::{Exchange, Verdict},
 };
 
@@ -14,7 +14,10 @@ use super::{
     Login, page, random_id, redirect, seal::LoginSecrets, session::Session, site::Site, start::State,
     tokens::GrantProblem,
 };
-use crate::provider::{ProviderRequest, ProviderResponse};
+use crate::{
+    provider::{ProviderRequest, ProviderResponse},
+    reasons,
+};
 
 /// The provider error codes that are safe to display (RFC 6749, section 4.1.2.1; OpenID Connect
 /// Core, section 3.1.2.6). Any other text could come from a forged link.
@@ -105,7 +108,7 @@ impl Login {
     ) -> Result<Session, GrantProblem> {
         let grant = self.read_tokens(response.as_ref().ok(), Some(&proofs.nonce), client).await?;
         let session = Session::new(random_id(), grant, &self.rules, clock::unix_s());
-        session.ok_or_else(|| self.invalid(Reason::TokenMalformed))
+        session.ok_or_else(|| self.invalid(reasons::TOKEN_MALFORMED))
     }
 
     /// Sets the session cookies, and redirects the user back to the original page.

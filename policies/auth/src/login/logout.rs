@@ -17,7 +17,7 @@ use policy::{
 
 use super::{Login, page, redirect, respond, site::Site};
 use crate::{
-    identity,
+    identity, reasons,
     token::{Claims, LEEWAY_S, is_expired},
 };
 
@@ -132,23 +132,23 @@ impl Login {
     /// the logout token was issued, in seconds since the Unix epoch.
     fn check_logout_claims(&self, claims: &Claims, now_s: u64) -> Result<(RevokedTokens, u64), Reason> {
         if !claims.is_from(&self.expected) {
-            return Err(Reason::TokenIssuer);
+            return Err(reasons::TOKEN_ISSUER);
         }
         if !claims.is_for(&self.expected) {
-            return Err(Reason::TokenAudience);
+            return Err(reasons::TOKEN_AUDIENCE);
         }
         // Some providers leave out `exp`.
-        let issued_s = claims.time("iat")?.ok_or(Reason::TokenMalformed)?;
+        let issued_s = claims.time("iat")?.ok_or(reasons::TOKEN_MALFORMED)?;
         let is_old = issued_s.saturating_add(LOGOUT_TOKEN_S_MAX) < now_s;
         if is_old || claims.time("exp")?.is_some_and(|expires_s| is_expired(expires_s, now_s)) {
-            return Err(Reason::TokenExpired);
+            return Err(reasons::TOKEN_EXPIRED);
         }
         if issued_s > now_s.saturating_add(LEEWAY_S) {
-            return Err(Reason::TokenTooEarly);
+            return Err(reasons::TOKEN_TOO_EARLY);
         }
         let event = claims.0.member("events").and_then(|events| events.member(LOGOUT_EVENT));
         if event.is_none() || claims.0.member("nonce").is_some() {
-            return Err(Reason::TokenUnsupported);
+            return Err(reasons::TOKEN_UNSUPPORTED);
         }
         let text = |name: &str| {
             let text = claims.0.member(name)?.as_text()?.into_owned();
@@ -156,7 +156,7 @@ impl Login {
         };
         let tokens =
             text("sid").map(RevokedTokens::Session).or_else(|| text("sub").map(RevokedTokens::Subject));
-        Ok((tokens.ok_or(Reason::TokenMalformed)?, issued_s))
+        Ok((tokens.ok_or(reasons::TOKEN_MALFORMED)?, issued_s))
     }
 
     /// Returns a revocation of the tokens that were issued until this time. It lasts until every copy of a

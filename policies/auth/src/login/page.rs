@@ -7,7 +7,7 @@ use model::Code;
 use policy::{Form, Reason, Refusal, ResponseBody};
 
 use super::{SessionProblem, session::Session};
-use crate::identity;
+use crate::{identity, reasons};
 
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
@@ -50,7 +50,7 @@ pub(super) fn unavailable() -> Refusal {
 
 /// The page for a failed login. `again` is the retry link.
 pub(super) fn failed(text: &str, again: &str) -> Refusal {
-    denied(Reason::LoginFailed, "The login has failed", text, again)
+    denied(reasons::LOGIN_FAILED, "The login has failed", text, again)
 }
 
 /// The page for a host to which browsers would not send the session.
@@ -84,7 +84,7 @@ pub(super) fn looping(problem: Option<SessionProblem>, again: &str) -> Refusal {
         }
         Some(SessionProblem::Revoked) => "Your access was taken away. Ask the people who run this site.",
     };
-    denied(Reason::LoginLoop, "The login does not get any further", text, again)
+    denied(reasons::LOGIN_LOOP, "The login does not get any further", text, again)
 }
 
 /// The page for a session that is too large for cookies.
@@ -99,7 +99,7 @@ pub(super) fn too_large(session: &Session, again: &str) -> Refusal {
          provider send less.",
         largest.join(", ")
     );
-    denied(Reason::SessionTooLarge, "Your session is too large", &text, again)
+    denied(reasons::SESSION_TOO_LARGE, "Your session is too large", &text, again)
 }
 
 /// The page that asks the user to confirm a cross-origin logout request.

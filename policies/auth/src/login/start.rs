@@ -7,7 +7,7 @@ use base::percent;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::HeaderValue;
 use policy::{
-    Reason, Refusal,
+    Refusal,
     exchange::{Exchange, Verdict},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -19,6 +19,7 @@ use super::{
     site::Site,
     with_cookies,
 };
+use crate::reasons;
 
 /// The maximum number of attempts, and of successful logins of a browser, within [`ATTEMPTS_S`].
 const ATTEMPTS_MAX: u8 = 3;
@@ -123,7 +124,7 @@ impl Login {
             );
             cookies.extend(is_new.then(|| login.browser_cookie(&site, now_s, &browser)).flatten());
             let response = page::redirect(&url).ok_or_else(page::unavailable)?;
-            Ok(Verdict::Deny(Reason::SessionMissing, with_cookies(response, cookies)))
+            Ok(Verdict::Deny(reasons::SESSION_MISSING, with_cookies(response, cookies)))
         })
     }
 

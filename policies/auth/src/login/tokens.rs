@@ -11,7 +11,7 @@ use policy::Reason;
 use serde::Deserialize;
 
 use super::{Login, session::Grant};
-use crate::token::Claims;
+use crate::{reasons, token::Claims};
 
 /// Token endpoint errors that are not specific to one session (RFC 6749, section 5.2).
 const GENERAL_ERRORS: [&str; 5] = [
@@ -50,7 +50,7 @@ impl Login {
     ) -> Result<Grant, GrantProblem> {
         let mut grant = self.read_grant(response, nonce.is_none())?;
         let Some(token) = &grant.id_token else {
-            return if nonce.is_none() { Ok(grant) } else { Err(self.invalid(Reason::TokenMissing)) };
+            return if nonce.is_none() { Ok(grant) } else { Err(self.invalid(reasons::TOKEN_MISSING)) };
         };
         let claims = self.verify_id_token(token, nonce, client).await?;
         if self.lacks_claims(&claims) {
@@ -104,7 +104,7 @@ impl Login {
             claims.check(&self.expected, clock::unix_s())?;
             let found = claims.0.member("nonce");
             let is_ours = |nonce: &str| found.is_some_and(|found| found.as_text().as_deref() == Some(nonce));
-            if nonce.is_none_or(is_ours) { Ok(()) } else { Err(Reason::TokenBinding) }
+            if nonce.is_none_or(is_ours) { Ok(()) } else { Err(reasons::TOKEN_BINDING) }
         };
         self.verify(token, client, is_type, check).await.map_err(|reason| match reason {
             Reason::KeysUnavailable => GrantProblem::Unavailable,

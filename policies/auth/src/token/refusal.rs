@@ -4,14 +4,14 @@ use http::{HeaderValue, header};
 use model::Code;
 use policy::{Reason, Refusal};
 
-use crate::identity;
+use crate::{identity, reasons};
 
 /// Returns the refusal for a reason. All invalid tokens get the same response, so that attackers
 /// learn nothing. The log has the reason.
 pub(crate) fn refusal(reason: Reason) -> Refusal {
     let (code, text, challenge) = match reason {
-        Reason::TokenMissing => (Code::Unauthenticated, "The request needs an access token.", "Bearer"),
-        Reason::TokenRepeated => {
+        reasons::TOKEN_MISSING => (Code::Unauthenticated, "The request needs an access token.", "Bearer"),
+        reasons::TOKEN_REPEATED => {
             let text = "The request has more than one access token. Send one.";
             (Code::Invalid, text, r#"Bearer error="invalid_request""#)
         }
@@ -19,10 +19,10 @@ pub(crate) fn refusal(reason: Reason) -> Refusal {
             let text = "Access tokens can't be checked at the moment. Try again later.";
             return identity::unavailable(reason, text);
         }
-        Reason::ConsumerUnknown
+        reasons::CONSUMER_UNKNOWN
         | Reason::ConsumerDisabled
         | Reason::ConsumerDiffers
-        | Reason::GroupsOmitted => return identity::denied(reason),
+        | reasons::GROUPS_OMITTED => return identity::denied(reason),
         _ => {
             let text = "The access token is not valid, or has expired.";
             (Code::Unauthenticated, text, r#"Bearer error="invalid_token""#)

@@ -8,6 +8,7 @@ use super::{
     Claims, Token,
     key_set::{KeySet, Signature, is_symmetric},
 };
+use crate::reasons;
 
 /// Why a token is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +37,7 @@ impl Token<'_> {
         check: impl FnOnce(&Claims) -> Result<T, Reason>,
     ) -> Result<(Value, T), Problem> {
         if !may_verify(keys, self.algorithm) {
-            return Err(Reason::TokenUnsupported.into());
+            return Err(reasons::TOKEN_UNSUPPORTED.into());
         }
         let claims = self.claims()?;
         let checked = check(&claims)?;

@@ -51,7 +51,7 @@ fn requests_in_flight_are_limited() {
     held.extend(node.in_flight(&built, 9));
     assert_eq!(held.len(), 4);
     let refusal = node.run(&built, |_| ()).unwrap_err();
-    assert_eq!((refusal.code, refusal.reason), (Code::Exhausted, Reason::TooManyInFlight));
+    assert_eq!((refusal.code, refusal.reason), (Code::Exhausted, reasons::TOO_MANY_IN_FLIGHT));
     assert_eq!(refusal.headers[0].1, "1");
     assert_eq!(refusal.form.unwrap().members["violated-policies"], serde_json::json!(["p"]));
     // Another consumer has its own counter.

@@ -112,7 +112,7 @@ fn requests_above_the_limit_are_refused_with_headers() {
     assert_eq!(node.admits(&built, 5, |_| ()), 2);
     let last = node.run(&built, |_| ());
     let refusal = last.refused.as_ref().unwrap();
-    assert_eq!((refusal.code, refusal.reason), (Code::Exhausted, Reason::RateLimited));
+    assert_eq!((refusal.code, refusal.reason), (Code::Exhausted, reasons::RATE_LIMITED));
     assert_eq!(last.header("retry-after"), "60");
     assert_eq!(last.header("ratelimit"), r#""p";r=0;t=60"#);
     assert_eq!(last.header("ratelimit-policy"), r#""p";q=3;w=60"#);

@@ -6,7 +6,7 @@ use contract::{Operation, Violation};
 use gateway_core::message::{buffered::Missing, changed_body, decoding::BodyEncoding};
 use http::{HeaderMap, Method, Response, StatusCode};
 use policy::{
-    DIAGNOSTIC, ErrorResponse, Reason, ResponseBody,
+    DIAGNOSTIC, ErrorResponse, ResponseBody,
     hooks::{ResponseFacts, ResponseHook},
 };
 
@@ -15,6 +15,7 @@ use super::{
     budget::{self, Budget, Overloaded},
     content_type, decode,
 };
+use crate::reasons;
 
 /// Checks the response to one request.
 #[derive(Debug)]
@@ -103,7 +104,7 @@ impl ResponseHook for CheckResponse {
         let problem = self.problem.as_ref()?;
         tracing::debug!(target: DIAGNOSTIC, policy = %self.policy.name, problem, "a response does not match the description of its API");
         self.policy.stats.refuse(self.policy.is_shadow);
-        (!self.policy.is_shadow).then(|| ErrorResponse::from_target(Reason::ContractBrokenByTarget))
+        (!self.policy.is_shadow).then(|| ErrorResponse::from_target(reasons::CONTRACT_BROKEN_BY_TARGET))
     }
 
     fn respond(self: Box<Self>, _: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {}

@@ -36,8 +36,8 @@ fn requests_must_match_the_description() {
     let shadow = compiled(&[("shop.yaml", DOCUMENT)], r#", "shadow": true"#).unwrap();
     for (path, reason) in [
         ("/orders/7", None),
-        ("/orders/seven", Some(Reason::ContractBroken)),
-        ("/customers", Some(Reason::OperationUnknown)),
+        ("/orders/seven", Some(reasons::CONTRACT_BROKEN)),
+        ("/customers", Some(reasons::OPERATION_UNKNOWN)),
     ] {
         let found = run(&policy, |exchange| exchange.path = path);
         assert_eq!(found.as_ref().err().map(|refusal| refusal.reason), reason, "{path}");
@@ -87,7 +87,7 @@ fn requests_for_operations_that_are_left_out_are_refused() {
     assert!(found.iter().any(|violation| violation.message.contains("GET /admin")), "{found:?}");
     let policy = compiled_set(&FileSet { skip_unsupported: true, ..set }, "").unwrap();
     for (path, reason) in
-        [("/ann", None), ("/admin", Some(Reason::OperationUnknown)), ("/admin;x", Some(Reason::Invalid))]
+        [("/ann", None), ("/admin", Some(reasons::OPERATION_UNKNOWN)), ("/admin;x", Some(Reason::Invalid))]
     {
         let found = run(&policy, |exchange| exchange.path = path);
         assert_eq!(found.err().map(|refusal| refusal.reason), reason, "{path}");

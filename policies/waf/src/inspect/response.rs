@@ -29,7 +29,7 @@ use super::{
     stream::{self, StreamCopy},
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
-use crate::{firewall::Waf, log};
+use crate::{firewall::Waf, log, reasons};
 
 /// The maximum size of a body that is inspected inline on a worker thread, in bytes.
 const WORKER_BYTES_MAX: usize = 8 << 10;
@@ -274,7 +274,7 @@ impl ResponseHook for InspectResponse {
 
     fn failure(&self) -> Option<ErrorResponse> {
         Some(match self.failure? {
-            Failure::Leak => ErrorResponse::from_target(Reason::LeakFound),
+            Failure::Leak => ErrorResponse::from_target(reasons::LEAK_FOUND),
             Failure::NoMemory => {
                 let text = "The gateway has no memory left to inspect the response. Try again later.";
                 ErrorResponse::refusal(Code::Unavailable, Reason::Overloaded, text, None)

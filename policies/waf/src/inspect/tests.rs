@@ -46,24 +46,24 @@ fn requests_with_attacks_are_refused_from_the_threshold_on() {
     let strict = KIT.policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
     let tolerant = KIT.policy(r#"{"type": "waf", "shadow": false, "threshold": 10}"#).unwrap();
     assert_eq!(run(&strict, "q=1", FORM, b"a=b"), None);
-    assert_eq!(run(&strict, ATTACK, FORM, b""), Some((Reason::AttackFound, 0)));
-    assert_eq!(run(&strict, "", JSON, br#"["<script>"]"#), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&strict, ATTACK, FORM, b""), Some((reasons::ATTACK_FOUND, 0)));
+    assert_eq!(run(&strict, "", JSON, br#"["<script>"]"#), Some((reasons::ATTACK_FOUND, 0)));
     assert_eq!(run(&tolerant, ATTACK, FORM, b""), None);
     // The findings in the head and in the body count together.
-    assert_eq!(run(&tolerant, ATTACK, FORM, b"a=<script>"), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&tolerant, ATTACK, FORM, b"a=<script>"), Some((reasons::ATTACK_FOUND, 0)));
 }
 
 #[test]
 fn a_helper_thread_finds_attacks_in_long_bodies() {
     let built = KIT.policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
     let form = format!("a={}&b=<script>", "x".repeat(8_000));
-    assert_eq!(run(&built, "", FORM, form.as_bytes()), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&built, "", FORM, form.as_bytes()), Some((reasons::ATTACK_FOUND, 0)));
 }
 
 #[test]
 fn bodies_that_can_not_be_inspected_are_refused() {
     let built = KIT.policy(r#"{"type": "waf", "shadow": false, "max": "10B"}"#).unwrap();
-    let unclear = |status| Some((Reason::RequestUnclear, status));
+    let unclear = |status| Some((reasons::REQUEST_UNCLEAR, status));
     assert_eq!(run(&built, "", JSON, b"{"), unclear(0));
     assert_eq!(run(&built, "", ("content-type", "application/json; charset=utf-7"), b"{}"), unclear(415));
     assert_eq!(run(&built, "", FORM, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
@@ -72,9 +72,9 @@ fn bodies_that_can_not_be_inspected_are_refused() {
     assert_eq!(run(&built, "", png, b"\x89PNG<script>123"), None);
     // But a body that looks like a form may be one.
     assert_eq!(run(&built, "", png, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
-    assert_eq!(run(&built, "", png, b"a=<script>"), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&built, "", png, b"a=<script>"), Some((reasons::ATTACK_FOUND, 0)));
     let passing = KIT.policy(r#"{"type": "waf", "shadow": false, "max": "10B", "larger": "pass"}"#).unwrap();
-    assert_eq!(run(&passing, "", FORM, b"a=<script>9"), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&passing, "", FORM, b"a=<script>9"), Some((reasons::ATTACK_FOUND, 0)));
     assert_eq!(run(&passing, "", FORM, b"a=123456789"), None);
     let excepting =
         r#"{"type": "waf", "shadow": false, "except": [{"rules": [200002], "target": "REQUEST_BODY"}]}"#;
@@ -212,7 +212,7 @@ fn files_do_not_count_for_max_and_hide_no_fields() {
         let file = part("name=f; filename=a.png", &"y".repeat(file_bytes));
         format!("{}{file}{}--x--", part("name=a", before), part("name=b", after))
     };
-    let (attack, too_large) = (Some((Reason::AttackFound, 0)), Some((Reason::BodyTooLarge, 413)));
+    let (attack, too_large) = (Some((reasons::ATTACK_FOUND, 0)), Some((Reason::BodyTooLarge, 413)));
     let padded = format!("<script>{}", " ".repeat(2_000));
     for (body, refusing, passing) in [
         (form("1", 90_000, "2"), None, None),
