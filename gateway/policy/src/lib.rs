@@ -68,6 +68,7 @@
 //! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
 //! | `identity` | [`caller`] and [`directory`] |
 //! | [`stats`], `state` | counters of a policy; [`StateMap`] |
+//! | [`message`], [`support`] | the parts of `gateway-core` that policies may use |
 
 #![warn(clippy::too_many_lines)]
 
@@ -79,10 +80,12 @@ mod declaration;
 pub mod facts;
 pub mod host;
 mod identity;
+pub mod message;
 mod policy;
 mod request;
 mod state;
 pub mod stats;
+pub mod support;
 
 pub use base::budget::Permit;
 pub use gateway_core::{
@@ -96,9 +99,7 @@ pub use gateway_core::{
         buffered::Missing,
         changes::Dependence,
         error::{Error, ErrorResponse},
-        grpc::Call as GrpcCall,
         oauth::ProviderOutage,
-        path::normalise as normalise_path,
         reason::Reason,
         refusal::{Form, Refusal},
         retry_after::retry_after,

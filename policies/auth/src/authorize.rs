@@ -7,7 +7,6 @@ use std::{collections::BTreeSet, str, sync::Arc};
 
 use base::cidr::Cidr;
 use expression::{Program, Scope};
-use gateway_core::message::reading::{self, Ambiguous};
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
@@ -15,6 +14,7 @@ use policy::{
     Violations,
     exchange::{Exchange, Verdict},
     facts::body_scope,
+    message::reading::{self, Ambiguous},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use gateway_core::tls::{ClientCertificate, distinguished_name};
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, Violation};
 use policy::{
@@ -11,6 +10,7 @@ use policy::{
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
+    support::{ClientCertificate, distinguished_name},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

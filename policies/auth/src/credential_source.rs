@@ -6,7 +6,6 @@ use std::{borrow::Cow, slice};
 
 use base::cookie;
 use expression::Spelling;
-use gateway_core::message::{changes, matcher::parameters, query_edit, reading};
 use http::{HeaderMap, HeaderValue, header};
 use policy::{
     Reason, Violations,
@@ -15,6 +14,7 @@ use policy::{
         CredentialSource, Subprotocol, remove_cookie_lookalikes, remove_cookies, remove_header_lookalikes,
     },
     exchange::Exchange,
+    message::{changes, matcher::parameters, query_edit, reading},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -2,10 +2,12 @@
 //! and client certificates automatically, no matter which page caused the request.
 
 use base::media_type;
-use gateway_core::message::reading;
 use http::{HeaderValue, Method, header};
 use model::Code;
-use policy::{Reason, Refusal, credential_source::CredentialSource, exchange::Exchange, notes::OriginAccess};
+use policy::{
+    Reason, Refusal, credential_source::CredentialSource, exchange::Exchange, message::reading,
+    notes::OriginAccess,
+};
 
 use crate::credential_source::has_credential;
 

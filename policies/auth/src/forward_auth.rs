@@ -7,10 +7,6 @@ mod spec;
 use std::{sync::Arc, time::Duration};
 
 use expression::Value;
-use gateway_core::{
-    message::{header_map::AppendLine, headers},
-    support::task,
-};
 use http::{HeaderName, HeaderValue, Response, StatusCode, Uri, header};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
@@ -22,7 +18,9 @@ use policy::{
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
     facts,
+    message::{header_map::AppendLine, headers},
     outbound::Outcome,
+    support::task,
 };
 
 use self::{

@@ -30,7 +30,6 @@ use std::{net::IpAddr, sync::Arc};
 use base::log_limit::LogLimit;
 use compact_str::CompactString;
 use expression::Value;
-use gateway_core::message::header_map::AppendLine;
 use http::{HeaderValue, Response, header};
 use model::{
     Code, Config, Name,
@@ -45,6 +44,7 @@ use policy::{
     cluster::{Cluster, ControlPlane},
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
+    message::header_map::AppendLine,
 };
 use prometheus::proto::MetricType;
 

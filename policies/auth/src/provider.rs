@@ -29,10 +29,9 @@ use std::{
 use arc_swap::ArcSwapOption;
 use base::budget::Budget;
 use bytes::Bytes;
-use gateway_core::message::oauth::resolve_url;
 use http::{HeaderValue, Response, Uri};
 use parking_lot::Mutex;
-use policy::BuildContext;
+use policy::{BuildContext, message::oauth::resolve_url};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 

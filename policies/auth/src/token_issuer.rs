@@ -10,13 +10,13 @@ mod spec;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gateway_core::support::helper;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Config, Consumer, Name, policy::CredentialUse, route::PathMatch};
 use policy::{
     BuildContext, BuildResult, Content, Policy, PolicyRoute, PolicyType, Reason, Refusal, ResponseBody,
     Shadow, Stage,
     exchange::{Exchange, Verdict},
+    helper,
 };
 use serde::Serialize;
 use serde_json::json;

@@ -2,13 +2,13 @@
 
 pub(crate) mod query;
 
-use gateway_core::message::headers::{identifies_client, is_same_for_some};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use model::{Name, route::Scheme};
 use policy::{
     Dependence,
     caller::CallerFact,
     exchange::{CONSUMER_HEADER, Exchange},
+    message::headers::{identifies_client, is_same_for_some},
 };
 use smallvec::SmallVec;
 

@@ -12,8 +12,10 @@ use std::{
 };
 
 use cache::Unstorable;
-use gateway_core::support::{limits::Limits, memory::Memory, timer};
-use policy::InstalledPolicies;
+use policy::{
+    InstalledPolicies, Memory,
+    support::{Limits, millis},
+};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::{
@@ -79,7 +81,7 @@ impl NodeCache {
             refreshes: Arc::new(Semaphore::new(REFRESHES_MAX)),
             purges: Purges::default(),
             memory: Memory::new(bytes),
-            wait_ms: timer::millis(limits.cache_wait),
+            wait_ms: millis(limits.cache_wait),
             maintenance: OnceLock::new(),
         }
     }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use cache::status::CACHE_STATUS;
-use gateway_core::message::changed_body::ChangeVersion;
 use policy::{
     BuildContext, BuildResult, Declaration, Error, LogField, Policy, PolicyType, Refusal, Shadow, Stage,
     StartContext, StateMap, Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
     exchange::{Exchange, Verdict},
+    message::changed_body::ChangeVersion,
 };
 
 use crate::{

@@ -14,8 +14,8 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::SeqCst},
 };
 
-use gateway_core::message::path;
 use parking_lot::RwLock;
+use policy::message::path;
 use siphasher::sip128::SipHasher13;
 
 /// The number of purges that are remembered. Responses older than a forgotten purge are dropped.

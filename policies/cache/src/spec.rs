@@ -5,9 +5,8 @@ mod ttl;
 use std::time::Duration;
 
 use cache::{Cookies, Rules};
-use gateway_core::message::changes;
 use http::HeaderName;
-use policy::{Dependence, OneOrList, Violations};
+use policy::{Dependence, OneOrList, Violations, message::changes};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -8,26 +8,17 @@ use model::Code;
 use policy::{
     Content, Declaration, Reason, Refusal, Upload,
     exchange::{Exchange, Verdict},
-    message::headers::identifies_client,
+    message::headers::{identifies_client, is_protected_in_any_spelling, is_same_for_some},
     notes::HadCredentials,
 };
 
 use crate::{
     parts::PartFilter,
-    protocol::{
-        Direction,
-        changes::{Changes, plain_spelling},
-    },
+    protocol::{Direction, changes::Changes},
     response,
     session::{Session, Stop},
     spec::{Mode, Processor},
 };
-
-/// The name prefixes of the headers in which the gateway describes the client to targets.
-const PROTECTED_PREFIXES: [&str; 5] =
-    ["client-cert", "x-client-cert", "x-consumer", "x-forwarded", "x-phalanx-"];
-/// Other headers that describe the client, or the way of its request.
-const PROTECTED: [&str; 4] = ["forwarded", "via", "x-real-ip", "x-request-id"];
 
 type Decision = Result<Verdict, Refusal>;
 
@@ -143,15 +134,13 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
     if changes.set.is_empty() && changes.removed.is_empty() {
         return;
     }
-    let mut identity_headers: Vec<String> = Vec::new();
+    let mut protected = vec![header::VIA];
     exchange.remaining.for_each_declaration(&mut |declaration: &Declaration| {
-        identity_headers.extend(declaration.identity_headers.iter().map(plain_spelling));
+        protected.extend_from_slice(&declaration.identity_headers)
     });
     let is_allowed = |name: &HeaderName| {
-        let name = plain_spelling(name);
-        !(PROTECTED.contains(&name.as_str())
-            || PROTECTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-            || identity_headers.contains(&name))
+        !is_protected_in_any_spelling(name.as_str())
+            && !protected.iter().any(|own| is_same_for_some(name, own))
     };
     changes.removed.retain(is_allowed);
     changes.set.retain(|line| is_allowed(&line.name));

@@ -14,9 +14,10 @@ use futures::task::AtomicWaker;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use model::Code;
 use policy::{
-    DIAGNOSTIC, ErrorResponse, GrpcCall, Permit, Reason, Refusal, ResponseBody,
+    DIAGNOSTIC, ErrorResponse, Permit, Reason, Refusal, ResponseBody,
     duplex::{DuplexStream, Received},
     exchange::Exchange,
+    message::grpc,
 };
 use tokio::time::Sleep;
 
@@ -78,7 +79,7 @@ struct State {
     decoder: Decoder,
     budget: Budget,
     /// `None` unless the client's request is a gRPC call.
-    call: Option<GrpcCall>,
+    call: Option<grpc::Call>,
     /// `None` once the processor gets no more messages.
     stream: Option<DuplexStream>,
     stop: Option<Stop>,
@@ -118,7 +119,7 @@ impl Session {
             conversation: Conversation::new(processor.modes),
             decoder: Decoder::new(processor.bytes_max + ANSWER_EXTRA_BYTES),
             budget: Budget { memory: exchange.memory.clone(), client: exchange.client.single() },
-            call: GrpcCall::from_request(exchange.method, exchange.headers),
+            call: grpc::Call::from_request(exchange.method, exchange.headers),
             stream: Some(DuplexStream::new(exchange.outbound, &processor.upstream, head)),
             stop: None,
             is_stop_taken: false,

@@ -12,14 +12,6 @@ mod types;
 
 use std::{mem, sync::Arc};
 
-use gateway_core::{
-    message::{
-        changed_body::{DIGEST_HEADERS, has_whole_body, map_tags},
-        encoded::Form,
-        vary,
-    },
-    observe::metrics::Exported,
-};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use policy::{
@@ -27,7 +19,13 @@ use policy::{
     Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    message::{
+        changed_body::{DIGEST_HEADERS, has_whole_body, map_tags},
+        encoded::Form,
+        vary,
+    },
     notes::MayBeCompressed,
+    support::metrics::Exported,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

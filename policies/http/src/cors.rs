@@ -8,11 +8,6 @@ mod origin;
 
 use std::{sync::Arc, time::Duration};
 
-use gateway_core::message::{
-    error::X_REQUEST_ID,
-    grpc::{GRPC_MESSAGE, GRPC_STATUS},
-    vary,
-};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use model::Code;
 use policy::{
@@ -20,6 +15,11 @@ use policy::{
     Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    message::{
+        X_REQUEST_ID,
+        grpc::{GRPC_MESSAGE, GRPC_STATUS},
+        vary,
+    },
     notes::OriginAccess,
 };
 use schemars::JsonSchema;

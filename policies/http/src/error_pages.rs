@@ -9,12 +9,12 @@ mod page;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use gateway_core::message::{changed_body::DIGEST_HEADERS, vary};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage, Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    message::{changed_body::DIGEST_HEADERS, vary},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

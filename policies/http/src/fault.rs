@@ -13,14 +13,6 @@ use std::{
 };
 
 use base::random;
-use gateway_core::{
-    message::{
-        grpc::{GRPC_MESSAGE, GRPC_STATUS},
-        matcher::{CompiledMatch, Head},
-        reading::Reading,
-    },
-    observe::metrics::counter,
-};
 use http::{HeaderValue, Response, StatusCode, header};
 use model::{
     Code,
@@ -30,6 +22,12 @@ use policy::{
     BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, Purpose, Refusal, ResponseBody, Stage,
     StartContext, Violations,
     exchange::{Exchange, Verdict},
+    message::{
+        grpc::{GRPC_MESSAGE, GRPC_STATUS},
+        matcher::{CompiledMatch, Head},
+        reading::Reading,
+    },
+    support::metrics::counter,
 };
 use prometheus::proto::MetricType;
 use schemars::JsonSchema;
@@ -271,7 +269,7 @@ impl Abort {
 
 #[cfg(test)]
 mod tests {
-    use gateway_core::message::body::ResponseBody;
+    use policy::ResponseBody;
     use testkit::{respond, run, waits};
 
     use super::*;

@@ -5,16 +5,16 @@ mod body;
 
 use std::sync::Arc;
 
-use gateway_core::message::grpc::{
-    self, GRPC_STATUS,
-    compression::{self, GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
-};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use http_body::Body;
 use policy::{
     BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    message::grpc::{
+        self, GRPC_STATUS,
+        compression::{self, GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
+    },
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

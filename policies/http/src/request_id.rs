@@ -3,13 +3,13 @@
 
 use std::{slice, sync::Arc};
 
-use gateway_core::message::{changes, error::X_REQUEST_ID, forwarded};
 use http::{HeaderName, HeaderValue, Response};
 use policy::{
     BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage,
     Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    message::{X_REQUEST_ID, changes, forwarded},
     notes::AcceptedIds,
 };
 use schemars::JsonSchema;

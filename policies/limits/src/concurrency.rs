@@ -5,13 +5,13 @@ mod adaptive;
 
 use std::sync::Arc;
 
-use gateway_core::support::rate_limits::KeyName;
 use http::{HeaderValue, header};
 use limits::{Acquired, Bounds, ConcurrencyLimit};
 use model::{Code, Name};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
+    support::rate_limits::KeyName,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -4,13 +4,13 @@ use std::{borrow::Cow, net::IpAddr, num::NonZeroU64, slice};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use expression::Program;
-use gateway_core::message::reading::{Ambiguous, Reading};
 use http::HeaderName;
 use model::Name;
 use policy::{
     BodyUse, OneOrList, Violations,
     exchange::Exchange,
     facts::{self, body_scope},
+    message::reading::{Ambiguous, Reading},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -15,7 +15,6 @@ mod spec;
 
 use std::{borrow::Cow, cell::Cell, num::NonZeroU64, sync::Arc};
 
-use gateway_core::support::rate_limits::{KeyName, QuotaPeriod};
 use http::HeaderValue;
 use limits::{Decision, Rule};
 use model::{Code, Name, usage::period_key};
@@ -23,6 +22,7 @@ use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, Stage,
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,
+    support::rate_limits::{KeyName, QuotaPeriod},
 };
 use smallvec::SmallVec;
 

@@ -3,9 +3,11 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::Bytes;
-use gateway_core::message::{changes, header_map};
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use policy::{Form, Refusal, Violations};
+use policy::{
+    Form, Refusal, Violations,
+    message::{changes, header_map},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use gateway_core::support::packed;
 use model::{Config, Kind, Name};
-use policy::Violations;
+use policy::{Violations, support::packed};
 
 /// The files of a description, by name.
 pub(crate) type Files = BTreeMap<String, String>;

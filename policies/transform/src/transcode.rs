@@ -7,7 +7,13 @@ mod reply;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gateway_core::{
+use http::{HeaderValue, Method, StatusCode, header};
+use model::{Code, Config, Kind, Name, policy::Reference};
+use policy::{
+    BuildContext, BuildResult, Content, Operations, Policy, PolicyType, Reason, Refusal, Stage, Upload,
+    Violations,
+    exchange::{Exchange, Verdict},
+    helper::{self, Waiter},
     message::{
         accept, changed_body,
         decoding::{BodyEncoding, DecodeError},
@@ -16,17 +22,7 @@ use gateway_core::{
             compression::{GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
         },
     },
-    support::{
-        helper::{self, Waiter},
-        packed,
-    },
-};
-use http::{HeaderValue, Method, StatusCode, header};
-use model::{Code, Config, Kind, Name, policy::Reference};
-use policy::{
-    BuildContext, BuildResult, Content, Operations, Policy, PolicyType, Reason, Refusal, Stage, Upload,
-    Violations,
-    exchange::{Exchange, Verdict},
+    support::packed,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

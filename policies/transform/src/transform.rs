@@ -11,10 +11,6 @@ mod spec;
 use std::{borrow::Cow, sync::Arc};
 
 use expression::COST_ON_HELPER;
-use gateway_core::{
-    message::changed_body::{self, ChangeVersion},
-    support::helper,
-};
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Name, policy::Reference};
 use policy::{
@@ -22,6 +18,8 @@ use policy::{
     Reason, Refusal, Stage, StartContext, Upload, Violations,
     exchange::{Exchange, Verdict},
     facts::{self, MessageFacts, RequestCopy},
+    helper,
+    message::changed_body::{self, ChangeVersion},
     stats::PolicyStats,
 };
 

@@ -7,21 +7,19 @@ use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 use contract::{Budget as _, Contract, Operation, Options, VIOLATIONS_MAX};
-use gateway_core::{
-    message::{
-        decoding::{BodyEncoding, DecodeError},
-        headers,
-        reading::{Ambiguous, Reading},
-    },
-    support::packed,
-};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, Declaration, FieldNames, Policy, PolicyType, Reason, Refusal, Stage,
     Violations, credential_source,
     exchange::{Exchange, Verdict},
+    message::{
+        decoding::{BodyEncoding, DecodeError},
+        headers,
+        reading::{Ambiguous, Reading},
+    },
     stats::PolicyStats,
+    support::packed,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

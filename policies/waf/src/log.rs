@@ -12,17 +12,19 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use gateway_core::{
-    observe::metrics::counter,
-    support::stripes::{self, STRIPES},
-};
 use http::HeaderValue;
 use model::{
     Name,
     api::{AttackReport, ReportedFinding, WafOutcome},
     credential::{self, HIDDEN},
 };
-use policy::Registry;
+use policy::{
+    Registry,
+    support::{
+        metrics::counter,
+        stripes::{self, STRIPES},
+    },
+};
 use prometheus::proto::{Counter, Metric, MetricType};
 
 use self::counts::RuleCounts;

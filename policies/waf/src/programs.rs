@@ -6,9 +6,9 @@ use std::{
 };
 
 use ::waf::rules::{Files, Phase, Problem, Program, RuleSet, Scratch, Settings};
-use gateway_core::support::packed;
 use model::FileSet;
 use parking_lot::Mutex;
+use policy::support::packed;
 
 /// The highest paranoia level, which enables all rules.
 pub(super) const PARANOIA_MAX: u8 = 4;

@@ -52,28 +52,17 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("testkit", &["base", "gateway", "gateway-core", "model", "policy"]),
-    ("policies-auth", &["base", "expression", "gateway-core", "model", "panics", "policy"]),
-    ("policies-cache", &["base", "expression", "gateway-core", "model", "panics", "policy", "cache"]),
+    ("policies-auth", &["base", "expression", "model", "panics", "policy"]),
+    ("policies-cache", &["base", "expression", "model", "panics", "policy", "cache"]),
     ("policies-ext-proc", &["model", "policy"]),
-    ("policies-http", &["base", "expression", "gateway-core", "model", "panics", "policy"]),
-    ("policies-limits", &["base", "expression", "gateway-core", "model", "panics", "policy", "limits"]),
-    // Only the public interface, like a policy of a user.
+    ("policies-http", &["base", "expression", "model", "panics", "policy"]),
+    ("policies-limits", &["base", "expression", "model", "panics", "policy", "limits"]),
     ("policies-signature", &["model", "policy"]),
     (
         "policies-transform",
-        &[
-            "base",
-            "expression",
-            "gateway-core",
-            "model",
-            "panics",
-            "policy",
-            "contract",
-            "formats",
-            "transcode",
-        ],
+        &["base", "expression", "model", "panics", "policy", "contract", "formats", "transcode"],
     ),
-    ("policies-waf", &["base", "expression", "gateway-core", "model", "panics", "policy", "waf"]),
+    ("policies-waf", &["base", "expression", "model", "panics", "policy", "waf"]),
     (
         "policies",
         &[
@@ -246,6 +235,13 @@ fn every_crate_keeps_to_its_layer() {
     let uses: Uses = packages().iter().map(dependencies).collect();
     assert_eq!(uses.len(), LAYERS.len());
     assert_eq!(violations(&uses), Vec::<String>::new());
+}
+
+#[test]
+fn built_in_policies_may_use_only_the_interface_that_users_have() {
+    for (krate, may) in LAYERS.iter().filter(|(name, _)| name.starts_with("policies-")) {
+        assert!(!may.iter().any(|other| ["gateway", "gateway-core", "upstream"].contains(other)), "{krate}");
+    }
 }
 
 #[test]

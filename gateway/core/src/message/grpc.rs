@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use model::Code;
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::message::{
     body::{BodyError, BodyStream, FramePoll, ResponseBody},
@@ -251,11 +251,6 @@ fn message(text: &str) -> HeaderValue {
 pub fn copy_status(trailers: &HeaderMap, headers: &mut HeaderMap) {
     let status = trailers.iter().filter(|(name, _)| name.as_str().starts_with("grpc-"));
     headers.extend(status.map(|(name, value)| (name.clone(), value.clone())));
-}
-
-/// Decodes a status message. Invalid parts stay unchanged.
-pub fn decode_message(encoded: &[u8]) -> String {
-    percent_decode(encoded).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

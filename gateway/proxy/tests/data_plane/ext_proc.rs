@@ -72,6 +72,7 @@ async fn a_processor_changes_headers_but_not_framing_or_identity() {
         ("host", "evil"),
         ("content-length", "1"),
         ("x-consumer", "eve"),
+        ("remote_user", "eve"),
     ];
     let message = call.reply(REQUEST_HEADERS, &set_headers(&lines)).await;
     assert!(
@@ -83,8 +84,8 @@ async fn a_processor_changes_headers_but_not_framing_or_identity() {
     assert_eq!((response.status, header(&response.head, "x-b"), &*response.body), (201, Some("2"), "pong"));
     let seen = rig.origin.last();
     assert!(seen.head.starts_with("POST /y?z ") && seen.body == "ping", "{seen:?}");
-    let values = ["x-a", "host", "x-consumer"].map(|name| header(&seen.head, name));
-    assert_eq!(values, [Some("1"), Some("h"), None]);
+    let values = ["x-a", "host", "x-consumer", "remote_user"].map(|name| header(&seen.head, name));
+    assert_eq!(values, [Some("1"), Some("h"), None, None]);
     assert_eq!(call.reset_code().await, None);
 }
 

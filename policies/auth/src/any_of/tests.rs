@@ -53,7 +53,7 @@ fn only_policies_that_check_credentials_can_be_in_the_list() {
 fn a_certificate_can_be_one_of_the_credentials() {
     let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
     // Leaked, because exchanges borrow the certificate.
-    let certificate = gateway_core::tls::ClientCertificate::from_der(made.cert.der(), true).unwrap();
+    let certificate = policy::support::ClientCertificate::from_der(made.cert.der(), true).unwrap();
     let certificate: &'static _ = Box::leak(Box::new(certificate));
     let allow = json!({"names": ["dns:b.example"]}).to_string();
     let plan = KIT

@@ -1,10 +1,10 @@
 //! Tests of API keys: which requests pass, and what the target gets.
 
 use gateway::Plan;
-use gateway_core::support::lease::Moment;
 use http::HeaderName;
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, config::Secrets, key};
+use policy::support::Moment;
 use testkit::{World, config, run_in, run_under};
 
 use super::*;

@@ -1,7 +1,6 @@
 //! Applies the rules to a request.
 
-use gateway_core::message::reading::Ambiguous;
-use policy::{BodyUse, Reason, exchange::Exchange};
+use policy::{BodyUse, Reason, exchange::Exchange, message::reading::Ambiguous};
 
 use super::{Authorize, IfUndecidable, Mismatch, Rule};
 

@@ -14,9 +14,8 @@ use std::{
 use aws_lc_rs::constant_time;
 use base::{address, budget::Budget, clock};
 use expression::Value;
-use gateway_core::support::helper;
 use model::{Config, Name};
-use policy::Violations;
+use policy::{Violations, helper};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;

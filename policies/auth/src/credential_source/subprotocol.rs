@@ -4,12 +4,12 @@
 use std::borrow::Cow;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway_core::message::websocket;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header::SEC_WEBSOCKET_PROTOCOL};
 use policy::{
     ResponseBody, Violations,
     credential_source::Subprotocol,
     hooks::{Hooks, ResponseFacts, ResponseHook},
+    message::is_success_without_tunnel,
 };
 
 /// The subprotocols that a client offers, by their meaning.
@@ -100,7 +100,7 @@ impl ResponseHook for SelectSubprotocol {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
         // Over HTTP/2, a WebSocket begins with 200 (RFC 8441, section 5).
         let is_open = response.status() == StatusCode::SWITCHING_PROTOCOLS
-            || (response.status().is_success() && !websocket::is_success_without_tunnel(response));
+            || (response.status().is_success() && !is_success_without_tunnel(response));
         if is_open && !response.headers().contains_key(SEC_WEBSOCKET_PROTOCOL) {
             response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, self.0);
         }

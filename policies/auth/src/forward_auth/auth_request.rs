@@ -1,18 +1,21 @@
 //! Builds the subrequest to the auth service.
 
 use bytes::Bytes;
-use gateway_core::message::{
-    error::X_REQUEST_ID,
-    forwarded::{self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
-    headers::remove_spellings,
-    path, reading,
-};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Version,
     header::{self, InvalidHeaderValue},
 };
 use model::Code;
-use policy::{Reason, Refusal, exchange::Exchange};
+use policy::{
+    Reason, Refusal,
+    exchange::Exchange,
+    message::{
+        X_REQUEST_ID,
+        forwarded::{self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
+        headers::remove_spellings,
+        path, reading,
+    },
+};
 
 use super::Service;
 use crate::identity;

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use gateway_core::message::changes;
 use http::{HeaderName, Uri};
 use model::Name;
-use policy::Violations;
+use policy::{Violations, message::changes};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

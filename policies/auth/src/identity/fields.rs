@@ -3,10 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use expression::{Program, Scope, Template};
-use gateway_core::message::changes;
 use http::HeaderName;
 use model::{Name, Violation, document};
-use policy::{PolicySpec, Violations};
+use policy::{PolicySpec, Violations, message::changes};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};

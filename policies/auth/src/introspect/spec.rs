@@ -3,8 +3,10 @@
 use std::{sync::atomic::AtomicBool, time::Duration};
 
 use base::log_limit::LogLimit;
-use gateway_core::message::oauth::{check_internal_url, resolve_url};
-use policy::{BuildContext, Violations};
+use policy::{
+    BuildContext, Violations,
+    message::oauth::{check_internal_url, resolve_url},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -1,8 +1,8 @@
 //! Protected resource metadata, which lets clients discover an API's token issuer (RFC 9728).
 //! Clients of the Model Context Protocol need it.
 
-use gateway_core::message::oauth::parse_url;
 use http::{HeaderValue, Uri};
+use policy::message::oauth::parse_url;
 
 /// The location of an API's metadata.
 #[derive(Debug, PartialEq, Eq)]

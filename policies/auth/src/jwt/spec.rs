@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use gateway_core::message::oauth::{check_internal_url, replace_origin};
 use model::{Config, Kind, Name, policy::Reference};
-use policy::{PolicyRoute, Violations};
+use policy::{
+    PolicyRoute, Violations,
+    message::oauth::{check_internal_url, replace_origin},
+};
 use schemars::{JsonSchema, Schema};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

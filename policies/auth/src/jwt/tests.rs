@@ -260,7 +260,7 @@ fn claims_become_consumers_groups_and_headers() {
 fn a_token_bound_to_a_certificate_needs_this_certificate() {
     let signer = Signer::new();
     let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
-    let certificate = gateway_core::tls::ClientCertificate::from_der(made.cert.der(), false).unwrap();
+    let certificate = policy::support::ClientCertificate::from_der(made.cert.der(), false).unwrap();
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, made.cert.der());
     let token = format!("Bearer {}", signer.token(json!({"cnf": {"x5t#S256": encode(digest)}})));
     // Leaked, because exchanges borrow the certificate.

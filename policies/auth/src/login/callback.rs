@@ -3,11 +3,11 @@
 use std::{net::IpAddr, sync::Arc};
 
 use base::{clock, percent};
-use gateway_core::message::matcher::parameter;
 use http::Method;
 use policy::{
     Refusal,
     exchange::{Exchange, Verdict},
+    message::matcher::parameter,
 };
 
 use super::{

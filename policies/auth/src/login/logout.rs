@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use base::percent;
-use gateway_core::message::matcher::parameter;
 use http::{Method, header};
 use model::{
     Code, Revocation,
@@ -13,6 +12,7 @@ use model::{
 use policy::{
     Content, Reason, Refusal, ResponseBody,
     exchange::{Exchange, Verdict},
+    message::matcher::parameter,
 };
 
 use super::{Login, page, redirect, respond, site::Site};

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use gateway_core::observe::metrics::counter;
 use model::Name;
+use policy::support::metrics::counter;
 use prometheus::proto::Metric;
 
 pub(super) const LOGINS: (&str, &str) =

@@ -1,10 +1,9 @@
 //! Error pages for failed logins. Each shows the reason and a next step.
 
 use bytes::Bytes;
-use gateway_core::message::html;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::Code;
-use policy::{Form, Reason, Refusal, ResponseBody};
+use policy::{Form, Reason, Refusal, ResponseBody, message::html};
 
 use super::{SessionProblem, session::Session};
 use crate::{identity, reasons};

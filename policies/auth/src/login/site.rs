@@ -1,9 +1,11 @@
 //! Derives the site and the kind of request from a browser's headers.
 
-use gateway_core::message::{forwarded, host, oauth::is_loopback};
 use http::{HeaderName, Method, header};
 use model::route::Scheme;
-use policy::exchange::Exchange;
+use policy::{
+    exchange::Exchange,
+    message::{forwarded, host, oauth::is_loopback},
+};
 
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 

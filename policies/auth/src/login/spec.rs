@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use gateway_core::message::{
-    host,
-    oauth::{check_internal_url, encode_parameters, resolve_url},
-};
 use model::{duration, rotating_key::SESSION_IDLE_MAX};
-use policy::{BuildContext, Violations};
+use policy::{
+    BuildContext, Violations,
+    message::{
+        host,
+        oauth::{check_internal_url, encode_parameters, resolve_url},
+    },
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use gateway_core::message::oauth::{TokenRequest, TokenSource};
 use http::HeaderValue;
+use policy::message::oauth::{TokenRequest, TokenSource};
 use tokio::sync::watch;
 
 use super::{KeySource, Provider, ProviderRequest, Providers, client::Credentials};

@@ -1,7 +1,6 @@
 //! The TLS settings for connections to a provider.
 
-use gateway_core::tls::roots;
-use policy::Violations;
+use policy::{Violations, support::read_trusted};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -19,7 +18,7 @@ impl TlsSpec {
     /// Validates and returns the CA certificates.
     pub(crate) fn compile(self, violations: &mut Violations) -> Option<Box<str>> {
         let ca = self.ca?;
-        if let Err(error) = roots::read_trusted(&ca) {
+        if let Err(error) = read_trusted(&ca) {
             violations.add("tls.ca", error);
         }
         Some(ca.into())

@@ -2,10 +2,9 @@
 
 use base::percent;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use gateway_core::message::matcher::parameter;
 use http::{HeaderMap, header};
 use model::Name;
-use policy::exchange::Exchange;
+use policy::{exchange::Exchange, message::matcher::parameter};
 
 use super::TokenError;
 use crate::identity::Allow;

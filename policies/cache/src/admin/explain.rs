@@ -2,11 +2,11 @@
 
 use base::clock;
 use cache::Unstorable;
-use gateway_core::message::{host, path};
 use model::{
     Config,
     api::{ExplainRequest, Explanation, NotStored, STORED_PAGES_MAX, StoredPage, StoredVariant},
 };
+use policy::message::{host, path};
 
 use crate::{
     key::KeyUrl,

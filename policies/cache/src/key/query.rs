@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use gateway_core::message::query_edit::{self, PARAMETERS_READ_MIN};
+use policy::message::query_edit::{self, PARAMETERS_READ_MIN};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

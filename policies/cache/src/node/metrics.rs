@@ -8,11 +8,13 @@ use std::{
     },
 };
 
-use gateway_core::{
-    observe::metrics::{counter, gauge},
-    support::stripes::{self, STRIPES},
+use policy::{
+    Registry,
+    support::{
+        metrics::{counter, gauge},
+        stripes::{self, STRIPES},
+    },
 };
-use policy::Registry;
 use prometheus::proto::{Metric, MetricType};
 
 use super::{NodeCache, outcome::CacheOutcome};

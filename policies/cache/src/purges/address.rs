@@ -1,10 +1,10 @@
 //! Parses the page URLs in purge requests.
 
-use gateway_core::message::{
+use percent_encoding::{AsciiSet, utf8_percent_encode};
+use policy::message::{
     host,
     path::{self, RawPath},
 };
-use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use super::{Mark, SEGMENTS_MAX};
 

@@ -7,12 +7,12 @@ use cache::{
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     tags,
 };
-use gateway_core::message::{grpc::Call, header_map::AppendLine};
 use http::{Method, Response, header};
 use policy::{
     ResponseBody,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
+    message::{grpc::Call, header_map::AppendLine},
 };
 use smallvec::SmallVec;
 

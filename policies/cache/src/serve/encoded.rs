@@ -8,18 +8,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::{
+use http::{HeaderMap, Response};
+use http_body::{Body, Frame, SizeHint};
+use panics::Operation;
+use policy::{
+    BodyError, Missing, ResponseBody,
     message::{
-        body::{BodyError, BodyStream},
-        buffered::Missing,
+        BodyStream,
         encoded::{EncodedBodies, Form},
     },
     support::task,
 };
-use http::{HeaderMap, Response};
-use http_body::{Body, Frame, SizeHint};
-use panics::Operation;
-use policy::ResponseBody;
 
 use super::{Cache, request::Request};
 use crate::{

@@ -12,16 +12,6 @@ use cache::{
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     tags, update, variant,
 };
-use gateway_core::{
-    message::{
-        body::Unframed,
-        changed_body::{AddedPrivate, NotShared},
-        forwarded,
-        header_map::AppendLine,
-        headers::other_spellings,
-    },
-    support::task,
-};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Name;
@@ -29,6 +19,14 @@ use panics::Operation;
 use policy::{
     Dependence, ResponseBody,
     hooks::{ResponseFacts, ResponseHook},
+    message::{
+        Unframed,
+        changed_body::{AddedPrivate, NotShared},
+        forwarded,
+        header_map::AppendLine,
+        headers::other_spellings,
+    },
+    support::task,
 };
 
 use super::{

@@ -9,7 +9,6 @@ use cache::{
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     update,
 };
-use gateway_core::{message::header_map::AppendLine, support::task};
 use http::{HeaderMap, Method, Response, header};
 use http_body::Body;
 use panics::Operation;
@@ -18,7 +17,9 @@ use policy::{
     caller::Caller,
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,
+    message::header_map::AppendLine,
     remaining_chain::BackgroundRequest,
+    support::task,
 };
 
 use super::{Cache, hook::StoreResponse, repeat::Repeat, request::Request};

@@ -2,11 +2,10 @@
 //! the start of a large body. Its 206 shows whether the whole body is worth storing.
 
 use cache::{Unstorable, range, update};
-use gateway_core::support::task;
 use http::{Response, StatusCode, header};
 use http_body::Body;
 use panics::Operation;
-use policy::ResponseBody;
+use policy::{ResponseBody, support::task};
 
 use super::{hook::StoreResponse, repeat::Repeated};
 use crate::store::{entry::Page, fetch::FetchRole};

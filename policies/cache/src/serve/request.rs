@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use cache::{Unstorable, condition, variant};
-use gateway_core::message::{headers, reading};
 use http::{HeaderValue, header};
 use policy::{
     Dependence,
     exchange::Exchange,
+    message::{headers, reading},
     notes::{HadCredentials, MayBeCompressed},
     remaining_chain::Effect,
 };

@@ -12,14 +12,16 @@ use base::budget::Permit;
 use bytes::Bytes;
 use cache::Unstorable;
 use futures::future::poll_fn;
-use gateway_core::message::{
-    encoded::Form,
-    header_map::{self, AppendLine},
-};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt;
 use parking_lot::{Mutex, MutexGuard};
-use policy::ResponseBody;
+use policy::{
+    ResponseBody,
+    message::{
+        encoded::Form,
+        header_map::{self, AppendLine},
+    },
+};
 
 pub(crate) use self::reader::Reader;
 

@@ -11,9 +11,11 @@ use cache::{
     status::CACHE_STATUS,
     variant,
 };
-use gateway_core::message::{changed_body::DIGEST_HEADERS, header_map, headers};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use policy::ResponseBody;
+use policy::{
+    ResponseBody,
+    message::{changed_body::DIGEST_HEADERS, header_map, headers},
+};
 
 use super::content::Content;
 use crate::purges::{Mark, Purged, Purges};

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, uri::PathAndQuery};
-use policy::{GrpcCall, ResponseBody, normalise_path};
+use policy::{
+    ResponseBody,
+    message::{grpc, headers::is_same_for_some, path},
+};
 use prost::Message;
 
 use super::{
@@ -61,11 +64,6 @@ pub(crate) struct Immediate {
     headers: HeaderMap,
     body: Bytes,
     grpc_status: u32,
-}
-
-/// Returns a name as servers read it that treat all punctuation like `-` (RFC 3875, section 4.1.18).
-pub(crate) fn plain_spelling(name: &HeaderName) -> String {
-    name.as_str().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-")
 }
 
 /// True if a response with this status can have a body (RFC 9110, section 6.4.1).
@@ -141,7 +139,7 @@ fn read_name(name: &[u8]) -> Result<Option<HeaderName>, Fault> {
         return Ok(None);
     }
     let name = HeaderName::from_bytes(name).map_err(|_| INVALID_HEADER)?;
-    let is_ignored = IGNORED.contains(&plain_spelling(&name).as_str());
+    let is_ignored = IGNORED.iter().any(|ignored| is_same_for_some(&name, ignored));
     Ok((!is_ignored).then_some(name))
 }
 
@@ -150,7 +148,7 @@ fn read_target(value: &[u8]) -> Option<(String, Option<String>)> {
     let text = std::str::from_utf8(value).ok().filter(|text| text.is_ascii() && !text.contains('#'))?;
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     PathAndQuery::try_from(format!("/?{query}")).ok()?;
-    Some((normalise_path(path).ok()?.into_owned(), (!query.is_empty()).then(|| query.to_owned())))
+    Some((path::normalise(path).ok()?.into_owned(), (!query.is_empty()).then(|| query.to_owned())))
 }
 
 fn check_status(status: Option<StatusCode>) -> Result<StatusCode, Fault> {
@@ -186,7 +184,7 @@ impl Immediate {
     }
 
     /// Returns the response for the client. A gRPC client gets a status, whose message is the body.
-    pub(crate) fn into_response(self, call: Option<&GrpcCall>) -> Response<ResponseBody> {
+    pub(crate) fn into_response(self, call: Option<&grpc::Call>) -> Response<ResponseBody> {
         if let Some(call) = call {
             let text = self.body.get(..GRPC_MESSAGE_BYTES_MAX).unwrap_or(&self.body[..]);
             return call.status_response(self.headers, self.grpc_status, &String::from_utf8_lossy(text));

@@ -6,12 +6,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::{
-    body::{BodyError, BodyStream},
-    changed_body::DIGEST_HEADERS,
-};
 use http_body::{Body, Frame};
-use policy::ResponseBody;
+use policy::{
+    BodyError, ResponseBody,
+    message::{BodyStream, changed_body::DIGEST_HEADERS},
+};
 
 use super::{
     encoding::{Encoder, Encoding},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway_core::{observe::metrics::Count, support::limits::Limits};
+use policy::support::{Limits, metrics::Count};
 
 use super::metrics::CompressCounts;
 

@@ -1,6 +1,6 @@
 //! Metrics of compressed responses.
 
-use gateway_core::observe::metrics::{Count, Counts, Workers};
+use policy::support::metrics::{Count, Counts, Workers};
 use prometheus::proto::MetricFamily;
 
 use super::encoding::{ENCODINGS, Encoding};

@@ -7,9 +7,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::body::{BodyError, BodyStream};
 use http::HeaderName;
 use http_body::Frame;
+use policy::{BodyError, message::BodyStream};
 use proptest::prelude::*;
 use testkit::respond;
 
@@ -317,7 +317,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
     let facts = ResponseFacts {
         problem: None,
         id: &HeaderValue::from_static("id"),
-        rates: &gateway_core::support::rate_limits::RateLimits::standalone(),
+        rates: &policy::support::rate_limits::RateLimits::standalone(),
         now_us: &|| 0,
         memory: &testkit::MEMORY,
         worker: 0,

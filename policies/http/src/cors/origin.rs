@@ -1,8 +1,7 @@
 //! The origins that a `cors` policy permits: exact ones, wildcards, regular expressions, or all.
 
-use gateway_core::message::matcher;
 use http::HeaderValue;
-use policy::Violations;
+use policy::{Violations, message::matcher};
 use regex::Regex;
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -2,9 +2,8 @@
 
 use std::fmt::Write;
 
-use gateway_core::message::html;
 use http::{HeaderValue, StatusCode};
-use policy::Violations;
+use policy::{Violations, message::html};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

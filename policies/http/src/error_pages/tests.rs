@@ -1,4 +1,4 @@
-use gateway_core::message::grpc::WithStatus;
+use policy::message::grpc::WithStatus;
 use testkit::respond_to;
 
 use super::*;

@@ -6,17 +6,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::{
-    message::body::{BodyError, BodyStream},
-    support::helper,
-};
 use http::Response;
 use http_body::{Body, Frame};
 use model::Name;
 use policy::{
-    ResponseBody,
+    BodyError, ResponseBody,
     exchange::{Exchange, Verdict},
+    helper,
     hooks::{ResponseFacts, ResponseHook},
+    message::BodyStream,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

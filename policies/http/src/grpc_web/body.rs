@@ -7,16 +7,12 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::{BufMut, Bytes, BytesMut};
-use gateway_core::{
-    client::filter::BodyFilter,
-    message::{
-        body::{BodyError, BodyStream},
-        grpc,
-    },
-};
 use http::HeaderMap;
 use http_body::{Body, Frame};
-use policy::ResponseBody;
+use policy::{
+    BodyError, BodyFilter, ResponseBody,
+    message::{BodyStream, grpc},
+};
 
 /// The flags byte of an uncompressed trailers frame (grpc/doc/PROTOCOL-WEB.md).
 const TRAILERS: u8 = 0x80;

@@ -1,8 +1,8 @@
 use gateway::Plan;
-use gateway_core::support::rate_limits::{Pushers, RateLimits};
 use policy::{
     CompiledPolicy,
     host::{Compiler, HookQueue},
+    support::rate_limits::{Pushers, RateLimits},
 };
 use testkit::{World, caller, config, run_under};
 

@@ -2,12 +2,12 @@
 
 use std::{num::NonZeroU64, sync::Arc};
 
-use gateway_core::support::rate_limits::RateLimits;
 use http::{HeaderMap, HeaderName, Response};
 use limits::Rule;
 use policy::{
     ResponseBody,
     hooks::{ResponseFacts, ResponseHook},
+    support::rate_limits::RateLimits,
 };
 use smallvec::SmallVec;
 

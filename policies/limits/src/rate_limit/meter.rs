@@ -4,13 +4,14 @@ use std::{net::IpAddr, sync::Arc};
 
 use base::{clock, media_type};
 use bytes::Bytes;
-use gateway_core::{message::changed_body::ContentKind, support::rate_limits::Reservation};
 use http::{Response, StatusCode, header};
 use policy::{
     BodyEnd, BodyError, BodyFilter, CostReport, Delivery, ResponseBody,
     exchange::Exchange,
     facts::RequestCopy,
     hooks::{ResponseFacts, ResponseHook},
+    message::changed_body::ContentKind,
+    support::rate_limits::Reservation,
 };
 
 use super::body_cost::BodyCost;

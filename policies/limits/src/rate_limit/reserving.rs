@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use gateway_core::support::rate_limits::{Reserved, Reserving};
 use http::{HeaderValue, header::RETRY_AFTER};
 use limits::Decision;
 use policy::{
     Declaration, Policy, Refusal,
     exchange::{Exchange, Verdict},
+    support::rate_limits::{Reserved, Reserving},
 };
 
 use super::{RateLimit, body_cost::BodyCost, meter::Meter};

@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use expression::Program;
-use gateway_core::message::reading;
 use http::HeaderName;
 use jiff::tz::TimeZone;
 use limits::{Rule, Scope};
@@ -12,6 +11,7 @@ use policy::{
     BodyUse, BuildContext, Refusal, Violations,
     exchange::Exchange,
     facts::{self, body_scope},
+    message::reading,
     parse_part,
 };
 use schemars::JsonSchema;

@@ -1,7 +1,6 @@
 use std::net::IpAddr;
 
 use gateway::Plan;
-use gateway_core::support::rate_limits::RateLimits;
 use http::{HeaderMap, Response};
 use model::{Kind, Violation};
 use policy::{
@@ -9,6 +8,7 @@ use policy::{
     caller::Caller,
     hooks::ResponseFacts,
     host::{GroupedPolicy, HookQueue},
+    support::rate_limits::RateLimits,
 };
 use testkit::{World, caller, config, run_under};
 

@@ -4,10 +4,13 @@
 use std::collections::BTreeMap;
 
 use expression::Spelling;
-use gateway_core::message::{matcher::Head, pattern::Address};
 use http::Method;
 use model::{Code, Name};
-use policy::{Declaration, FieldNames, Operations, Reason, Refusal, exchange::Exchange};
+use policy::{
+    Declaration, FieldNames, Operations, Reason, Refusal,
+    exchange::Exchange,
+    message::{Address, matcher::Head},
+};
 use transcode::Schema;
 
 use super::Transcode;

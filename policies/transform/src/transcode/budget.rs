@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway_core::support::{helper::Waiter, memory::Memory};
+use policy::{Memory, helper::Waiter};
 use transcode::Budget;
 
 /// The work budget on a worker thread, which amounts to less than a millisecond.

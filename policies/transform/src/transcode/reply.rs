@@ -11,21 +11,18 @@ use std::{
 use base::budget::Permit;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
-use gateway_core::{
-    message::{
-        body::{BodyError, BodyStream},
-        buffered::Missing,
-        grpc::{GRPC_MESSAGE, GRPC_STATUS, compression, decode_message},
-        vary,
-    },
-    support::{helper, memory::Memory},
-};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::{Body, Frame};
 use model::{Code, Name};
+use percent_encoding::percent_decode;
 use policy::{
-    DIAGNOSTIC, ErrorResponse, Form, Reason, ResponseBody,
+    BodyError, DIAGNOSTIC, ErrorResponse, Form, Memory, Missing, Reason, ResponseBody, helper,
     hooks::{ResponseFacts, ResponseHook},
+    message::{
+        BodyStream,
+        grpc::{GRPC_MESSAGE, GRPC_STATUS, compression},
+        vary,
+    },
 };
 use transcode::{Call, Exceeded, InvalidReply, Reply, Schema, Style};
 
@@ -155,7 +152,9 @@ fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<Erro
     if code == 0 {
         return None;
     }
-    let message = headers.get(GRPC_MESSAGE).map(|message| decode_message(message.as_bytes()));
+    let message = headers
+        .get(GRPC_MESSAGE)
+        .map(|message| percent_decode(message.as_bytes()).decode_utf8_lossy().into_owned());
     // Some libraries add padding.
     let details = headers.get(DETAILS).and_then(|details| details.to_str().ok());
     let details = details.and_then(|details| STANDARD_NO_PAD.decode(details.trim_end_matches('=')).ok());

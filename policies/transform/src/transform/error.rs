@@ -2,10 +2,7 @@
 
 use expression::{Failure, InvalidJson};
 use formats::{Fault, FormError, InvalidXml};
-use gateway_core::{
-    message::reading::Ambiguous,
-    support::{budget::Shortage, helper::Expensive},
-};
+use policy::{helper::Expensive, message::reading::Ambiguous, support::Shortage};
 
 /// Why a body can't be mapped.
 #[derive(Debug, thiserror::Error)]

@@ -6,16 +6,16 @@ use base::media_type;
 use bytes::Bytes;
 use expression::{Problem, Spelling, Value};
 use formats::{Envelope, Form, SoapVersion, Xml};
-use gateway_core::{
+use http::{HeaderMap, HeaderValue, header};
+use policy::{
+    Violations,
     message::{
         accept,
         changed_body::ContentKind,
         decoding::{BodyEncoding, DecodeError},
     },
-    support::budget::Budget,
+    support::Budget,
 };
-use http::{HeaderMap, HeaderValue, header};
-use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -3,21 +3,18 @@
 use std::{pin::Pin, sync::Arc};
 
 use expression::COST_ON_HELPER;
-use gateway_core::{
-    message::{
-        buffered::Missing,
-        changed_body::{self, ChangeVersion},
-        vary,
-    },
-    support::helper,
-};
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Code, Name};
 use policy::{
-    DIAGNOSTIC, Dependence, ErrorResponse, Reason, ResponseBody,
+    DIAGNOSTIC, Dependence, ErrorResponse, Missing, Reason, ResponseBody,
     facts::{MessageFacts, RequestCopy},
+    helper,
     hooks::{ResponseFacts, ResponseHook},
+    message::{
+        changed_body::{self, ChangeVersion},
+        vary,
+    },
     stats::PolicyStats,
 };
 

@@ -4,25 +4,20 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, Problem, Program, Reason, Scope, Value};
-use gateway_core::{
-    message::{
-        changed_body::ContentKind,
-        changes::{CompiledHeaders, Dependence, RenderedHeaders},
-        decoding::BodyEncoding,
-        query_changes::{ChangedQuery, CompiledQuery},
-        secrets::{AddedSecrets, Secrets},
-    },
-    support::{
-        budget::Budget,
-        helper::{Expensive, Waiter},
-        memory::Memory,
-    },
-};
 use http::{HeaderMap, StatusCode, header};
 use policy::{
-    DIAGNOSTIC, FieldNames, Violations,
+    DIAGNOSTIC, Dependence, FieldNames, Memory, Violations,
     facts::{Decision, FactSet, MessageFacts},
+    helper::{Expensive, Waiter},
+    message::{
+        AddedSecrets, Secrets,
+        changed_body::ContentKind,
+        changes::{CompiledHeaders, RenderedHeaders},
+        decoding::BodyEncoding,
+        query_changes::{ChangedQuery, CompiledQuery},
+    },
     stats::PolicyStats,
+    support::Budget,
 };
 
 use super::{

@@ -6,11 +6,13 @@ use std::{
 };
 
 use expression::Reason;
-use gateway_core::{
-    observe::metrics::{counter, histogram, labels},
-    support::stripes::{self, STRIPES},
+use policy::{
+    StartContext,
+    support::{
+        metrics::{counter, histogram, labels},
+        stripes::{self, STRIPES},
+    },
 };
-use policy::StartContext;
 use prometheus::proto::MetricType;
 
 const FAILURES: (&str, &str) = (

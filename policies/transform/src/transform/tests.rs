@@ -1,11 +1,11 @@
 //! The mapping of single messages. gateway/proxy/tests/data_plane/transform.rs sends them over sockets.
 
 use bytes::Bytes;
-use gateway_core::message::pattern::PathPattern;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use policy::{
     Violations,
     facts::{MessageFacts, Params, RequestView, response_scope},
+    message::PathPattern,
 };
 use serde_json::{Value, json};
 

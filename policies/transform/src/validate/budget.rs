@@ -6,9 +6,9 @@ use std::{
 };
 
 use base::budget::Permit;
-use gateway_core::support::{
+use policy::{
+    Memory,
     helper::{self, Waiter},
-    memory::Memory,
 };
 
 /// The step budget of a check on the worker thread, which lasts about a millisecond.

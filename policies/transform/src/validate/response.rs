@@ -3,11 +3,11 @@
 use std::pin::Pin;
 
 use contract::{Operation, Violation};
-use gateway_core::message::{buffered::Missing, changed_body, decoding::BodyEncoding};
 use http::{HeaderMap, Method, Response, StatusCode};
 use policy::{
-    DIAGNOSTIC, ErrorResponse, ResponseBody,
+    DIAGNOSTIC, ErrorResponse, Missing, ResponseBody,
     hooks::{ResponseFacts, ResponseHook},
+    message::{changed_body, decoding::BodyEncoding},
 };
 
 use super::{

@@ -8,11 +8,11 @@ use ::waf::{
 };
 use base::budget::Permit;
 use bytes::Bytes;
-use gateway_core::{
-    message::decoding::{BodyEncoding, DecodeError},
-    support::memory::Memory,
-};
 use http::{HeaderMap, header};
+use policy::{
+    Memory,
+    message::decoding::{BodyEncoding, DecodeError},
+};
 
 use super::{
     cost::{VALUE_BYTES, charge, decompression_time_max},

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use ::waf::rules;
 use base::budget::Permit;
-use gateway_core::support::memory::Memory;
+use policy::Memory;
 
 /// The body size that the default work limit is designed for, in bytes.
 const BASELINE_BODY_BYTES: usize = 256 << 10;

@@ -6,10 +6,9 @@ use std::{io, sync::Arc};
 
 use ::waf::Unclear;
 use bytes::Bytes;
-use gateway_core::{client::filter::BodyFilter, message::body::BodyError};
 use http::{HeaderMap, header};
 use model::api::{ReportedFinding, WafOutcome};
-use policy::exchange::Exchange;
+use policy::{BodyError, BodyFilter, exchange::Exchange};
 
 use super::inspection::to_reported;
 use crate::{

@@ -9,9 +9,9 @@ use ::waf::{
 };
 use base::budget::Permit;
 use bytes::Bytes;
-use gateway_core::{message::decoding::BodyEncoding, support::memory::Memory};
 use http::HeaderMap;
 use model::api::ReportedFinding;
+use policy::{Memory, message::decoding::BodyEncoding};
 
 use super::{
     body::{BodyNeed, ParsedBody, RawBody, Unreadable, check_compression},

@@ -9,17 +9,14 @@ use ::waf::{
 };
 use base::{budget::Permit, media_type};
 use bytes::Bytes;
-use gateway_core::{
-    message::{buffered::Missing, changed_body, decoding::BodyEncoding},
-    support::memory::Memory,
-};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Code, Name, api::WafOutcome};
 use policy::{
-    ErrorResponse, Reason, ResponseBody,
+    ErrorResponse, Memory, Missing, Reason, ResponseBody,
     exchange::Exchange,
     hooks::{ResponseFacts, ResponseHook},
+    message::{changed_body, decoding::BodyEncoding},
 };
 
 use super::{

@@ -8,13 +8,12 @@ use std::{
 
 use base::budget::Permit;
 use bytes::Bytes;
-use gateway_core::{
-    client::filter::BodyFilter,
-    message::body::{BodyError, BodyStream, FramePoll},
+use http_body::{Body, SizeHint};
+use policy::{
+    BodyError, BodyFilter, ResponseBody,
+    message::{BodyStream, FramePoll},
     support::task,
 };
-use http_body::{Body, SizeHint};
-use policy::ResponseBody;
 use tokio::sync::oneshot;
 
 use super::body::BodyNeed;

@@ -14,9 +14,10 @@ use ::waf::{
     rules::{self, Program},
 };
 use bytes::Bytes;
-use gateway_core::{
+use policy::{
+    helper,
     message::decoding::{DecodeError, Decompression},
-    support::{helper, timer::cpu_time},
+    support::cpu_time,
 };
 use tokio::sync::Semaphore;
 
@@ -148,8 +149,8 @@ pub(super) async fn take_turns<T: Send + 'static>(
 mod tests {
     use std::sync::mpsc;
 
-    use gateway_core::message::decoding::BodyEncoding;
     use http::{HeaderMap, HeaderValue, header::CONTENT_ENCODING};
+    use policy::message::decoding::BodyEncoding;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Protected headers: they state the client's identity or address. Only trusted peers may send
 //! them, because other clients could use them to pretend to be someone else.
 
-use super::spelling::{has_prefix_in_any_spelling, has_punctuation, resembles_hyphen};
+use super::spelling::{has_prefix_in_any_spelling, has_punctuation, is_same_for_some, resembles_hyphen};
 
 /// Prefixes of protected headers: the gateway's own, and those in which common proxies send the
 /// authenticated user.
@@ -92,6 +92,12 @@ pub(super) fn is_protected(name: &str) -> bool {
     OF_CLIENT_CONNECTION.contains(&name)
         || IDENTITY_HEADERS.contains(&name)
         || PROTECTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// True if some servers treat the name like that of a protected header.
+pub fn is_protected_in_any_spelling(name: &str) -> bool {
+    OF_CLIENT_CONNECTION.iter().chain(&IDENTITY_HEADERS).any(|protected| is_same_for_some(name, protected))
+        || PROTECTED_PREFIXES.iter().any(|prefix| has_prefix_in_any_spelling(name, prefix))
 }
 
 /// True for a protected header that states the client's identity.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures::future::{OptionFuture, join};
-use gateway_core::message::oauth::replace_origin;
+use policy::message::oauth::replace_origin;
 use serde::Deserialize;
 
 use super::http::{Client, FetchError};

@@ -7,9 +7,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::body::{BodyError, BodyStream};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
+use policy::{BodyError, message::BodyStream};
 
 use super::{Complete, Content, End, part_at};
 

@@ -6,12 +6,9 @@ use std::{
 };
 
 use futures::{FutureExt, stream};
-use gateway_core::{
-    message::body::{BodyError, BodyStream},
-    support::memory::Memory,
-};
 use http_body::{Body, Frame};
 use http_body_util::StreamBody;
+use policy::{BodyError, Memory, message::BodyStream};
 use tokio::sync::mpsc;
 
 use super::*;

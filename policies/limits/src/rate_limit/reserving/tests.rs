@@ -9,14 +9,16 @@ use std::{
 use base::clock;
 use bytes::Bytes;
 use gateway::Plan;
-use gateway_core::{
-    message::body::{BodyStream, FramePoll},
-    support::rate_limits::RateLimits,
-};
 use http::{HeaderValue, Response};
 use http_body::{Body, Frame};
 use model::Code;
-use policy::{BodyError, CompiledPolicy, ResponseBody, Upload, hooks::ResponseFacts, host::HookQueue};
+use policy::{
+    BodyError, CompiledPolicy, ResponseBody, Upload,
+    hooks::ResponseFacts,
+    host::HookQueue,
+    message::{BodyStream, FramePoll},
+    support::rate_limits::RateLimits,
+};
 use serde_json::{Value, json};
 use testkit::{World, config, run_under};
 
