@@ -13,12 +13,11 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use http::{HeaderName, HeaderValue};
 use model::{Code, Kind, Name, Violation, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Error, LogField, Policy, PolicyType, Reason, Refusal,
-    Stage, StartContext, StateMap,
+    BodyUse, BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType, Reason,
+    Refusal, Stage, StartContext, StateMap, Verdict,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
     credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

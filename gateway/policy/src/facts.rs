@@ -121,7 +121,7 @@ pub fn request_scope() -> &'static Scope {
 }
 
 /// Returns the variables for a decision that may use `body` and `raw_body`. They have values after
-/// [`Exchange::load_body`](crate::exchange::Exchange::load_body).
+/// [`Exchange::load_body`](crate::Exchange::load_body).
 pub fn body_scope() -> &'static Scope {
     &BODY
 }

@@ -8,8 +8,7 @@
 //!
 //! use model::Code;
 //! use policy::{
-//!     BuildContext, BuildResult, Catalog, Policy, PolicyType, Reason, Refusal, Stage,
-//!     exchange::{Exchange, Verdict},
+//!     BuildContext, BuildResult, Catalog, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
 //! };
 //!
 //! /// Refuses all requests with one method.
@@ -64,7 +63,7 @@
 //! | `policy` | [`Policy`], a compiled policy |
 //! | `credentials` | [`credential_source`] and [`authenticator`] |
 //! | [`facts`] | the values for expressions |
-//! | `request` | [`exchange`], [`BodyUse`], [`hooks`], [`notes`], [`CostReport`], [`remaining_chain`], [`outbound`] and [`duplex`] |
+//! | `request` | [`Exchange`], [`BodyUse`], [`Hooks`], [`notes`], [`CostReport`], [`remaining_chain`], [`outbound`] and [`duplex`] |
 //! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
 //! | `identity` | [`caller`] and [`directory`] |
 //! | [`stats`], `state` | counters of a policy; [`StateMap`] |
@@ -126,6 +125,13 @@ pub use self::{
     declaration::{Declaration, FieldNames},
     identity::{caller, directory},
     policy::{Operations, Policy},
-    request::{body::BodyUse, cost::CostReport, duplex, exchange, hooks, notes, outbound, remaining_chain},
+    request::{
+        body::BodyUse,
+        cost::CostReport,
+        duplex,
+        exchange::{CONSUMER_HEADER, Exchange, ReceivedRequest, Resume, Verdict},
+        hooks::{Hooks, ResponseFacts, ResponseHook},
+        notes, outbound, remaining_chain,
+    },
     state::StateMap,
 };

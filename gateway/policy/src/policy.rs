@@ -5,11 +5,7 @@ use std::collections::BTreeMap;
 use gateway_core::message::{oauth::ProviderOutage, pattern::Address, reason::Reason, refusal::Refusal};
 use model::Name;
 
-use crate::{
-    Declaration,
-    authenticator::Authenticator,
-    exchange::{Exchange, Verdict},
-};
+use crate::{Declaration, Exchange, Verdict, authenticator::Authenticator};
 
 /// A policy of the config. It handles one kind of traffic behavior, such as a rate limit. The chain
 /// counts its decisions, and applies `shadow` to them.

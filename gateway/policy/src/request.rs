@@ -3,8 +3,8 @@
 pub(crate) mod body;
 pub(crate) mod cost;
 pub mod duplex;
-pub mod exchange;
-pub mod hooks;
+pub(crate) mod exchange;
+pub(crate) mod hooks;
 pub mod notes;
 mod origin;
 pub mod outbound;

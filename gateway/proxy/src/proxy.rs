@@ -47,9 +47,9 @@ use gateway_core::{
 use http::{HeaderMap, HeaderValue, Method, Response, header, request::Parts};
 use model::{Name, route::Scheme};
 use policy::{
+    ReceivedRequest,
     caller::{Caller, HiddenCredentials},
     directory::Directory,
-    exchange::ReceivedRequest,
     facts::RequestCopy,
     host::HookQueue,
 };

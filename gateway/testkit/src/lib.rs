@@ -22,10 +22,8 @@ use gateway_core::{
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use model::{Config, Kind, Name};
 use policy::{
-    Catalog, CompiledPolicy,
+    Catalog, CompiledPolicy, Exchange, ResponseFacts, Verdict,
     caller::Caller,
-    exchange::{Exchange, Verdict},
-    hooks::ResponseFacts,
     host::{CompileResult, Compiler, Environment, HookQueue, RoutedRequest},
     outbound::{Outbound, Outcome},
 };

@@ -9,11 +9,10 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, CompiledPolicy, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
-    Violations,
+    BuildContext, BuildResult, CompiledPolicy, Declaration, Exchange, Policy, PolicyType, Reason, Refusal,
+    Stage, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

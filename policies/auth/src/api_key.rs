@@ -6,11 +6,11 @@ use std::sync::Arc;
 use http::{HeaderValue, header};
 use model::{Code, Name, key, policy::CredentialUse};
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
+    Violations,
     authenticator::{Authenticator, Fit},
     caller::Caller,
     credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -10,9 +10,8 @@ use expression::{Program, Scope};
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, FieldNames, Policy, PolicyType, Reason, Refusal, Stage,
-    Violations,
-    exchange::{Exchange, Verdict},
+    BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType, Reason,
+    Refusal, Stage, Verdict, Violations,
     facts::body_scope,
     message::reading::{self, Ambiguous},
 };

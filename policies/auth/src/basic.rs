@@ -14,11 +14,11 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
+    Violations,
     authenticator::{Authenticator, Fit},
     caller::Caller,
     credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -6,10 +6,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, Violation};
 use policy::{
-    BuildContext, BuildResult, Declaration, Explain, Policy, PolicyType, Refusal, Stage, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Refusal, Stage, Verdict,
+    Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
     support::{ClientCertificate, distinguished_name},
 };
 use schemars::JsonSchema;

@@ -8,12 +8,11 @@ use base::cookie;
 use expression::Spelling;
 use http::{HeaderMap, HeaderValue, header};
 use policy::{
-    Reason, Violations,
+    Exchange, Reason, Violations,
     caller::HiddenCredentials,
     credential_source::{
         CredentialSource, Subprotocol, remove_cookie_lookalikes, remove_cookies, remove_header_lookalikes,
     },
-    exchange::Exchange,
     message::{changes, matcher::parameters, query_edit, reading},
 };
 use schemars::JsonSchema;

@@ -5,8 +5,7 @@ use base::media_type;
 use http::{HeaderValue, Method, header};
 use model::Code;
 use policy::{
-    Reason, Refusal, credential_source::CredentialSource, exchange::Exchange, message::reading,
-    notes::OriginAccess,
+    Exchange, Reason, Refusal, credential_source::CredentialSource, message::reading, notes::OriginAccess,
 };
 
 use crate::credential_source::has_credential;

@@ -13,10 +13,9 @@ use http_body_util::{BodyExt, Limited};
 use model::{Kind, Name, policy::Reference};
 use panics::Operation;
 use policy::{
-    BuildContext, BuildResult, Declaration, Explain, Policy, PolicyType, Reason, Refusal, ResponseBody,
-    Stage, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Reason, Refusal,
+    ResponseBody, Stage, Verdict, Violations,
     credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
     facts,
     message::{header_map::AppendLine, headers},
     outbound::Outcome,

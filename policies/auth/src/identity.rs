@@ -17,9 +17,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::{Program, Template};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
-use policy::{
-    Declaration, Reason, Refusal, caller::Caller, credential_source::CredentialSource, exchange::Exchange,
-};
+use policy::{Declaration, Exchange, Reason, Refusal, caller::Caller, credential_source::CredentialSource};
 
 use self::claims::ConsumerClaim;
 pub(super) use self::{

@@ -17,11 +17,10 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, ProviderOutage, Reason, Refusal,
-    Stage, StartContext, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, ProviderOutage, Reason,
+    Refusal, Stage, StartContext, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
 };
 
 use self::{

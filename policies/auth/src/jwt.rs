@@ -19,11 +19,10 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Policy, PolicyRoute, PolicyType, ProviderOutage, Reason,
-    Refusal, Stage, StartContext, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType, ProviderOutage,
+    Reason, Refusal, Stage, StartContext, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
 };
 
 use self::spec::Spec;

@@ -37,13 +37,12 @@ use model::{
     rotating_key::KeyAlgorithm,
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Policy, PolicyRoute, PolicyType, ProviderOutage, Reason,
-    Refusal, ResponseBody, Stage, StartContext, StateMap, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType, ProviderOutage,
+    Reason, Refusal, ResponseBody, Stage, StartContext, StateMap, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     cluster::{Cluster, ControlPlane},
     credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
     message::header_map::AppendLine,
 };
 use prometheus::proto::MetricType;

@@ -13,10 +13,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Config, Consumer, Name, policy::CredentialUse, route::PathMatch};
 use policy::{
-    BuildContext, BuildResult, Content, Policy, PolicyRoute, PolicyType, Reason, Refusal, ResponseBody,
-    Shadow, Stage,
-    exchange::{Exchange, Verdict},
-    helper,
+    BuildContext, BuildResult, Content, Exchange, Policy, PolicyRoute, PolicyType, Reason, Refusal,
+    ResponseBody, Shadow, Stage, Verdict, helper,
 };
 use serde::Serialize;
 use serde_json::json;

@@ -5,9 +5,8 @@ pub(crate) mod query;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use model::{Name, route::Scheme};
 use policy::{
-    Dependence,
+    CONSUMER_HEADER, Dependence, Exchange,
     caller::CallerFact,
-    exchange::{CONSUMER_HEADER, Exchange},
     message::headers::{identifies_client, is_same_for_some},
 };
 use smallvec::SmallVec;

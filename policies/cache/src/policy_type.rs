@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use cache::status::CACHE_STATUS;
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, LogField, Policy, PolicyType, Refusal, Shadow, Stage,
-    StartContext, StateMap, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType, Refusal, Shadow,
+    Stage, StartContext, StateMap, Verdict, Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
-    exchange::{Exchange, Verdict},
     message::changed_body::ChangeVersion,
 };
 

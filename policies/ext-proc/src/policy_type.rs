@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use model::{Config, Kind, Name, policy::Reference, upstream::Protocol};
 use policy::{
-    BuildContext, BuildResult, Declaration, Dependence, Policy, PolicyType, Refusal, Stage, Violations,
-    exchange::{Exchange, Verdict},
+    BuildContext, BuildResult, Declaration, Dependence, Exchange, Policy, PolicyType, Refusal, Stage,
+    Verdict, Violations,
 };
 
 use crate::{

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, header};
 use model::Code;
 use policy::{
-    Content, Declaration, Reason, Refusal, Upload,
-    exchange::{Exchange, Verdict},
+    Content, Declaration, Exchange, Reason, Refusal, Upload, Verdict,
     message::headers::{identifies_client, is_protected_in_any_spelling, is_same_for_some},
     notes::HadCredentials,
 };

@@ -10,9 +10,8 @@ use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Code;
 use policy::{
-    BodyError, BodyFilter, ErrorResponse, Missing, Reason, Refusal, ResponseBody,
-    exchange::Exchange,
-    hooks::{ResponseFacts, ResponseHook},
+    BodyError, BodyFilter, ErrorResponse, Exchange, Missing, Reason, Refusal, ResponseBody, ResponseFacts,
+    ResponseHook,
 };
 
 use crate::{

@@ -14,9 +14,8 @@ use futures::task::AtomicWaker;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use model::Code;
 use policy::{
-    DIAGNOSTIC, ErrorResponse, Permit, Reason, Refusal, ResponseBody,
+    DIAGNOSTIC, ErrorResponse, Exchange, Permit, Reason, Refusal, ResponseBody,
     duplex::{DuplexStream, Received},
-    exchange::Exchange,
     message::grpc,
 };
 use tokio::time::Sleep;

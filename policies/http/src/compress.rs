@@ -15,10 +15,8 @@ use std::{mem, sync::Arc};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use policy::{
-    BuildContext, BuildResult, Error, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage, StartContext,
-    Violations,
-    exchange::{Exchange, Verdict},
-    hooks::{ResponseFacts, ResponseHook},
+    BuildContext, BuildResult, Error, Exchange, Policy, PolicyType, Refusal, ResponseBody, ResponseFacts,
+    ResponseHook, Shadow, Stage, StartContext, Verdict, Violations,
     message::{
         changed_body::{DIGEST_HEADERS, has_whole_body, map_tags},
         encoded::Form,

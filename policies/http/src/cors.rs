@@ -11,10 +11,8 @@ use std::{sync::Arc, time::Duration};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use model::Code;
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, ResponseBody, Stage,
-    Violations,
-    exchange::{Exchange, Verdict},
-    hooks::{ResponseFacts, ResponseHook},
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, ResponseBody,
+    ResponseFacts, ResponseHook, Stage, Verdict, Violations,
     message::{
         X_REQUEST_ID,
         grpc::{GRPC_MESSAGE, GRPC_STATUS},

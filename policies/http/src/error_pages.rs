@@ -11,9 +11,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage, Violations,
-    exchange::{Exchange, Verdict},
-    hooks::{ResponseFacts, ResponseHook},
+    BuildContext, BuildResult, Exchange, Policy, PolicyType, Refusal, ResponseBody, ResponseFacts,
+    ResponseHook, Shadow, Stage, Verdict, Violations,
     message::{changed_body::DIGEST_HEADERS, vary},
 };
 use schemars::JsonSchema;

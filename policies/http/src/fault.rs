@@ -19,9 +19,8 @@ use model::{
     route::{Match, ValueMatch},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Policy, PolicyType, Purpose, Refusal, ResponseBody, Stage,
-    StartContext, Violations,
-    exchange::{Exchange, Verdict},
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, Purpose, Refusal,
+    ResponseBody, Stage, StartContext, Verdict, Violations,
     message::{
         grpc::{GRPC_MESSAGE, GRPC_STATUS},
         matcher::{CompiledMatch, Head},

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use http_body::Body;
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage,
-    exchange::{Exchange, Verdict},
-    hooks::{ResponseFacts, ResponseHook},
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, ResponseBody,
+    ResponseFacts, ResponseHook, Shadow, Stage, Verdict,
     message::grpc::{
         self, GRPC_STATUS,
         compression::{self, GRPC_ACCEPT_ENCODING, GRPC_ENCODING},

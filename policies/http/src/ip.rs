@@ -5,8 +5,7 @@ use std::sync::Arc;
 use base::cidr::Cidr;
 use model::Code;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
-    exchange::{Exchange, Verdict},
+    BuildContext, BuildResult, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict, Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

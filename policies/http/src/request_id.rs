@@ -5,10 +5,8 @@ use std::{slice, sync::Arc};
 
 use http::{HeaderName, HeaderValue, Response};
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, ResponseBody, Shadow, Stage,
-    Violations,
-    exchange::{Exchange, Verdict},
-    hooks::{ResponseFacts, ResponseHook},
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, ResponseBody,
+    ResponseFacts, ResponseHook, Shadow, Stage, Verdict, Violations,
     message::{X_REQUEST_ID, changes, forwarded},
     notes::AcceptedIds,
 };

@@ -4,10 +4,7 @@
 use std::sync::Arc;
 
 use http::header;
-use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, Stage,
-    exchange::{Exchange, Verdict},
-};
+use policy::{BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Stage, Verdict};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

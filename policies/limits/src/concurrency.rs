@@ -9,9 +9,8 @@ use http::{HeaderValue, header};
 use limits::{Acquired, Bounds, ConcurrencyLimit};
 use model::{Code, Name};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage, Violations,
-    exchange::{Exchange, Verdict},
-    support::rate_limits::KeyName,
+    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage,
+    Verdict, Violations, support::rate_limits::KeyName,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -7,8 +7,7 @@ use expression::Program;
 use http::HeaderName;
 use model::Name;
 use policy::{
-    BodyUse, OneOrList, Violations,
-    exchange::Exchange,
+    BodyUse, Exchange, OneOrList, Violations,
     facts::{self, body_scope},
     message::reading::{Ambiguous, Reading},
 };

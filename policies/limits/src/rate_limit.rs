@@ -19,9 +19,8 @@ use http::HeaderValue;
 use limits::{Decision, Rule};
 use model::{Code, Name, usage::period_key};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Policy, PolicyType, Refusal, Stage,
-    exchange::{Exchange, Verdict},
-    hooks::ResponseHook,
+    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, ResponseHook,
+    Stage, Verdict,
     support::rate_limits::{KeyName, QuotaPeriod},
 };
 use smallvec::SmallVec;

@@ -2,7 +2,7 @@
 
 use limits::Scope;
 use model::Code;
-use policy::{Refusal, Violations, exchange::Exchange};
+use policy::{Exchange, Refusal, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -10,11 +10,8 @@ use std::{sync::Arc, time::Duration};
 use aws_lc_rs::hmac;
 use model::{Code, Kind, Name, policy::Reference};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Catalog, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
-    Violations,
-    credential_source::CredentialSource,
-    exchange::{Exchange, Verdict},
-    helper,
+    BodyUse, BuildContext, BuildResult, Catalog, Declaration, Exchange, Policy, PolicyType, Reason, Refusal,
+    Stage, Verdict, Violations, credential_source::CredentialSource, helper,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -10,9 +10,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Operations, Policy, PolicyType, Reason, Refusal, Stage, Upload,
-    Violations,
-    exchange::{Exchange, Verdict},
+    BuildContext, BuildResult, Content, Exchange, Operations, Policy, PolicyType, Reason, Refusal, Stage,
+    Upload, Verdict, Violations,
     helper::{self, Waiter},
     message::{
         accept, changed_body,

@@ -14,9 +14,8 @@ use expression::COST_ON_HELPER;
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, FieldNames, Policy, PolicyType,
-    Reason, Refusal, Stage, StartContext, Upload, Violations,
-    exchange::{Exchange, Verdict},
+    BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, Exchange, FieldNames, Policy,
+    PolicyType, Reason, Refusal, Stage, StartContext, Upload, Verdict, Violations,
     facts::{self, MessageFacts, RequestCopy},
     helper,
     message::changed_body::{self, ChangeVersion},

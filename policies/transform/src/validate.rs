@@ -10,9 +10,8 @@ use contract::{Budget as _, Contract, Operation, Options, VIOLATIONS_MAX};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Declaration, FieldNames, Policy, PolicyType, Reason, Refusal, Stage,
-    Violations, credential_source,
-    exchange::{Exchange, Verdict},
+    BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Policy, PolicyType, Reason,
+    Refusal, Stage, Verdict, Violations, credential_source,
     message::{
         decoding::{BodyEncoding, DecodeError},
         headers,

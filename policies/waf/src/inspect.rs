@@ -16,10 +16,7 @@ use model::{
     Code,
     api::{ReportedFinding, WafOutcome},
 };
-use policy::{
-    Content, Declaration, LogField, Policy, Reason, Refusal,
-    exchange::{Exchange, Verdict},
-};
+use policy::{Content, Declaration, Exchange, LogField, Policy, Reason, Refusal, Verdict};
 
 use self::{
     body::BodyNeed,

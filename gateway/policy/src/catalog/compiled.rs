@@ -10,11 +10,8 @@ use gateway_core::{
 use model::Name;
 
 use crate::{
-    BuildContext, Declaration, Policy, Shadow, Stage,
-    catalog::Registration,
-    exchange::{CONSUMER_HEADER, Counting, Exchange, Verdict},
-    notes::HadCredentials,
-    stats::PolicyStats,
+    BuildContext, CONSUMER_HEADER, Declaration, Exchange, Policy, Shadow, Stage, Verdict,
+    catalog::Registration, notes::HadCredentials, request::exchange::Counting, stats::PolicyStats,
 };
 
 /// A [`Policy`] with its name, its counters and its shadow mode.

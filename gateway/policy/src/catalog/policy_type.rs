@@ -41,7 +41,7 @@ pub trait PolicyType: 'static {
     /// Set if a route can have at most one policy of all types with the same text. It continues the message
     /// "has more than one policy", as in "of type cache".
     const ONE_PER_ROUTE: Option<&'static str> = None;
-    /// True if such policies need [`Exchange::received`](crate::exchange::Exchange::received).
+    /// True if such policies need [`Exchange::received`](crate::Exchange::received).
     const READS_RECEIVED_REQUEST: bool = false;
     /// The fields that such policies add to log lines. Their names consist of `a` to `z` and `_`.
     const LOG_FIELDS: &'static [LogField] = &[];

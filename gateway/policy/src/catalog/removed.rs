@@ -2,10 +2,7 @@
 
 use model::Code;
 
-use crate::{
-    Policy, Reason, Refusal,
-    exchange::{Exchange, Verdict},
-};
+use crate::{Exchange, Policy, Reason, Refusal, Verdict};
 
 /// Refuses all requests, because a route is never served without a policy that it names.
 #[derive(Debug)]

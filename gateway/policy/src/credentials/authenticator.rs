@@ -2,7 +2,7 @@
 
 use http::HeaderValue;
 
-use crate::exchange::Exchange;
+use crate::Exchange;
 
 /// A policy that checks a credential, and that `any-of` policies can reference.
 pub trait Authenticator {

@@ -4,8 +4,9 @@ use base::{cookie, percent};
 use gateway_core::message::headers;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
+use crate::Exchange;
+
 pub use crate::declaration::source::{CredentialSource, Subprotocol};
-use crate::exchange::Exchange;
 
 /// Removes the other spellings of these headers, and all trailers with these names.
 pub fn remove_header_lookalikes(exchange: &mut Exchange<'_>, names: &[HeaderName]) {

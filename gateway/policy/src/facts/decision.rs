@@ -8,7 +8,7 @@ use gateway_core::message::{
 use smallvec::SmallVec;
 
 use super::{Fact, MessageFacts, RequestView, fact};
-use crate::{BodyUse, exchange::Exchange};
+use crate::{BodyUse, Exchange};
 
 /// Up to this many readings each get the full cost limit. More readings share the same total.
 const FULL_COST_READINGS: u64 = 8;

@@ -10,7 +10,7 @@ use http::{
 };
 
 use super::{Fact, fact};
-use crate::{caller::Caller, exchange::Exchange};
+use crate::{Exchange, caller::Caller};
 
 /// The parts of a request that expressions can read.
 #[derive(Debug, Clone, Copy)]

@@ -12,7 +12,7 @@ use gateway_core::{
 use http::{HeaderMap, StatusCode, header};
 use model::Code;
 
-use crate::exchange::{Exchange, ParsedBody, Verdict};
+use crate::{Exchange, Verdict, request::exchange::ParsedBody};
 
 /// The maximum size of a body on a route without a limit.
 const BYTES_DEFAULT: usize = 1 << 20;
@@ -56,7 +56,7 @@ impl Exchange<'_> {
     /// a verdict, the policy must return that verdict, and is then called again.
     ///
     /// ```
-    /// use policy::{BodyUse, Refusal, exchange::{Exchange, Verdict}};
+    /// use policy::{BodyUse, Exchange, Refusal, Verdict};
     ///
     /// fn request(exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
     ///     if let Some(wait) = exchange.load_body(BodyUse::Raw)? {

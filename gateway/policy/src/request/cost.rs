@@ -5,7 +5,7 @@ use std::{cell::Cell, rc::Rc};
 /// A handle by which a policy reports the cost of a request, such as a number of tokens, for the
 /// access log and `gwctl traffic`. Clones share one value.
 ///
-/// A policy gets it from [`Hooks::claim_cost`](crate::hooks::Hooks::claim_cost). The gateway reads
+/// A policy gets it from [`Hooks::claim_cost`](crate::Hooks::claim_cost). The gateway reads
 /// the value when the exchange ends, after it has dropped the response hooks and the response body
 /// with its filters. So a policy can also set the cost in their `Drop`.
 ///

@@ -17,9 +17,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use model::Name;
 
 use crate::{
+    Hooks,
     caller::Caller,
     directory::{Directory, KnownKey},
-    hooks::Hooks,
     outbound::Outbound,
     remaining_chain::RemainingChain,
     stats::PolicyStats,
@@ -227,11 +227,7 @@ impl Verdict {
     /// use bytes::Bytes;
     /// use http::{HeaderName, HeaderValue, Request};
     /// use model::{Code, Name};
-    /// use policy::{
-    ///     Permit, Reason, Refusal,
-    ///     exchange::{Exchange, Verdict},
-    ///     outbound::Outcome,
-    /// };
+    /// use policy::{Exchange, Permit, Reason, Refusal, Verdict, outbound::Outcome};
     ///
     /// const PLAN: HeaderName = HeaderName::from_static("x-plan");
     /// const PLAN_BYTES_MAX: usize = 256;

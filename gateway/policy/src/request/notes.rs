@@ -1,4 +1,4 @@
-//! The values that built-in policies leave in [`Hooks::notes`](crate::hooks::Hooks::notes), for
+//! The values that built-in policies leave in [`Hooks::notes`](crate::Hooks::notes), for
 //! policies of other crates and for the proxy.
 
 use http::HeaderValue;

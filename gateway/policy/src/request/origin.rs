@@ -4,7 +4,7 @@ use gateway_core::message::forwarded;
 use http::{HeaderName, header};
 use model::route::Scheme;
 
-use crate::exchange::Exchange;
+use crate::Exchange;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 

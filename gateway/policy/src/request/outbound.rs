@@ -19,7 +19,7 @@ pub trait Outbound {
     /// that upstream.
     ///
     /// The URI is a path with an optional query, such as `/plans?id=7`. Without a `Host` header,
-    /// the target's address is sent as the host. [`Verdict::wait`](crate::exchange::Verdict::wait)
+    /// the target's address is sent as the host. [`Verdict::wait`](crate::Verdict::wait)
     /// has an example.
     ///
     /// In `route explain`, nothing is sent, and the outcome is [`Reason::NoTarget`]. So a type that

@@ -13,11 +13,8 @@ use http::{HeaderMap, HeaderValue, Method};
 use model::Name;
 
 use crate::{
-    directory::Directory,
-    exchange::{Counting, Exchange},
-    hooks::Hooks,
-    outbound::Outbound,
-    remaining_chain::EmptyChain,
+    Exchange, Hooks, directory::Directory, outbound::Outbound, remaining_chain::EmptyChain,
+    request::exchange::Counting,
 };
 
 /// The parts of an [`Exchange`] that belong to the node and its config.

@@ -6,7 +6,7 @@ use gateway_core::message::{changes::Dependence, matcher::Head, pattern::Address
 use http::{HeaderMap, HeaderName};
 use model::Name;
 
-use crate::{Declaration, caller::Caller, exchange::Exchange, hooks::ResponseHook};
+use crate::{Declaration, Exchange, ResponseHook, caller::Caller};
 
 /// How a policy or a chain changes messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -28,9 +28,8 @@ use model::{
     route::Scheme,
 };
 use policy::{
-    CompiledPolicy, Explain, Purpose, Stage,
+    CompiledPolicy, Exchange, Explain, Purpose, Stage, Verdict,
     caller::{Caller, CallerFact},
-    exchange::{Exchange, Verdict},
     host::{Compiler, Environment, GroupedPolicy, HookQueue, RoutedRequest},
     outbound::{Outbound, Outcome},
 };

@@ -10,9 +10,8 @@ use gateway_core::{
 use http::{Response, request::Parts};
 use model::{Code, Name};
 use policy::{
-    CompiledPolicy, Stage,
+    CompiledPolicy, Exchange, Resume, Stage, Verdict,
     caller::{Caller, HiddenCredentials},
-    exchange::{Exchange, Resume, Verdict},
     facts::RequestCopy,
     host::{GroupedPolicy, RoutedRequest},
     notes::AcceptedIds,

@@ -10,8 +10,7 @@ use http::{Method, Request, Version};
 use http_body_util::BodyExt;
 use model::Name;
 use policy::{
-    Declaration,
-    exchange::{Exchange, ReceivedRequest},
+    Declaration, Exchange, ReceivedRequest,
     remaining_chain::{BackgroundRequest, Effect, RemainingChain},
 };
 use traffic::Variant;

@@ -15,7 +15,7 @@ use gateway_core::{
 };
 use http::{HeaderValue, Response, header};
 use http_body::Body;
-use policy::hooks::ResponseFacts;
+use policy::ResponseFacts;
 
 use super::{Flow, Rejection, ResponseForm, client_body::ClientBody, outer_caches};
 

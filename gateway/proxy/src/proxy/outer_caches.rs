@@ -6,7 +6,7 @@ use gateway_core::message::{
     vary,
 };
 use http::{HeaderMap, HeaderName, Response, header};
-use policy::{Dependence, credential_source::CredentialSource, exchange::CONSUMER_HEADER};
+use policy::{CONSUMER_HEADER, Dependence, credential_source::CredentialSource};
 
 use crate::plan::{Matched, Plan};
 

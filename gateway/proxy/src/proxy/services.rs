@@ -29,10 +29,7 @@ use gateway_core::{
     },
 };
 use http::{HeaderValue, Response};
-use policy::{
-    hooks::{ResponseFacts, ResponseHook},
-    host::Environment,
-};
+use policy::{ResponseFacts, ResponseHook, host::Environment};
 use upstream::{self, client::metrics::ClientCounts, compiled::CompiledUpstream};
 
 use super::owned_streams::CallerId;

@@ -8,10 +8,8 @@ use gateway::{AccessLog, Destination, Gateway};
 use http::Response;
 use model::{Config, Kind};
 use policy::{
-    BodyError, BodyFilter, BuildContext, BuildResult, Catalog, CostReport, Policy, PolicyType, Refusal,
-    ResponseBody, Stage,
-    exchange::{Exchange, Verdict},
-    hooks::{ResponseFacts, ResponseHook},
+    BodyError, BodyFilter, BuildContext, BuildResult, Catalog, CostReport, Exchange, Policy, PolicyType,
+    Refusal, ResponseBody, ResponseFacts, ResponseHook, Stage, Verdict,
 };
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use http::HeaderName;
 use model::{Code, Kind, Name};
 use policy::{
-    BuildContext, BuildResult, Declaration, Policy, PolicyType, Reason, Refusal, Stage,
-    caller::Caller,
-    exchange::{Exchange, Verdict},
-    host::Compiler,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
+    caller::Caller, host::Compiler,
 };
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,6 @@
 //! Applies the rules to a request.
 
-use policy::{BodyUse, Reason, exchange::Exchange, message::reading::Ambiguous};
+use policy::{BodyUse, Exchange, Reason, message::reading::Ambiguous};
 
 use super::{Authorize, IfUndecidable, Mismatch, Rule};
 

@@ -2,7 +2,7 @@
 
 use expression::Failure;
 use model::credential;
-use policy::exchange::Exchange;
+use policy::Exchange;
 
 use super::{Authorize, IfUndecidable, Mismatch, Rule, TooManyMethods};
 use crate::sentence::{list, quoted};

@@ -1,9 +1,8 @@
 use expression::Value;
 use http::HeaderValue;
 use policy::{
-    Reason,
+    Exchange, Reason,
     caller::{AccessToken, Caller},
-    exchange::Exchange,
 };
 use serde_json::json;
 use testkit::run;

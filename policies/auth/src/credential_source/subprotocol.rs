@@ -6,9 +6,7 @@ use std::borrow::Cow;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header::SEC_WEBSOCKET_PROTOCOL};
 use policy::{
-    ResponseBody, Violations,
-    credential_source::Subprotocol,
-    hooks::{Hooks, ResponseFacts, ResponseHook},
+    Hooks, ResponseBody, ResponseFacts, ResponseHook, Violations, credential_source::Subprotocol,
     message::is_success_without_tunnel,
 };
 

@@ -7,8 +7,7 @@ use http::{
 };
 use model::Code;
 use policy::{
-    Reason, Refusal,
-    exchange::Exchange,
+    Exchange, Reason, Refusal,
     message::{
         X_REQUEST_ID,
         forwarded::{self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},

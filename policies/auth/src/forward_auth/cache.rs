@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use aws_lc_rs::digest::{Context, SHA256};
 use http::HeaderName;
 use moka::sync::Cache;
-use policy::exchange::Exchange;
+use policy::Exchange;
 
 use super::Approval;
 

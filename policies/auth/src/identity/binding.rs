@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
-use policy::exchange::Exchange;
+use policy::Exchange;
 
 /// The proof of possession that a token requires (RFC 7800).
 #[derive(Debug, PartialEq, Eq)]

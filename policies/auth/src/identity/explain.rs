@@ -1,7 +1,7 @@
 //! Explains why an authenticated caller is refused, or is in no group.
 
 use expression::{COST_ON_WORKER, Value};
-use policy::{Reason, exchange::Exchange};
+use policy::{Exchange, Reason};
 
 use super::{
     ClaimedIdentity, Identity,

@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
-use policy::{Reason, exchange::Exchange};
+use policy::{Exchange, Reason};
 
 use super::{Jwt, Keys, has_valid_key};
 use crate::{

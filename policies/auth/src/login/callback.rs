@@ -4,11 +4,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use base::{clock, percent};
 use http::Method;
-use policy::{
-    Refusal,
-    exchange::{Exchange, Verdict},
-    message::matcher::parameter,
-};
+use policy::{Exchange, Refusal, Verdict, message::matcher::parameter};
 
 use super::{
     Login, page, random_id, redirect, seal::LoginSecrets, session::Session, site::Site, start::State,

@@ -9,11 +9,7 @@ use model::{
     Code, Revocation,
     revocation::{CLAIM_BYTES_MAX, CLOCK_DIFFERENCE_S, RevokedTokens},
 };
-use policy::{
-    Content, Reason, Refusal, ResponseBody,
-    exchange::{Exchange, Verdict},
-    message::matcher::parameter,
-};
+use policy::{Content, Exchange, Reason, Refusal, ResponseBody, Verdict, message::matcher::parameter};
 
 use super::{Login, page, redirect, respond, site::Site};
 use crate::{

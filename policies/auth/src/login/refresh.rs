@@ -10,10 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use http::Response;
-use policy::{
-    Refusal,
-    exchange::{Exchange, Verdict},
-};
+use policy::{Exchange, Refusal, Verdict};
 
 use super::{Login, OpenSession, SessionProblem, page, session::Grant, tokens::GrantProblem};
 use crate::{

@@ -3,10 +3,7 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue};
-use policy::{
-    Refusal,
-    exchange::{Exchange, Verdict},
-};
+use policy::{Exchange, Refusal, Verdict};
 use serde::{Deserialize, Serialize};
 
 use super::{cookies::SplitCookie, page, redirect, respond};

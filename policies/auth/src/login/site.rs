@@ -3,7 +3,7 @@
 use http::{HeaderName, Method, header};
 use model::route::Scheme;
 use policy::{
-    exchange::Exchange,
+    Exchange,
     message::{forwarded, host, oauth::is_loopback},
 };
 

@@ -6,10 +6,7 @@ use aws_lc_rs::digest;
 use base::percent;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::HeaderValue;
-use policy::{
-    Refusal,
-    exchange::{Exchange, Verdict},
-};
+use policy::{Exchange, Refusal, Verdict};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{

@@ -4,7 +4,7 @@ use base::percent;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, header};
 use model::Name;
-use policy::{exchange::Exchange, message::matcher::parameter};
+use policy::{Exchange, message::matcher::parameter};
 
 use super::TokenError;
 use crate::identity::Allow;

@@ -9,9 +9,7 @@ use cache::{
 };
 use http::{Method, Response, header};
 use policy::{
-    ResponseBody,
-    exchange::{Exchange, Verdict},
-    hooks::{ResponseFacts, ResponseHook},
+    Exchange, ResponseBody, ResponseFacts, ResponseHook, Verdict,
     message::{grpc::Call, header_map::AppendLine},
 };
 use smallvec::SmallVec;

@@ -17,8 +17,7 @@ use http_body::Body;
 use model::Name;
 use panics::Operation;
 use policy::{
-    Dependence, ResponseBody,
-    hooks::{ResponseFacts, ResponseHook},
+    Dependence, ResponseBody, ResponseFacts, ResponseHook,
     message::{
         Unframed,
         changed_body::{AddedPrivate, NotShared},

@@ -13,13 +13,8 @@ use http::{HeaderMap, Method, Response, header};
 use http_body::Body;
 use panics::Operation;
 use policy::{
-    Refusal, ResponseBody,
-    caller::Caller,
-    exchange::{Exchange, Verdict},
-    hooks::ResponseHook,
-    message::header_map::AppendLine,
-    remaining_chain::BackgroundRequest,
-    support::task,
+    Exchange, Refusal, ResponseBody, ResponseHook, Verdict, caller::Caller, message::header_map::AppendLine,
+    remaining_chain::BackgroundRequest, support::task,
 };
 
 use super::{Cache, hook::StoreResponse, repeat::Repeat, request::Request};

@@ -8,11 +8,7 @@ use std::{cell::Cell, fmt, mem, pin::Pin, rc::Rc};
 
 use cache::update;
 use http::Response;
-use policy::{
-    ResponseBody,
-    exchange::Exchange,
-    hooks::{ResponseFacts, ResponseHook},
-};
+use policy::{Exchange, ResponseBody, ResponseFacts, ResponseHook};
 
 use super::Cache;
 

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use cache::{Unstorable, condition, variant};
 use http::{HeaderValue, header};
 use policy::{
-    Dependence,
-    exchange::Exchange,
+    Dependence, Exchange,
     message::{headers, reading},
     notes::{HadCredentials, MayBeCompressed},
     remaining_chain::Effect,

@@ -8,7 +8,7 @@ use std::{
 use base::clock;
 use cache::{Usable, status::CacheStatus, variant};
 use http::HeaderMap;
-use policy::exchange::{Exchange, Verdict};
+use policy::{Exchange, Verdict};
 use tokio::sync::watch;
 
 use super::{Cache, request::Request};

@@ -10,11 +10,7 @@ use http::Response;
 use http_body::{Body, Frame};
 use model::Name;
 use policy::{
-    BodyError, ResponseBody,
-    exchange::{Exchange, Verdict},
-    helper,
-    hooks::{ResponseFacts, ResponseHook},
-    message::BodyStream,
+    BodyError, Exchange, ResponseBody, ResponseFacts, ResponseHook, Verdict, helper, message::BodyStream,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

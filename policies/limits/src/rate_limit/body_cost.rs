@@ -5,8 +5,7 @@ use std::sync::{Arc, LazyLock, Once};
 use expression::{COST_ON_WORKER, Facts, Failure, Name, Program, Scope, Value};
 use model::Code;
 use policy::{
-    OneOrList, Reason, Refusal, Violations,
-    exchange::Exchange,
+    Exchange, OneOrList, Reason, Refusal, Violations,
     facts::{self, FactSet, MessageFacts, RequestCopy},
 };
 use schemars::JsonSchema;

@@ -6,12 +6,8 @@ use base::{clock, media_type};
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use policy::{
-    BodyEnd, BodyError, BodyFilter, CostReport, Delivery, ResponseBody,
-    exchange::Exchange,
-    facts::RequestCopy,
-    hooks::{ResponseFacts, ResponseHook},
-    message::changed_body::ContentKind,
-    support::rate_limits::Reservation,
+    BodyEnd, BodyError, BodyFilter, CostReport, Delivery, Exchange, ResponseBody, ResponseFacts,
+    ResponseHook, facts::RequestCopy, message::changed_body::ContentKind, support::rate_limits::Reservation,
 };
 
 use super::body_cost::BodyCost;

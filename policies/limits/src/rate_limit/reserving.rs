@@ -6,8 +6,7 @@ use futures::future::join_all;
 use http::{HeaderValue, header::RETRY_AFTER};
 use limits::Decision;
 use policy::{
-    Declaration, Policy, Refusal,
-    exchange::{Exchange, Verdict},
+    Declaration, Exchange, Policy, Refusal, Verdict,
     support::rate_limits::{Reserved, Reserving},
 };
 

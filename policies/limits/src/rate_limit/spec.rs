@@ -8,8 +8,7 @@ use jiff::tz::TimeZone;
 use limits::{Rule, Scope};
 use model::Name;
 use policy::{
-    BodyUse, BuildContext, Refusal, Violations,
-    exchange::Exchange,
+    BodyUse, BuildContext, Exchange, Refusal, Violations,
     facts::{self, body_scope},
     message::reading,
     parse_part,

@@ -4,9 +4,8 @@ use gateway::Plan;
 use http::{HeaderMap, Response};
 use model::{Kind, Violation};
 use policy::{
-    CompiledPolicy, ResponseBody,
+    CompiledPolicy, ResponseBody, ResponseFacts,
     caller::Caller,
-    hooks::ResponseFacts,
     host::{GroupedPolicy, HookQueue},
     support::rate_limits::RateLimits,
 };

@@ -7,8 +7,7 @@ use expression::Spelling;
 use http::Method;
 use model::{Code, Name};
 use policy::{
-    Declaration, FieldNames, Operations, Reason, Refusal,
-    exchange::Exchange,
+    Declaration, Exchange, FieldNames, Operations, Reason, Refusal,
     message::{Address, matcher::Head},
 };
 use transcode::Schema;

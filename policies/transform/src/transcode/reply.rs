@@ -16,8 +16,8 @@ use http_body::{Body, Frame};
 use model::{Code, Name};
 use percent_encoding::percent_decode;
 use policy::{
-    BodyError, DIAGNOSTIC, ErrorResponse, Form, Memory, Missing, Reason, ResponseBody, helper,
-    hooks::{ResponseFacts, ResponseHook},
+    BodyError, DIAGNOSTIC, ErrorResponse, Form, Memory, Missing, Reason, ResponseBody, ResponseFacts,
+    ResponseHook, helper,
     message::{
         BodyStream,
         grpc::{GRPC_MESSAGE, GRPC_STATUS, compression},

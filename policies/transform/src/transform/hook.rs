@@ -7,10 +7,9 @@ use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Code, Name};
 use policy::{
-    DIAGNOSTIC, Dependence, ErrorResponse, Missing, Reason, ResponseBody,
+    DIAGNOSTIC, Dependence, ErrorResponse, Missing, Reason, ResponseBody, ResponseFacts, ResponseHook,
     facts::{MessageFacts, RequestCopy},
     helper,
-    hooks::{ResponseFacts, ResponseHook},
     message::{
         changed_body::{self, ChangeVersion},
         vary,

@@ -4,7 +4,7 @@ use expression::Problem;
 use formats::SoapVersion;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use model::Code;
-use policy::{ErrorResponse, Form, Reason, exchange::Exchange};
+use policy::{ErrorResponse, Exchange, Form, Reason};
 
 /// The header with the action in SOAP 1.1.
 const SOAP_ACTION: HeaderName = HeaderName::from_static("soapaction");

@@ -5,8 +5,7 @@ use std::pin::Pin;
 use contract::{Operation, Violation};
 use http::{HeaderMap, Method, Response, StatusCode};
 use policy::{
-    DIAGNOSTIC, ErrorResponse, Missing, ResponseBody,
-    hooks::{ResponseFacts, ResponseHook},
+    DIAGNOSTIC, ErrorResponse, Missing, ResponseBody, ResponseFacts, ResponseHook,
     message::{changed_body, decoding::BodyEncoding},
 };
 

@@ -8,7 +8,7 @@ use ::waf::Unclear;
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use model::api::{ReportedFinding, WafOutcome};
-use policy::{BodyError, BodyFilter, exchange::Exchange};
+use policy::{BodyError, BodyFilter, Exchange};
 
 use super::inspection::to_reported;
 use crate::{

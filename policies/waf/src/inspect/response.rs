@@ -13,9 +13,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Code, Name, api::WafOutcome};
 use policy::{
-    ErrorResponse, Memory, Missing, Reason, ResponseBody,
-    exchange::Exchange,
-    hooks::{ResponseFacts, ResponseHook},
+    ErrorResponse, Exchange, Memory, Missing, Reason, ResponseBody, ResponseFacts, ResponseHook,
     message::{changed_body, decoding::BodyEncoding},
 };
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use gateway_core::support::violations::Violations;
 use http::{HeaderMap, HeaderName};
 use model::{Name, route::Canary};
-use policy::exchange::Exchange;
+use policy::Exchange;
 use siphasher::sip::SipHasher13;
 use traffic::Variant;
 use upstream::compiled::affinity::Key;

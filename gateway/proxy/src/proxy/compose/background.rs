@@ -11,8 +11,7 @@ use gateway_core::{
 use http::{HeaderMap, HeaderName, Request};
 use model::Name;
 use policy::{
-    Declaration,
-    exchange::Exchange,
+    Declaration, Exchange,
     remaining_chain::{BackgroundRequest, Effect, RemainingChain},
 };
 

@@ -2,7 +2,7 @@
 
 use gateway_core::message::vary;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use policy::exchange::CONSUMER_HEADER;
+use policy::CONSUMER_HEADER;
 
 /// The strictest directives of all parts of a response (RFC 9111, section 5.2.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

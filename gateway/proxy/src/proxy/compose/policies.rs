@@ -16,9 +16,8 @@ use gateway_core::{
 use http::{Request, Response, header};
 use model::Name;
 use policy::{
+    Exchange, ResponseFacts,
     caller::Caller,
-    exchange::Exchange,
-    hooks::ResponseFacts,
     host::{HookQueue, RoutedRequest},
 };
 use upstream::{compiled::CompiledUpstream, retry::ClientMethod};

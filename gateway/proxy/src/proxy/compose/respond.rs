@@ -6,7 +6,7 @@ use bytes::Bytes;
 use expression::Value;
 use gateway_core::message::{changed_body::AddedPrivate, header_map::AppendLine, headers};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
-use policy::exchange::CONSUMER_HEADER;
+use policy::CONSUMER_HEADER;
 
 use super::{
     call::write_headers,

@@ -13,8 +13,7 @@ use http::{HeaderValue, Response};
 use http_body::{Body, Frame};
 use model::Code;
 use policy::{
-    BodyError, CompiledPolicy, ResponseBody, Upload,
-    hooks::ResponseFacts,
+    BodyError, CompiledPolicy, ResponseBody, ResponseFacts, Upload,
     host::HookQueue,
     message::{BodyStream, FramePoll},
     support::rate_limits::RateLimits,
