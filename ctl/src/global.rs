@@ -81,7 +81,7 @@ impl Global {
             return None;
         }
         let contexts = Contexts::load(&context::path().ok()?).ok()?;
-        contexts.select(self.context.as_deref()).ok().map(|(name, _)| name.to_owned())
+        context::select(&contexts, self.context.as_deref()).ok().map(|(name, _)| name.to_owned())
     }
 
     fn selects_a_cluster(&self) -> bool {
@@ -125,7 +125,7 @@ impl Global {
         let is_whole = self.context.is_none() && !self.address.is_empty() && has_token && self.ca.is_some();
         self.override_context(match is_whole {
             true => Context::default(),
-            false => Contexts::load(&context::path()?)?.select(self.context.as_deref())?.1.clone(),
+            false => context::select(&Contexts::load(&context::path()?)?, self.context.as_deref())?.1.clone(),
         })
     }
 

@@ -1,166 +1,43 @@
-//! Contexts: the addresses and credentials of clusters. They are stored in a file that only its
-//! owner can read.
+//! Selects contexts: the addresses and credentials of clusters.
 
-mod line;
+pub(crate) mod line;
 
-use std::{
-    collections::BTreeMap,
-    fmt::Write as _,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-};
-
-use base::file::write_atomically;
-use serde::{Deserialize, Serialize};
+use base::contexts::Error;
+pub(crate) use base::contexts::{Context, Contexts, path};
 
 use super::local;
 use crate::failure::Failure;
 
-/// The contents of the contexts file.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Contexts {
-    /// Name of the context that is used by default.
-    #[serde(default)]
-    pub(crate) current: Option<String>,
-    /// All contexts by name.
-    #[serde(default)]
-    pub(crate) contexts: BTreeMap<String, Context>,
-    /// The content of the file when it was loaded. Other commands may change the file in the
-    /// meantime, so saving writes only the differences.
-    #[serde(skip)]
-    loaded: Option<Box<Contexts>>,
-}
-
-/// The addresses and credentials of a cluster.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Context {
-    /// `host:port` of admin APIs, in the order in which they are tried.
-    pub(crate) addresses: Vec<String>,
-    /// An admin token.
-    pub(crate) token: String,
-    /// The cluster's CA certificate in PEM format.
-    pub(crate) ca: String,
-}
-
-impl std::fmt::Debug for Context {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Context").field("addresses", &self.addresses).finish_non_exhaustive()
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let text = error.to_string();
+        match error {
+            Error::NoPath => Self::usage(text).hint("set PHALANX_CONTEXT"),
+            Error::NotPrivate(path) => Self::refused(text).hint(format!("chmod 600 {}", path.display())),
+            Error::File(..) => Self::refused(text),
+        }
     }
 }
 
-/// Returns the path of the file: `$PHALANX_CONTEXT`, or `phalanx/contexts.toml` in the user's
-/// configuration directory.
-pub(crate) fn path() -> Result<PathBuf, Failure> {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    set("PHALANX_CONTEXT")
-        .or_else(|| set("XDG_CONFIG_HOME").map(|dir| dir.join("phalanx/contexts.toml")))
-        .or_else(|| set("HOME").map(|dir| dir.join(".config/phalanx/contexts.toml")))
-        .ok_or_else(|| {
-            Failure::usage("neither PHALANX_CONTEXT nor XDG_CONFIG_HOME nor HOME is set")
-                .hint("set PHALANX_CONTEXT")
-        })
-}
-
-impl Contexts {
-    /// Loads the file. If it does not exist, there are no contexts.
-    pub(crate) fn load(path: &Path) -> Result<Self, Failure> {
-        let bad = |what: String| Failure::refused(format!("{}: {what}", path.display()));
-        let text = match std::fs::read_to_string(path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
-            Err(error) => return Err(bad(error.to_string())),
+/// Returns the context with this name, or the current context.
+pub(crate) fn select<'c>(
+    contexts: &'c Contexts,
+    name: Option<&str>,
+) -> Result<(&'c str, &'c Context), Failure> {
+    let name = name.or(contexts.current.as_deref()).ok_or_else(|| {
+        let first = match local::is_socket_denied() {
+            true => "run gwctl with `sudo` to use the node on this machine",
+            false => "`gwctl cluster init` creates one",
         };
-        let mode = std::fs::metadata(path).map_err(|error| bad(error.to_string()))?.permissions().mode();
-        if mode & 0o077 != 0 {
-            return Err(bad("other users can read this file, which contains tokens".into())
-                .hint(format!("chmod 600 {}", path.display())));
-        }
-        // Do not show the whole message of the parser: it quotes the line, which may contain the
-        // token.
-        let mut contexts: Self = toml::from_str(&text).map_err(|error| bad(error.message().to_owned()))?;
-        contexts.loaded = Some(Box::new(contexts.clone()));
-        Ok(contexts)
-    }
-
-    /// Applies all changes made since loading to `newest`.
-    fn merge_into(&self, newest: &mut Self) {
-        let nothing = Self::default();
-        let loaded = self.loaded.as_deref().unwrap_or(&nothing);
-        if self.current != loaded.current {
-            newest.current.clone_from(&self.current);
-        }
-        newest
-            .contexts
-            .retain(|name, _| self.contexts.contains_key(name) || !loaded.contexts.contains_key(name));
-        for (name, context) in &self.contexts {
-            if loaded.contexts.get(name) != Some(context) {
-                newest.contexts.insert(name.clone(), context.clone());
-            }
-        }
-    }
-
-    /// Replaces the file atomically. Only its owner can read it.
-    pub(crate) fn save(&self, path: &Path) -> Result<(), Failure> {
-        // If the path is a symbolic link, replace its target.
-        let path = &std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let lock = || -> std::io::Result<std::fs::File> {
-            std::fs::create_dir_all(dir)?;
-            let lock = std::fs::File::create(path.with_extension("lock"))?;
-            lock.lock()?;
-            Ok(lock)
-        };
-        let _lock = lock().map_err(|error| Failure::refused(format!("{}: {error}", path.display())))?;
-        let mut newest = Self::load(path)?;
-        self.merge_into(&mut newest);
-        write_atomically(path, newest.text().as_bytes())
-            .map_err(|error| Failure::refused(format!("{}: {error}", path.display())))
-    }
-
-    /// Returns the context with this name, or the current context.
-    pub(crate) fn select(&self, name: Option<&str>) -> Result<(&str, &Context), Failure> {
-        let name = name.or(self.current.as_deref()).ok_or_else(|| {
-            let first = match local::is_socket_denied() {
-                true => "run gwctl with `sudo` to use the node on this machine",
-                false => "`gwctl cluster init` creates one",
-            };
-            Failure::usage("no context is selected").hint(format!(
-                "{first}; `gwctl context use NAME` selects a context; or set PHALANX_ADDRESS, PHALANX_TOKEN \
-                 and PHALANX_CA"
-            ))
-        })?;
-        let found = self.contexts.get_key_value(name);
-        found.map(|(name, context)| (name.as_str(), context)).ok_or_else(|| {
-            Failure::not_found(format!("there is no context {name:?}"))
-                .hint("`gwctl context list` shows them")
-        })
-    }
-
-    fn text(&self) -> String {
-        let mut text = String::new();
-        if let Some(current) = &self.current {
-            let _ = writeln!(text, "current = {}", quote(current));
-        }
-        for (name, context) in &self.contexts {
-            let addresses: Vec<String> = context.addresses.iter().map(|address| quote(address)).collect();
-            let _ = write!(
-                text,
-                "\n[contexts.{}]\naddresses = [{}]\ntoken = {}\nca = {}\n",
-                quote(name),
-                addresses.join(", "),
-                quote(&context.token),
-                quote(&context.ca),
-            );
-        }
-        text
-    }
-}
-
-/// Formats a TOML string. TOML accepts all JSON escapes, but also requires escaping DEL.
-fn quote(text: &str) -> String {
-    serde_json::Value::from(text).to_string().replace('\x7f', "\\u007F")
+        Failure::usage("no context is selected").hint(format!(
+            "{first}; `gwctl context use NAME` selects a context; or set PHALANX_ADDRESS, PHALANX_TOKEN \
+             and PHALANX_CA"
+        ))
+    })?;
+    let found = contexts.contexts.get_key_value(name);
+    found.map(|(name, context)| (name.as_str(), context)).ok_or_else(|| {
+        Failure::not_found(format!("there is no context {name:?}")).hint("`gwctl context list` shows them")
+    })
 }
 
 #[cfg(test)]
@@ -168,49 +45,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contexts_are_saved_in_a_private_file() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("deep/contexts.toml");
-        assert_eq!(Contexts::load(&path).unwrap(), Contexts::default());
-        let context = Context {
-            addresses: vec!["127.0.0.1:9081".into(), "[::1]:9082".into()],
-            token: "gwa1.a\"\\\u{7f}".into(),
-            ca: "-----BEGIN CERTIFICATE-----\nA\n-----END CERTIFICATE-----\n".into(),
-        };
-        let contexts = Contexts {
-            current: Some("a.b c".into()),
-            contexts: [("a.b c".to_owned(), context)].into(),
-            loaded: None,
-        };
-        contexts.save(&path).unwrap();
-        contexts.save(&path).unwrap();
-        let loaded = Contexts::load(&path).unwrap();
-        assert_eq!((&loaded.current, &loaded.contexts), (&contexts.current, &contexts.contexts));
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(contexts.select(None).unwrap().0, "a.b c");
-        assert_eq!(contexts.select(Some("x")).unwrap_err().exit, crate::failure::NOT_FOUND);
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(Contexts::load(&path).is_err());
-    }
-
-    #[test]
-    fn concurrent_commands_keep_all_contexts_and_symbolic_links() {
-        let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("dotfiles.toml"), dir.path().join("contexts.toml"));
-        std::fs::write(&file, "").unwrap();
-        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
-        std::os::unix::fs::symlink(&file, &link).unwrap();
-        let mut first = Contexts::load(&link).unwrap();
-        first.contexts.insert("old".to_owned(), Context::default());
-        first.save(&link).unwrap();
-
-        let mut commands = [(); 2].map(|()| Contexts::load(&link).unwrap());
-        commands[0].contexts.remove("old");
-        commands[0].contexts.insert("one".to_owned(), Context::default());
-        commands[1].contexts.insert("two".to_owned(), Context::default());
-        commands.iter().for_each(|contexts| contexts.save(&link).unwrap());
-        let names: Vec<String> = Contexts::load(&file).unwrap().contexts.into_keys().collect();
-        assert_eq!(names, ["one", "two"]);
-        assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
+    fn the_current_context_is_selected_unless_another_is_named() {
+        let mut contexts = Contexts::default();
+        contexts.contexts.insert("a.b c".to_owned(), Context::default());
+        contexts.current = Some("a.b c".to_owned());
+        assert_eq!(select(&contexts, None).unwrap().0, "a.b c");
+        assert_eq!(select(&contexts, Some("x")).unwrap_err().exit, crate::failure::NOT_FOUND);
     }
 }

@@ -27,7 +27,7 @@ async fn try_update_contexts(client: &Client, status: &ClusterStatus) -> Result<
     for context in contexts.contexts.values_mut().filter(|context| is_same_ca(&context.ca, &ca)) {
         context.addresses = client.addresses.updated(&context.addresses, status);
     }
-    if contexts == before { Ok(()) } else { contexts.save(&path) }
+    if contexts == before { Ok(()) } else { Ok(contexts.save(&path)?) }
 }
 
 /// Returns the CA that selects the contexts to update. Over the network, this is the CA that the

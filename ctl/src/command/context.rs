@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{
     client::{
         self,
-        context::{Context, Contexts, path},
+        context::{Contexts, line, path, select},
     },
     command::{read, secret},
     failure::Failure,
@@ -76,7 +76,7 @@ impl Command {
                     return Err(Failure::conflict(format!("the context {name:?} already exists"))
                         .hint(format!("choose another name, or run `gwctl context delete {name}` first")));
                 }
-                let context = global.describe(|| Context::from_line(&read_pasted_line()?))?.check()?;
+                let context = line::check(global.describe(|| line::decode(&read_pasted_line()?))?)?;
                 contexts.contexts.insert(name.clone(), context);
                 let current = contexts.current.get_or_insert_with(|| name.clone()).clone();
                 contexts.save(&path)?;
@@ -98,12 +98,12 @@ impl Command {
                 })
             }
             Self::Use { name } => {
-                contexts.select(Some(&name))?;
+                select(&contexts, Some(&name))?;
                 contexts.current = Some(name);
-                contexts.save(&path)
+                Ok(contexts.save(&path)?)
             }
             Self::Show { name } => {
-                let (name, context) = contexts.select(name.as_deref())?;
+                let (name, context) = select(&contexts, name.as_deref())?;
                 let shown = json!({ "name": name, "addresses": context.addresses, "ca": context.ca });
                 output::print(global.output, &shown, |_| {
                     format!(
@@ -114,7 +114,7 @@ impl Command {
                 })
             }
             Self::Trust { file, name } => {
-                let name = contexts.select(name.as_deref())?.0.to_owned();
+                let name = select(&contexts, name.as_deref())?.0.to_owned();
                 let ca = read(&file)?;
                 client::roots(&ca)?;
                 if let Some(context) = contexts.contexts.get_mut(&name) {
@@ -124,12 +124,12 @@ impl Command {
                 output::write(&format!("Context {} now trusts this CA.\n", sanitize(&name)))
             }
             Self::Delete { name } => {
-                contexts.select(Some(&name))?;
+                select(&contexts, Some(&name))?;
                 contexts.contexts.remove(&name);
                 if contexts.current.as_ref() == Some(&name) {
                     contexts.current = None;
                 }
-                contexts.save(&path)
+                Ok(contexts.save(&path)?)
             }
         }
     }

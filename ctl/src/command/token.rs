@@ -9,7 +9,11 @@ use model::{
 use serde::Serialize;
 
 use crate::{
-    client::{self, context::Context, members},
+    client::{
+        self,
+        context::{Context, line},
+        members,
+    },
     command::{cluster::status, object::parse_name},
     failure::Failure,
     global::Global,
@@ -107,7 +111,7 @@ impl Command {
                 let ca = members::ca(&client).await?;
                 let request = AdminTokenRequest { role, label, ttl };
                 let NewAdminToken { id, token } = client.call_with(&CreateAdminToken {}, &request).await?;
-                let line = Context { addresses: addresses.clone(), token: token.clone(), ca }.to_line()?;
+                let line = line::encode(&Context { addresses: addresses.clone(), token: token.clone(), ca })?;
                 let made = TokenWithContext { id, token, context: line };
                 output::print(global.output, &made, |made| text(made, &addresses))
             }

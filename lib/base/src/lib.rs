@@ -9,6 +9,7 @@ pub mod budget;
 pub mod cidr;
 pub mod clock;
 pub mod connection_limiter;
+pub mod contexts;
 pub mod cookie;
 pub mod file;
 pub mod hex;

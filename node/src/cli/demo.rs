@@ -15,7 +15,10 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use base::file::{create_private, write_atomically};
+use base::{
+    contexts,
+    file::{create_private, write_atomically},
+};
 use model::{
     Name,
     api::{
@@ -27,7 +30,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tempfile::TempDir;
 
-use self::context::{Context as GwctlContext, Installed};
+use self::context::Installed;
 use crate::{
     cli::{local, origin, terminal},
     os::data_dir,
@@ -174,7 +177,7 @@ async fn request_until_success<O: Operation<Response: DeserializeOwned>>(
 #[derive(Serialize, Deserialize)]
 struct Stored {
     #[serde(flatten)]
-    context: GwctlContext,
+    context: contexts::Context,
     /// The API key that was issued; `None` until the first start is finished.
     #[serde(default)]
     key: Option<String>,
@@ -198,7 +201,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
             request_until_success(first, &InitCluster {}, &InitRequest { advertise: None }, &defaults)
                 .await?;
         let addresses = (1..=NODES).map(|number| localhost(ADMIN + number).to_string()).collect();
-        let context = GwctlContext { addresses, token: formed.admin_token, ca: formed.ca_certificate };
+        let context = contexts::Context { addresses, token: formed.admin_token, ca: formed.ca_certificate };
         Stored { context, key: None }.write(&file)?;
         let request = JoinRequest { address: formed.join_address, token: formed.join_token, advertise: None };
         for node in others {

@@ -97,8 +97,7 @@ impl Init {
         contexts.contexts.insert(name.clone(), context);
         contexts.current = Some(name.clone());
         // A container may have no home directory. There, gwctl uses the socket.
-        let name =
-            contexts.save(&path).map_or_else(|failure| format!("not saved: {}", failure.text), |()| name);
+        let name = contexts.save(&path).map_or_else(|error| format!("not saved: {error}"), |()| name);
         let (data, names) = (self.local.data(), client.node_names().await);
         output::print(global.output, &formed, |formed| {
             format!(

@@ -38,7 +38,7 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     // Print the result even if the file could not be written, because the new certificate is stored
     // nowhere else.
     output::print(global.output, &rotated, |rotated| text(rotated, &updated, &names))?;
-    saved
+    Ok(saved?)
 }
 
 fn text(rotated: &RotateSecretsResult, contexts: &[String], names: &NodeNames) -> String {
