@@ -9,10 +9,12 @@ use crate::{Name, defaults::is_default, redacted::Secret, upstream::TlsVersion};
 /// stored, but never shown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Certificate {
-    /// The certificate chain in PEM format: first the certificate of the hosts, then each issuer.
+    /// The certificate chain in PEM format: first the certificate of the hosts, then each issuer,
+    /// at most 10. By default, required without `acme`.
     #[schemars(extend("x-text" = "plain"))]
     pub chain: String,
-    /// The private key in PEM format (PKCS#8, SEC1 or PKCS#1).
+    /// The private key in PEM format (PKCS#8, SEC1 or PKCS#1), not encrypted: RSA, ECDSA (P-256,
+    /// P-384, P-521) or Ed25519. It is never shown again. By default, required without `acme`.
     pub key: Secret<String>,
     /// The hosts for which the certificate is used, compared with the host that the client requests
     /// (SNI, RFC 6066, section 3). By default, the names in the certificate. `*.example` stands for
@@ -24,16 +26,17 @@ pub struct Certificate {
     /// certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub default: bool,
-    /// The oldest allowed TLS version. The default is 1.2.
+    /// The oldest allowed TLS version. The default is `1.2`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub min_version: TlsVersion,
-    /// Settings for client certificates. Without them, clients are not asked for a certificate.
+    /// Asks clients for a certificate (mTLS). The default is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientAuth>,
     /// The authority that issues and renews the certificate for these hosts, over ACME (RFC 8555).
+    /// The default is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme: Option<Acme>,
-    /// The account at this authority. The cluster creates it.
+    /// The account at the ACME authority. The cluster creates it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acme_account: Option<Secret<String>>,
 }
@@ -51,11 +54,11 @@ impl Certificate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Acme {
-    /// The address of its directory. The default is Let's Encrypt.
+    /// The address of the authority's directory. The default is Let's Encrypt.
     #[serde(default = "lets_encrypt")]
     #[schemars(extend("x-text" = "plain"))]
     pub directory: String,
-    /// The email address to which it sends warnings.
+    /// The email address to which the authority sends warnings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "plain"))]
     pub contact: Option<String>,
@@ -84,7 +87,7 @@ pub struct AcmeDns {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "plain"))]
     pub key: Option<String>,
-    /// The algorithm of the TSIG key. The default is `hmac-sha256`.
+    /// The algorithm of the TSIG key: `hmac-sha256` or `hmac-sha512`. The default is `hmac-sha256`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub algorithm: Option<TsigAlgorithm>,
     /// The URL of a webhook. It gets `POST URL/present`, and later `POST URL/cleanup`.
@@ -127,10 +130,11 @@ fn lets_encrypt() -> String {
 /// Settings for client certificates (mutual TLS).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClientAuth {
-    /// The certificate authorities that may sign client certificates, in PEM format.
+    /// The certificate authorities that may sign client certificates, in PEM format. At most 100.
     #[schemars(extend("x-text" = "plain"))]
     pub ca: String,
-    /// Whether clients must present a certificate.
+    /// Whether clients must present a certificate. An untrusted or expired one always fails the
+    /// handshake.
     #[serde(default)]
     pub mode: ClientMode,
     /// If true, targets receive the client certificate in the header `Client-Cert` (RFC 9440).

@@ -22,14 +22,14 @@ pub(crate) const VARIABLE: &str = "^[A-Za-z][A-Za-z0-9_]{0,63}$";
 #[serde(expecting = "a composition, as {steps: {user: {upstream: users, path: \"/users/{id}\"}}}")]
 pub struct Compose {
     /// The requests, by name. Each is sent as soon as its data is there. The order in the config
-    /// has no meaning.
+    /// has no meaning. A name has letters, digits and `_`.
     #[schemars(extend("minProperties" = 1, "maxProperties" = STEPS_MAX))]
     #[schemars(extend("propertyNames" = {"pattern": VARIABLE}))]
     pub steps: BTreeMap<String, Step>,
-    /// The response. By default, it has the status 200 and the values of all steps by name.
+    /// The response. The default is status 200, with all steps by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub respond: Option<ComposedResponse>,
-    /// The maximum size of the client's body and all responses together, up to `64MiB`.
+    /// The maximum size of the client's body and all responses together. The default is `4MiB`.
     #[serde(
         default = "Compose::max_default",
         rename = "max",
@@ -90,27 +90,28 @@ pub struct Step {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), extend("x-text" = "plain"))]
     pub send: Vec<String>,
-    /// A condition (an expression). If it is false, the step is skipped.
+    /// A condition (an expression). If it is false, or needs something that is missing, the step is
+    /// skipped. By default, always.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "expression"))]
     pub when: Option<String>,
     /// Send one request for each element of a list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub each: Option<Box<Each>>,
-    /// The members of the response to keep. If it is a list: the members of each element. By
-    /// default, all are kept.
+    /// The members of the response to keep. If it is a list: the members of each element. The
+    /// default is all members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 1)), extend("x-text" = "plain"))]
     pub pick: Vec<String>,
     /// Respond without the value of this step if it fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
-    /// The value if the step was skipped, or if it is optional and has failed. By default, it is
+    /// The value if the step was skipped, or if it is optional and has failed. The default is
     /// `null`.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Value")]
     pub default: Option<Value>,
-    /// Time limit for the step. By default, it has the time that the request has left.
+    /// Time limit for the step. The default is the time that the request has left.
     #[serde(default, with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1d"))]
     pub timeout: Option<Duration>,
@@ -118,8 +119,8 @@ pub struct Step {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = STEPS_MAX), extend("x-text" = "plain"))]
     pub after: Vec<String>,
-    /// `true` if the request changes nothing, such as a POST that searches. By default, only GET
-    /// and HEAD are safe. Steps that are not safe run one at a time, after the required steps that
+    /// `true` if the request changes nothing, such as a POST that searches. The default is `true`
+    /// for GET and HEAD. Steps that are not safe run one at a time, after the required steps that
     /// only read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub safe: Option<bool>,
@@ -165,8 +166,8 @@ pub struct Each {
     #[serde(default = "Each::item_default", rename = "as")]
     #[schemars(pattern(VARIABLE), extend("x-text" = "plain"))]
     pub item: String,
-    /// Put each response into its element, as the member with this name. By default, the value of
-    /// the step is a list of responses.
+    /// Put each response into its element, as the member with this name. Otherwise the value of the
+    /// step is a list of responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub add: Option<String>,
@@ -198,14 +199,14 @@ impl Each {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(expecting = "a response, as {status: 201, body: order}")]
 pub struct ComposedResponse {
-    /// The status from 200 to 599, or an expression for it. By default, it is 200.
+    /// The status from 200 to 599, or an expression for it. The default is `200`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<Status>,
     /// Headers by name, with expressions in braces. `null` leaves a header out.
     #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64, "x-text" = "template"))]
     pub headers: BTreeMap<String, String>,
-    /// An expression for the body, which is sent as JSON.
+    /// An expression for the body, which is sent as JSON. The default is all steps by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "expression"))]
     pub body: Option<String>,

@@ -24,7 +24,7 @@ pub struct Requirement {
     #[schemars(length(min = 1, max = POLICIES_MAX))]
     pub policies: Vec<Name>,
     /// The requests that need the policies, as `HOST` or `HOST/PREFIX`: `*.corp.example`,
-    /// `api.example/admin`. By default, all requests need them.
+    /// `api.example/admin`. The default is all requests.
     #[serde(default, rename = "for", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)), extend("x-text" = "plain"))]
     pub shares: Vec<String>,

@@ -55,13 +55,12 @@ const BODY_BYTES_MAX: usize = 24 << 10;
     {"required": ["compose"]},
 ]))]
 pub struct Route {
-    /// Exact names (`api.example`) or wildcards for one or more leading labels (`*.example`); empty
-    /// takes any host.
+    /// Exact names (`api.example`) or wildcards for one or more leading labels (`*.example`). The
+    /// default is all hosts.
     #[serde(default, deserialize_with = "exact_size_vec", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)), extend("x-text" = "plain"))]
     pub hosts: Vec<String>,
-    /// A request must match at least one match. Without any, the route takes every request of its
-    /// hosts.
+    /// A request must fit at least one of these matches. The default is all requests.
     #[serde(
         default,
         rename = "match",
@@ -74,7 +73,7 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "is_default")]
     pub https_redirect: bool,
     /// Forward the path exactly as the client sent it, for targets such as GitLab, npm registries
-    /// and S3 stores. By default, paths are normalised, and those with an encoded slash are refused.
+    /// and S3 stores. Otherwise paths are normalised, and those with an encoded slash are refused.
     #[serde(default, skip_serializing_if = "is_default")]
     pub raw_path: bool,
     /// Groups of this route in `gwctl traffic`, as `{team: shop, version: v1}`.
@@ -95,7 +94,8 @@ pub struct Route {
     /// Changes to the response before it is sent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub response: Rare<ResponseChanges>,
-    /// Time limits that replace the upstream's limits.
+    /// Time limits of this route, such as `{request: 2s, attempt: 500ms}`. The default is the
+    /// upstream's.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout: Rare<RouteTimeout>,
     /// Forward to this upstream.
@@ -115,7 +115,7 @@ pub struct Route {
     /// Answer with this redirect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect: Option<Box<Redirect>>,
-    /// Answer with this response.
+    /// Answer with this fixed response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub respond: Option<Box<Respond>>,
     /// Send requests to several upstreams, and build one response from theirs.
@@ -161,28 +161,32 @@ pub enum AccessLog {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(expecting = "a match, as {path: {prefix: /orders}, methods: [GET]}")]
 pub struct Match {
-    /// The path. By default, all paths match.
+    /// The path. By default, all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathMatch>,
-    /// The scheme of the URL that the client requested. By default, both match.
+    /// The scheme of the URL that the client requested: `http` or `https`. A trusted proxy reports
+    /// it in `X-Forwarded-Proto`. By default, both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheme: Option<Scheme>,
-    /// The listener at which the request arrived. By default, all match.
+    /// The listener at which the request arrived: `proxy` or `proxy-tls`, named after its setting.
+    /// By default, all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listener: Option<Listener>,
-    /// The port of the listener at which the request arrived. By default, all match.
+    /// The port of the listener at which the request arrived. By default, all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub port: Option<u16>,
-    /// The methods, of which the request must have one. By default, all match.
+    /// The methods, of which the request must have one. By default, all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = PREDICATES_MAX), inner(pattern(pattern::METHOD)), extend("x-text" = "plain"))]
     pub methods: Vec<String>,
-    /// Headers by name (in any case), with a condition for their value.
+    /// Headers by name (in any case), with a condition for their value: `exact`, `regex` for the
+    /// whole value, or `present`. For example, `{x-plan: {exact: gold}}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = PREDICATES_MAX))]
     pub headers: BTreeMap<String, ValueMatch>,
-    /// Query parameters by name (in this case), with a condition for their first value.
+    /// Query parameters by name (in this case), with a condition for their first value, such as
+    /// `{page: {present: true}}`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = PREDICATES_MAX))]
     pub query: BTreeMap<String, ValueMatch>,
@@ -276,7 +280,7 @@ pub enum ValueMatch {
 pub struct SplitUpstream {
     /// Name of the upstream.
     pub upstream: Name,
-    /// Its weight compared with the others, from 0 (no requests) to 65,535.
+    /// Its weight compared with the others. With 0, it gets no requests.
     #[serde(default = "WeightedUpstream::weight_default")]
     pub weight: u16,
     /// A condition, such as `body.model == 'large'`, that is evaluated after the policies. The
@@ -300,7 +304,7 @@ pub struct SplitUpstream {
 pub struct WeightedUpstream {
     /// Name of the upstream.
     pub upstream: Name,
-    /// Its weight compared with the others, from 0 (no requests) to 65,535.
+    /// Its weight compared with the others. With 0, it gets no requests.
     #[serde(default = "WeightedUpstream::weight_default")]
     pub weight: u16,
 }
@@ -317,7 +321,7 @@ impl WeightedUpstream {
 pub struct Mirror {
     /// Name of the upstream.
     pub upstream: Name,
-    /// The percentage of requests that are copied, from 1 to 100.
+    /// The percentage of requests that are copied.
     #[serde(default = "Mirror::percent_default")]
     #[schemars(range(min = 1, max = 100))]
     pub percent: u32,
@@ -411,14 +415,14 @@ impl Route {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(expecting = "a response, as {status: 200, body: ok}")]
 pub struct Respond {
-    /// The status, from 200 to 599.
+    /// The status.
     #[schemars(range(min = 200, max = 599))]
     pub status: u16,
     /// Headers by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64))]
     pub headers: BTreeMap<String, String>,
-    /// Body, as UTF-8 text of at most 24 KiB.
+    /// The body, as UTF-8 text.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = BODY_BYTES_MAX))]
     pub body: String,

@@ -17,17 +17,18 @@ pub const REVERTED: &str = "Reverted";
 /// A receiver of traces and log lines, or of notifications.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Sink {
-    /// The protocol.
+    /// The protocol: `otlp`, `syslog` or `webhook`. `syslog` has no `path`, `headers` or `traces`.
+    /// `webhook` has no `traces`, `logs`, `audit` or `spool`.
     #[serde(rename = "type")]
     pub kind: SinkType,
-    /// The upstream of the receiver.
+    /// The upstream of the receiver, with its TLS, targets and health checks.
     pub upstream: Name,
     /// The part of the URL before `/v1/traces` and `/v1/logs`, as `/otlp`. For a webhook, the whole path
     /// and query. A text, or `{secret: NAME}`.
     #[serde(default = "empty_path", skip_serializing_if = "is_empty_path")]
     pub path: TextOrSecret,
     /// Headers that the receiver wants, for example with a key. A value is a text, or
-    /// `{secret: NAME}`.
+    /// `{secret: NAME}`. A secret can have a `prefix`, such as `"Bearer "`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = HEADERS_MAX))]
     pub headers: BTreeMap<String, TextOrSecret>,
@@ -44,14 +45,14 @@ pub struct Sink {
     #[serde(default = "default_buffer", with = "crate::size::Text")]
     #[schemars(extend("x-minimum" = "1MiB", "x-maximum" = "4GiB"))]
     pub buffer: u64,
-    /// The disk space of each node for data that waits. Such data is also sent after a restart. 0: data
-    /// waits only in memory.
+    /// The disk space of each node for data that waits. Such data is also sent after a restart.
+    /// With 0, data waits only in memory. Other values are at least 1MiB.
     #[serde(default, with = "crate::size::Text")]
     pub spool: u64,
     /// The body of a webhook's requests. The default is `json`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<WebhookFormat>,
-    /// The problems that a webhook does not get, such as `FewFiles`.
+    /// The problems that a webhook does not get, such as `FewFiles` or `Reverted`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-text" = "plain"))]
     pub ignore: Vec<String>,
@@ -89,12 +90,13 @@ pub enum WebhookFormat {
 /// Which requests a sink gets as traces.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SinkTraces {
-    /// The percentage of requests to sample.
+    /// The percentage of requests to sample, also a fraction such as `0.1`.
     #[serde(default = "percent_default")]
     #[schemars(range(min = 0, max = 100))]
     pub percent: f64,
-    /// An expression for other requests to send, without the spans of their targets. It can use the
-    /// fields of a log line, such as `status`.
+    /// An expression for other requests to send, or `"false"`. It can use the fields of a log line.
+    /// The spans of their targets are missing, because `traceparent` has said that the trace is not
+    /// recorded.
     #[serde(default = "always_default")]
     #[schemars(extend("x-text" = "expression"))]
     pub always: String,
@@ -103,17 +105,18 @@ pub struct SinkTraces {
 /// Which requests a sink gets as log lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SinkLogs {
-    /// Only requests for which this expression is true. It can use the fields of a log line, such as
-    /// `status`.
+    /// Only requests for which this expression is true. It can use the fields of a log line, such
+    /// as `status`. The default is all requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "expression"))]
     pub when: Option<String>,
-    /// Request headers to add to each line, such as `user-agent`.
+    /// Request headers to add to each line, such as `user-agent`. Values are cut at 512 bytes.
+    /// `authorization`, `proxy-authorization`, `cookie` and `x-api-key` are refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     // With these limits, a line fits into a syslog message.
     #[schemars(length(max = 16), inner(length(max = 64)), extend("x-text" = "plain"))]
     pub headers: Vec<String>,
-    /// Fields to leave out of each line, such as `client`.
+    /// Fields to leave out of each line, such as `client`. This does not change spans.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-text" = "plain"))]
     pub omit: Vec<String>,

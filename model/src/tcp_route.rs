@@ -21,13 +21,13 @@ pub(crate) const HOSTS_MAX: usize = 1_000;
 #[serde(default)]
 pub struct TcpRoute {
     /// The names of the listeners: names from the setting `tcp`, or `proxy-tls`. The default is
-    /// `proxy-tls`.
+    /// `[proxy-tls]`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LISTENERS_MAX))]
     pub listeners: Vec<Name>,
-    /// Exact names (`db.example`) or wildcards for one or more leading labels (`*.example`). By
-    /// default, the route takes all connections of its listeners that no other route takes. On
-    /// `proxy-tls`, connections for hosts with a certificate are excluded.
+    /// Exact names (`db.example`) or wildcards for one or more leading labels (`*.example`). The
+    /// default is all connections that no other route takes. On `proxy-tls`, connections for hosts
+    /// with a certificate are excluded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)), extend("x-text" = "plain"))]
     pub hosts: Vec<String>,
@@ -44,7 +44,7 @@ pub struct TcpRoute {
     #[schemars(extend("x-maximum" = "1d"))]
     pub idle_timeout: Duration,
     /// The maximum number of concurrent connections on each node. Further connections are closed. 0
-    /// means no limit.
+    /// means no limit. The default is `0`.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(range(max = 16_777_216))]
     pub connections_max: u32,

@@ -74,25 +74,26 @@ pub struct Upstream {
     /// How a target is chosen for a request.
     #[serde(default)]
     pub balance: Balance,
-    /// Sends all requests of a client to the same target, with the help of a cookie. Off by
-    /// default.
+    /// Sends all requests of a client to the same target, with the help of a cookie. The default is
+    /// off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sticky: Option<Sticky>,
-    /// The time in which the share of a new or recovered target rises to its normal value, from 0s
-    /// to 1h. 0s, the default, turns this off.
+    /// The time in which the share of a new or recovered target rises to its normal value. 0s turns
+    /// this off. The default is `0s`.
     #[serde(default, with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
     #[schemars(extend("x-maximum" = "1h"))]
     pub slow_start: Duration,
     /// If less than this percentage of the targets (by weight) is healthy, requests are sent to all
-    /// targets. From 0 to 100. 0, the default, means: only if none is healthy.
+    /// targets. With 0, this happens only if none is healthy. The default is `0`.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(max = 100))]
     pub panic_percent: u32,
-    /// The targets. At least one.
+    /// The servers that get the requests. Each has an `address`, and may have a `weight`,
+    /// `priority` and `zone`.
     #[schemars(length(min = 1, max = 1_000))]
     pub targets: Vec<Target>,
-    /// The maximum time between two DNS lookups of a target's name, from 1s to 1h. The default is
-    /// 5s. A shorter TTL or a failing address causes a lookup sooner.
+    /// The maximum time between two DNS lookups of a target's name. The default is `5s`. A shorter
+    /// TTL or a failing address causes a lookup sooner.
     #[serde(
         default = "Upstream::dns_refresh_default",
         with = "crate::duration::Text",
@@ -100,25 +101,27 @@ pub struct Upstream {
     )]
     #[schemars(extend("x-minimum" = "1s", "x-maximum" = "1h"))]
     pub dns_refresh: Duration,
-    /// Health checks, which decide when a failing target is ejected.
+    /// Health checks, which decide when a failing target is ejected. By default, 5 failures eject a
+    /// target.
     #[serde(default)]
     pub health: Health,
-    /// When a failed request is sent again.
+    /// When a failed request is sent again. The default is 2 more attempts.
     #[serde(default)]
     pub retry: Retry,
-    /// Sends a slow request to a second target before the first attempt has failed. Off by default.
+    /// Sends a slow request to a second target before the first attempt has failed. The default is
+    /// off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hedge: Option<Box<Hedge>>,
-    /// Time limits.
+    /// Time limits. The default is 15s for a response.
     #[serde(default)]
     pub timeout: Timeout,
-    /// The protocol that the targets speak.
+    /// The protocol that the targets speak. The default is `http1`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: Protocol,
     /// Settings for HTTP/2 connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http2: Option<Box<Http2>>,
-    /// TLS settings. Without them, connections to targets are not encrypted.
+    /// Encrypts the connections to targets with TLS. The default is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Box<UpstreamTls>>,
     /// Headers for all requests to the targets, also for health checks. They replace the client's
@@ -127,14 +130,14 @@ pub struct Upstream {
     #[schemars(extend("maxProperties" = 64))]
     pub headers: BTreeMap<String, TextOrSecret>,
     /// An access token that the gateway gets for itself, and sends to the targets as
-    /// `Authorization`. It replaces the client's header.
+    /// `Authorization`. It replaces the client's header. The default is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Box<UpstreamToken>>,
     /// Sends the client's address to targets with the PROXY protocol. Each connection is then used
-    /// for only one client connection.
+    /// for only one client connection. The default is off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// Limits on concurrent requests and connections.
+    /// Limits on concurrent requests and connections. The default is off.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: Limits,
 }
@@ -177,12 +180,12 @@ pub struct Target {
     /// `_http._tcp.orders`: its SRV records define hosts, ports, priorities and weights (RFC 2782).
     #[schemars(pattern(pattern::ADDRESS), example = "10.0.1.11:8080", extend("x-text" = "plain"))]
     pub address: String,
-    /// The target's weight compared with the others, from 0 (no requests) to 65,535. For a DNS
-    /// name, each address has this weight.
+    /// The target's weight compared with the others. With 0, it gets only the clients with its
+    /// sticky cookie. For a DNS name, each address has this weight.
     #[serde(default = "Target::weight_default")]
     pub weight: u16,
     /// Targets with a higher number only get requests that the targets with lower numbers cannot
-    /// handle. From 0 (the default) to 127.
+    /// handle. The default is `0`.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(max = 127))]
     pub priority: u16,

@@ -16,16 +16,16 @@ const DEFAULT_EVERY: Duration = Duration::from_secs(600);
 pub struct Canary {
     /// The upstream with the new version.
     pub upstream: Name,
-    /// Rising percentages of the clients that end with 100.
+    /// Rising percentages of the clients that end with 100. The default is `[5, 25, 50, 100]`.
     #[serde(default = "default_steps", skip_serializing_if = "is_default_steps")]
     #[schemars(length(min = 1, max = 100), inner(range(min = 1, max = 100)))]
     pub steps: Vec<u8>,
-    /// The minimum duration of a step, from 10s to 24h. A step also needs 100 requests.
+    /// The minimum duration of a step. A step also needs 100 requests. The default is `10m`.
     #[serde(default = "default_every", with = "duration::Text", skip_serializing_if = "is_default_every")]
     #[schemars(extend("x-minimum" = "10s", "x-maximum" = "24h"))]
     pub every: Duration,
-    /// The part of a request that identifies a client. The default is the client's address, also for
-    /// requests without this part.
+    /// What identifies a client: `{header: NAME}`, `{cookie: NAME}`, `{query: NAME}` or `address`.
+    /// A request without this part counts by its address. The default is `address`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub by: Option<HashKey>,
 }

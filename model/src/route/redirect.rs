@@ -9,22 +9,22 @@ use super::{Match, PathMatch, PathRewrite, REDIRECT_STATUSES, Route, Scheme};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(expecting = "a redirect, as {status: 301, path: {full: /orders}}")]
 pub struct Redirect {
-    /// The status: 301, 302 (the default), 303, 307 or 308.
+    /// The status of the redirect.
     #[serde(default = "Redirect::status_default")]
     #[schemars(extend("enum" = REDIRECT_STATUSES))]
     pub status: u16,
-    /// `http` or `https`.
+    /// `http` or `https`. By default, as in the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheme: Option<Scheme>,
-    /// Name of the host.
+    /// The name of the host. By default, as in the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "plain"))]
     pub host: Option<String>,
-    /// Port.
+    /// The port. The default is the default port of `scheme`, or else the port in `Host`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub port: Option<u16>,
-    /// Path.
+    /// The path. By default, as in the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathRewrite>,
 }

@@ -27,25 +27,26 @@ pub struct Passive {
     /// The number of consecutive failures that eject a target. 0 turns this rule off.
     pub failures: u32,
     /// The time for which a target is ejected. It doubles with each consecutive ejection, up to 16
-    /// times the value.
+    /// times the value. After it, a single failure ejects the target again.
     #[serde(with = "crate::duration::Text")]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
     pub eject: Duration,
-    /// The conditions that count as failures. The default is `connect`, `reset`, `timeout` and
-    /// `gateway_error`.
+    /// The conditions that count as failures, with the words of `retry.on`. The default is
+    /// `[connect, reset, timeout, gateway_error]`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub on: Vec<Condition>,
     /// A response whose header takes longer than this also counts as a failure. 0s means no limit.
-    /// Requests with a body are excluded, because their duration depends on the client.
+    /// Requests with a body are excluded, because their duration depends on the client. The default
+    /// is `0s`.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
     #[schemars(extend("x-maximum" = "1h"))]
     pub slow: Duration,
     /// Ejects a target if a percentage of its requests fails.
     #[serde(skip_serializing_if = "is_default")]
     pub rate: FailureRate,
-    /// The maximum percentage of targets that can be ejected at the same time, from 0 to 100. The
-    /// number of targets is rounded up.
+    /// The maximum percentage of targets that can be ejected at the same time. The number of
+    /// targets is rounded up: two of three targets, or a single target.
     #[schemars(range(max = 100))]
     pub max_ejected: u32,
 }
@@ -68,12 +69,11 @@ impl Default for Passive {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FailureRate {
-    /// The percentage of failed requests that ejects a target, from 1 to 100. 0 turns this rule
-    /// off.
+    /// The percentage of failed requests that ejects a target. 0 turns this rule off.
     #[schemars(range(max = 100))]
     pub percent: u32,
-    /// The minimum number of requests in the window, from 1 to 10,000. With fewer requests, the
-    /// target is not ejected.
+    /// The minimum number of requests in the window. With fewer requests, the target is not
+    /// ejected.
     #[schemars(range(min = 1, max = 10_000))]
     pub requests: u32,
     /// The length of the window.
@@ -92,13 +92,15 @@ impl Default for FailureRate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Active {
-    /// Send an HTTP request.
+    /// Send an HTTP request. The target is healthy if the response has one of the `statuses`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpCheck>,
-    /// Open a connection, with a TLS handshake if the upstream uses TLS.
+    /// The target is healthy if it accepts a connection, with a TLS handshake if the upstream uses
+    /// TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tcp: Option<TcpCheck>,
-    /// Use the gRPC health checking protocol (grpc/doc/health-checking.md) over HTTP/2.
+    /// The target is healthy if it reports `SERVING` by `grpc.health.v1`. The upstream needs
+    /// `protocol: http2` or `auto`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc: Option<GrpcCheck>,
     /// The time between two checks of a target. It varies randomly by 10 %.
@@ -115,8 +117,8 @@ pub struct Active {
     /// The number of consecutive failed checks after which a target is no longer used.
     #[schemars(range(min = 1, max = 100))]
     pub unhealthy: u32,
-    /// The number of nodes that check each target and share their results, from 0 to 64. With 0,
-    /// every node checks all targets for itself.
+    /// The number of nodes that check each target and share their results. With 0, every node
+    /// checks all targets for itself.
     #[schemars(range(max = 64))]
     pub checkers: u32,
 }
@@ -177,7 +179,7 @@ pub struct TcpCheck {}
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct GrpcCheck {
-    /// The name of the service to check. By default, the server as a whole is checked.
+    /// The name of the service to check. The default is the server as a whole.
     #[serde(skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 200), extend("x-text" = "plain"))]
     pub service: String,

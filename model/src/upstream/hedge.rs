@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 /// of [`super::Retry`] apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Hedge {
-    /// The time without a response header after which the request is sent to another target.
+    /// The time without a response after which the request is sent to another target.
     #[serde(with = "crate::duration::Text")]
     #[schemars(extend("x-minimum" = "1ms"))]
     pub after: Duration,
-    /// The maximum number of additional targets, from 1 (the default) to 4. Each is used after
-    /// another period of `after`.
+    /// The maximum number of additional targets, up to `retry.attempts`. Each is used after another
+    /// period of `after`.
     #[serde(default = "Hedge::max_default")]
     #[schemars(range(min = 1, max = 4))]
     pub max: u32,

@@ -9,27 +9,26 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Http2 {
-    /// The maximum number of concurrent requests on a connection, from 1 to 1,024. The default is
-    /// 128. The target may set a lower limit.
+    /// The maximum number of concurrent requests on a connection. The target may set a lower limit.
     #[schemars(range(min = 1, max = 1_024))]
     pub streams_max: u32,
-    /// How many bytes of a response a target may send before the client has received them, from
-    /// 16KiB to 16MiB. The default is 256KiB. The window of a connection is this value times
-    /// `streams_max`, which may be at most 1GiB.
+    /// How many bytes of a response a target may send before the client has received them. A
+    /// response gets no faster than this amount for each round trip. The window of a connection is
+    /// this value times `streams_max`, which may be at most 1GiB.
     #[serde(with = "crate::size::Text")]
     #[schemars(extend("x-minimum" = "16KiB", "x-maximum" = "16MiB"))]
     pub stream_window: u64,
-    /// The maximum size of a frame from a target, from 16KiB (the default) to 1MiB.
+    /// The maximum size of a frame from a target.
     #[serde(with = "crate::size::Text")]
     #[schemars(extend("x-minimum" = "16KiB", "x-maximum" = "1MiB"))]
     pub frame_max: u64,
     /// If a connection with open requests is silent for this time, the gateway sends a PING frame.
-    /// From 1s to 1h. 0s, the default, turns this off.
+    /// 0s turns this off, and other values are at least 1s.
     #[serde(with = "crate::duration::Text")]
     #[schemars(extend("x-maximum" = "1h"))]
     pub ping_interval: Duration,
-    /// The time limit for the response to a PING frame. Then the connection is closed. From 1s to
-    /// 1h. The default is 20s.
+    /// The time limit for the response to a PING frame. Then the connection is closed, and its
+    /// requests fail with `reset`.
     #[serde(with = "crate::duration::Text")]
     #[schemars(extend("x-minimum" = "1s", "x-maximum" = "1h"))]
     pub ping_timeout: Duration,

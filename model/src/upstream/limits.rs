@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Limits {
-    /// The maximum number of requests in flight. 0 means no limit.
+    /// The maximum number of requests in flight, up to the last byte of the response, and of open
+    /// tunnels. 0 means no limit.
     #[schemars(range(max = 1_000_000))]
     pub requests: u32,
     /// The maximum number of connections to all targets together, including idle ones. 0 means no

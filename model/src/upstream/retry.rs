@@ -15,28 +15,30 @@ use crate::{defaults::is_default, pattern};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Retry {
-    /// The maximum number of retries, from 0 to 10.
+    /// The maximum number of retries.
     #[schemars(range(max = 10))]
     pub attempts: u32,
-    /// The conditions that are retried. The default is `connect` and `reset`.
+    /// What to retry. `connect`: no connection. `reset`: the connection broke before the response.
+    /// `timeout`. `gateway_error`: 502, 503 and 504. `4xx`, `5xx`, or a status from 400 to 599. The
+    /// default is `[connect, reset]`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub on: Vec<Condition>,
-    /// The methods that can be retried after the request was sent. The default is the idempotent
-    /// methods (RFC 9110, section 9.2.2), and gRPC calls after `UNAVAILABLE`. The client's method
-    /// counts, also if a policy changes it.
+    /// The methods that can be retried after the request was sent. Add POST and PATCH only if your
+    /// API allows that. The default is GET, HEAD, PUT, DELETE, OPTIONS and TRACE (RFC 9110, section
+    /// 9.2.2), and gRPC calls after `UNAVAILABLE`. The client's method counts, also if a policy
+    /// changes it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(pattern(pattern::METHOD)), extend("x-text" = "plain"))]
     pub methods: Vec<String>,
-    /// The maximum size of a request body that is buffered for retries, at most 1MiB. With 0, the
-    /// default, only gRPC calls are buffered, up to 64KiB. A body that the gateway has made is always
-    /// kept.
+    /// The maximum size of a request body that is buffered for retries. The default is `0`. With 0,
+    /// only gRPC calls are buffered, up to 64KiB. A body that the gateway has made is always kept.
     #[serde(with = "crate::size::Text", skip_serializing_if = "is_default")]
     #[schemars(extend("x-maximum" = "1MiB"))]
     pub body_bytes_max: u64,
     /// Limits the number of retries compared with normal requests.
     pub budget: Budget,
-    /// The delay before a retry.
+    /// The delay before a retry. It is random, and its limit doubles with each retry.
     pub backoff: Backoff,
 }
 
@@ -58,10 +60,10 @@ impl Default for Retry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Budget {
-    /// The maximum number of retries as a percentage of all requests, from 0 to 100.
+    /// The maximum number of retries as a percentage of all requests.
     #[schemars(range(max = 100))]
     pub percent: u32,
-    /// The number of retries per second that are always allowed, from 0 to 10,000.
+    /// The number of retries per second that are always allowed.
     #[schemars(range(max = 10_000))]
     pub min_per_s: u32,
 }

@@ -13,8 +13,7 @@ pub struct Sticky {
     /// The name of the cookie.
     #[schemars(length(max = 256), extend("x-text" = "plain"))]
     pub cookie: String,
-    /// The lifetime of the cookie (`Max-Age`), from 1s to 400d. By default, the client keeps it
-    /// until the browser is closed.
+    /// The lifetime of the cookie (`Max-Age`). By default, until the browser is closed.
     #[serde(default, with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
     // Browsers keep no cookie for longer (RFC 6265bis, section 5.5).
     #[schemars(extend("x-minimum" = "1s", "x-maximum" = "400d"))]
@@ -23,13 +22,14 @@ pub struct Sticky {
     #[serde(default = "Sticky::path_default")]
     #[schemars(length(max = 1_024), extend("x-text" = "path"))]
     pub path: String,
-    /// The `SameSite` attribute of the cookie. By default, the cookie has none.
+    /// The `SameSite` attribute of the cookie: `strict`, `lax` or `none`, which needs `secure`. By
+    /// default, not set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub same_site: Option<SameSite>,
     /// Sets the `Secure` attribute: the client sends the cookie only over TLS.
     #[serde(default)]
     pub secure: bool,
-    /// Sets the `HttpOnly` attribute: scripts cannot read the cookie. On by default.
+    /// Sets the `HttpOnly` attribute: scripts cannot read the cookie.
     #[serde(default = "Sticky::http_only_default")]
     pub http_only: bool,
 }

@@ -9,16 +9,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Timeout {
-    /// For opening a connection.
+    /// For opening a connection, or for a free one if `limits.connections` is reached.
     #[serde(with = "crate::duration::Text")]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
     pub connect: Duration,
     /// From the last byte of the request to the response header. Then the client gets status 504.
+    /// While the request is being sent, it limits the time in which the target takes none of it.
     #[serde(with = "crate::duration::Text")]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
     pub response: Duration,
-    /// For one attempt, from its start to the response header. Then the next attempt starts, or the
-    /// client gets status 504. 0s means no limit.
+    /// For one attempt, from its start to the response header. Then a retry follows if `retry.on`
+    /// contains `timeout`, or the client gets status 504. 0s means no limit. The default is `0s`.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
     #[schemars(extend("x-maximum" = "1h"))]
     pub attempt: Duration,
@@ -27,13 +28,13 @@ pub struct Timeout {
     #[schemars(extend("x-maximum" = "1d"))]
     pub idle: Duration,
     /// For the whole exchange with all attempts, until the last byte of the response. Then the
-    /// client gets status 504, or the response is aborted. 0s means no limit.
+    /// client gets status 504, or the response is aborted. 0s means no limit. The default is `0s`.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
     #[schemars(extend("x-maximum" = "1d"))]
     pub request: Duration,
-    /// How long an unused connection stays open for further requests, at most 1h. Choose less than
-    /// the time after which the target itself closes it, for example 4s for Node.js. 0s means that
-    /// each request gets a new connection.
+    /// How long an unused connection stays open for further requests. The default is `30s`. Choose
+    /// less than the time after which the target itself closes it, for example 4s for Node.js. 0s
+    /// means that each request gets a new connection.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Timeout::is_keep_alive_default")]
     #[schemars(extend("x-maximum" = "1h"))]
     pub keep_alive: Duration,

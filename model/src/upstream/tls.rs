@@ -10,14 +10,14 @@ use crate::{Name, defaults::is_default};
 #[serde(default)]
 pub struct UpstreamTls {
     /// Verifies the certificate of the target. If this is off, anybody on the network path can read
-    /// and change the data.
+    /// and change the data, and the node logs a warning.
     pub verify: bool,
     /// The server name that is sent to the target (SNI, RFC 6066, section 3), and that its
-    /// certificate must be valid for. By default, `sni_from` determines it.
+    /// certificate must be valid for. The default is the name from `sni_from`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-text" = "plain"))]
     pub sni: Option<String>,
-    /// The source of the server name if `sni` is not set.
+    /// The source of the server name if `sni` is not set. The default is `target`.
     #[serde(skip_serializing_if = "is_default")]
     pub sni_from: SniFrom,
     /// The DNS name or IP address that the target's certificate must be valid for, if it differs

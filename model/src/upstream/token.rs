@@ -57,8 +57,8 @@ pub struct TokenClient {
     pub id: String,
     /// The name of the secret with the client secret.
     pub secret: Name,
-    /// How the gateway sends its id and secret. By default in the `Authorization` header, unless the
-    /// provider's discovery document offers only the form.
+    /// How the gateway sends its id and secret. The default is the header, unless the provider
+    /// offers only the form.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<ClientMethod>,
 }

@@ -27,11 +27,12 @@ use crate::{
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// Names of policies that check a credential, such as `api-key` and `jwt`. The first one whose
-    /// credential a request has decides alone.
+    /// Names of policies that check a credential, of the types `client-certificate`, `api-key`,
+    /// `basic`, `jwt`, `introspect` and `login`. The first one whose credential a request has
+    /// decides alone. The route names only the `any-of` policy.
     #[schemars(length(min = 1, max = 16))]
     policies: Vec<Name>,
-    /// What to do with requests that have none of these credentials.
+    /// What to do with requests that have none of these credentials. The default is `refuse`.
     #[serde(default)]
     otherwise: Otherwise,
 }

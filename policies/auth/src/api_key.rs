@@ -31,7 +31,9 @@ const CHALLENGE: HeaderValue = HeaderValue::from_static("ApiKey");
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// Where the client sends the key.
+    /// Where the client sends the key: `{header: NAME}`, `{cookie: NAME}`, `{query: NAME}`,
+    /// `{subprotocol: …}`, or `bearer` for `Authorization: Bearer`. The default is
+    /// `{header: x-api-key}`.
     #[serde(rename = "in", default = "source_default")]
     source: SourceSpec,
     /// Accept only these callers. By default, all callers with a valid key.

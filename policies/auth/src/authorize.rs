@@ -34,7 +34,7 @@ pub(crate) struct Spec {
     #[serde(default)]
     #[schemars(length(max = ENTRIES_MAX))]
     deny: Vec<RuleSpec>,
-    /// Accept only requests that match a rule in this list. By default, all that are not denied.
+    /// Accept only requests that match a rule in this list. The default is every request.
     #[schemars(length(min = 1, max = ENTRIES_MAX))]
     allow: Option<Vec<RuleSpec>>,
 }
@@ -59,7 +59,8 @@ struct RuleSpec {
     /// The caller's token has all of these scopes.
     #[schemars(length(min = 1, max = ENTRIES_MAX), extend("x-text" = "plain"))]
     scopes: Option<Vec<String>>,
-    /// An expression about the request and its caller, such as `caller.claims.tier == 'gold'`.
+    /// This expression is true, such as `caller.claims.tier == 'gold'`. It knows `request`,
+    /// `caller`, `now`, `body` and `raw_body`.
     #[schemars(extend("x-text" = "expression"))]
     when: Option<String>,
 }

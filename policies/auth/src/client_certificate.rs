@@ -24,10 +24,11 @@ const ENTRIES_MAX: usize = 1_000;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// Accept only these certificates. By default, all that the listener trusts.
+    /// Accept only these certificates. One match in any of the three lists is enough. The default
+    /// is every verified certificate.
     allow: Option<Allow>,
-    /// Which part of the certificate is the name of the consumer. By default, the caller is not a
-    /// consumer.
+    /// Which part of the certificate is the name of the consumer, which must exist. Its limits,
+    /// groups and the header `X-Consumer` then work as with `api-key`. The default is none.
     consumer: Option<ConsumerBy>,
 }
 
@@ -37,6 +38,8 @@ pub(crate) struct Spec {
 #[schemars(inline)]
 struct Allow {
     /// Subjects of certificates, as `CN=api,O=Acme` (RFC 4514).
+    /// `openssl x509 -in FILE -noout -subject -nameopt RFC2253` prints one. Write a comma within a
+    /// value as `\,`. Spaces after separators make no difference.
     #[serde(default)]
     #[schemars(length(max = ENTRIES_MAX), extend("x-text" = "plain"))]
     subjects: BTreeSet<String>,
@@ -45,7 +48,7 @@ struct Allow {
     #[serde(default)]
     #[schemars(length(max = ENTRIES_MAX), inner(pattern("^(dns|uri|email):.")), extend("x-text" = "plain"))]
     names: BTreeSet<String>,
-    /// SHA-256 fingerprints of certificates, as 64 hexadecimal digits.
+    /// SHA-256 fingerprints of certificates in DER form, as 64 hexadecimal digits.
     #[serde(default)]
     #[schemars(length(max = ENTRIES_MAX), inner(pattern("^[0-9A-Fa-f]{64}$")), extend("x-text" = "plain"))]
     fingerprints: BTreeSet<String>,

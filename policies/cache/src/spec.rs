@@ -52,7 +52,9 @@ impl Settings {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// How long responses are fresh if the target does not say it: `30s` for the statuses 200, 301
-    /// and 302, or by status, such as `{2xx: 30s, "404": 5s}`.
+    /// and 302, or by status, such as `{2xx: 30s, "404": 5s}`. An exact status overrides its class.
+    /// Errors that one client can cause, such as 400, are stored only if their exact status is
+    /// listed.
     #[serde(default)]
     ttl: Ttl,
     /// Use `ttl` and `stale` instead of the caching headers that targets send.
@@ -61,7 +63,8 @@ pub(crate) struct Spec {
     /// Responses are the same for all callers, as if the target had sent `public`.
     #[serde(default)]
     public: bool,
-    /// Store a copy for each of these. By default, there is one copy for all.
+    /// Store a copy for each `consumer`, set of groups (`group`), `subject` of a token, or
+    /// `{header: NAME}`. The default is one copy for all.
     #[serde(default)]
     by: OneOrList<StoredFor, LIST_MAX>,
     /// How long to use stale responses, if the target does not say it.
@@ -72,33 +75,38 @@ pub(crate) struct Spec {
     #[serde(default)]
     #[schemars(range(min = 0, max = 1))]
     heuristic: f64,
-    /// Which query parameters distinguish pages. By default, all do.
+    /// Which query parameters distinguish pages. The default is all parameters.
     #[serde(default)]
     query: QueryRules,
-    /// Response headers with tags for purges.
+    /// Response headers with tags for purges. Clients get only `Cache-Groups`. A response can have
+    /// 256 tags. A purge can't name a tag with a space or comma.
     #[serde(default = "tags_default")]
     #[schemars(length(max = LIST_MAX), extend("x-text" = "plain"))]
     tags: Vec<String>,
-    /// What happens to responses that set cookies.
+    /// What happens to responses that set cookies. A response that is not stored keeps its cookies.
+    /// The default is `pass`.
     #[serde(default)]
     set_cookie: SetCookie,
-    /// Larger bodies are not stored. At most 1GiB.
+    /// Larger bodies are not stored. Keep it below an eighth of the setting `cache_memory`, which
+    /// is the room for arriving bodies in a full cache.
     #[serde(default = "max_default", with = "model::size::Text")]
     #[schemars(extend("x-maximum" = "1GiB"))]
     max: u64,
-    /// Whether clients may ask for new responses with `Cache-Control`.
+    /// With `honor`, clients can ask for a fresh response with `Cache-Control: no-cache` or
+    /// `max-age`. The default is `ignore`.
     #[serde(default)]
     client_directives: ClientDirectives,
-    /// What to do while this node is partitioned from the cluster, and may miss purges.
+    /// What to do while this node is partitioned from the cluster, and may miss purges: `serve` the
+    /// stored responses, or `revalidate` each with the target. The default is `serve`.
     #[serde(default)]
     on_partition: OnPartition,
     /// How long a node must be without contact to a majority of the cluster until it counts as
-    /// partitioned, at least 5s.
+    /// partitioned.
     #[serde(default = "partition_after_default", with = "model::duration::Text")]
     // A shorter time would cause needless requests during a normal leader election.
     #[schemars(extend("x-minimum" = "5s"))]
     partition_after: Duration,
-    /// Report in `Cache-Status` what the cache has done.
+    /// Report in `Cache-Status` what the cache has done (RFC 9211).
     #[serde(default = "yes")]
     headers: bool,
 }

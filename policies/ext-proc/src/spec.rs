@@ -19,11 +19,12 @@ pub(crate) struct Spec {
     /// The parts of a response that the processor gets. By default, `headers`.
     #[serde(default)]
     response: Mode,
-    /// How long to wait for each answer, at most 1m.
+    /// How long to wait for each answer.
     #[serde(default = "timeout_default", with = "model::duration::Text")]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1m"))]
     timeout: Duration,
-    /// The maximum size of a `buffered` body, at most 16MiB. Larger bodies are refused.
+    /// The maximum size of a `buffered` body. A larger request gets 413, and a larger response
+    /// becomes 502.
     #[serde(default = "max_default", with = "model::size::Text")]
     #[schemars(extend("x-maximum" = "16MiB"))]
     max: u64,

@@ -41,15 +41,15 @@ use self::{
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// The encodings that the gateway may use. If a client accepts several equally, it gets the
-    /// first.
+    /// first. The default is `[zstd, br, gzip]`.
     #[serde(default = "encodings_default")]
     #[schemars(length(min = 1))]
     encodings: Vec<Encoding>,
     /// The compression level of each encoding. Higher levels are slower, and responses get smaller.
     #[serde(default)]
     levels: Levels,
-    /// The media types to compress: `text/html`, `text/*`, `+json` or `*/*`. By default, text,
-    /// JSON, XML, scripts and other formats that are not compressed already.
+    /// The media types to compress: `text/html`, `text/*`, `+json` or `*/*`. The default is text,
+    /// JSON, XML, YAML, scripts, WebAssembly, SVG, uncompressed fonts and bitmaps.
     #[schemars(length(min = 1, max = 64), extend("x-text" = "plain"))]
     types: Option<Vec<String>>,
     /// Smaller bodies are not compressed, if their size is known in advance.

@@ -53,33 +53,35 @@ const GATEWAY_HEADERS: [HeaderName; 6] = [
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// The origins whose pages may read responses: `https://shop.example`, or
-    /// `https://*.shop.example` for all hosts below it, `*` for all origins, or a regular
-    /// expression for the whole origin.
+    /// `https://*.shop.example` for all hosts below it, `{regex: …}` for the whole origin,
+    /// `"null"`, or `"*"` for all origins.
     #[schemars(length(min = 1, max = 256), extend("x-text" = "plain"))]
     origins: Vec<OriginSpec>,
     /// The methods that pages may use besides GET, HEAD and POST. `*` allows all.
     #[serde(default)]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     methods: Vec<String>,
-    /// The headers that pages may send. Browsers send common headers such as `Accept` in any case.
-    /// `*` allows all.
+    /// The headers that pages may send. Simple headers, and headers that the policies of the route
+    /// read, are always allowed. `*` allows all. Without `credentials`, name `authorization` as
+    /// well.
     #[serde(default)]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     headers: Vec<String>,
-    /// The response headers that pages may read. Common headers such as `Content-Type`, and the
-    /// headers of the gateway and its policies, are always readable. `*` allows all.
+    /// The response headers that pages may read. Simple headers, the headers of policies,
+    /// `Retry-After`, `WWW-Authenticate`, `X-Request-Id` and `grpc-status` are always readable. `*`
+    /// allows all, but not together with `credentials`.
     #[serde(default)]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     expose: Vec<String>,
     /// Let browsers send cookies and other credentials. Not possible with the origin `*`.
     #[serde(default)]
     credentials: bool,
-    /// How long browsers may cache the answer to a preflight request, at most 1d.
+    /// How long browsers may cache the answer to a preflight request.
     #[serde(default = "max_age_default", with = "model::duration::Text")]
     // No browser caches preflight responses for longer.
     #[schemars(extend("x-maximum" = "1d"))]
     max_age: Duration,
-    /// What to do with requests from all other origins.
+    /// What to do with requests from all other origins. The default is `pass`.
     #[serde(default)]
     foreign: Foreign,
 }

@@ -41,10 +41,11 @@ const BODY_HEADERS: [HeaderName; 10] = [
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// Which errors get a page.
+    /// Which errors get a page. The default is `gateway`.
     #[serde(default)]
     of: Of,
-    /// The pages, by status (`"404"`) or class of statuses (`4xx`, `5xx`).
+    /// The pages, by status (`"404"`) or class of statuses (`4xx`, `5xx`). A page has the formats
+    /// `html`, `json` and `text`, with at most 16 KiB each.
     #[schemars(extend("minProperties" = 1, "maxProperties" = 64))]
     pages: BTreeMap<String, PageSpec>,
 }

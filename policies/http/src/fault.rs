@@ -61,7 +61,8 @@ const GRPC_CODES: [&str; 16] = [
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// Only for requests that fit these conditions. By default, for all.
+    /// Only for requests that fit these conditions, as in the match of a route. The default is all
+    /// requests.
     #[serde(default, rename = "match")]
     conditions: Conditions,
     /// Delay the request.
@@ -95,7 +96,7 @@ struct DelaySpec {
     #[serde(default = "all")]
     #[schemars(range(min = 0, max = 100))]
     percent: f64,
-    /// How long to delay a request, at most 5m.
+    /// How long to delay a request.
     #[serde(with = "model::duration::Text")]
     #[schemars(extend("x-maximum" = "5m"))]
     duration: Duration,
@@ -110,10 +111,10 @@ struct AbortSpec {
     #[serde(default = "all")]
     #[schemars(range(min = 0, max = 100))]
     percent: f64,
-    /// An HTTP status, from 400 to 599.
+    /// An HTTP status.
     #[schemars(range(min = 400, max = 599))]
     status: Option<u16>,
-    /// The name of a gRPC status.
+    /// The name of a gRPC status, in place of `status`.
     #[schemars(extend("enum" = GRPC_CODES))]
     grpc: Option<String>,
 }

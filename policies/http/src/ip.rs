@@ -16,7 +16,7 @@ use crate::reasons;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// Accept only these addresses and CIDR ranges. By default, all addresses that are not denied.
+    /// Accept only these addresses and CIDR ranges. The default is all addresses.
     #[serde(default)]
     #[schemars(extend("x-text" = "plain"))]
     allow: Vec<String>,

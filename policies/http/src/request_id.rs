@@ -21,7 +21,8 @@ pub(crate) struct Spec {
     #[serde(default = "header_default")]
     #[schemars(extend("x-text" = "plain"))]
     header: String,
-    /// Keep the id that a client sends in this header. Not possible for `X-Request-Id`.
+    /// Keep the id that a client sends in this header, if it has 1 to 128 visible ASCII characters.
+    /// Not possible for `X-Request-Id`.
     #[serde(default)]
     accept: bool,
     /// Send the id to the client, too.

@@ -12,7 +12,7 @@ use serde::Deserialize;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The maximum size of a request body.
+    /// The maximum size of a request body, such as `1MiB`.
     #[serde(with = "model::size::Text")]
     max: u64,
 }

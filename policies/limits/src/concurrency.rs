@@ -43,15 +43,19 @@ pub(crate) struct Spec {
     /// The maximum number of requests in flight.
     #[schemars(range(min = 1, max = ConcurrencyLimit::LIMIT_MAX))]
     limit: Option<u32>,
-    /// Find the limit by measuring how long the upstream takes to answer.
+    /// Find the limit by measuring how long the upstream takes to answer. Each node does this by
+    /// itself. Not with `limit`, `by`, `scope` or `on_partition`.
     adaptive: Option<AdaptiveSpec>,
-    /// Count requests separately for each of these. By default, all requests are counted together.
+    /// Count requests separately for each `consumer`, `group`, API `key`, `address`, `route`,
+    /// `{header: NAME}`, `{network: {v4: 32, v6: 64}}` or `{expression: TEXT}`. With a list, each
+    /// combination has its own count. The default is all requests together.
     by: Option<By>,
-    /// Share one limit among all nodes, or give each node its own.
+    /// With `cluster`, all nodes share one limit. With `node`, each node has its own. The default
+    /// is `cluster`.
     scope: Option<Counting>,
-    /// What nodes do while they are partitioned from the majority of the cluster.
+    /// What nodes do while they are partitioned from most voters. The default is `share`.
     on_partition: Option<OnPartition>,
-    /// The response to refused requests.
+    /// The response to refused requests. The default is 429 and a problem document.
     #[serde(default)]
     refusal: RefusalSpec,
 }

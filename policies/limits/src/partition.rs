@@ -81,11 +81,11 @@ pub(super) enum Word {
     Expression(#[schemars(extend("x-text" = "expression"))] String),
     /// The client's network.
     Network {
-        /// How many bits of an IPv4 address count, from 0 to 32.
+        /// How many bits of an IPv4 address count.
         #[serde(default = "v4_default")]
         #[schemars(range(max = 32))]
         v4: u8,
-        /// How many bits of an IPv6 address count, from 0 to 128.
+        /// How many bits of an IPv6 address count.
         #[schemars(range(max = 128))]
         #[serde(default = "v6_default")]
         v6: u8,

@@ -19,7 +19,7 @@ const DEFAULT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Refusal")]
 pub(crate) struct RefusalSpec {
-    /// The status, from 400 to 599. By default, 429.
+    /// The status. The default is `429`.
     #[schemars(range(min = 400, max = 599))]
     status: Option<u16>,
     /// The detail in the problem document.

@@ -38,7 +38,8 @@ struct Spec {
     /// The names of stored secrets. A valid signature with any of them is enough.
     #[schemars(length(min = 1, max = SECRETS_MAX))]
     secrets: Vec<Name>,
-    /// How far the signed timestamp may be from the node's clock. By default, 5m. Not for `github`.
+    /// How far the signed timestamp may be from the node's clock, in either direction. The default
+    /// is `5m`. Not for `github`.
     #[serde(default, with = "model::duration::OptionalText")]
     #[schemars(extend("x-minimum" = "1s"))]
     tolerance: Option<Duration>,

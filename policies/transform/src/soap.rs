@@ -15,7 +15,7 @@ use crate::transform::{self, MappingSpec, RequestSpec, soap::SoapRequest};
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The version of SOAP.
+    /// The version of SOAP: `1.1` or `1.2`. The default is `1.1`.
     #[serde(default)]
     version: VersionSpec,
     /// The action of requests, as the description of the service (WSDL) names it.

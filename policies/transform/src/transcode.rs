@@ -41,7 +41,8 @@ use crate::{
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The `.proto` files of the service, which `gwctl schema set` has stored.
+    /// The `.proto` files of the service, which `gwctl schema set` has stored. Common imports are
+    /// built in.
     schema: Name,
     /// The path before the paths of the service, such as `/v1`.
     #[serde(default)]
@@ -51,10 +52,12 @@ pub(crate) struct Spec {
     /// policies don't see the JSON form of these calls.
     #[serde(default)]
     grpc: bool,
-    /// What happens to query parameters that the method lacks.
+    /// What happens to query parameters that the method lacks: `refuse` the request, or `ignore`
+    /// them. System parameters such as `$alt` are always ignored. The default is `refuse`.
     #[serde(default)]
     unknown_query: UnknownNamesSpec,
-    /// What happens to members of the body that the message lacks.
+    /// What happens to members of the body that the message lacks: `refuse` the request, or
+    /// `ignore` them. The default is `refuse`.
     #[serde(default)]
     unknown_members: UnknownNamesSpec,
     /// Accept only the JSON names of fields (`pageSize`), and not their names in the `.proto` file
@@ -68,7 +71,7 @@ pub(crate) struct Spec {
     /// Also write members that have their default value, such as 0.
     #[serde(default)]
     defaults: bool,
-    /// The maximum size of a request body and of a response message; at most 16MiB.
+    /// The maximum size of a request body and of a response message.
     #[serde(default = "max_default", with = "model::size::Text")]
     #[schemars(extend("x-maximum" = "16MiB"))]
     max: u64,

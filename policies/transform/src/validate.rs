@@ -40,13 +40,14 @@ pub(crate) struct Spec {
     /// The description, which `gwctl schema set` has stored: an OpenAPI document, or a JSON Schema for all
     /// bodies.
     schema: Name,
-    /// The path before the paths of the description, such as `/v1`. By default, its `servers` name it.
+    /// The path before the paths of the description, such as `/v1`. The default is the path in
+    /// `servers` of the operation, its path, or the document.
     #[schemars(extend("x-text" = "plain"))]
     base: Option<String>,
     /// Also check the responses of targets. A wrong one becomes 502.
     #[serde(default)]
     responses: bool,
-    /// The maximum body size, at most 16MiB. Requests with a larger one are refused.
+    /// The maximum body size. Requests with a larger one get 413.
     #[serde(default = "max_default", with = "model::size::Text")]
     #[schemars(extend("x-maximum" = "16MiB"))]
     max: u64,

@@ -15,18 +15,18 @@ const THRESHOLD_MAX: u32 = 100 * CRITICAL;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The rules, which `gwctl rule-set set` has stored, such as the OWASP Core Rule Set. By default, the
-    /// policy finds SQL injection and cross-site scripting.
+    /// The rules, which `gwctl rule-set set` has stored, such as the OWASP Core Rule Set. The
+    /// default is built-in rules for SQL injection and cross-site scripting.
     pub(super) rules: Option<Name>,
-    /// The highest level of the rules that are used, 1 to 4. Higher levels find more, also in harmless
-    /// requests. By default 1.
+    /// The highest level of the rules that are used. Higher levels find more, also in harmless
+    /// requests. The default is `1`.
     #[schemars(range(min = 1, max = PARANOIA_MAX))]
     pub(super) paranoia: Option<u8>,
     /// Also look for leaks in responses, with the rules of the rule set. Responses with text are then held
     /// back until they are complete.
     #[serde(default)]
     pub(super) responses: bool,
-    /// The score from which requests are refused, up to 500. A critical finding has 5.
+    /// The score from which requests are refused. A critical finding has 5.
     #[serde(default = "threshold_default")]
     #[schemars(range(min = 1, max = THRESHOLD_MAX))]
     pub(super) threshold: u32,
@@ -34,16 +34,18 @@ pub(crate) struct Spec {
     #[serde(default)]
     #[schemars(length(max = 1_000))]
     except: Vec<ExceptionSpec>,
-    /// The maximum size of an inspected body, up to 16MiB. Uploaded files don't count.
+    /// The maximum size of an inspected body. Uploaded files don't count. Rules have about 25 ms
+    /// for each 256 KiB of it, and 12.5 ms more for each further level of `paranoia`.
     #[serde(with = "model::size::Text", default = "max_default")]
     #[schemars(extend("x-maximum" = "16MiB"))]
     pub(super) max: u64,
-    /// The additional size that the files of a multipart body may have, up to 1GiB. They are buffered, so
-    /// that the fields after them are inspected.
+    /// The additional size that the files of a multipart body may have. They are buffered, so that
+    /// the fields after them are inspected.
     #[serde(with = "model::size::Text", default = "max_files_default")]
     #[schemars(extend("x-maximum" = "1GiB"))]
     pub(super) max_files: u64,
-    /// What to do with a request whose body is larger.
+    /// What to do with a request whose body is larger: `refuse` it with 413, or let it `pass` if
+    /// its beginning is harmless. The default is `refuse`.
     #[serde(default)]
     larger: Larger,
 }

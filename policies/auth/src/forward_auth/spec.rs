@@ -21,32 +21,32 @@ const HEADERS_MAX: usize = 64;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// Name of the upstream with the service.
+    /// The upstream of the service. Its retries and TLS settings apply.
     pub(super) upstream: Name,
     /// The path for requests to the service, with a query if needed.
     #[schemars(pattern("^/"), extend("x-text" = "path"))]
     #[serde(default = "root")]
     path: String,
-    /// Headers of the client's request that the service gets. By default, all except those in `take`.
-    /// The default always includes `Authorization` and `Cookie`.
+    /// Headers of the client's request that the service gets. The default is all except those in
+    /// `take`, and always `Authorization` and `Cookie`.
     #[schemars(length(max = HEADERS_MAX), extend("x-text" = "plain"))]
     send: Option<Vec<String>>,
-    /// Headers to copy from the service's response to the forwarded request. Expressions see them as
-    /// `claims`.
+    /// Headers to copy from the service's response to the forwarded request. Expressions see them
+    /// as `claims`, such as `claims['x-auth-request-user']`. The same headers of the client are
+    /// removed, also with other separators, such as `x_user`.
     #[serde(default)]
     #[schemars(length(max = HEADERS_MAX), extend("x-text" = "plain"))]
     take: Vec<String>,
-    /// Headers to copy from the service's response to the response that the client gets, such as
-    /// `set-cookie`.
+    /// Headers to copy from the service's response to the response that the client gets. A renewed
+    /// session needs `set-cookie`.
     #[serde(default)]
     #[schemars(length(max = HEADERS_MAX), extend("x-text" = "plain"))]
     client_headers: Vec<String>,
-    /// How long to wait for the service, at most 1m. After that, the request is refused with 503.
+    /// How long to wait for the service. After that, the request is refused with 503.
     #[serde(default = "timeout_default", with = "model::duration::Text")]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1m"))]
     timeout: Duration,
-    /// Cache the decision if the service allows a request. By default, the service is called for
-    /// each request.
+    /// Cache the decision if the service allows a request. The default is off.
     cache: Option<CacheSpec>,
 }
 
@@ -59,7 +59,7 @@ struct CacheSpec {
     /// requests that are equal in all of these.
     #[schemars(length(min = 1, max = HEADERS_MAX), extend("x-text" = "plain"))]
     by: Vec<String>,
-    /// How long a decision is cached, at most 1h.
+    /// How long a decision is cached.
     #[serde(with = "model::duration::Text")]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
     ttl: Duration,

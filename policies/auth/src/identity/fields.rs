@@ -16,26 +16,27 @@ use super::Identity;
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SharedFields {
-    /// An expression for the name or an alias of the consumer, such as `claims.client_id`. By default,
-    /// the caller is no consumer.
+    /// An expression for the name or an alias of the consumer, such as `claims.client_id`. Without
+    /// such a consumer, the client gets 403. The default is none.
     #[schemars(extend("x-text" = "expression"))]
     consumer: Option<String>,
-    /// An expression for names or aliases of groups, such as `claims.groups`. Groups that the config
-    /// lacks are ignored.
+    /// An expression for names or aliases of groups, such as `claims.groups`: a list or one text.
+    /// Groups that the config lacks are ignored.
     #[schemars(extend("x-text" = "expression"))]
     groups: Option<String>,
-    /// Headers for targets. The values may have expressions in braces, such as `{claims.email}`.
+    /// Headers for targets. The values may have expressions in braces, such as
+    /// `{x-auth-user: "{claims.email}"}`. A header is left out if its claim is missing.
     #[serde(default)]
     #[schemars(extend("maxProperties" = 64, "x-text" = "template"))]
     headers: BTreeMap<String, String>,
     /// Remove the credential from the request before it is forwarded.
     #[serde(default = "yes")]
     hide: bool,
-    /// What to do while this node is partitioned from the cluster, and may miss revocations.
+    /// What to do while this node is partitioned from the cluster, and may miss revocations. The
+    /// default is `serve`.
     #[serde(default)]
     on_partition: OnPartition,
-    /// How long a node must be without contact to a quorum until it counts as partitioned, at least
-    /// 5s.
+    /// How long a node must be without contact to a quorum until it counts as partitioned.
     #[serde(default = "partition_after_default", with = "model::duration::Text")]
     // A shorter time would refuse requests during a normal leader election.
     #[schemars(extend("x-minimum" = "5s"))]

@@ -28,14 +28,16 @@ pub(crate) struct Spec {
     /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
     #[schemars(extend("x-text" = "plain"))]
     internal_url: Option<String>,
-    /// The accepted values of `aud`. By default, the provider alone decides for whom a token is.
+    /// The accepted values of `aud`. Without them, the provider alone decides for whom a token is.
     #[serde(default)]
     #[schemars(extend("x-text" = "plain"))]
     audience: Vec<String>,
-    /// Where clients send the token: one source, or a list.
+    /// Where clients send the token: `bearer` for `Authorization: Bearer`, `{header: NAME}`,
+    /// `{cookie: NAME}`, `{query: NAME}`, `{subprotocol: …}`, or a list of them. The default is
+    /// `bearer`.
     #[serde(rename = "in", default)]
     sources: SourcesSpec,
-    /// The introspection endpoint. By default, the provider's discovery document has it.
+    /// The introspection endpoint. By default, found by discovery.
     #[schemars(extend("x-text" = "url"))]
     url: Option<String>,
     /// How the gateway identifies itself to the provider.

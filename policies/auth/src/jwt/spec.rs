@@ -35,24 +35,27 @@ pub(crate) struct Spec {
     /// scheme, host and port of `issuer` in requests of the gateway, and may use plain HTTP.
     #[schemars(extend("x-text" = "plain"))]
     internal_url: Option<String>,
-    /// The accepted values of `aud`.
+    /// The accepted values of `aud`. A token without `aud` needs such a value as its `client_id`.
     #[serde(default)]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     audience: Vec<String>,
-    /// With `false`, tokens without `aud` pass too, and `audience` may be left out. Every service that
-    /// gets such a token can then use it here.
+    /// With `false`, tokens without `aud` pass too, and `audience` may be left out. Use this only
+    /// if the issuer serves no other API: every service that gets such a token can use it here. A
+    /// token with another `aud` is still refused.
     #[serde(default = "require_audience_default")]
     require_audience: bool,
-    /// Where clients send the token: one source, or a list.
+    /// Where clients send the token: `bearer` for `Authorization: Bearer`, `{header: NAME}`,
+    /// `{cookie: NAME}`, `{query: NAME}`, `{subprotocol: …}`, or a list of them. The default is
+    /// `bearer`.
     #[serde(rename = "in", default)]
     sources: SourcesSpec,
-    /// Where the keys of the provider are. By default, its discovery document has this URL.
+    /// Where the keys of the provider are. By default, found by discovery.
     keys: Option<KeysSpec>,
     /// How to connect to the provider.
     #[serde(default)]
     tls: TlsSpec,
-    /// The URL of the API, as `https://api.example/mcp`. Clients that ask for the metadata of the API then
-    /// find the issuer.
+    /// The URL of the API, as `https://api.example/mcp`. Clients that ask for the metadata of the
+    /// API (RFC 9728), such as MCP clients, then find the issuer.
     #[schemars(extend("x-text" = "plain"))]
     resource: Option<String>,
     /// The scopes that clients should ask for. The metadata of `resource` and responses with 401 name
@@ -93,8 +96,8 @@ enum KeysSpec {
     Url(#[schemars(extend("x-text" = "url"))] String),
     /// A JSON Web Key Set with public keys.
     Set(#[schemars(transform = mark_key_names)] Map<String, Value>),
-    /// The name of a secret that the provider shares with the gateway, for tokens that are signed with
-    /// HMAC.
+    /// The name of a secret that the provider shares with the gateway, for tokens that are signed
+    /// with HMAC. It needs at least 32 bytes.
     Secret(Name),
 }
 

@@ -50,18 +50,21 @@ pub(crate) struct Spec {
     /// How to connect to the provider.
     #[serde(default)]
     tls: TlsSpec,
-    /// What the gateway may learn and do at the provider. `openid` is necessary.
+    /// What the gateway may learn and do at the provider. `openid` is necessary. With
+    /// `offline_access`, the gateway refreshes the tokens regularly, and so notices if the provider
+    /// has blocked a person.
     #[serde(default = "scopes_default")]
     #[schemars(length(min = 1, max = 64), extend("x-text" = "plain"))]
     scopes: Vec<String>,
-    /// Further parameters for the login page of the provider, such as `audience` or `prompt`. People can
-    /// change them in their browser, so they don't limit who gets access.
+    /// Further parameters for the login page of the provider, such as `audience` or `prompt`.
+    /// People can change them in their browser, so they don't limit who gets access. At most 2 KiB.
     #[serde(default)]
     parameters: BTreeMap<String, String>,
     /// How long people stay logged in, and which claims are stored.
     #[serde(default)]
     session: SessionSpec,
-    /// Which token targets get as `Authorization: Bearer`.
+    /// With `access_token`, targets get the access token of the person as `Authorization: Bearer`.
+    /// The gateway refreshes it. The default is `none`.
     #[serde(default)]
     forward: Forward,
 }
@@ -71,19 +74,19 @@ pub(crate) struct Spec {
 #[serde(default, deny_unknown_fields)]
 #[schemars(inline)]
 struct SessionSpec {
-    /// People must log in again after this time without a request, from 1m to 30d.
+    /// People must log in again after this time without a request.
     #[serde(with = "model::duration::Text")]
     #[schemars(extend("x-minimum" = "1m", "x-maximum" = duration::format(SESSION_IDLE_MAX)))]
     idle: Duration,
-    /// People must log in again after this time in any case, from 1m to 365d.
+    /// People must log in again after this time in any case.
     #[serde(with = "model::duration::Text")]
     #[schemars(extend("x-minimum" = "1m", "x-maximum" = "365d"))]
     lifetime: Duration,
     /// The claims to store. By default, all.
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     claims: Option<Vec<String>>,
-    /// Share the session among this domain and all hosts below it, as `corp.example`. Browsers send the
-    /// cookies to each of these hosts. By default, a session is for one host.
+    /// Share the session among this domain and all hosts below it, as `corp.example`. Browsers send
+    /// the cookies to each of these hosts. The default is one host.
     #[schemars(extend("x-text" = "plain"))]
     domain: Option<String>,
 }

@@ -22,8 +22,8 @@ pub(crate) struct ClientSpec {
     pub(crate) id: String,
     /// The name of the secret with the client secret.
     secret: Name,
-    /// How the gateway sends its id and secret. By default in the `Authorization` header, unless the
-    /// provider's discovery document offers only the form.
+    /// How the gateway sends its id and secret. The default is the header, unless the provider
+    /// offers only the form.
     method: Option<ClientMethod>,
 }
 

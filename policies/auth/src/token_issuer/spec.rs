@@ -24,17 +24,17 @@ pub(crate) struct Spec {
     /// The services for which the tokens are (`aud`).
     #[schemars(length(min = 1, max = 64), extend("x-text" = "plain"))]
     pub(super) audience: Vec<String>,
-    /// Give tokens only to these callers. By default, to all callers with a valid key.
+    /// Give tokens only to these callers. The default is all callers with a valid key.
     pub(super) allow: Option<Allow>,
     /// The scopes that clients can get. They get all of them if they don't ask for some.
     #[serde(default)]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     scopes: Vec<String>,
-    /// How long tokens are valid, from 10s to 24h.
+    /// How long tokens are valid.
     #[serde(default = "lifetime_default", with = "model::duration::Text")]
     #[schemars(extend("x-minimum" = "10s", "x-maximum" = duration::format(TOKEN_LIFETIME_MAX)))]
     lifetime: Duration,
-    /// How tokens are signed.
+    /// How tokens are signed. The default is `ES256`.
     #[serde(default)]
     algorithm: Algorithm,
 }

@@ -29,13 +29,13 @@ pub(crate) enum Encoding {
 #[serde(deny_unknown_fields, default)]
 #[schemars(inline)]
 pub(super) struct Levels {
-    /// The level of gzip, from 1 to 9.
+    /// The level of gzip.
     #[schemars(range(min = 1, max = 9))]
     gzip: u8,
-    /// The level of Brotli, from 1 to 6.
+    /// The level of Brotli.
     #[schemars(range(min = 1, max = 6))]
     br: u8,
-    /// The level of Zstandard, from 1 to 9.
+    /// The level of Zstandard.
     #[schemars(range(min = 1, max = 9))]
     zstd: u8,
 }

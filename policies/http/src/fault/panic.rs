@@ -24,7 +24,7 @@ pub(super) struct PanicSpec {
     #[serde(default = "super::all")]
     #[schemars(range(min = 0, max = 100))]
     pub(super) percent: f64,
-    /// When the policy panics.
+    /// When the policy panics. The default is `request`.
     #[serde(default)]
     phase: Phase,
 }

@@ -37,28 +37,31 @@ const WINDOW_MS_MIN: u64 = 100;
 #[serde(deny_unknown_fields, bound(deserialize = "A: Deserialize<'de>"))]
 #[schemars(bound = "A: JsonSchema + CompileLimit", description = A::SUMMARY)]
 pub(crate) struct Spec<A> {
-    /// Count requests separately for each of these. By default, all requests are counted together.
+    /// Count requests separately for each `consumer`, `group`, API `key`, `address`, `route`,
+    /// `{header: NAME}`, `{network: {v4: 32, v6: 64}}` or `{expression: TEXT}`. With a list, each
+    /// combination has its own count. The default is all requests together.
     #[serde(default)]
     by: By,
-    /// Share one limit among all nodes, or give each node its own.
+    /// With `cluster`, all nodes share one limit. With `node`, each node has its own. The default
+    /// is `cluster`.
     #[serde(default)]
     scope: Counting,
     /// The limit.
     limit: Option<A>,
-    /// Several limits, each with a name. A request must be within all of them.
+    /// Several limits in place of `limit`, each with a name. A request must be within all of them.
     #[serde(default)]
     #[schemars(extend("maxProperties" = 8))]
     limits: BTreeMap<Name, A>,
-    /// How much of the limit a request uses: a number, or a header, an expression or the response body
-    /// with the number.
+    /// How much of the limit a request uses: a number, or a header, an expression or the response
+    /// body with the number. The default is `1`.
     #[serde(default, deserialize_with = "number_or_header")]
     cost: CostSpec,
-    /// What nodes do while they are partitioned from the majority of the cluster.
+    /// What nodes do while they are partitioned from most voters. The default is `share`.
     on_partition: Option<OnPartition>,
     /// Report in `RateLimit` headers how much of the limit is left.
     #[serde(default = "headers_default")]
     headers: bool,
-    /// The response to refused requests.
+    /// The response to refused requests. The default is 429 and a problem document.
     #[serde(default)]
     refusal: RefusalSpec,
 }
@@ -83,7 +86,7 @@ pub(crate) struct Quota {
     /// The number of requests in each period.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
     requests: u32,
-    /// The calendar period: `day` (or `1d`), `week` (or `7d`), or `month`.
+    /// The calendar period: `day` (or `1d`), `week` (or `7d`), or `month`. Weeks begin on Monday.
     #[serde(deserialize_with = "per::period")]
     #[schemars(with = "String", extend("enum" = ["day", "week", "month", "1d", "24h", "7d"]))]
     per: Length,
@@ -122,7 +125,8 @@ pub(crate) struct Rate {
     /// The number of requests per window.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
     requests: u32,
-    /// The window length, from 100ms to 1d, such as `10s` or `minute`.
+    /// The window length, from 100ms to 1d, such as `10s`. It can also be `second`, `minute`,
+    /// `hour` or `day`.
     #[serde(deserialize_with = "per::window")]
     #[schemars(schema_with = "per::window_schema")]
     per: Duration,

@@ -29,10 +29,10 @@ pub(crate) struct Spec {
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 pub(crate) struct RequestSpec {
-    /// A condition (an expression). Other requests pass unchanged.
+    /// A condition (an expression). Other requests pass unchanged. The default is all requests.
     #[schemars(extend("x-text" = "expression"))]
     when: Option<String>,
-    /// The format of forwarded bodies. By default, it does not change.
+    /// The format of forwarded bodies: `json`, `xml` or `form`. By default, unchanged.
     pub(super) to: Option<Format>,
     /// How XML becomes JSON, and back.
     pub(super) xml: Option<XmlSpec>,
@@ -41,29 +41,34 @@ pub(crate) struct RequestSpec {
     /// Set by the policy `soap`.
     #[serde(skip)]
     pub(super) soap: Option<SoapVersion>,
-    /// Changes to members of a JSON body.
+    /// Changes to members of a JSON body, in this order: `remove`, `rename`, `set`.
     edit: Option<EditSpec>,
     /// An expression for the whole body, instead of `edit`.
     #[schemars(extend("x-text" = "expression"))]
     body: Option<String>,
-    /// Changes to the headers, as in a route.
+    /// Changes to the headers, as in a route: `remove`, `set` and `add`. Values may contain
+    /// expressions in braces.
     #[serde(default)]
     headers: HeaderChanges,
-    /// Changes to the query.
+    /// Changes to the query: `remove`, `set` and `add`. An expression whose result is a list
+    /// repeats the parameter: `ids: "{[1, 2]}"`.
     #[serde(default)]
     query: QueryChanges,
-    /// The maximum size of a body that is read, up to 16MiB.
+    /// The maximum size of a body that is read.
     #[serde(with = "model::size::Text", default = "max_default")]
     #[schemars(extend("x-maximum" = "16MiB"))]
     max: u64,
-    /// What to do with a request whose body is larger: refuse it, or forward it unchanged.
+    /// What to do with a request whose body is larger than `max`: `refuse` it with 413, or let it
+    /// `pass` unchanged. The default is `refuse`.
     #[serde(default)]
     larger: Otherwise,
-    /// What to do if the body is not valid JSON, although its type says so.
+    /// What to do if the body is not valid JSON, although its type says so: `refuse` it with 400
+    /// (request) or 502 (response), or let it `pass` unchanged. The default is `refuse`.
     #[serde(default)]
     invalid: Otherwise,
-    /// What happens to bodies that have another type than JSON. By default, they are refused if the
-    /// policy has `edit` or `body`, because many targets read JSON whatever its type says.
+    /// What happens to bodies that have another type than JSON: `refuse` them with 415, or let them
+    /// `pass`. Many targets read JSON whatever its type says. The default is `refuse` with `edit`
+    /// or `body`, otherwise `pass`.
     other: Option<Otherwise>,
 }
 
@@ -73,11 +78,11 @@ pub(crate) struct RequestSpec {
 #[schemars(inline)]
 pub(crate) struct MappingSpec {
     /// A condition (an expression). Other responses pass unchanged. By default, only responses with
-    /// a status from 200 to 299 are changed.
+    /// 2xx.
     #[schemars(extend("x-text" = "expression"))]
     pub(super) when: Option<String>,
-    /// The format of bodies for clients, or a list of formats from which `Accept` chooses. By default,
-    /// it does not change.
+    /// The format of bodies for clients: `json`, `xml`, `form`, or a list from which `Accept`
+    /// chooses. By default, unchanged.
     #[serde(default)]
     pub(super) to: FormatsSpec,
     /// How XML becomes JSON, and back.
@@ -87,32 +92,36 @@ pub(crate) struct MappingSpec {
     /// Set by the policy `soap`.
     #[serde(skip)]
     pub(super) soap: Option<SoapVersion>,
-    /// Changes to members of a JSON body.
+    /// Changes to members of a JSON body, in this order: `remove`, `rename`, `set`.
     pub(super) edit: Option<EditSpec>,
     /// An expression for the whole body, instead of `edit`.
     #[schemars(extend("x-text" = "expression"))]
     pub(super) body: Option<String>,
-    /// An expression for the status, from 200 to 599.
+    /// An expression for the status, from 200 to 599. By default, unchanged.
     #[schemars(extend("x-text" = "expression"))]
     pub(super) status: Option<String>,
-    /// Changes to the headers, as in a route.
+    /// Changes to the headers, as in a route: `remove`, `set` and `add`. Values may contain
+    /// expressions in braces.
     #[serde(default)]
     #[schemars(with = "ResponseHeaderChanges")]
     pub(super) headers: HeaderChanges,
     /// Only requests have a query.
     #[serde(skip)]
     pub(super) query: QueryChanges,
-    /// The maximum size of a body that is read, up to 16MiB.
+    /// The maximum size of a body that is read.
     #[serde(with = "model::size::Text", default = "max_default")]
     #[schemars(extend("x-maximum" = "16MiB"))]
     pub(super) max: u64,
-    /// What to do with a response whose body is larger: answer with 502, or pass it on unchanged.
+    /// What to do with a response whose body is larger than `max`: `refuse` it with 502, or let it
+    /// `pass` unchanged. The default is `refuse`.
     #[serde(default)]
     pub(super) larger: Otherwise,
-    /// What to do if the body is not valid JSON, although its type says so.
+    /// What to do if the body is not valid JSON, although its type says so: `refuse` it with 400
+    /// (request) or 502 (response), or let it `pass` unchanged. The default is `refuse`.
     #[serde(default)]
     pub(super) invalid: Otherwise,
-    /// What happens to bodies that have another type than JSON, if `edit` or `body` would change them.
+    /// What happens to bodies that have another type than JSON, if `edit` or `body` would change
+    /// them: `refuse` them with 502, or let them `pass`. The default is `pass`.
     #[serde(default = "Otherwise::pass")]
     pub(super) other: Otherwise,
 }
