@@ -78,8 +78,9 @@ impl Server {
         (counts, sink_counts): (&[WorkerCounts], WorkerCounts),
     ) -> Result<Self, Error> {
         let (addresses, listeners) = listeners::bind(&settings, counts.len())?;
-        let shared_listeners = if settings.handovers.is_some() { &listeners[..] } else { &[] };
-        let shared_listeners = listeners::duplicate(shared_listeners).map_err(Error::Worker)?;
+        let sockets = listeners.iter().flatten().filter(|_| settings.handovers.is_some());
+        let shared_listeners: Result<_, _> = sockets.map(|(socket, _)| socket.try_clone()).collect();
+        let shared_listeners: Vec<TcpListener> = shared_listeners.map_err(Error::Worker)?;
         let (phase, phases) = watch::channel(Phase::Serve);
         let (running, ended) = watch::channel(());
         let running = Arc::new(running);

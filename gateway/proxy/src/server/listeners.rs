@@ -1,6 +1,6 @@
 //! Binds the listeners. Each worker has its own socket for each address.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 
 use gateway_core::{message::error::Error, support::socket::KEEPALIVE};
 use model::Name;
@@ -11,14 +11,17 @@ use crate::settings::Settings;
 /// The listen backlog of each worker's socket.
 const BACKLOG: i32 = 4096;
 
-/// The listeners of one worker.
-#[derive(Debug)]
-pub(crate) struct Listeners {
-    pub(crate) plain: std::net::TcpListener,
-    pub(crate) tls: Option<std::net::TcpListener>,
-    /// Listeners that only have TCP routes, by name.
-    pub(crate) tcp: Vec<(Name, std::net::TcpListener)>,
+/// What a listener accepts.
+#[derive(Debug, Clone)]
+pub(crate) enum ListenerKind {
+    Plain,
+    Tls,
+    /// A listener that only has TCP routes, with its name.
+    Tcp(Name),
 }
+
+/// The listeners of one worker.
+pub(crate) type Listeners = Vec<(TcpListener, ListenerKind)>;
 
 /// The addresses of the listeners. They have a real port even if the settings have port 0.
 #[derive(Debug)]
@@ -30,27 +33,15 @@ pub(crate) struct Addresses {
 
 /// Binds all listeners for `count` workers.
 pub(super) fn bind(settings: &Settings, count: usize) -> Result<(Addresses, Vec<Listeners>), Error> {
-    let (address, plain) = bind_listeners(settings.listen, count)?;
-    let tls = settings.listen_tls.map(|address| bind_listeners(address, count));
-    let (address_tls, tls) = tls.transpose()?.unzip();
-    let mut tls = tls.into_iter().flatten();
-    let listeners = plain.into_iter().map(|plain| Listeners { plain, tls: tls.next(), tcp: Vec::new() });
-    let mut listeners: Vec<_> = listeners.collect();
-    let mut addresses = Addresses { plain: address, tls: address_tls, tcp: Vec::new() };
-    for (name, address) in &settings.listen_tcp {
-        let (address, tcp) = bind_listeners(*address, count)?;
-        listeners.iter_mut().zip(tcp).for_each(|(all, one)| all.tcp.push((name.clone(), one)));
-        addresses.tcp.push((name.clone(), address));
+    let mut workers: Vec<Listeners> = (0..count).map(|_| Vec::new()).collect();
+    let mut bind = |wanted, kind| bind_all(wanted, &kind, &mut workers);
+    let plain = bind(settings.listen, ListenerKind::Plain)?;
+    let tls = settings.listen_tls.map(|wanted| bind(wanted, ListenerKind::Tls)).transpose()?;
+    let mut tcp = Vec::new();
+    for (name, wanted) in &settings.listen_tcp {
+        tcp.push((name.clone(), bind(*wanted, ListenerKind::Tcp(name.clone()))?));
     }
-    Ok((addresses, listeners))
-}
-
-/// Returns a second descriptor for each socket.
-pub(super) fn duplicate(all: &[Listeners]) -> std::io::Result<Vec<std::net::TcpListener>> {
-    let sockets = all
-        .iter()
-        .flat_map(|one| [&one.plain].into_iter().chain(&one.tls).chain(one.tcp.iter().map(|(_, tcp)| tcp)));
-    sockets.map(std::net::TcpListener::try_clone).collect()
+    Ok((Addresses { plain, tls, tcp }, workers))
 }
 
 /// Fails if another process uses the address. Listeners with `SO_REUSEPORT` would silently share it
@@ -61,26 +52,23 @@ fn check_unused(address: SocketAddr) -> std::io::Result<()> {
     socket.bind(&address.into())
 }
 
-/// Binds `count` listeners to the same address. Returns the address, which has a real port even if
-/// `wanted` has port 0.
-fn bind_listeners(
-    wanted: SocketAddr,
-    count: usize,
-) -> Result<(SocketAddr, Vec<std::net::TcpListener>), Error> {
+/// Gives each worker a listener on the same address. Returns the address, which has a real port even
+/// if `wanted` has port 0.
+fn bind_all(wanted: SocketAddr, kind: &ListenerKind, workers: &mut [Listeners]) -> Result<SocketAddr, Error> {
     let listen_error = |error| Error::Listen { address: wanted, error };
     check_unused(wanted).map_err(listen_error)?;
-    let first = bind_listener(wanted).map_err(listen_error)?;
-    let address = first.local_addr().map_err(listen_error)?;
-    let mut all = vec![first];
-    for _ in 1..count {
-        all.push(bind_listener(address).map_err(listen_error)?);
+    let mut address = wanted;
+    for listeners in workers {
+        let listener = bind_listener(address).map_err(listen_error)?;
+        address = listener.local_addr().map_err(listen_error)?;
+        listeners.push((listener, kind.clone()));
     }
-    Ok((address, all))
+    Ok(address)
 }
 
 /// Binds a listener that shares its address with others. The kernel distributes connections among
 /// them.
-fn bind_listener(address: SocketAddr) -> std::io::Result<std::net::TcpListener> {
+fn bind_listener(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)?;

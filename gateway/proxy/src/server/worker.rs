@@ -24,7 +24,7 @@ use gateway_core::{
         socket, task, timer,
     },
 };
-use model::{Name, tcp_route::PROXY_TLS};
+use model::tcp_route::PROXY_TLS;
 use panics::Operation;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -36,7 +36,7 @@ use upstream::health::active;
 
 use crate::{
     proxy::services::{self, Services, WorkerCounts},
-    server::{connection, handover::LocalConnections, listeners::Listeners, tcp},
+    server::{connection, handover::LocalConnections, listeners::{ListenerKind, Listeners}, tcp},
 };
 
 /// The number of ticks between sweeps of connections and pools.
@@ -88,13 +88,6 @@ impl Phase {
 struct ListenerInfo {
     kind: ListenerKind,
     port: u16,
-}
-
-#[derive(Debug, Clone)]
-enum ListenerKind {
-    Plain,
-    Tls,
-    Tcp(Name),
 }
 
 /// A worker: one thread, its listeners, and the client connections that it has accepted.
@@ -397,11 +390,7 @@ pub(crate) fn run(
         }
         let (mut phase, announced) = (shared.phase.clone(), shared.phase.clone());
         let worker = Rc::new(Worker::new(number, shared, counts));
-        let plain = [(listeners.plain, ListenerKind::Plain)];
-        let tls = listeners.tls.map(|tls| (tls, ListenerKind::Tls));
-        let tcp = listeners.tcp.into_iter().map(|(name, tcp)| (tcp, ListenerKind::Tcp(name)));
-        // Separate tasks, so that a connection at one listener does not wake the others.
-        let accepting = plain.into_iter().chain(tls).chain(tcp).map(|(listener, kind)| {
+        let accepting = listeners.into_iter().map(|(listener, kind)| {
             let accepting = worker.clone().accept(TcpListener::from_std(listener)?, kind, phase.clone());
             Ok(tokio::task::spawn_local(accepting))
         });
