@@ -19,10 +19,9 @@ use std::{
     time::Duration,
 };
 
-use base::log_writer::LogWriter;
 use gateway_core::{
     message::error::Error,
-    observe::{access, failures::Failures, tap::Taps},
+    observe::{access, tap::Taps},
     support::{
         addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory, socket, timer,
     },
@@ -56,11 +55,8 @@ pub(crate) struct Server {
     threads: Vec<JoinHandle<()>>,
     /// See [`Shared::ticks_due_ms`].
     ticks_due_ms: Arc<[AtomicU64]>,
-    /// The budgets for request bodies and for response bodies.
-    pub(crate) memories: [Arc<Memory>; 2],
-    pub(crate) taps: Arc<Taps>,
-    pub(crate) failures: Arc<Failures>,
-    pub(crate) access_log: LogWriter,
+    /// What the services of all workers share.
+    pub(crate) shared: services::Shared,
     pub(crate) log_file: Option<Arc<access::LogFile>>,
     /// Requests to webhooks, for the sink thread.
     pub(crate) posts: mpsc::UnboundedSender<Post>,
@@ -88,7 +84,6 @@ impl Server {
         let (access_log, log_file) = access::start(log)?;
         let taps =
             Arc::new(Taps::new(settings.access_log.is_some(), plan.load().catalog.log_fields().to_vec()));
-        let failures = Arc::new(Failures::default());
         let by_address_max = settings.limits.connections_by_address_max;
         let by_address = (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
         timer::refresh();
@@ -98,9 +93,9 @@ impl Server {
             services: services::Shared {
                 plan,
                 cancellations: Arc::new(CancellationsByAddress::new(settings.limits.http2.resets_max.into())),
-                access: access_log.clone(),
-                taps: taps.clone(),
-                failures: failures.clone(),
+                access: access_log,
+                taps,
+                failures: Arc::default(),
                 client: Default::default(),
                 body_memory: Memory::new(settings.limits.body_memory),
                 response_memory: Memory::new(settings.limits.body_memory),
@@ -110,7 +105,6 @@ impl Server {
             addresses: by_address,
             phase: phases,
         };
-        let memories = [shared.services.body_memory.clone(), shared.services.response_memory.clone()];
         let (working, posts) = start_sinks(shared.services.clone(), sink_counts, running.clone())?;
         let mut threads = Vec::with_capacity(listeners.len());
         for (number, (listeners, counts)) in listeners.into_iter().zip(counts.iter().cloned()).enumerate() {
@@ -129,10 +123,7 @@ impl Server {
             shared_listeners,
             threads,
             ticks_due_ms: shared.ticks_due_ms,
-            memories,
-            taps,
-            failures,
-            access_log,
+            shared: shared.services,
             log_file,
             posts,
             phase,
@@ -163,7 +154,7 @@ impl Server {
             let _ =
                 tokio::time::timeout(STOP_WAIT, async { while self.ended.changed().await.is_ok() {} }).await;
         }
-        let access_log = self.access_log.clone();
+        let access_log = self.shared.access.clone();
         let _ = tokio::task::spawn_blocking(move || access_log.flush(FLUSH_WAIT)).await;
         for thread in self.threads.drain(..).filter(JoinHandle::is_finished) {
             if thread.join().is_err() {

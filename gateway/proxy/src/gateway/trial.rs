@@ -126,7 +126,7 @@ async fn run_untimed(
     let response = message::exchange(gateway.address(), message, is_tls).await.map_err(failed)?;
     let response = message::record_response(response).await.map_err(failed)?;
     recorders.shutdown().await;
-    let failures = gateway.server.failures.clone();
+    let failures = gateway.server.shared.failures.clone();
     gateway.drain(Duration::ZERO).await;
     // The request has ended now, so its record is complete.
     let failed = failures.list(&ListFailedRequests::default()).pop();

@@ -29,7 +29,7 @@ impl Gateway {
         id: &str,
         filter: &TapFilter,
     ) -> impl Future<Output = Result<(), TapError>> + use<> {
-        let opening = self.server.taps.clone().open(id.to_owned(), filter.clone());
+        let opening = self.server.shared.taps.clone().open(id.to_owned(), filter.clone());
         async move { opening.await.map(drop) }
     }
 
@@ -43,7 +43,7 @@ impl Gateway {
         id: &str,
         filter: &TapFilter,
     ) -> impl Future<Output = Result<TapBatch, TapError>> + use<> {
-        let opening = self.server.taps.clone().open(id.to_owned(), filter.clone());
+        let opening = self.server.shared.taps.clone().open(id.to_owned(), filter.clone());
         let (plan, has_headers) = (self.plan.load_full(), filter.headers);
         let read = move |tap: &Tap| {
             let credentials = if has_headers { plan.credential_headers() } else { Vec::new() };
@@ -57,12 +57,12 @@ impl Gateway {
 
     /// Ends the tap with this id.
     pub fn close_tap(&self, id: &str) {
-        self.server.taps.close(id);
+        self.server.shared.taps.close(id);
     }
 
     /// Returns the newest failed and refused requests that match the filter, without the node's id.
     pub fn failed_requests(&self, filter: &ListFailedRequests) -> Vec<FailedRequest> {
-        self.server.failures.list(filter)
+        self.server.shared.failures.list(filter)
     }
 
     /// Returns the longest time for which a worker has now not run its event loop. Idle workers count
