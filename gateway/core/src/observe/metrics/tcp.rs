@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use prometheus::proto::{MetricFamily, MetricType};
+use strum::VariantArray;
 
 use super::{Count, Metrics, Workers, counter, family, gauge, histogram};
 
@@ -22,7 +23,8 @@ const BOUNDS_US: [u64; 10] = [
 ];
 
 /// How a connection to a TCP route ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum End {
     /// Both sides have closed the connection.
     Closed,
@@ -51,26 +53,9 @@ pub enum End {
 }
 
 impl End {
-    /// All variants in the order of the enum, each with its name in metrics and logs.
-    pub const ALL: [(Self, &str); 12] = [
-        (Self::Closed, "closed"),
-        (Self::ClientReset, "client_reset"),
-        (Self::TargetReset, "target_reset"),
-        (Self::Idle, "idle"),
-        (Self::NoRoute, "no_route"),
-        (Self::BadHello, "bad_hello"),
-        (Self::HelloTimeout, "hello_timeout"),
-        (Self::Gone, "gone"),
-        (Self::Limited, "limited"),
-        (Self::Overflow, "overflow"),
-        (Self::Unconnected, "unconnected"),
-        (Self::Cut, "cut"),
-    ];
-
     /// Returns the name in metrics and logs.
     pub fn as_str(self) -> &'static str {
-        // A variant's discriminant is its index in `ALL`, which a test ensures.
-        Self::ALL[self as usize].1
+        self.into()
     }
 }
 
@@ -79,7 +64,7 @@ impl End {
 pub struct Counts {
     /// Open connections.
     pub open: Count,
-    ends: [Count; End::ALL.len()],
+    ends: [Count; End::VARIANTS.len()],
     bytes_in: Count,
     bytes_out: Count,
     buckets: [Count; BOUNDS_US.len() + 1],
@@ -95,7 +80,6 @@ impl Counts {
 
     /// Counts a connection that has ended. `took` is its duration.
     pub fn count_end(&self, end: End, took: Duration) {
-        // A variant's discriminant is its index in `End::ALL`, which a test ensures.
         self.ends[end as usize].add(1);
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.iter().position(|bound| us <= *bound).unwrap_or(BOUNDS_US.len());
@@ -117,9 +101,9 @@ const DURATION: (&str, &str) =
 /// Returns the metrics with the sums of all workers.
 pub(super) fn families(all: &Workers<Metrics>) -> [MetricFamily; 4] {
     let open = gauge(&[], all.sum(|worker| &worker.tcp.open) as f64);
-    let ends = End::ALL
+    let ends = End::VARIANTS
         .iter()
-        .map(|(end, word)| counter(&[("end", word)], all.sum(|worker| &worker.tcp.ends[*end as usize])));
+        .map(|end| counter(&[("end", end.as_str())], all.sum(|worker| &worker.tcp.ends[*end as usize])));
     let bytes = [
         counter(&[("direction", "in")], all.sum(|worker| &worker.tcp.bytes_in)),
         counter(&[("direction", "out")], all.sum(|worker| &worker.tcp.bytes_out)),

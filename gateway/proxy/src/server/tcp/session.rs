@@ -110,8 +110,6 @@ mod tests {
 
     #[test]
     fn each_end_has_a_name_in_the_log() {
-        for (at, (end, word)) in End::ALL.into_iter().enumerate() {
-            assert_eq!((end as usize, end.as_str()), (at, word));
-        }
+        assert_eq!([End::Closed, End::HelloTimeout].map(End::as_str), ["closed", "hello_timeout"]);
     }
 }
