@@ -45,16 +45,6 @@ pub enum Error {
     Metrics(#[from] prometheus::Error),
 }
 
-impl Error {
-    /// Returns the kind of the error.
-    pub fn code(&self) -> Code {
-        match self {
-            Self::Listen { .. } | Self::Metrics(_) => Code::Conflict,
-            Self::AccessLog { .. } | Self::Worker(_) | Self::IoUring(_) => Code::Unavailable,
-        }
-    }
-}
-
 /// The header `X-Request-Id`.
 pub const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
