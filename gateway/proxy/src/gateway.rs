@@ -128,7 +128,10 @@ impl Gateway {
         counts.push(sink_counts);
         register_counts(registry, &counts, server.shared.access.clone())?;
         metrics::register(registry, &plan)?;
-        register_body_memory(registry, [server.shared.body_memory.clone(), server.shared.response_memory.clone()])?;
+        register_body_memory(
+            registry,
+            [server.shared.body_memory.clone(), server.shared.response_memory.clone()],
+        )?;
         installer.spawn(config, changes, ended)?;
         let started_s = clock::unix_s();
         Ok(Self { server, settings, plan, installed, names, started_s, _running: running })

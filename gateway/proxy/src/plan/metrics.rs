@@ -9,10 +9,7 @@ mod upstreams;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use gateway_core::observe::metrics::{
-    Registry, counter, family, gauge, labels,
-    responses::{Families, Responses},
-};
+use gateway_core::observe::metrics::{Registry, counter, family, gauge, labels, responses::Responses};
 use prometheus::proto::{Metric, MetricType};
 
 use crate::plan::Plan;
@@ -67,12 +64,14 @@ impl Family {
         Self::new(MetricType::GAUGE, name, labels, help)
     }
 
-    /// Returns the counter by status class and the histogram for these routes or upstreams.
-    fn responses(spec: &Families, all: &[(&str, Responses)]) -> [Self; 2] {
-        let mut counts = Self::counter(spec.responses.0, &[spec.label, "class"], spec.responses.1);
-        let mut durations = Self::new(MetricType::HISTOGRAM, spec.duration.0, &[spec.label], spec.duration.1);
-        [counts.values, durations.values] = spec.collect(all).map(|mut family| family.take_metric());
-        [counts, durations]
+    fn histogram(name: &'static str, labels: &[&'static str], help: &'static str) -> Self {
+        Self::new(MetricType::HISTOGRAM, name, labels, help)
+    }
+
+    /// Adds the responses of a route or upstream to this counter, and their times to `durations`.
+    fn add_responses(&mut self, durations: &mut Self, name: &str, responses: &Responses) {
+        responses.by_class().for_each(|(class, count)| self.add(&[name, class], count));
+        durations.push(&[name], responses.durations());
     }
 
     /// Adds a value of a counter or gauge. `label_values` has the order of the labels.

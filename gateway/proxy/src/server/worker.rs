@@ -36,7 +36,12 @@ use upstream::health::active;
 
 use crate::{
     proxy::services::{self, Services, WorkerCounts},
-    server::{connection, handover::LocalConnections, listeners::{ListenerKind, Listeners}, tcp},
+    server::{
+        connection,
+        handover::LocalConnections,
+        listeners::{ListenerKind, Listeners},
+        tcp,
+    },
 };
 
 /// The number of ticks between sweeps of connections and pools.

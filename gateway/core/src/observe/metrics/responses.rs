@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use prometheus::proto::{MetricFamily, MetricType};
+use prometheus::proto::Metric;
 
-use super::{CLASSES, Count, class, counter, family, histogram, labels};
+use super::{CLASSES, Count, class, histogram};
 use crate::support::timer;
 
 /// The upper bounds of the duration histogram, in microseconds. There are few, because each route
@@ -79,34 +79,15 @@ impl Responses {
         }
         self
     }
-}
 
-/// The two metrics for all routes or all upstreams.
-pub struct Families {
-    /// The label with the name of the route or upstream.
-    pub label: &'static str,
-    /// The name and help text of the counter by status class.
-    pub responses: (&'static str, &'static str),
-    /// The name and help text of the histogram.
-    pub duration: (&'static str, &'static str),
-}
+    /// Returns the number of responses of each status class, such as `2xx`.
+    pub fn by_class(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        CLASSES.into_iter().zip(self.0)
+    }
 
-impl Families {
-    /// Creates the metrics. `all` contains the names and responses.
-    pub fn collect(&self, all: &[(&str, Responses)]) -> [MetricFamily; 2] {
-        let (mut responses, mut durations) = (Vec::new(), Vec::new());
-        for (name, Responses(sums)) in all {
-            for (class, count) in CLASSES.iter().zip(sums) {
-                responses.push(counter(&[(self.label, name), ("class", class)], *count));
-            }
-            let mut duration = histogram(&BOUNDS_US, |at| sums[BUCKETS + at], sums[DURATION_US]);
-            duration.set_label(labels(&[(self.label, name)]));
-            durations.push(duration);
-        }
-        [
-            family(self.responses, MetricType::COUNTER, responses),
-            family(self.duration, MetricType::HISTOGRAM, durations),
-        ]
+    /// Returns the histogram of the durations.
+    pub fn durations(&self) -> Metric {
+        histogram(&BOUNDS_US, |at| self.0[BUCKETS + at], self.0[DURATION_US])
     }
 }
 

@@ -1,7 +1,6 @@
 //! Metrics of the routes with `compose`.
 
 use gateway_core::observe::metrics::{histogram, responses::BOUNDS_US};
-use prometheus::proto::MetricType;
 
 use super::Family;
 use crate::plan::{
@@ -25,8 +24,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "Steps of compositions: `ok`, `absent` (404 or 410), `skipped` or `failed`. Only \
          for the first 1,000 steps.",
     );
-    let mut seconds = Family::new(
-        MetricType::HISTOGRAM,
+    let mut seconds = Family::histogram(
         "phalanx_compose_step_seconds",
         &["route", "step"],
         "Histogram of the time of a step, with all its requests. Only for the first 1,000 steps.",

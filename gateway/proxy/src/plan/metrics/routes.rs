@@ -11,7 +11,7 @@ use std::sync::{
 
 use gateway_core::observe::metrics::{
     OTHERS,
-    responses::{Families, ResponseCounts, Responses},
+    responses::{ResponseCounts, Responses},
 };
 use model::Name;
 use parking_lot::Mutex;
@@ -23,15 +23,6 @@ use crate::plan::{CompiledRoute, Plan};
 const ROUTES_MAX: u32 = 1_000;
 /// The index for all other routes.
 const OTHERS_INDEX: u32 = ROUTES_MAX;
-
-const FAMILIES: Families = Families {
-    label: "route",
-    responses: ("phalanx_route_requests_total", "Responses, by route and status class."),
-    duration: (
-        "phalanx_route_request_duration_seconds",
-        "Histogram of the time from the request head to the response head.",
-    ),
-};
 
 /// The index of a route in the tables of counters. It is assigned at the first request.
 #[derive(Debug)]
@@ -141,7 +132,20 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
     let named = (0..).zip(&assigned).filter(|(index, (name, _))| is_current(plan, name, *index as usize));
     let named = named.map(|(index, (name, before))| (name.as_str(), counts.sum(index).since(before)));
     let rest = Some((OTHERS, counts.sum(OTHERS_INDEX))).filter(|(_, sum)| *sum != Responses::default());
-    Family::responses(&FAMILIES, &named.chain(rest).collect::<Vec<_>>()).into()
+    let mut requests = Family::counter(
+        "phalanx_route_requests_total",
+        &["route", "class"],
+        "Responses, by route and status class.",
+    );
+    let mut durations = Family::histogram(
+        "phalanx_route_request_duration_seconds",
+        &["route"],
+        "Histogram of the time from the request head to the response head.",
+    );
+    for (name, responses) in named.chain(rest) {
+        requests.add_responses(&mut durations, name, &responses);
+    }
+    vec![requests, durations]
 }
 
 #[cfg(test)]

@@ -3,10 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use gateway_core::{
-    observe::metrics::{
-        Count, OTHERS,
-        responses::{Families, Responses},
-    },
+    observe::metrics::{Count, OTHERS, responses::Responses},
     support::timer,
 };
 use upstream::{
@@ -22,19 +19,6 @@ use crate::plan::Plan;
 
 /// The maximum number of upstreams with their own metrics. All others are added up.
 const UPSTREAMS_MAX: usize = 1_000;
-
-const RESPONSES: Families = Families {
-    label: "upstream",
-    responses: (
-        "phalanx_upstream_responses_total",
-        "Responses to forwarded requests, after all retries. Errors of the gateway, such \
-         as a 502, count too.",
-    ),
-    duration: (
-        "phalanx_upstream_response_duration_seconds",
-        "Histogram of the time from forwarding a request to the response head.",
-    ),
-};
 
 type Read = fn(&UpstreamStats) -> &Count;
 
@@ -104,7 +88,17 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "Targets with health checks, by the node that checks them: `here` or `others`.",
     );
     let mut counters = COUNTERS.map(|(name, help, _)| Family::counter(name, &["upstream"], help));
-    let mut responses = Vec::new();
+    let mut responses = Family::counter(
+        "phalanx_upstream_responses_total",
+        &["upstream", "class"],
+        "Responses to forwarded requests, after all retries. Errors of the gateway, such \
+         as a 502, count too.",
+    );
+    let mut durations = Family::histogram(
+        "phalanx_upstream_response_duration_seconds",
+        &["upstream"],
+        "Histogram of the time from forwarding a request to the response head.",
+    );
     timer::refresh();
     for (name, upstreams) in group_active_upstreams(plan) {
         for (counter, (_, _, read)) in counters.iter_mut().zip(COUNTERS) {
@@ -134,8 +128,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         targets.add(&[name, "out"], unhealthy);
         checked.add(&[name, "here"], here);
         checked.add(&[name, "others"], by_others);
-        responses.push((name, total));
+        responses.add_responses(&mut durations, name, &total);
     }
-    let responses = Family::responses(&RESPONSES, &responses);
-    [retries, targets, checked].into_iter().chain(responses).chain(counters).collect()
+    [retries, targets, checked, responses, durations].into_iter().chain(counters).collect()
 }
