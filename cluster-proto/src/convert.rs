@@ -194,20 +194,7 @@ impl From<command::QuotaUsage> for QuotaUsage {
     }
 }
 
-impl From<&Outcome> for command::Response {
-    fn from(outcome: &Outcome) -> Self {
-        use command::response::Outcome as To;
-        Self {
-            outcome: Some(match outcome {
-                Outcome::Applied(revision) => To::Applied(revision.0),
-                Outcome::Unchanged(revision) => To::Unchanged(revision.0),
-                Outcome::Conflict(revision) => To::Conflict(revision.0),
-            }),
-        }
-    }
-}
-
-impl From<&ClusterOutcome> for command::Response {
+impl From<&ClusterOutcome> for command::ClusterOutcome {
     fn from(outcome: &ClusterOutcome) -> Self {
         use command::cluster_outcome::Outcome as To;
         let outcome = match outcome {
@@ -218,30 +205,46 @@ impl From<&ClusterOutcome> for command::Response {
                 To::Refused(command::Refused { code: code.as_str().to_owned(), reason: reason.clone() })
             }
         };
-        let outcome = command::ClusterOutcome { outcome: Some(outcome) };
-        Self { outcome: Some(command::response::Outcome::Cluster(outcome)) }
+        Self { outcome: Some(outcome) }
     }
 }
 
-/// The result in a response.
+/// The result of applying a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ResponseOutcome {
+pub enum Response {
+    /// The entry was not a request, but for example a change of the Raft membership.
+    None,
     /// The result of a [`Change`].
     Change(Outcome),
-    /// The result of a [`ClusterChange`].
+    /// The result of a [`ClusterChange`], or of a report of quota usage.
     Cluster(ClusterOutcome),
 }
 
-impl TryFrom<command::Response> for ResponseOutcome {
+impl From<&Response> for command::Response {
+    fn from(response: &Response) -> Self {
+        use command::response::Outcome as To;
+        let outcome = match response {
+            Response::None => return Self::default(),
+            Response::Change(Outcome::Applied(revision)) => To::Applied(revision.0),
+            Response::Change(Outcome::Unchanged(revision)) => To::Unchanged(revision.0),
+            Response::Change(Outcome::Conflict(revision)) => To::Conflict(revision.0),
+            Response::Cluster(outcome) => To::Cluster(outcome.into()),
+        };
+        Self { outcome: Some(outcome) }
+    }
+}
+
+impl TryFrom<command::Response> for Response {
     type Error = Error;
 
     fn try_from(response: command::Response) -> Result<Self, Error> {
         use command::response::Outcome as From;
-        Ok(match response.outcome.ok_or(Error::Missing("the outcome of a response"))? {
-            From::Applied(revision) => Self::Change(Outcome::Applied(Revision(revision))),
-            From::Unchanged(revision) => Self::Change(Outcome::Unchanged(Revision(revision))),
-            From::Conflict(revision) => Self::Change(Outcome::Conflict(Revision(revision))),
-            From::Cluster(outcome) => Self::Cluster(cluster_outcome(outcome)?),
+        Ok(match response.outcome {
+            None => Self::None,
+            Some(From::Applied(revision)) => Self::Change(Outcome::Applied(Revision(revision))),
+            Some(From::Unchanged(revision)) => Self::Change(Outcome::Unchanged(Revision(revision))),
+            Some(From::Conflict(revision)) => Self::Change(Outcome::Conflict(Revision(revision))),
+            Some(From::Cluster(outcome)) => Self::Cluster(cluster_outcome(outcome)?),
         })
     }
 }
@@ -268,8 +271,8 @@ mod tests {
         let op = command::Op { kind: "wombats".into(), name: "a".into(), doc: None, created: None };
         assert!(Op::try_from(op).unwrap_err().to_string().contains("wombats"));
         assert_eq!(
-            ResponseOutcome::try_from(command::Response::default()),
-            Err(Error::Missing("the outcome of a response"))
+            cluster_outcome(command::ClusterOutcome::default()),
+            Err(Error::Missing("the outcome of a cluster change"))
         );
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cluster_proto::{
     command, common,
-    convert::{self, ResponseOutcome},
+    convert::{self, Response},
     forward, peer, raft,
 };
 use model::{
@@ -161,7 +161,7 @@ fn decode_all(bytes: &[u8]) {
         let _ = Change::try_from(change);
     }
     if let Ok(response) = command::Response::decode(bytes) {
-        let _ = ResponseOutcome::try_from(response);
+        let _ = Response::try_from(response);
     }
     if let Ok(command::Request { command: Some(command), .. }) = command::Request::decode(bytes) {
         match command {
@@ -203,10 +203,10 @@ proptest! {
 
     #[test]
     fn outcomes_survive_encoding(outcome in outcome(), cluster in cluster_outcome()) {
-        let message = command::Response::from(&outcome);
-        prop_assert_eq!(ResponseOutcome::try_from(transfer(&message)), Ok(ResponseOutcome::Change(outcome)));
-        let message = command::Response::from(&cluster);
-        prop_assert_eq!(ResponseOutcome::try_from(transfer(&message)), Ok(ResponseOutcome::Cluster(cluster)));
+        for response in [Response::None, Response::Change(outcome), Response::Cluster(cluster)] {
+            let message = command::Response::from(&response);
+            prop_assert_eq!(Response::try_from(transfer(&message)), Ok(response));
+        }
     }
 
     #[test]

@@ -2,13 +2,10 @@
 
 use std::fmt;
 
+pub use cluster_proto::convert::Response;
 use cluster_proto::{command, convert};
 use model::{
-    Change, NodeId, Outcome, Revision,
-    cluster::{ClusterChange, ClusterOutcome},
-    event::Action,
-    feature::FeatureLevel,
-    rollout::Guard,
+    Change, NodeId, Revision, cluster::ClusterChange, event::Action, feature::FeatureLevel, rollout::Guard,
     usage::QuotaUsage,
 };
 
@@ -168,17 +165,6 @@ impl fmt::Display for Request {
     }
 }
 
-/// The result of applying a log entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Response {
-    /// The entry was not a [`Request`], but for example a change of the Raft membership.
-    None,
-    /// The result of a [`Command::Change`].
-    Change(Outcome),
-    /// The result of a [`Command::Cluster`] or a [`Command::Usage`].
-    Cluster(ClusterOutcome),
-}
-
 impl From<&Request> for command::Request {
     fn from(request: &Request) -> Self {
         use command::request::Command as To;
@@ -237,30 +223,6 @@ pub(crate) fn usage_report(report: &[QuotaUsage]) -> command::UsageReport {
 /// Reads a report from its message.
 pub(crate) fn read_usage_report(report: command::UsageReport) -> Vec<QuotaUsage> {
     report.used.into_iter().map(Into::into).collect()
-}
-
-impl From<&Response> for command::Response {
-    fn from(response: &Response) -> Self {
-        match response {
-            Response::None => Self::default(),
-            Response::Change(outcome) => outcome.into(),
-            Response::Cluster(outcome) => outcome.into(),
-        }
-    }
-}
-
-impl TryFrom<command::Response> for Response {
-    type Error = convert::Error;
-
-    fn try_from(response: command::Response) -> Result<Self, convert::Error> {
-        if response.outcome.is_none() {
-            return Ok(Self::None);
-        }
-        Ok(match response.try_into()? {
-            convert::ResponseOutcome::Change(outcome) => Self::Change(outcome),
-            convert::ResponseOutcome::Cluster(outcome) => Self::Cluster(outcome),
-        })
-    }
 }
 
 #[cfg(test)]

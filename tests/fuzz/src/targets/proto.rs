@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use cluster_proto::{
     codec, command, common,
-    convert::{self, ResponseOutcome},
+    convert::{self, Response},
     forward, peer, raft as wire,
 };
 use model::Change;
@@ -63,15 +63,8 @@ fn change(bytes: &[u8]) {
 
 fn response(bytes: &[u8]) {
     let Some(message) = round_trip::<command::Response>(bytes) else { return };
-    let Ok(outcome) = ResponseOutcome::try_from(message.clone()) else { return };
-    let written = match &outcome {
-        ResponseOutcome::Change(outcome) => command::Response::from(outcome),
-        ResponseOutcome::Cluster(outcome) => command::Response::from(outcome),
-    };
-    assert_eq!(ResponseOutcome::try_from(written), Ok(outcome));
-    let stored =
-        raft::Response::try_from(message).expect("the log accepts everything that the model accepts");
-    assert_eq!(raft::Response::try_from(command::Response::from(&stored)), Ok(stored));
+    let Ok(response) = Response::try_from(message) else { return };
+    assert_eq!(Response::try_from(command::Response::from(&response)), Ok(response));
 }
 
 fn request(bytes: &[u8]) {
