@@ -175,7 +175,7 @@ fn decode_all(bytes: &[u8]) {
     let _ = convert::cluster_change(bytes);
     decode!(bytes;
         common::Header, forward::ChangeRequest, forward::ClusterChangeRequest, forward::ReportUsageRequest, forward::ForwardReply,
-        forward::ReadIndexReply, forward::TransferRequest, forward::TransferReply, peer::JoinRequest, peer::JoinReply,
+        forward::ReadIndexRequest, forward::TransferRequest, peer::JoinRequest, peer::JoinReply,
         peer::AskRequest, peer::AskReply, raft::ProbeRequest, raft::ProbeReply,
         raft::Entry, raft::AppendRequest,
         raft::AppendReply, raft::VoteRequest, raft::VoteReply, raft::PartRequest, raft::SnapshotRequest,

@@ -8,7 +8,7 @@ use cluster_proto::{
     MESSAGE_BYTES_MAX,
     common::{Header, Upload},
     convert, forward as proto,
-    forward::forward_client::ForwardClient,
+    forward::{forward_client::ForwardClient, forward_reply::Result as Answer},
     raft::UploadKind,
 };
 use model::{Code, NodeId, Revision, Violation, usage::QuotaUsage};
@@ -57,12 +57,15 @@ const OUTCOME_BYTES_MAX: usize = 16 << 20;
 
 /// Sends a call and returns the answer. Errors distinguish connections that failed before the call
 /// was sent, connections that broke later, and rejections by the leader.
-async fn call<T>(
+async fn call(
     timeout: Duration,
-    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
-) -> Result<T, ForwardError> {
+    call: impl Future<Output = Result<tonic::Response<proto::ForwardReply>, Status>>,
+) -> Result<Answer, ForwardError> {
     match tokio::time::timeout(timeout, call).await {
-        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        Ok(Ok(reply)) => match reply.into_inner().result.ok_or(ForwardError::Lost)? {
+            Answer::Failure(failure) => Err(read_failure(failure)),
+            answer => Ok(answer),
+        },
         Ok(Err(status)) if never_connected(&status) => Err(ForwardError::NotReady),
         // A status that the leader sent has no source. tonic adds a source to errors of a broken
         // connection, whatever their code.
@@ -86,13 +89,9 @@ pub(super) fn never_connected(status: &Status) -> bool {
     std::iter::successors(first, |error| error.source()).any(|error| error.is::<tonic::ConnectError>())
 }
 
-fn read_reply(reply: proto::ForwardReply) -> Result<Response, ForwardError> {
-    match reply.result {
-        Some(proto::forward_reply::Result::Response(response)) => Response::try_from(response)
-            .map_err(|error| ForwardError::Failed(Error::Fatal(error.to_string()))),
-        Some(proto::forward_reply::Result::Failure(failure)) => Err(read_failure(failure)),
-        None => Err(ForwardError::Lost),
-    }
+fn read_response(answer: Answer) -> Result<Response, ForwardError> {
+    let Answer::Response(response) = answer else { return Err(ForwardError::Lost) };
+    Response::try_from(response).map_err(|error| Error::Fatal(error.to_string()).into())
 }
 
 /// A client for one call to the leader.
@@ -143,7 +142,7 @@ impl LeaderClient {
             reverts_unconfirmed: edit.reverts_unconfirmed.unwrap_or_default().0,
             ..content
         };
-        read_reply(call(self.timeout, self.client.change(request)).await?)
+        read_response(call(self.timeout, self.client.change(request)).await?)
     }
 
     /// Uploads a large change. The leader proposes nothing yet, so a failed upload can be repeated.
@@ -174,31 +173,29 @@ impl LeaderClient {
             timeout_ms: millis(self.timeout),
             action: convert::optional_bytes(request.action.as_ref()),
         };
-        read_reply(call(self.timeout, self.client.cluster_change(request)).await?)
+        read_response(call(self.timeout, self.client.cluster_change(request)).await?)
     }
 
     pub(super) async fn report_usage(mut self, report: &[QuotaUsage]) -> Result<Response, ForwardError> {
         let (report, timeout_ms) = (Some(usage_report(report)), millis(self.timeout));
         let request = proto::ReportUsageRequest { header: self.header, report, timeout_ms };
-        read_reply(call(self.timeout, self.client.report_usage(request)).await?)
+        read_response(call(self.timeout, self.client.report_usage(request)).await?)
     }
 
     pub(super) async fn read_index(mut self, is_background: bool) -> Result<u64, ForwardError> {
         let request = proto::ReadIndexRequest { header: self.header, is_background };
-        match call(self.timeout, self.client.read_index(request)).await?.result {
-            Some(proto::read_index_reply::Result::Index(index)) => Ok(index),
-            Some(proto::read_index_reply::Result::Failure(failure)) => Err(read_failure(failure)),
-            None => Err(ForwardError::Lost),
+        match call(self.timeout, self.client.read_index(request)).await? {
+            Answer::Index(index) => Ok(index),
+            _ => Err(ForwardError::Lost),
         }
     }
 
     pub(super) async fn transfer(mut self, to: Option<NodeId>) -> Result<NodeId, ForwardError> {
         let (to, timeout_ms) = (to.map(|id| id.0), millis(self.timeout));
         let request = proto::TransferRequest { header: self.header, to, timeout_ms };
-        match call(self.timeout, self.client.transfer(request)).await?.result {
-            Some(proto::transfer_reply::Result::Leader(leader)) => Ok(NodeId(leader)),
-            Some(proto::transfer_reply::Result::Failure(failure)) => Err(read_failure(failure)),
-            None => Err(ForwardError::Lost),
+        match call(self.timeout, self.client.transfer(request)).await? {
+            Answer::Leader(leader) => Ok(NodeId(leader)),
+            _ => Err(ForwardError::Lost),
         }
     }
 }
@@ -273,8 +270,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_broken_connection_does_not_count_as_a_rejection() {
-        let result =
-            |status: Status| call(Duration::from_secs(1), async { Err::<tonic::Response<()>, _>(status) });
+        let result = |status: Status| call(Duration::from_secs(1), async { Err(status) });
         let broken = Status::from_error(Box::new(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
         assert_eq!(broken.code(), tonic::Code::Unknown);
         assert!(matches!(result(broken).await, Err(ForwardError::Lost)));

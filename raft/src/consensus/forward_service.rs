@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_proto::{
     convert,
-    forward::{self as proto, forward_server::Forward},
+    forward::{self as proto, forward_reply::Result as Answer, forward_server::Forward},
 };
 use model::{NodeId, cluster::ClusterChange};
 use tonic::{Request, Response, Status};
@@ -28,13 +28,13 @@ fn timeout(ms: u64) -> Duration {
     Duration::from_millis(ms).min(TIMEOUT_MAX)
 }
 
-fn reply(result: Result<crate::state::types::Response, ForwardError>) -> Response<proto::ForwardReply> {
-    use proto::forward_reply::Result as To;
-    let result = match result {
-        Ok(response) => To::Response((&response).into()),
-        Err(why) => To::Failure(forward::failure(&why)),
-    };
-    Response::new(proto::ForwardReply { result: Some(result) })
+fn reply(answer: Result<Answer, ForwardError>) -> Response<proto::ForwardReply> {
+    let answer = answer.unwrap_or_else(|why| Answer::Failure(forward::failure(&why)));
+    Response::new(proto::ForwardReply { result: Some(answer) })
+}
+
+fn outcome(response: Result<convert::Response, ForwardError>) -> Response<proto::ForwardReply> {
+    reply(response.map(|response| Answer::Response((&response).into())))
 }
 
 #[tonic::async_trait]
@@ -57,7 +57,7 @@ impl Forward for Service {
         };
         let timeout = timeout(message.timeout_ms);
         let edit = forward::read_change(message).map_err(convert_error)?;
-        Ok(reply(self.consensus.proposer().change(edit, Conditions::forwarded_by(caller), timeout).await))
+        Ok(outcome(self.consensus.proposer().change(edit, Conditions::forwarded_by(caller), timeout).await))
     }
 
     async fn cluster_change(
@@ -84,7 +84,7 @@ impl Forward for Service {
             ..crate::state::types::Request::new(&message.author, Command::Cluster(change))
         };
         let timeout = timeout(message.timeout_ms);
-        Ok(reply(self.consensus.commit_cluster_change(Some(caller), request, timeout).await))
+        Ok(outcome(self.consensus.commit_cluster_change(Some(caller), request, timeout).await))
     }
 
     async fn report_usage(&self, request: Request<proto::ReportUsageRequest>) -> Reply<proto::ForwardReply> {
@@ -94,28 +94,19 @@ impl Forward for Service {
             return Err(Status::invalid_argument("a report of usage may have at most 1,000 items"));
         }
         let (request, conditions) = (usage_request(report), Conditions::forwarded_by(caller));
-        Ok(reply(self.consensus.proposer().request(request, conditions, timeout(message.timeout_ms)).await))
+        Ok(outcome(self.consensus.proposer().request(request, conditions, timeout(message.timeout_ms)).await))
     }
 
-    async fn read_index(&self, request: Request<proto::ReadIndexRequest>) -> Reply<proto::ReadIndexReply> {
-        use proto::read_index_reply::Result as To;
+    async fn read_index(&self, request: Request<proto::ReadIndexRequest>) -> Reply<proto::ForwardReply> {
         let (_, message) = self.open(request, |message| message.header.take())?;
         let timeout = self.consensus.inner.settings.election_max;
-        let result = match self.consensus.read_index(timeout, message.is_background).await {
-            Ok(index) => To::Index(index),
-            Err(why) => To::Failure(forward::failure(&why)),
-        };
-        Ok(Response::new(proto::ReadIndexReply { result: Some(result) }))
+        Ok(reply(self.consensus.read_index(timeout, message.is_background).await.map(Answer::Index)))
     }
 
-    async fn transfer(&self, request: Request<proto::TransferRequest>) -> Reply<proto::TransferReply> {
-        use proto::transfer_reply::Result as To;
+    async fn transfer(&self, request: Request<proto::TransferRequest>) -> Reply<proto::ForwardReply> {
         let (_, message) = self.open(request, |message| message.header.take())?;
-        let timeout = timeout(message.timeout_ms);
-        let result = match membership::transfer(&self.consensus, message.to.map(NodeId), timeout).await {
-            Ok(leader) => To::Leader(leader.0),
-            Err(why) => To::Failure(forward::failure(&why)),
-        };
-        Ok(Response::new(proto::TransferReply { result: Some(result) }))
+        let (to, timeout) = (message.to.map(NodeId), timeout(message.timeout_ms));
+        let leader = membership::transfer(&self.consensus, to, timeout).await;
+        Ok(reply(leader.map(|leader| Answer::Leader(leader.0))))
     }
 }

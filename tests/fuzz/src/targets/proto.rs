@@ -120,7 +120,7 @@ macro_rules! each {
 
 fn others(bytes: &[u8]) {
     each!(bytes;
-        common::Header, forward::ReadIndexReply, forward::TransferRequest, forward::TransferReply,
+        common::Header, forward::ReadIndexRequest, forward::TransferRequest, forward::ForwardReply,
         peer::AskRequest, peer::AskReply, wire::AppendReply, wire::VoteRequest, wire::VoteReply,
         wire::SnapshotRequest, wire::SnapshotReply, wire::TransferLeaderRequest, wire::TransferLeaderReply,
     );
