@@ -246,11 +246,8 @@ impl Node {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             applied: member.map(|member| member.consensus.config().borrow().revision).unwrap_or_default(),
             installed: *self.installed.borrow(),
-            leader: member.and_then(|member| member.consensus.status().leader),
             certificate_expires_at_ms: member.map_or(0, |member| member.identity.certificate_expires_at_ms()),
             ca: member.map(|member| identity::ca_fingerprint(&member.identity.ca_pem())).unwrap_or_default(),
-            advertise: self.advertised(),
-            admin: self.settings.admin_advertise.clone(),
             policy_types: self.catalog.iter().map(|kind| kind.name).collect::<Vec<_>>().join(" "),
         }
     }

@@ -154,7 +154,7 @@ async fn start_member(
         descriptors_end: node.descriptors.peer_end,
         ..raft::Settings::default()
     };
-    let (who, members) = (identity.raft_identity(facts.advertise.clone()), (*identity.members).clone());
+    let (who, members) = (identity.raft_identity(node.advertised()), (*identity.members).clone());
     let checks = Arc::new(Checks::new(node.catalog.clone()));
     let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
     consensus.follow_installed(node.installed.clone());
@@ -167,7 +167,7 @@ async fn start_member(
     let on_refusal: OnRefusal = Arc::new(move |address, why| failures.refuse(PEER_PORT, address, None, why));
     server.spawn_graceful(async move { serving.serve(tcp, &tls, routes, on_refusal, stop).await });
     if let Some(form) = form {
-        consensus.form(&facts.advertise, form).await.context("form the cluster")?;
+        consensus.form(&node.advertised(), form).await.context("form the cluster")?;
     }
 
     let (limits, roles, members) = (counters.view(), consensus.clone(), consensus.clone());

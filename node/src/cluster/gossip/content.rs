@@ -23,18 +23,8 @@ use model::NodeId;
 use super::{address::virtual_address, seal::Drop};
 
 /// The keys of the facts that chitchat stores for each member.
-pub const FACTS: [&str; 10] = [
-    "phase",
-    "version",
-    "applied",
-    "installed",
-    "leader",
-    "certificate_expires_at_ms",
-    "ca",
-    "advertise",
-    "admin",
-    "policy_types",
-];
+pub const FACTS: [&str; 7] =
+    ["phase", "version", "applied", "installed", "certificate_expires_at_ms", "ca", "policy_types"];
 /// The longest value of a fact, in bytes.
 pub(crate) const FACT_BYTES_MAX: usize = 1024;
 /// The maximum decompressed size of the facts in a message. The facts of 64 members take a quarter

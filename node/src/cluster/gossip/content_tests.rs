@@ -63,8 +63,8 @@ fn only_known_facts_of_a_limited_size_are_left() {
         .fact("phase", "ready", 1, 0)
         .fact("unknown", "x", 2, 0)
         .fact("version", &long, 3, 0)
-        .fact("admin", "\u{1b}[2J", 4, 0)
-        .fact("leader", "", 5, 1);
+        .fact("ca", "\u{1b}[2J", 4, 0)
+        .fact("policy_types", "", 5, 1);
     let expected = Delta::default().node(THREE, 0).fact("phase", "ready", 1, 0).max_version(5);
     assert_rewritten(&forge::ack(&delta), &forge::ack(&expected));
 }

@@ -37,16 +37,10 @@ pub(crate) struct Facts {
     pub(crate) applied: Revision,
     /// The config revision that the node's data plane has installed.
     pub(crate) installed: Revision,
-    /// The Raft leader, as the node sees it.
-    pub(crate) leader: Option<NodeId>,
     /// When the node's certificate expires, in milliseconds since the Unix epoch.
     pub(crate) certificate_expires_at_ms: u64,
     /// The CA that signed the node's certificate: see [`identity::ca_fingerprint`].
     pub(crate) ca: String,
-    /// `host:port` at which other members reach the node.
-    pub(crate) advertise: String,
-    /// `host:port` of the node's admin API.
-    pub(crate) admin: String,
     /// The policy types of the node's build, separated by spaces. Empty if they are unknown.
     pub(crate) policy_types: String,
 }
@@ -152,11 +146,8 @@ fn write(facts: &Facts) -> Vec<(String, String)> {
         facts.version.clone(),
         facts.applied.to_string(),
         facts.installed.to_string(),
-        facts.leader.map(|leader| leader.to_string()).unwrap_or_default(),
         facts.certificate_expires_at_ms.to_string(),
         facts.ca.clone(),
-        facts.advertise.clone(),
-        facts.admin.clone(),
         if facts.policy_types.len() <= FACT_BYTES_MAX { facts.policy_types.clone() } else { String::new() },
     ];
     FACTS.iter().map(ToString::to_string).zip(values).collect()
@@ -171,11 +162,8 @@ fn read(state: &NodeState) -> Option<Facts> {
         version: text("version"),
         applied: Revision(number("applied")),
         installed: Revision(number("installed")),
-        leader: text("leader").parse().ok().map(NodeId),
         certificate_expires_at_ms: number("certificate_expires_at_ms"),
         ca: text("ca"),
-        advertise: text("advertise"),
-        admin: text("admin"),
         policy_types: text("policy_types"),
     })
 }
