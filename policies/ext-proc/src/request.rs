@@ -4,7 +4,6 @@ use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, header};
-use model::Code;
 use policy::{
     Content, Declaration, Exchange, Reason, Refusal, Upload, Verdict,
     message::headers::{identifies_client, is_protected_in_any_spelling, is_same_for_some},
@@ -153,10 +152,7 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
 fn replace_body(exchange: &mut Exchange<'_>, body: Bytes) -> Result<(), Refusal> {
     let length = body.len();
     match exchange.body.as_mut() {
-        Some(upload) => upload.replace(body).map_err(|_| {
-            let text = "The gateway has no memory left for the request's body. Try again later.";
-            Refusal::new(Code::Unavailable, Reason::Overloaded, text)
-        })?,
+        Some(upload) => upload.replace(body).map_err(|_| Refusal::no_memory("for the request's body"))?,
         None if body.is_empty() => return Ok(()),
         None => *exchange.body = Some(Upload::from_bytes(body)),
     }

@@ -326,10 +326,7 @@ fn unknown_method() -> Refusal {
 /// The refusal of a request that can't be converted.
 fn refusal(error: &InvalidRequest, bytes_max: usize) -> Refusal {
     match error {
-        InvalidRequest::Exceeded(Exceeded::Meter) => {
-            let text = "The gateway has no memory left to convert the request. Try again later.";
-            Refusal::new(Code::Unavailable, Reason::Overloaded, text)
-        }
+        InvalidRequest::Exceeded(Exceeded::Meter) => Refusal::no_memory("to convert the request"),
         InvalidRequest::Exceeded(Exceeded::Size | Exceeded::Work) => {
             let detail = format!("{error} Send fewer values.");
             Refusal { detail: detail.into(), ..Refusal::body_too_large(bytes_max as u64) }

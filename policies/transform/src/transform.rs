@@ -254,10 +254,7 @@ fn refusal(error: MappingError) -> Refusal {
     match error {
         MappingError::Larger(bytes_max) => Refusal::body_too_large(bytes_max as u64),
         MappingError::Ambiguous(why) => why.refusal(),
-        MappingError::NoMemory => {
-            let text = "The gateway has no memory left to transform the request. Try again later.";
-            Refusal::new(Code::Unavailable, Reason::Overloaded, text)
-        }
+        MappingError::NoMemory => Refusal::no_memory("to transform the request"),
         MappingError::Type => {
             let text = "This request needs a body in JSON, with Content-Type: application/json.";
             invalid(text).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)

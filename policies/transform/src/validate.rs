@@ -10,8 +10,8 @@ use contract::{Budget as _, Contract, Operation, Options, VIOLATIONS_MAX};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Policy, PolicyType, Reason,
-    Refusal, Stage, Verdict, Violations, credential_source,
+    BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Policy, PolicyType, Refusal,
+    Stage, Verdict, Violations, credential_source,
     message::{
         decoding::{BodyEncoding, DecodeError},
         headers,
@@ -319,8 +319,7 @@ impl Validate {
 type Outcome = Result<Result<(), Refusal>, Overloaded>;
 
 fn overloaded(_: Overloaded) -> Result<(), Refusal> {
-    let text = "The gateway has no memory left to check the request. Try again later.";
-    Err(Refusal::new(Code::Unavailable, Reason::Overloaded, text))
+    Err(Refusal::no_memory("to check the request"))
 }
 
 fn reject_if_violated(violations: &[contract::Violation]) -> Result<(), Refusal> {

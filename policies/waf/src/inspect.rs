@@ -261,10 +261,7 @@ impl Waf {
 fn refusal(obstacle: Obstacle) -> Refusal {
     match obstacle {
         Obstacle::TooLarge(bytes_max) => Refusal::body_too_large(bytes_max as u64),
-        Obstacle::NoMemory => {
-            let text = "The gateway has no memory left to inspect the request. Try again later.";
-            Refusal::new(Code::Unavailable, Reason::Overloaded, text)
-        }
+        Obstacle::NoMemory => Refusal::no_memory("to inspect the request"),
         Obstacle::Failed => {
             let text = "The gateway could not inspect the request. Try again later.";
             Refusal::new(Code::Unavailable, Reason::Internal, text)

@@ -72,4 +72,10 @@ impl Refusal {
             ..Self::new(Code::Invalid, Reason::BodyTooLarge, "")
         }
     }
+
+    /// The 503 for an exhausted memory budget. `purpose` continues "no memory left".
+    pub fn no_memory(purpose: &str) -> Self {
+        let detail = format!("The gateway has no memory left {purpose}. Try again later.");
+        Self::new(Code::Unavailable, Reason::Overloaded, detail)
+    }
 }

@@ -178,6 +178,5 @@ fn invalid(detail: String) -> Refusal {
 }
 
 fn no_memory() -> Refusal {
-    let text = "The gateway has no memory left to read the request's body. Try again later.";
-    Refusal::new(Code::Unavailable, Reason::Overloaded, text)
+    Refusal::no_memory("to read the request's body")
 }

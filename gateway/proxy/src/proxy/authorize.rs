@@ -253,10 +253,7 @@ async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), 
 pub(super) fn unreadable(missing: Missing, exceeded: Option<u64>) -> Refusal {
     match (missing, exceeded) {
         (_, Some(bytes_max)) => Refusal::body_too_large(bytes_max),
-        (Missing::NoMemory, None) => {
-            let text = "The gateway has no memory left to read the request's body. Try again later.";
-            Refusal::new(Code::Unavailable, Reason::Overloaded, text)
-        }
+        (Missing::NoMemory, None) => Refusal::no_memory("to read the request's body"),
         (_, None) => Refusal::new(Code::Invalid, Reason::Invalid, "The body is incomplete."),
     }
 }

@@ -236,8 +236,7 @@ impl Flow<'_> {
 const RESPOND: &str = "respond";
 
 fn no_memory() -> Refusal {
-    let text = "The gateway has no memory left for this request. Try again later.";
-    Refusal::new(Code::Unavailable, Reason::Overloaded, text)
+    Refusal::no_memory("for this request")
 }
 
 /// Parses the client's body for expressions. The content type must be JSON: browsers send other

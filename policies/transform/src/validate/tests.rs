@@ -1,5 +1,8 @@
 use model::{Change, Config, FileSet, Kind, Op, document};
-use policy::host::{CompileResult, Compiler};
+use policy::{
+    Reason,
+    host::{CompileResult, Compiler},
+};
 use testkit::run;
 
 use super::*;
