@@ -61,8 +61,7 @@ fn send_headers(session: &Session, exchange: &Exchange<'_>) {
 }
 
 fn after_headers(session: Session, exchange: &mut Exchange<'_>, mut changes: Changes) -> Decision {
-    let length = exchange.headers.get(header::CONTENT_LENGTH);
-    let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
+    let length = exchange.content_length();
     let mode =
         if changes.is_final { Mode::None } else { session.choose_body_mode(Direction::Request, length) };
     let new_body = changes.body.take();

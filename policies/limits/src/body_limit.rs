@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use http::header;
 use policy::{BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Stage, Verdict};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -41,9 +40,7 @@ impl Policy for BodyLimit {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let length = exchange.headers.get(header::CONTENT_LENGTH);
-        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-        if length.is_some_and(|length| length > self.bytes_max) {
+        if exchange.content_length().is_some_and(|length| length > self.bytes_max) {
             return Err(Refusal::body_too_large(self.bytes_max));
         }
         // A body of unknown length is counted while it is forwarded, and is aborted at the limit.
@@ -56,10 +53,9 @@ impl Policy for BodyLimit {
 
 #[cfg(test)]
 mod tests {
-    use http::{HeaderValue, StatusCode};
+    use http::{HeaderValue, StatusCode, header};
     use testkit::run;
 
-    use super::*;
     use crate::KIT;
 
     #[test]

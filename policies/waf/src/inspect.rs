@@ -151,9 +151,7 @@ impl Waf {
                 inspection.body_part(self, exchange.headers, (bytes, is_whole), exchange.memory.clone());
             return self.inspect(exchange, inspection, part, Self::finish);
         };
-        let length = exchange.headers.get(header::CONTENT_LENGTH);
-        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-        if self.is_shadow && stream::is_stream(length, self.bytes_max) {
+        if self.is_shadow && stream::is_stream(exchange.content_length(), self.bytes_max) {
             self.inspect_later(exchange, inspection, need);
             self.prepare_response(exchange);
             return Ok(Verdict::Pass);

@@ -79,7 +79,7 @@ impl Exchange<'_> {
         let bytes_max = self.body_bytes_max();
         let bytes = match self.body_content(bytes_max) {
             Content::Whole(bytes) => bytes,
-            Content::Unread if !self.announces_more_than(bytes_max) => {
+            Content::Unread if self.content_length().is_none_or(|length| length <= bytes_max as u64) => {
                 return Ok(Some(Verdict::ReadBody(bytes_max)));
             }
             Content::Unread | Content::TooLarge(_) => return Err(Refusal::body_too_large(bytes_max as u64)),
@@ -136,10 +136,9 @@ impl Exchange<'_> {
         limit.map_or(BYTES_DEFAULT, |limit| usize::try_from(limit).unwrap_or(BYTES_MAX).min(BYTES_MAX))
     }
 
-    fn announces_more_than(&self, bytes_max: usize) -> bool {
-        let length = self.headers.get(header::CONTENT_LENGTH);
-        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-        length.is_some_and(|length| length > bytes_max as u64)
+    /// Returns the size of the body that `Content-Length` announces.
+    pub fn content_length(&self) -> Option<u64> {
+        self.headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
     }
 }
 
