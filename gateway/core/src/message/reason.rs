@@ -28,7 +28,7 @@ macro_rules! reasons {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Reason {
             $(#[doc = concat!("`", $word, "`")] $variant,)*
-            /// A reason of a policy type, with its name and its `code`. See [`declare_reasons`].
+            /// A reason of a policy type, with its name and its `code`. See `declare_reasons!`.
             Added(&'static (&'static str, &'static str)),
         }
 
