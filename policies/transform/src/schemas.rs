@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use model::{Config, Kind, Name};
-use policy::{Violations, support::packed};
+use model::{Config, FileSet, Kind, Name};
+use policy::{BuildContext, Violations, support::packed};
 
 /// The files of a description, by name.
 pub(crate) type Files = BTreeMap<String, String>;
@@ -11,6 +11,25 @@ pub(crate) type Files = BTreeMap<String, String>;
 /// What to do about operations that are not supported.
 pub(crate) const ADVICE: &str = "some operations are not supported: correct them, or leave them out with \
     `gwctl schema set --skip-unsupported`";
+
+/// Compiles the description that a policy names in its field `schema`, and reports its problems
+/// there. Returns `None` if it has problems, or if it is missing, which is reported elsewhere.
+pub(crate) fn load<T>(
+    name: &Name,
+    context: BuildContext<'_>,
+    violations: &mut Violations,
+    compile: impl FnOnce(&Files, &FileSet) -> Result<T, Vec<String>>,
+) -> Option<T> {
+    let set = &context.config?.schemas.get(name)?.spec;
+    let mut report = |problem: String| violations.add("schema", problem);
+    let files = packed::unpack(set).map_err(|problem| report(format!("{name} {problem}"))).ok()?;
+    let report_all = |problems: Vec<String>| {
+        for problem in problems {
+            report(format!("{name}: {problem}"));
+        }
+    };
+    compile(&files, set).map_err(report_all).ok()
+}
 
 /// Checks an object if it is a description. `compile` returns the problems of single operations, or
 /// as an error the problems of the whole description.

@@ -21,7 +21,6 @@ use policy::{
             compression::{GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
         },
     },
-    support::packed,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -127,11 +126,8 @@ impl PolicyType for Transcode {
             violations.add("base", "must begin with a slash, and not end with one".to_owned());
         }
         let style = Style { has_defaults: spec.defaults, has_proto_names: spec.proto_names };
-        let compiled = compile(&spec.schema, context).unwrap_or_else(|problems| {
-            for problem in problems {
-                violations.add("schema", problem);
-            }
-            None
+        let compiled = schemas::load(&spec.schema, context, &mut violations, |files, _| {
+            Schema::compile(&sources(files))
         });
         let schema = violations.require(compiled)?;
         Ok(Arc::new(Transcode {
@@ -169,18 +165,6 @@ impl PolicyType for Transcode {
 fn sources(files: &Files) -> Vec<(&str, &str)> {
     let protos = files.iter().filter(|(name, _)| name.ends_with(".proto"));
     protos.map(|(name, source)| (name.as_str(), source.as_str())).collect()
-}
-
-/// Compiles the schema with this name. Returns `None` if it is missing, which is reported
-/// elsewhere.
-fn compile(name: &Name, context: BuildContext<'_>) -> Result<Option<Schema>, Vec<String>> {
-    let Some(set) = context.config.and_then(|config| config.schemas.get(name)) else { return Ok(None) };
-    let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{name} {problem}")])?;
-    let sources = sources(&files);
-    let schema = Schema::compile(&sources).map_err(|problems| {
-        problems.iter().map(|problem| format!("{name}: {problem}")).collect::<Vec<_>>()
-    })?;
-    Ok(Some(schema))
 }
 
 /// The messages for the gRPC service, or `None` if the conversion exceeds its work budget.

@@ -18,7 +18,6 @@ use policy::{
         reading::{Ambiguous, Reading},
     },
     stats::PolicyStats,
-    support::packed,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -78,11 +77,14 @@ impl PolicyType for Validate {
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         let options = Options { base: spec.base, has_responses: spec.responses };
-        let compiled = compile(&spec.schema, &options, context).unwrap_or_else(|problems| {
-            for problem in problems {
-                violations.add("schema", problem);
+        let compiled = schemas::load(&spec.schema, context, &mut violations, |files, set| {
+            let contract = compile_files(files, &options).map_err(|problem| vec![problem])?;
+            // Problems of responses are new here: storing a description checks only its requests.
+            if contract.unsupported().is_empty() || set.skip_unsupported {
+                return Ok(contract);
             }
-            None
+            let problems = contract.unsupported().iter().take(VIOLATIONS_MAX).cloned();
+            Err(problems.chain([schemas::ADVICE.to_owned()]).collect())
         });
         let contract = violations.require(compiled)?;
         Ok(Arc::new(Validate {
@@ -111,24 +113,6 @@ impl PolicyType for Validate {
             Ok(contract.unsupported().to_vec())
         });
     }
-}
-
-/// Compiles the API description with this name. Returns `None` if it is missing, which is reported
-/// elsewhere.
-fn compile(
-    schema: &Name,
-    options: &Options,
-    context: BuildContext<'_>,
-) -> Result<Option<Contract>, Vec<String>> {
-    let Some(set) = context.config.and_then(|config| config.schemas.get(schema)) else { return Ok(None) };
-    let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{schema} {problem}")])?;
-    let contract = compile_files(&files, options).map_err(|problem| vec![format!("{schema}: {problem}")])?;
-    // Problems of responses are new here: storing a description checks only its requests.
-    if contract.unsupported().is_empty() || set.spec.skip_unsupported {
-        return Ok(Some(contract));
-    }
-    let problems = contract.unsupported().iter().take(VIOLATIONS_MAX).map(String::as_str);
-    Err(problems.chain([schemas::ADVICE]).map(|problem| format!("{schema}: {problem}")).collect())
 }
 
 fn compile_files(files: &Files, options: &Options) -> Result<Contract, String> {

@@ -2,6 +2,7 @@ use model::{Change, Config, FileSet, Kind, Op, document};
 use policy::{
     Reason,
     host::{CompileResult, Compiler},
+    support::packed,
 };
 use testkit::run;
 
