@@ -1,20 +1,15 @@
 //! Measures the timeout of a request from its last progress, so that a large request or response
 //! can take as long as the link needs.
 
-use std::{
-    io,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll, ready},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use model::api::{ClusterStatus, CommonParameters, GetCluster, NoBody, TransferStatus};
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncWrite},
     time::{Instant, sleep},
 };
+use tokio_util::io::{InspectReader, InspectWriter};
 
 use super::{Call, Client, read_body};
 
@@ -49,8 +44,19 @@ impl Progress {
     }
 
     /// Counts the bytes that pass `stream` as progress.
-    pub(super) fn watch<S>(&self, stream: S) -> Watched<S> {
-        Watched { stream, progress: self.clone(), bytes: 0 }
+    pub(super) fn watch<S>(&self, stream: S) -> impl AsyncRead + AsyncWrite + Unpin + Send + use<S>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send,
+    {
+        let (progress, mut bytes) = (self.clone(), 0_usize);
+        let count = move |passed: &[u8]| {
+            bytes += passed.len();
+            if bytes >= PROGRESS_BYTES_MIN {
+                bytes = 0;
+                progress.record();
+            }
+        };
+        InspectReader::new(InspectWriter::new(stream, count.clone()), count)
     }
 }
 
@@ -77,60 +83,9 @@ impl Client {
     }
 }
 
-/// A stream whose bytes count as progress.
-pub(super) struct Watched<S> {
-    stream: S,
-    progress: Progress,
-    /// The bytes since the last recorded progress.
-    bytes: usize,
-}
-
-impl<S> Watched<S> {
-    fn count(&mut self, bytes: usize) {
-        self.bytes += bytes;
-        if self.bytes >= PROGRESS_BYTES_MIN {
-            self.bytes = 0;
-            self.progress.record();
-        }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        self.count(buffer.filled().len() - before);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        data: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.stream).poll_write(context, data))?;
-        self.count(written);
-        Poll::Ready(Ok(written))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncWriteExt, sink};
+    use tokio::io::{AsyncWriteExt, empty};
 
     use super::*;
 
@@ -139,7 +94,7 @@ mod tests {
         for (bytes_per_s, is_finished) in [(1, false), (PROGRESS_BYTES_MIN, true)] {
             let progress = Progress::new();
             let sending = async {
-                let (mut stream, data) = (progress.watch(sink()), vec![0; bytes_per_s]);
+                let (mut stream, data) = (progress.watch(empty()), vec![0; bytes_per_s]);
                 for _ in 0..100 {
                     stream.write_all(&data).await.unwrap();
                     sleep(Duration::from_secs(1)).await;
