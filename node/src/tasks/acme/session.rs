@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use base::{clock, hex};
+use base::clock;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use gateway::outside::Connector;
@@ -22,6 +22,7 @@ use policy::cluster::Cluster;
 use raft::Consensus;
 
 use super::relay::{self, AcmeRequest, AcmeResponse};
+use crate::tokens::sha256_hex;
 
 /// The author of new certificates in the audit log.
 pub(super) const AUTHOR: &str = "acme";
@@ -87,13 +88,8 @@ impl Scope<'_> {
             Self::Deactivation => "deactivation".to_owned(),
             Self::RenewalInfo => "renewal information".to_owned(),
         };
-        digest(&format!("{kind} at {}", acme.directory))
+        sha256_hex(format!("{kind} at {}", acme.directory).as_bytes())
     }
-}
-
-/// Returns the SHA-256 hash of a text in hexadecimal digits.
-pub(super) fn digest(text: &str) -> String {
-    hex::encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes()).as_ref())
 }
 
 /// The authority can't be reached, is overloaded, or has asked for a wait. A different request

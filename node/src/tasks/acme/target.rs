@@ -9,10 +9,8 @@ use model::{
 };
 use serde_json::json;
 
-use super::{
-    account,
-    session::{Scope, digest},
-};
+use super::{account, session::Scope};
+use crate::tokens::sha256_hex;
 
 /// The common name of the provisional certificate.
 pub(super) const PROVISIONAL_NAME: &str = "not issued yet";
@@ -63,7 +61,7 @@ impl Target {
             }
             leaf = info.fingerprint;
         }
-        let settings = digest(&json!([entry.created, hosts, acme]).to_string());
+        let settings = sha256_hex(json!([entry.created, hosts, acme]).to_string().as_bytes());
         let wait_keys = [Scope::Authority.key(&acme), Scope::Order(&hosts).key(&acme)];
         let early_key = Scope::EarlyOrder(&hosts).key(&acme);
         let name = name.clone();
