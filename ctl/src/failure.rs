@@ -27,7 +27,7 @@ pub(crate) const FOUND: u8 = 8;
 pub(crate) const REVERTED: u8 = 9;
 
 /// The error of a command.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Failure {
     /// The exit code.
     pub(crate) exit: u8,
@@ -46,14 +46,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     fn new(exit: u8, text: impl Into<String>) -> Self {
-        Self {
-            exit,
-            text: text.into(),
-            lines: Vec::new(),
-            code: String::new(),
-            hint: None,
-            nodes: Box::default(),
-        }
+        Self { exit, text: text.into(), ..Self::default() }
     }
 
     /// Ends a successful command with [`FOUND`], without an error message.

@@ -107,28 +107,17 @@ impl History {
             let change = client.call(&GetChange { revision: Revision(revision) }).await?;
             return output::print(global.output, &change, describe_change);
         }
-        let ObjectName {
-            route,
-            upstream,
-            policy,
-            consumer,
-            group,
-            tcp_route,
-            sink,
-            requirement,
-            floating_ip,
-        } = self.object;
         let list = ListChanges {
             filter: self.range.filter(),
-            route,
-            upstream,
-            policy,
-            consumer,
-            group,
-            tcp_route,
-            sink,
-            requirement,
-            floating_ip,
+            route: self.object.route,
+            upstream: self.object.upstream,
+            policy: self.object.policy,
+            consumer: self.object.consumer,
+            group: self.object.group,
+            tcp_route: self.object.tcp_route,
+            sink: self.object.sink,
+            requirement: self.object.requirement,
+            floating_ip: self.object.floating_ip,
         };
         let report = client.call(&list).await?;
         output::print(global.output, &report, |report| {

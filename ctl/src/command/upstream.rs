@@ -187,8 +187,7 @@ pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), Failu
 pub(crate) fn set_tcp_targets(spec: &mut Value, addresses: &[String]) -> Result<(), Failure> {
     let read = |text: &String| {
         let address = text.strip_prefix("tcp://").unwrap_or(text);
-        let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        if !has_port || address.contains('/') || crate::client::host(address).is_none() {
+        if address.contains('/') || crate::client::host(address).is_none() {
             return Err(Failure::usage(format!("{text:?} is not an address")).hint("write HOST:PORT"));
         }
         Ok(address.to_owned())
