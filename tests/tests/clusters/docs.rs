@@ -141,3 +141,20 @@ fn source_files_that_the_docs_name_exist() {
     }
     assert!(missing.is_empty(), "these files don't exist:\n{}", missing.join("\n"));
 }
+
+#[test]
+fn every_decision_has_a_status_and_is_in_the_index() {
+    let read = |page: &Path| fs::read_to_string(Path::new(ROOT).join(page)).unwrap();
+    let index = read(Path::new("docs/adr/README.md"));
+    let mut pages = BTreeSet::new();
+    find_files(Path::new("docs/adr"), ".md", &mut pages).unwrap();
+    pages.remove(Path::new("docs/adr/README.md"));
+    for page in pages {
+        let name = page.file_name().unwrap().to_str().unwrap();
+        assert!(links(&index).contains(&name), "docs/adr/README.md lacks {name}");
+        let text = read(&page);
+        let status = text.split("\n\n").nth(1).and_then(|first| first.strip_prefix("**Status:** "));
+        let is_known = |status: &str| status.starts_with("accepted") || status.starts_with("replaced by [");
+        assert!(status.is_some_and(is_known), "{name} must begin with its status");
+    }
+}
