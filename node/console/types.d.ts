@@ -552,7 +552,7 @@ export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "FloatingIpDown" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "FloatingIpDown" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
 
 export type ProblemReport = {
   checks: number;
@@ -1005,7 +1005,9 @@ export type TransferStatus = {
 
 export type Trial = {
   calls: Array<TrialCall>;
+  policy?: string;
   problems?: Array<string>;
+  reason?: string;
   response: TrialMessage;
   route?: string;
 };
