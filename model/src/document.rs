@@ -20,9 +20,8 @@ pub use self::{
 };
 pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{
-    Certificate, Change, Config, Consumer, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Op,
-    Policy, Requirement, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream, Violation, credential,
-    kind::{DOCUMENT_KINDS, DOCUMENT_VERSION},
+    Change, Config, Kind, Name, Op, Violation, credential,
+    kind::{DOCUMENT_KINDS, DOCUMENT_VERSION, with_type},
     removed,
     violation::VIOLATIONS_MAX,
 };
@@ -71,23 +70,12 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         let rest = canonical(&Value::Null);
         return Err(InvalidObject { violations: vec![violation(path, message)], rest });
     }
-    let read = match kind {
-        Kind::Upstream => reader::read::<Upstream>(path, value).map(drop),
-        Kind::Policy => reader::read::<Policy>(path, value).map(drop),
-        Kind::Group => reader::read::<Group>(path, value).map(drop),
-        Kind::Consumer => reader::read::<Consumer>(path, value).map(drop),
-        Kind::Route => reader::read::<Route>(path, value).map(drop),
-        Kind::Key => reader::read::<Key>(path, value).map(drop),
-        Kind::Certificate => reader::read::<Certificate>(path, value).map(drop),
-        Kind::TcpRoute => reader::read::<TcpRoute>(path, value).map(drop),
-        Kind::Secret => reader::read::<NamedSecret>(path, value).map(drop),
-        Kind::Revocation => reader::read::<Revocation>(path, value).map(drop),
-        Kind::RotatingKey => reader::read::<RotatingKey>(path, value).map(drop),
-        Kind::Schema | Kind::RuleSet => reader::read::<FileSet>(path, value).map(drop),
-        Kind::Sink => reader::read::<Sink>(path, value).map(drop),
-        Kind::Requirement => reader::read::<Requirement>(path, value).map(drop),
-        Kind::FloatingIp => reader::read::<FloatingIp>(path, value).map(drop),
-    };
+    macro_rules! read {
+        ($name:ident) => {
+            reader::read::<crate::$name>(path, value).map(drop)
+        };
+    }
+    let read = with_type!(kind, read);
     let mut violations: Vec<_> = removed::find(kind, value).map(|feature| feature.violation(path)).collect();
     if let Err((mut others, rest)) = read {
         others.retain(|other| violations.iter().all(|removed| removed.path != other.path));

@@ -78,6 +78,31 @@ pub enum Kind {
     FloatingIp,
 }
 
+/// Calls the macro `$use` with the name of the type of a kind's objects.
+macro_rules! with_type {
+    ($kind:expr, $use:ident) => {
+        match $kind {
+            Kind::Upstream => $use!(Upstream),
+            Kind::Policy => $use!(Policy),
+            Kind::Group => $use!(Group),
+            Kind::Consumer => $use!(Consumer),
+            Kind::Route => $use!(Route),
+            Kind::Key => $use!(Key),
+            Kind::Certificate => $use!(Certificate),
+            Kind::TcpRoute => $use!(TcpRoute),
+            Kind::Secret => $use!(NamedSecret),
+            Kind::Revocation => $use!(Revocation),
+            Kind::RotatingKey => $use!(RotatingKey),
+            Kind::Schema | Kind::RuleSet => $use!(FileSet),
+            Kind::Sink => $use!(Sink),
+            Kind::Requirement => $use!(Requirement),
+            Kind::FloatingIp => $use!(FloatingIp),
+        }
+    };
+}
+
+pub(crate) use with_type;
+
 impl Kind {
     /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
     /// refer to certificates, upstreams and policies to secrets, and policies to groups, consumers and

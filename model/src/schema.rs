@@ -24,9 +24,8 @@ use serde_json::{Map, Value, json};
 
 pub use self::marks::Marks;
 use crate::{
-    Certificate, Consumer, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, ObjectSchema,
-    Requirement, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
-    kind::{DOCUMENT_KINDS, DOCUMENT_VERSION},
+    Kind, Name, ObjectSchema,
+    kind::{DOCUMENT_KINDS, DOCUMENT_VERSION, with_type},
 };
 
 /// The location of named schemas in an OpenAPI document.
@@ -70,23 +69,7 @@ pub fn components(policies: &[PolicyType]) -> Map<String, Value> {
 
 /// The name of a kind's schema in [`components`].
 pub fn component(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Upstream => "Upstream",
-        Kind::Policy => "Policy",
-        Kind::Group => "Group",
-        Kind::Consumer => "Consumer",
-        Kind::Route => "Route",
-        Kind::Key => "Key",
-        Kind::Certificate => "Certificate",
-        Kind::TcpRoute => "TcpRoute",
-        Kind::Secret => "NamedSecret",
-        Kind::Revocation => "Revocation",
-        Kind::RotatingKey => "RotatingKey",
-        Kind::Schema | Kind::RuleSet => "FileSet",
-        Kind::Sink => "Sink",
-        Kind::Requirement => "Requirement",
-        Kind::FloatingIp => "FloatingIp",
-    }
+    with_type!(kind, stringify)
 }
 
 /// Returns the schema of a kind. For policies, it lacks the fields of their types.
@@ -176,23 +159,15 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
 
 /// Adds the schema of a kind's objects to the definitions, and returns a reference to it.
 fn object(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
-    match kind {
-        Kind::Upstream => generator.subschema_for::<Upstream>(),
-        Kind::Policy => policy(generator, policies),
-        Kind::Group => generator.subschema_for::<Group>(),
-        Kind::Consumer => generator.subschema_for::<Consumer>(),
-        Kind::Route => generator.subschema_for::<Route>(),
-        Kind::Key => generator.subschema_for::<Key>(),
-        Kind::Certificate => generator.subschema_for::<Certificate>(),
-        Kind::TcpRoute => generator.subschema_for::<TcpRoute>(),
-        Kind::Secret => generator.subschema_for::<NamedSecret>(),
-        Kind::Revocation => generator.subschema_for::<Revocation>(),
-        Kind::RotatingKey => generator.subschema_for::<RotatingKey>(),
-        Kind::Schema | Kind::RuleSet => generator.subschema_for::<FileSet>(),
-        Kind::Sink => generator.subschema_for::<Sink>(),
-        Kind::Requirement => generator.subschema_for::<Requirement>(),
-        Kind::FloatingIp => generator.subschema_for::<FloatingIp>(),
+    macro_rules! generate {
+        (Policy) => {
+            policy(generator, policies)
+        };
+        ($name:ident) => {
+            generator.subschema_for::<crate::$name>()
+        };
     }
+    with_type!(kind, generate)
 }
 
 /// A policy has the fields of its type. `if` and `then` let validators report the errors in these
