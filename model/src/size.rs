@@ -3,7 +3,7 @@
 
 use serde::{Deserializer, Serializer, de};
 
-use crate::inline_schema::inline_schema;
+use crate::{inline_schema::inline_schema, texts::read_scalar};
 
 /// The units with their sizes in bytes, largest first (IEC 80000-13).
 const UNITS: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
@@ -19,10 +19,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
     let number: u64 = number.parse().map_err(|_| bad())?;
     let unit = if unit.is_empty() { "B" } else { unit };
     let (_, bytes) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?;
-    check_max(number.saturating_mul(*bytes))
-}
-
-fn check_max(bytes: u64) -> Result<u64, String> {
+    let bytes = number.saturating_mul(*bytes);
     if bytes > MAX { Err(format!("no size may be larger than {}", format(MAX))) } else { Ok(bytes) }
 }
 
@@ -45,25 +42,7 @@ impl Text {
 
     /// Deserializes a plain number, or a string as [`parse`] does.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-        struct Visitor;
-
-        impl de::Visitor<'_> for Visitor {
-            type Value = u64;
-
-            fn expecting(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                to.write_str("a number of bytes, as in 64KiB")
-            }
-
-            fn visit_u64<E: de::Error>(self, bytes: u64) -> Result<u64, E> {
-                check_max(bytes).map_err(E::custom)
-            }
-
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<u64, E> {
-                parse(text).map_err(E::custom)
-            }
-        }
-
-        from.deserialize_any(Visitor)
+        parse(&read_scalar(from)?).map_err(de::Error::custom)
     }
 }
 

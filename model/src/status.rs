@@ -3,9 +3,8 @@
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use serde_json::Value;
 
-use crate::inline_schema::inline_schema;
+use crate::{inline_schema::inline_schema, texts::read_scalar};
 
 /// A final status such as `404`, or a class of statuses such as `4xx` (RFC 9110, section 15).
 #[derive(Debug, derive_more::Display, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,11 +45,7 @@ impl Serialize for StatusPattern {
 
 impl<'de> Deserialize<'de> for StatusPattern {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let pattern = match Value::deserialize(from)? {
-            Value::String(text) => Self::parse(&text),
-            Value::Number(number) => Self::parse(&number.to_string()),
-            _ => None,
-        };
+        let pattern = Self::parse(&read_scalar(from)?);
         pattern.ok_or_else(|| de::Error::custom("must be a status from 200 to 599, or a class such as 2xx"))
     }
 }

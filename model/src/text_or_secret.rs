@@ -1,9 +1,10 @@
 //! Values that the gateway sends to a target: a text of the config, or a stored secret.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
+use serde_json::Value;
 
 use crate::{Kind, Name, expressions::secrets_in_text, policy::Reference, texts};
 
@@ -18,7 +19,7 @@ pub enum TextOrSecret {
 }
 
 /// The value of a stored secret, after an optional prefix.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct SecretText {
     /// The name of the secret.
@@ -50,62 +51,21 @@ pub(crate) fn references(field: &str, values: &BTreeMap<String, TextOrSecret>) -
 
 impl<'de> Deserialize<'de> for TextOrSecret {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(Visitor)
-    }
-}
-
-struct Visitor;
-
-impl<'de> de::Visitor<'de> for Visitor {
-    type Value = TextOrSecret;
-
-    fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("a text in quotes, or {secret: NAME}")
-    }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<TextOrSecret, E> {
-        Ok(TextOrSecret::Text(text.to_owned()))
-    }
-
-    fn visit_bool<E: de::Error>(self, value: bool) -> Result<TextOrSecret, E> {
-        Ok(TextOrSecret::Text(value.to_string()))
-    }
-
-    fn visit_i64<E: de::Error>(self, number: i64) -> Result<TextOrSecret, E> {
-        Ok(TextOrSecret::Text(number.to_string()))
-    }
-
-    fn visit_u64<E: de::Error>(self, number: u64) -> Result<TextOrSecret, E> {
-        Ok(TextOrSecret::Text(number.to_string()))
-    }
-
-    fn visit_seq<A: de::SeqAccess<'de>>(self, _: A) -> Result<TextOrSecret, A::Error> {
-        Err(de::Error::custom(texts::IS_LIST))
-    }
-
-    fn visit_unit<E: de::Error>(self) -> Result<TextOrSecret, E> {
-        Err(E::custom(texts::IS_EMPTY))
-    }
-
-    fn visit_map<A: de::MapAccess<'de>>(self, mut map: A) -> Result<TextOrSecret, A::Error> {
-        let (mut secret, mut prefix, mut unknown) = (None, String::new(), None);
-        while let Some(field) = map.next_key::<String>()? {
-            match field.as_str() {
-                "secret" => secret = Some(map.next_value::<Name>()?),
-                "prefix" => prefix = map.next_value()?,
-                _ => {
-                    map.next_value::<serde_json::Value>()?;
-                    unknown = Some(field);
-                }
-            }
+        const FIELDS: &[&str] = &["secret", "prefix"];
+        let value = Value::deserialize(from)?;
+        // YAML reads an expression without quotes as a map, which has neither field.
+        if FIELDS.iter().all(|name| value.get(name).is_none()) {
+            let text = texts::to_text(value, "a text in quotes, or {secret: NAME}");
+            return text.map(Self::Text).map_err(de::Error::custom);
         }
-        match (secret, unknown) {
-            (Some(secret), None) => Ok(TextOrSecret::Secret(SecretText { secret, prefix })),
-            (Some(_), Some(field)) => Err(de::Error::unknown_field(&field, &["secret", "prefix"])),
-            (None, None) => Err(de::Error::missing_field("secret")),
-            // YAML reads an expression without quotes as a map.
-            (None, Some(_)) => Err(de::Error::invalid_type(de::Unexpected::Map, &self)),
+        let mut names = value.as_object().into_iter().flat_map(|fields| fields.keys());
+        if let Some(name) = names.find(|name| !FIELDS.contains(&name.as_str())) {
+            return Err(de::Error::unknown_field(name, FIELDS));
         }
+        if value.get("secret").is_none() {
+            return Err(de::Error::missing_field("secret"));
+        }
+        SecretText::deserialize(&value).map(Self::Secret).map_err(de::Error::custom)
     }
 }
 

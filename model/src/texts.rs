@@ -7,12 +7,6 @@ use serde_json::Value;
 
 use crate::inline_schema::inline_schema;
 
-/// The error for a list in place of a text.
-pub(crate) const IS_LIST: &str =
-    "is a list: for several values, write an expression in quotes, as \"{['a', 'b']}\"";
-/// The error for `null` in place of a text.
-pub(crate) const IS_EMPTY: &str = "is empty: write \"\" for an empty text, or leave out the whole line";
-
 /// A map of template strings, for `#[serde(with = "model::texts::Texts")]`. YAML parses `page: 1`
 /// as a number, which converts back without loss. Numbers such as `1.10` would lose digits, so they
 /// need quotes.
@@ -36,16 +30,31 @@ struct Text(String);
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        match Value::deserialize(from)? {
-            Value::String(text) => Ok(Self(text)),
-            Value::Array(_) => Err(de::Error::custom(IS_LIST)),
-            Value::Null => Err(de::Error::custom(IS_EMPTY)),
-            value if value.is_object() || value.is_f64() => {
-                Err(de::Error::custom("must be a text in quotes"))
-            }
-            value => Ok(Self(value.to_string())),
-        }
+        to_text(Value::deserialize(from)?, "a text in quotes").map(Self).map_err(de::Error::custom)
     }
+}
+
+/// Converts a string, an integer or a boolean. `expected` describes what a map or a fraction should
+/// be replaced with.
+pub(crate) fn to_text(value: Value, expected: &str) -> Result<String, String> {
+    Err(match value {
+        Value::String(text) => return Ok(text),
+        Value::Array(_) => {
+            "is a list: for several values, write an expression in quotes, as \"{['a', 'b']}\"".to_owned()
+        }
+        Value::Null => "is empty: write \"\" for an empty text, or leave out the whole line".to_owned(),
+        // YAML reads an expression without quotes as a map.
+        value if value.is_object() || value.is_f64() => format!("must be {expected}"),
+        value => return Ok(value.to_string()),
+    })
+}
+
+/// Deserializes a value that can be written as a string or a number. Other values become their JSON.
+pub(crate) fn read_scalar<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    Ok(match Value::deserialize(from)? {
+        Value::String(text) => text,
+        other => other.to_string(),
+    })
 }
 
 inline_schema!(Texts, "Texts", {

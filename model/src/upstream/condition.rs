@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::{inline_schema::inline_schema, status::StatusPattern};
+use crate::{inline_schema::inline_schema, status::StatusPattern, texts::read_scalar};
 
 /// A failure condition of an attempt to forward a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,26 +65,8 @@ impl Serialize for Condition {
 
 impl<'de> Deserialize<'de> for Condition {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Reader;
-
-        impl de::Visitor<'_> for Reader {
-            type Value = Condition;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("connect, reset, timeout, gateway_error, 4xx, 5xx, or a status of 400 to 599")
-            }
-
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Condition, E> {
-                Condition::parse(text).ok_or_else(|| E::invalid_value(de::Unexpected::Str(text), &self))
-            }
-
-            fn visit_u64<E: de::Error>(self, number: u64) -> Result<Condition, E> {
-                Condition::parse(&number.to_string())
-                    .ok_or_else(|| E::invalid_value(de::Unexpected::Unsigned(number), &self))
-            }
-        }
-
-        from.deserialize_any(Reader)
+        let message = "must be connect, reset, timeout, gateway_error, 4xx, 5xx, or a status of 400 to 599";
+        Self::parse(&read_scalar(from)?).ok_or_else(|| de::Error::custom(message))
     }
 }
 
