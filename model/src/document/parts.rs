@@ -1,12 +1,13 @@
 //! Reads objects whose fields belong to two structs.
 
-use serde::{
-    de::{DeserializeOwned, Deserializer, Error, Visitor, value},
-    forward_to_deserialize_any,
-};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::{read_as, reader::unknown_field, violation};
+use super::{
+    read_as,
+    reader::{fields, unknown_field},
+    violation,
+};
 use crate::Violation;
 
 /// Deserializes an object whose fields belong to two structs. `path` is its path in the document.
@@ -39,40 +40,6 @@ pub fn read_parts<A: DeserializeOwned, B: DeserializeOwned>(
             violations.extend(first.err().into_iter().chain(second.err()).flatten());
             Err(violations)
         }
-    }
-}
-
-/// Returns the names of a struct's fields.
-fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
-    let mut fields: &[&str] = &[];
-    // Always an error, because there is no value.
-    let _ = T::deserialize(FieldNames(&mut fields));
-    fields
-}
-
-/// Records the field names of a struct.
-struct FieldNames<'n>(&'n mut &'static [&'static str]);
-
-impl<'de> Deserializer<'de> for FieldNames<'_> {
-    type Error = value::Error;
-
-    fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        fields: &'static [&'static str],
-        _: V,
-    ) -> Result<V::Value, value::Error> {
-        *self.0 = fields;
-        Err(value::Error::custom("only the names are wanted"))
-    }
-
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, value::Error> {
-        Err(value::Error::custom("this is no struct"))
-    }
-
-    forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit
-        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
     }
 }
 

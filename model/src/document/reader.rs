@@ -47,6 +47,13 @@ pub(super) fn read<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, 
     Err((state.violations.into_inner(), rest))
 }
 
+/// Returns the names of a struct's fields, which it tells when it refuses an empty value.
+pub(super) fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
+    let state = ReadState { path: "", skipped: RefCell::default(), violations: RefCell::default() };
+    let reader = Reader { value: &Value::Null, location: &Location::Top, fields: &[], state: &state };
+    T::deserialize(reader).err().map(|error| error.fields).unwrap_or_default()
+}
+
 /// The errors that were found, and the parts to skip in the next attempt.
 struct ReadState<'v> {
     /// The path of the value in the document.

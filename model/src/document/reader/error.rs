@@ -18,19 +18,25 @@ pub(super) struct ReadError<'v> {
     pub(super) message: String,
     /// The name of the missing field, if the error is a missing field.
     pub(super) missing: Option<&'static str>,
+    /// The fields of the struct, if the value is not a map.
+    pub(super) fields: &'static [&'static str],
     /// The path and the invalid value. `None` until the deserializer adds them.
     pub(super) location: Option<(String, &'v Value)>,
 }
 
 impl ReadError<'_> {
     fn new(message: String) -> Self {
-        Self { message, missing: None, location: None }
+        Self { message, missing: None, fields: &[], location: None }
     }
 
     /// The value is not a map with these fields.
-    pub(super) fn expected_map(found: Unexpected<'_>, expected: &dyn Expected, fields: &[&str]) -> Self {
+    pub(super) fn expected_map(
+        found: Unexpected<'_>,
+        expected: &dyn Expected,
+        fields: &'static [&'static str],
+    ) -> Self {
         let known = || format!("a map with the fields {}", list(fields));
-        Self::new(type_error(found, &describe(expected).unwrap_or_else(known)))
+        Self { fields, ..Self::new(type_error(found, &describe(expected).unwrap_or_else(known))) }
     }
 
     /// Returns true if the type has its own description with an example.
