@@ -14,6 +14,6 @@ pub use gateway_core::{
 /// The parts of Prometheus metrics, for a [`Registry`](crate::Registry).
 pub mod metrics {
     pub use gateway_core::observe::metrics::{
-        Count, Counts, Exported, Workers, counter, gauge, histogram, labels,
+        Count, Family, counter, gauge, histogram, labels,
     };
 }

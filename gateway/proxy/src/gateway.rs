@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use base::{clock, log_writer::LogWriter};
 use gateway_core::{
     message::error::Error,
-    observe::metrics::{Exported, Registry, counter, gauge},
+    observe::metrics::{Registry, counter, families, gauge},
     outside::HttpClient,
     support::memory::Memory,
     tls::tickets::Tickets,
@@ -300,10 +300,10 @@ fn register_counts(
 ) -> Result<(), prometheus::Error> {
     const DROPPED: (&str, &str) = ("phalanx_access_log_dropped_total", "Access log lines that were dropped.");
     registry.add(MetricType::COUNTER, DROPPED, &[], move || vec![counter(&[], access_log.dropped())])?;
-    let exchanges = counts.iter().map(|counts| counts.exchanges.clone()).collect();
-    registry.register(Box::new(Exported::new(exchanges)?))?;
-    let client = counts.iter().map(|counts| counts.client.clone()).collect();
-    registry.register(Box::new(Exported::new(client)?))
+    let exchanges: Vec<_> = counts.iter().map(|counts| counts.exchanges.clone()).collect();
+    registry.add_families(move || families(&exchanges))?;
+    let client: Vec<_> = counts.iter().map(|counts| counts.client.clone()).collect();
+    registry.add_families(move || upstream::client::metrics::families(&client))
 }
 
 /// Exports the usage of the memory budgets for request and response bodies.

@@ -23,7 +23,6 @@ use policy::{
         vary,
     },
     notes::MayBeCompressed,
-    support::metrics::Exported,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -107,9 +106,9 @@ impl PolicyType for Compress {
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
         let budgets = Budgets::new(node.limits.compression_bytes_max, node.workers);
-        let counts = budgets.0.iter().map(|memory| memory.counts.clone()).collect();
+        let counts: Vec<_> = budgets.0.iter().map(|memory| memory.counts.clone()).collect();
         node.state.insert(Arc::new(budgets));
-        Ok(node.registry.register(Box::new(Exported::new(counts)?))?)
+        Ok(node.registry.add_families(move || metrics::families(&counts))?)
     }
 }
 

@@ -1,25 +1,28 @@
 //! Metrics of the data plane. Each worker has its own counters, which are summed when read.
 
+mod family;
 mod registry;
 pub mod responses;
 pub(crate) mod tcp;
-mod workers;
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use panics::Operation;
 use prometheus::proto::{
-    Bucket, Counter as ProtoCounter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
+    Bucket, Counter as ProtoCounter, Gauge, Histogram, LabelPair, Metric,
 };
 
 use crate::{message::reason::Reason, support::limits::Limit};
+pub use family::Family;
 pub use registry::Registry;
 pub use responses::{CountedResponse, ResponseCounts};
 pub use tcp::End;
-pub use workers::{Counts, Exported, Workers};
 
 /// The upper bounds of the duration histogram, in microseconds.
 const BOUNDS_US: [u64; 14] = [
@@ -48,6 +51,11 @@ impl Count {
     /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
+    }
+
+    /// Returns the sum of one counter over all workers.
+    pub fn sum<C>(workers: &[Arc<C>], read: impl Fn(&C) -> &Self) -> u64 {
+        workers.iter().fold(0, |sum, counts| sum.wrapping_add(read(counts).get()))
     }
 }
 
@@ -172,25 +180,6 @@ const COUNTERS: [(&str, &str, Read); 11] = [
         |m| &m.http2_floods,
     ),
 ];
-const CONNECTIONS: (&str, &str) = ("phalanx_connections", "Open client connections.");
-const REQUESTS: (&str, &str) = ("phalanx_requests_total", "Responses, by status class (`2xx`).");
-const REFUSALS: (&str, &str) = (
-    "phalanx_refusals_total",
-    "Requests that the gateway itself rejected or failed to serve, by reason and by the code in the response.",
-);
-const CLIENT_LIMITS: (&str, &str) = (
-    "phalanx_client_limits_total",
-    "Clients that exceeded a limit of this node, by the name of its setting.",
-);
-const PANICS: (&str, &str) = (
-    "phalanx_panics_total",
-    "Operations that a bug has ended, by `operation`: `request`, `connection`, `admin`, `check`, `install` or \
-     `background`.",
-);
-const DURATION: (&str, &str) = (
-    "phalanx_request_duration_seconds",
-    "Histogram of the time from the request head to the end of the response body.",
-);
 
 /// Creates a histogram. `counts` returns the count of each bucket; the last bucket holds the values
 /// above all bounds. `sum_us` is the sum of all values in microseconds.
@@ -212,47 +201,51 @@ pub fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) 
     metric
 }
 
-impl Counts for Metrics {
-    fn families(all: &Workers<Self>) -> Vec<MetricFamily> {
-        let classes = CLASSES
-            .iter()
-            .enumerate()
-            .map(|(at, class)| counter(&[("class", class)], all.sum(|worker| &worker.requests[at])));
-        let refusals = Reason::all().map(|reason| {
-            let labels = [("reason", reason.as_str()), ("code", reason.code())];
-            counter(&labels, all.sum(|worker| &worker.refusals.0[reason.index()]))
-        });
-        let limits = Limit::ALL.iter().map(|(limit, name)| {
-            counter(&[("limit", name)], all.sum(|worker| &worker.limits[*limit as usize]))
-        });
-        let panics = Operation::ALL.map(|kind| counter(&[("operation", kind.as_str())], kind.panic_count()));
-        let connections = gauge(&[], all.sum(|worker| &worker.connections) as f64);
-        let counts = |at: usize| all.sum(|worker| &worker.buckets[at]);
-        let duration = histogram(&BOUNDS_US, counts, all.sum(|worker| &worker.duration_us));
-        let mut families = vec![
-            family(CONNECTIONS, MetricType::GAUGE, vec![connections]),
-            family(REQUESTS, MetricType::COUNTER, classes.collect()),
-            family(REFUSALS, MetricType::COUNTER, refusals.collect()),
-            family(CLIENT_LIMITS, MetricType::COUNTER, limits.collect()),
-            family(PANICS, MetricType::COUNTER, panics.into()),
-            family(DURATION, MetricType::HISTOGRAM, vec![duration]),
-        ];
-        for (name, help, read) in COUNTERS {
-            families.push(all.total(name, help, read));
-        }
-        families.extend(tcp::families(all));
-        families
+/// Returns the metrics with the sums of all workers.
+pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
+    let mut connections = Family::gauge("phalanx_connections", &[], "Open client connections.");
+    connections.add(&[], Count::sum(all, |worker| &worker.connections));
+    let mut requests = Family::counter("phalanx_requests_total", &["class"], "Responses, by status class (`2xx`).");
+    for (at, class) in CLASSES.into_iter().enumerate() {
+        requests.add(&[class], Count::sum(all, |worker| &worker.requests[at]));
     }
-}
-
-/// Creates a metric from its name, its help text and its values.
-pub fn family((name, help): (&str, &str), kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
-    let mut family = MetricFamily::default();
-    family.set_name(name.into());
-    family.set_help(help.into());
-    family.set_field_type(kind);
-    family.set_metric(metrics);
-    family
+    let mut refusals = Family::counter(
+        "phalanx_refusals_total",
+        &["reason", "code"],
+        "Requests that the gateway itself rejected or failed to serve, by reason and by the code in the response.",
+    );
+    for reason in Reason::all() {
+        let count = Count::sum(all, |worker| &worker.refusals.0[reason.index()]);
+        refusals.add(&[reason.as_str(), reason.code()], count);
+    }
+    let mut limits = Family::counter(
+        "phalanx_client_limits_total",
+        &["limit"],
+        "Clients that exceeded a limit of this node, by the name of its setting.",
+    );
+    for (limit, name) in Limit::ALL {
+        limits.add(&[name], Count::sum(all, |worker| &worker.limits[limit as usize]));
+    }
+    let mut panics = Family::counter(
+        "phalanx_panics_total",
+        &["operation"],
+        "Operations that a bug has ended, by `operation`: `request`, `connection`, `admin`, `check`, `install` or \
+         `background`.",
+    );
+    for kind in Operation::ALL {
+        panics.add(&[kind.as_str()], kind.panic_count());
+    }
+    let mut duration = Family::histogram(
+        "phalanx_request_duration_seconds",
+        &[],
+        "Histogram of the time from the request head to the end of the response body.",
+    );
+    let counts = |at: usize| Count::sum(all, |worker| &worker.buckets[at]);
+    duration.push(&[], histogram(&BOUNDS_US, counts, Count::sum(all, |worker| &worker.duration_us)));
+    let mut families = vec![connections, requests, refusals, limits, panics, duration];
+    families.extend(COUNTERS.map(|(name, help, read)| Family::total(name, help, Count::sum(all, read))));
+    families.extend(tcp::families(all));
+    families
 }
 
 /// Converts pairs of a name and a value to labels.
@@ -286,8 +279,6 @@ pub fn gauge(label_pairs: &[(&str, &str)], value: f64) -> Metric {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     #[test]
@@ -305,8 +296,8 @@ mod tests {
             worker.count_refusal(Reason::NoRoute);
             worker.count_limit(Limit::StallTimeout);
         }
-        let registry = prometheus::Registry::new();
-        registry.register(Box::new(Exported::new(workers.to_vec()).unwrap())).unwrap();
+        let registry = Registry::new();
+        registry.add_families(move || families(&workers)).unwrap();
         let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
         for line in [
             "phalanx_requests_total{class=\"2xx\"} 2",

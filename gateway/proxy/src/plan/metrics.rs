@@ -9,8 +9,7 @@ mod upstreams;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use gateway_core::observe::metrics::{Registry, counter, family, gauge, labels, responses::Responses};
-use prometheus::proto::{Metric, MetricType};
+use gateway_core::observe::metrics::{Family, Registry};
 
 use crate::plan::Plan;
 pub(crate) use routes::{CounterIndex, RouteCounts};
@@ -30,62 +29,10 @@ pub(crate) fn register(registry: &Registry, plan: &Arc<ArcSwap<Plan>>) -> Result
         tcp::collect,
     ];
     for collect in parts {
-        let declared = collect(&plan.load());
-        let specs: Vec<_> = declared.iter().map(|one| ((one.name, one.help), &one.labels[..])).collect();
         let plan = plan.clone();
-        registry.add_all(&specs, move || {
-            let all = collect(&plan.load()).into_iter();
-            all.map(|one| family((one.name, one.help), one.kind, one.values)).collect()
-        })?;
+        registry.add_families(move || collect(&plan.load()))?;
     }
     Ok(())
-}
-
-/// A metric with its values at one scrape. Each scrape returns all families, also the empty ones,
-/// because the first scrape declares them.
-struct Family {
-    kind: MetricType,
-    name: &'static str,
-    labels: Vec<&'static str>,
-    help: &'static str,
-    values: Vec<Metric>,
-}
-
-impl Family {
-    fn new(kind: MetricType, name: &'static str, labels: &[&'static str], help: &'static str) -> Self {
-        Self { kind, name, labels: labels.to_vec(), help, values: Vec::new() }
-    }
-
-    fn counter(name: &'static str, labels: &[&'static str], help: &'static str) -> Self {
-        Self::new(MetricType::COUNTER, name, labels, help)
-    }
-
-    fn gauge(name: &'static str, labels: &[&'static str], help: &'static str) -> Self {
-        Self::new(MetricType::GAUGE, name, labels, help)
-    }
-
-    fn histogram(name: &'static str, labels: &[&'static str], help: &'static str) -> Self {
-        Self::new(MetricType::HISTOGRAM, name, labels, help)
-    }
-
-    /// Adds the responses of a route or upstream to this counter, and their times to `durations`.
-    fn add_responses(&mut self, durations: &mut Self, name: &str, responses: &Responses) {
-        responses.by_class().for_each(|(class, count)| self.add(&[name, class], count));
-        durations.push(&[name], responses.durations());
-    }
-
-    /// Adds a value of a counter or gauge. `label_values` has the order of the labels.
-    fn add(&mut self, label_values: &[&str], value: u64) {
-        let is_gauge = self.kind == MetricType::GAUGE;
-        self.push(label_values, if is_gauge { gauge(&[], value as f64) } else { counter(&[], value) });
-    }
-
-    /// Like [`add`](Self::add), for a fraction or a histogram.
-    fn push(&mut self, label_values: &[&str], mut value: Metric) {
-        let pairs: Vec<_> = self.labels.iter().copied().zip(label_values.iter().copied()).collect();
-        value.set_label(labels(&pairs));
-        self.values.push(value);
-    }
 }
 
 fn policies(plan: &Plan) -> Vec<Family> {

@@ -1,7 +1,8 @@
 //! Metrics of requests to upstreams, summed over all upstreams.
 
-use gateway_core::observe::metrics::{Count, Counts, Workers};
-use prometheus::proto::MetricFamily;
+use std::sync::Arc;
+
+use gateway_core::observe::metrics::{Count, Family};
 
 use super::connect::ConnectError;
 
@@ -26,35 +27,27 @@ impl ClientCounts {
     }
 }
 
-impl Counts for ClientCounts {
-    fn families(all: &Workers<Self>) -> Vec<MetricFamily> {
-        let connect_failures = ConnectError::REASONS
-            .iter()
-            .enumerate()
-            .map(|(index, reason)| (reason.as_str(), all.sum(|counts| &counts.connect_failures[index])));
-        vec![
-            all.total("phalanx_upstream_failures_total", "Attempts at targets that failed.", |counts| {
-                &counts.failures
-            }),
-            all.total("phalanx_upstream_connections_total", "Connections opened to targets.", |counts| {
-                &counts.connections
-            }),
-            all.totals(
-                ("phalanx_upstream_connect_failures_total", "reason"),
-                "Connections to targets that could not be opened, by reason.",
-                connect_failures,
-            ),
-            all.total(
-                "phalanx_interim_responses_total",
-                "Interim responses (1xx) of targets that were passed on to clients.",
-                |counts| &counts.interims,
-            ),
-            all.total("phalanx_retries_total", "Attempts after the first attempt of a request.", |counts| {
-                &counts.retries
-            }),
-            all.total("phalanx_ejections_total", "Targets that this node ejected.", |counts| {
-                &counts.ejections
-            }),
-        ]
+/// Returns the metrics with the sums of all workers.
+pub fn families(all: &[Arc<ClientCounts>]) -> Vec<Family> {
+    let total = |name, help, read: fn(&ClientCounts) -> &Count| Family::total(name, help, Count::sum(all, read));
+    let mut connect_failures = Family::counter(
+        "phalanx_upstream_connect_failures_total",
+        &["reason"],
+        "Connections to targets that could not be opened, by reason.",
+    );
+    for (at, reason) in ConnectError::REASONS.into_iter().enumerate() {
+        connect_failures.add(&[reason.as_str()], Count::sum(all, |counts| &counts.connect_failures[at]));
     }
+    vec![
+        total("phalanx_upstream_failures_total", "Attempts at targets that failed.", |c| &c.failures),
+        total("phalanx_upstream_connections_total", "Connections opened to targets.", |c| &c.connections),
+        connect_failures,
+        total(
+            "phalanx_interim_responses_total",
+            "Interim responses (1xx) of targets that were passed on to clients.",
+            |c| &c.interims,
+        ),
+        total("phalanx_retries_total", "Attempts after the first attempt of a request.", |c| &c.retries),
+        total("phalanx_ejections_total", "Targets that this node ejected.", |c| &c.ejections),
+    ]
 }

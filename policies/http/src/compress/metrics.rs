@@ -1,44 +1,34 @@
 //! Metrics of compressed responses.
 
-use policy::support::metrics::{Count, Counts, Workers};
-use prometheus::proto::MetricFamily;
+use std::sync::Arc;
 
-use super::encoding::{ENCODINGS, Encoding};
+use policy::support::metrics::{Count, Family};
+
+use super::encoding::ENCODINGS;
 
 /// The counts of compressed responses of one worker.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(super) struct CompressCounts {
-    /// Bytes before compression, by [`Encoding`].
+    /// Bytes before compression, by encoding.
     pub(super) bytes_in: [Count; ENCODINGS.len()],
-    /// Bytes after compression, by [`Encoding`].
+    /// Bytes after compression, by encoding.
     pub(super) bytes_out: [Count; ENCODINGS.len()],
     /// Responses left uncompressed for lack of encoder memory.
     pub(super) skipped: Count,
 }
 
-impl Counts for CompressCounts {
-    fn families(all: &Workers<Self>) -> Vec<MetricFamily> {
-        let by_encoding = |read: fn(&Self) -> &[Count; ENCODINGS.len()]| {
-            let sum = move |encoding: Encoding| all.sum(|counts| &read(counts)[encoding as usize]);
-            ENCODINGS.into_iter().map(move |encoding| (encoding.name(), sum(encoding)))
-        };
-        vec![
-            all.totals(
-                ("phalanx_compress_in_bytes_total", "encoding"),
-                "Bytes of response bodies before compression, by encoding.",
-                by_encoding(|counts| &counts.bytes_in),
-            ),
-            all.totals(
-                ("phalanx_compress_out_bytes_total", "encoding"),
-                "Bytes of response bodies after compression, by encoding.",
-                by_encoding(|counts| &counts.bytes_out),
-            ),
-            all.total(
-                "phalanx_compress_skipped_total",
-                "Responses left uncompressed because `compression_memory` was used up.",
-                |counts| &counts.skipped,
-            ),
-        ]
+/// Returns the metrics with the sums of all workers.
+pub(super) fn families(all: &[Arc<CompressCounts>]) -> Vec<Family> {
+    let help = "Bytes of response bodies before compression, by encoding.";
+    let mut bytes_in = Family::counter("phalanx_compress_in_bytes_total", &["encoding"], help);
+    let help = "Bytes of response bodies after compression, by encoding.";
+    let mut bytes_out = Family::counter("phalanx_compress_out_bytes_total", &["encoding"], help);
+    for encoding in ENCODINGS {
+        bytes_in.add(&[encoding.name()], Count::sum(all, |counts| &counts.bytes_in[encoding as usize]));
+        bytes_out.add(&[encoding.name()], Count::sum(all, |counts| &counts.bytes_out[encoding as usize]));
     }
+    let help = "Responses left uncompressed because `compression_memory` was used up.";
+    let skipped = Count::sum(all, |counts| &counts.skipped);
+    vec![bytes_in, bytes_out, Family::total("phalanx_compress_skipped_total", help, skipped)]
 }

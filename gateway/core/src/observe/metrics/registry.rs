@@ -8,10 +8,7 @@ use prometheus::{
     proto::{Metric, MetricFamily, MetricType},
 };
 
-use super::family;
-
-/// The name and the help text of a metric, and the names of its labels.
-type MetricSpec<'a> = ((&'a str, &'a str), &'a [&'a str]);
+use super::Family;
 
 /// The metrics of a process. Unlike [`prometheus::Registry`], it can also list metrics that have no
 /// values yet. Clones share their metrics.
@@ -45,30 +42,30 @@ impl Registry {
     pub fn add(
         &self,
         kind: MetricType,
-        metric: (&'static str, &'static str),
+        (name, help): (&'static str, &'static str),
         labels: &[&str],
         read: impl Fn() -> Vec<Metric> + Send + Sync + 'static,
     ) -> Result<(), prometheus::Error> {
-        self.add_all(&[(metric, labels)], move || vec![family(metric, kind, read())])
+        let empty = Family::new(kind, name, labels, help);
+        self.add_families(move || {
+            let mut family = empty.clone();
+            family.values = read();
+            vec![family]
+        })
     }
 
-    /// Adds metrics whose values `read` computes in one pass. Each has a name, a help text and labels.
+    /// Adds the metrics that `read` computes in one pass, at each scrape. `read` must always return all
+    /// of them, also those without values, because a first call declares them.
     ///
     /// # Errors
     /// As for [`add`](Self::add).
-    pub fn add_all(
+    pub fn add_families(
         &self,
-        metrics: &[MetricSpec<'_>],
-        read: impl Fn() -> Vec<MetricFamily> + Send + Sync + 'static,
+        read: impl Fn() -> Vec<Family> + Send + Sync + 'static,
     ) -> Result<(), prometheus::Error> {
-        let descs = metrics.iter().map(|&((name, help), labels)| {
-            let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-            Desc::new(name.into(), help.into(), labels, HashMap::new())
-        });
-        self.register(Box::new(ReadOnScrape {
-            descs: descs.collect::<Result<_, _>>()?,
-            read: Box::new(read),
-        }))
+        let descs = read().into_iter().map(|one| Desc::new(one.name.into(), one.help.into(), one.labels, HashMap::new()));
+        let descs = descs.collect::<Result<_, _>>()?;
+        self.register(Box::new(ReadOnScrape { descs, read: Box::new(read) }))
     }
 
     /// Returns the current values. Metrics without values are left out.
@@ -85,7 +82,7 @@ impl Registry {
 /// Metrics whose values are computed by a callback on each scrape.
 struct ReadOnScrape {
     descs: Vec<Desc>,
-    read: Box<dyn Fn() -> Vec<MetricFamily> + Send + Sync>,
+    read: Box<dyn Fn() -> Vec<Family> + Send + Sync>,
 }
 
 impl Collector for ReadOnScrape {
@@ -94,6 +91,6 @@ impl Collector for ReadOnScrape {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        (self.read)()
+        (self.read)().into_iter().map(Family::into_proto).collect()
     }
 }

@@ -1,11 +1,10 @@
 //! Metrics for connections to TCP routes.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use prometheus::proto::{MetricFamily, MetricType};
 use strum::VariantArray;
 
-use super::{Count, Metrics, Workers, counter, family, gauge, histogram};
+use super::{Count, Family, Metrics, histogram};
 
 /// The upper bounds of the duration histogram, in microseconds. Connections last longer than
 /// requests.
@@ -88,35 +87,22 @@ impl Counts {
     }
 }
 
-const OPEN: (&str, &str) = ("phalanx_tcp_connections", "Open connections to TCP routes.");
-const ENDS: (&str, &str) =
-    ("phalanx_tcp_connections_total", "Ended connections to TCP routes, by how they ended.");
-const BYTES: (&str, &str) = (
-    "phalanx_tcp_bytes_total",
-    "Bytes from clients (`in`) and from targets (`out`) on connections to TCP routes.",
-);
-const DURATION: (&str, &str) =
-    ("phalanx_tcp_duration_seconds", "Histogram of the duration of connections to TCP routes.");
-
 /// Returns the metrics with the sums of all workers.
-pub(super) fn families(all: &Workers<Metrics>) -> [MetricFamily; 4] {
-    let open = gauge(&[], all.sum(|worker| &worker.tcp.open) as f64);
-    let ends = End::VARIANTS
-        .iter()
-        .map(|end| counter(&[("end", end.as_str())], all.sum(|worker| &worker.tcp.ends[*end as usize])));
-    let bytes = [
-        counter(&[("direction", "in")], all.sum(|worker| &worker.tcp.bytes_in)),
-        counter(&[("direction", "out")], all.sum(|worker| &worker.tcp.bytes_out)),
-    ];
-    let duration = histogram(
-        &BOUNDS_US,
-        |at| all.sum(|worker| &worker.tcp.buckets[at]),
-        all.sum(|worker| &worker.tcp.duration_us),
-    );
-    [
-        family(OPEN, MetricType::GAUGE, vec![open]),
-        family(ENDS, MetricType::COUNTER, ends.collect()),
-        family(BYTES, MetricType::COUNTER, bytes.into()),
-        family(DURATION, MetricType::HISTOGRAM, vec![duration]),
-    ]
+pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
+    let mut open = Family::gauge("phalanx_tcp_connections", &[], "Open connections to TCP routes.");
+    open.add(&[], Count::sum(all, |worker| &worker.tcp.open));
+    let help = "Ended connections to TCP routes, by how they ended.";
+    let mut ends = Family::counter("phalanx_tcp_connections_total", &["end"], help);
+    for end in End::VARIANTS {
+        ends.add(&[end.as_str()], Count::sum(all, |worker| &worker.tcp.ends[*end as usize]));
+    }
+    let help = "Bytes from clients (`in`) and from targets (`out`) on connections to TCP routes.";
+    let mut bytes = Family::counter("phalanx_tcp_bytes_total", &["direction"], help);
+    bytes.add(&["in"], Count::sum(all, |worker| &worker.tcp.bytes_in));
+    bytes.add(&["out"], Count::sum(all, |worker| &worker.tcp.bytes_out));
+    let help = "Histogram of the duration of connections to TCP routes.";
+    let mut duration = Family::histogram("phalanx_tcp_duration_seconds", &[], help);
+    let counts = |at: usize| Count::sum(all, |worker| &worker.tcp.buckets[at]);
+    duration.push(&[], histogram(&BOUNDS_US, counts, Count::sum(all, |worker| &worker.tcp.duration_us)));
+    [open, ends, bytes, duration]
 }
