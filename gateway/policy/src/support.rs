@@ -13,7 +13,5 @@ pub use gateway_core::{
 
 /// The parts of Prometheus metrics, for a [`Registry`](crate::Registry).
 pub mod metrics {
-    pub use gateway_core::observe::metrics::{
-        Count, Family, counter, gauge, histogram, labels,
-    };
+    pub use gateway_core::observe::metrics::{Count, Family, counter, gauge, histogram, labels};
 }

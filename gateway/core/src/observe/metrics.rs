@@ -14,9 +14,7 @@ use std::{
 };
 
 use panics::Operation;
-use prometheus::proto::{
-    Bucket, Counter as ProtoCounter, Gauge, Histogram, LabelPair, Metric,
-};
+use prometheus::proto::{Bucket, Counter as ProtoCounter, Gauge, Histogram, LabelPair, Metric};
 
 use crate::{message::reason::Reason, support::limits::Limit};
 pub use family::Family;
@@ -205,7 +203,8 @@ pub fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) 
 pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
     let mut connections = Family::gauge("phalanx_connections", &[], "Open client connections.");
     connections.add(&[], Count::sum(all, |worker| &worker.connections));
-    let mut requests = Family::counter("phalanx_requests_total", &["class"], "Responses, by status class (`2xx`).");
+    let mut requests =
+        Family::counter("phalanx_requests_total", &["class"], "Responses, by status class (`2xx`).");
     for (at, class) in CLASSES.into_iter().enumerate() {
         requests.add(&[class], Count::sum(all, |worker| &worker.requests[at]));
     }

@@ -29,7 +29,8 @@ impl ClientCounts {
 
 /// Returns the metrics with the sums of all workers.
 pub fn families(all: &[Arc<ClientCounts>]) -> Vec<Family> {
-    let total = |name, help, read: fn(&ClientCounts) -> &Count| Family::total(name, help, Count::sum(all, read));
+    let total =
+        |name, help, read: fn(&ClientCounts) -> &Count| Family::total(name, help, Count::sum(all, read));
     let mut connect_failures = Family::counter(
         "phalanx_upstream_connect_failures_total",
         &["reason"],

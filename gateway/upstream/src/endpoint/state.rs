@@ -14,7 +14,7 @@ use gateway_core::support::{
 use super::{latency::Latency, outcomes::Outcomes};
 
 /// The state of one target. It lives as long as the address stays in the upstream.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TargetState {
     /// Unique in this process. Connection pools are keyed by it.
     pub id: u64,
@@ -89,19 +89,8 @@ impl TargetState {
         timer::refresh();
         Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
-            failures: AtomicU32::new(0),
-            ejections: AtomicU32::new(0),
-            ejected_until_ms: AtomicU64::new(0),
             in_use_since_ms: AtomicU64::new(timer::now_ms()),
-            unhealthy: AtomicBool::new(false),
-            check_results: ArcSwapOption::const_empty(),
-            is_checked_by_others: AtomicBool::new(false),
-            failure_window: AtomicU64::new(0),
-            problem: ArcSwapOption::const_empty(),
-            is_drained: AtomicBool::new(false),
-            open_requests: OpenRequests::default(),
-            outcomes: Outcomes::default(),
-            load: TargetLoad::default(),
+            ..Self::default()
         }
     }
 }

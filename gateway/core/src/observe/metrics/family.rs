@@ -51,7 +51,8 @@ impl Family {
 
     /// Like [`add`](Self::add), for a fraction or a histogram.
     pub fn push(&mut self, label_values: &[&str], mut value: Metric) {
-        let pairs: Vec<_> = self.labels.iter().map(String::as_str).zip(label_values.iter().copied()).collect();
+        let pairs: Vec<_> =
+            self.labels.iter().map(String::as_str).zip(label_values.iter().copied()).collect();
         value.set_label(labels(&pairs));
         self.values.push(value);
     }

@@ -63,7 +63,9 @@ impl Registry {
         &self,
         read: impl Fn() -> Vec<Family> + Send + Sync + 'static,
     ) -> Result<(), prometheus::Error> {
-        let descs = read().into_iter().map(|one| Desc::new(one.name.into(), one.help.into(), one.labels, HashMap::new()));
+        let descs = read()
+            .into_iter()
+            .map(|one| Desc::new(one.name.into(), one.help.into(), one.labels, HashMap::new()));
         let descs = descs.collect::<Result<_, _>>()?;
         self.register(Box::new(ReadOnScrape { descs, read: Box::new(read) }))
     }
