@@ -24,8 +24,8 @@ pub mod forwarded {
 /// Protected headers, and the spellings of names that servers confuse.
 pub mod headers {
     pub use gateway_core::message::headers::{
-        clean_response, identifies_client, is_protected_in_any_spelling, is_same_for_some, other_spellings,
-        remove_spellings, replace,
+        clean_response, identifies_client, is_reserved, is_same_for_some, other_spellings, remove_spellings,
+        replace,
     };
 }
 

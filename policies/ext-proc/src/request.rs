@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, header};
 use policy::{
     Content, Declaration, Exchange, Reason, Refusal, Upload, Verdict,
-    message::headers::{identifies_client, is_protected_in_any_spelling, is_same_for_some},
+    message::headers::{identifies_client, is_reserved, is_same_for_some},
     notes::HadCredentials,
 };
 
@@ -131,13 +131,12 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
     if changes.set.is_empty() && changes.removed.is_empty() {
         return;
     }
-    let mut protected = vec![header::VIA];
+    let mut protected = Vec::new();
     exchange.remaining.for_each_declaration(&mut |declaration: &Declaration| {
         protected.extend_from_slice(&declaration.identity_headers)
     });
     let is_allowed = |name: &HeaderName| {
-        !is_protected_in_any_spelling(name.as_str())
-            && !protected.iter().any(|own| is_same_for_some(name, own))
+        !is_reserved(name.as_str()) && !protected.iter().any(|own| is_same_for_some(name, own))
     };
     changes.removed.retain(is_allowed);
     changes.set.retain(|line| is_allowed(&line.name));

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use super::reading::is_method_override;
 use crate::message::header_map::AppendLine;
 use protected::{ALIASED, is_identity_header, is_protected, must_not_send};
-pub use protected::{Trust, is_protected_in_any_spelling};
+pub use protected::{Trust, is_reserved};
 pub use spelling::{
     has_prefix_in_any_spelling, has_punctuation, is_same_for_some, other_spellings, remove_spellings,
 };

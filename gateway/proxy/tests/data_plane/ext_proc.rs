@@ -63,7 +63,7 @@ fn denial() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_processor_changes_headers_but_not_framing_or_identity() {
+async fn a_processor_changes_headers_but_not_framing_or_those_of_the_gateway() {
     let mut rig = Rig::start(json!({})).await;
     let (mut client, mut call) = rig.send(POST).await;
     let lines = [
@@ -72,7 +72,9 @@ async fn a_processor_changes_headers_but_not_framing_or_identity() {
         ("host", "evil"),
         ("content-length", "1"),
         ("x-consumer", "eve"),
-        ("remote_user", "eve"),
+        ("x_forwarded_for", "eve"),
+        ("remote-user", "ann"),
+        ("x-auth-user", "ann"),
     ];
     let message = call.reply(REQUEST_HEADERS, &set_headers(&lines)).await;
     assert!(
@@ -84,8 +86,9 @@ async fn a_processor_changes_headers_but_not_framing_or_identity() {
     assert_eq!((response.status, header(&response.head, "x-b"), &*response.body), (201, Some("2"), "pong"));
     let seen = rig.origin.last();
     assert!(seen.head.starts_with("POST /y?z ") && seen.body == "ping", "{seen:?}");
-    let values = ["x-a", "host", "x-consumer", "remote_user"].map(|name| header(&seen.head, name));
+    let values = ["x-a", "host", "x-consumer", "x_forwarded_for"].map(|name| header(&seen.head, name));
     assert_eq!(values, [Some("1"), Some("h"), None, None]);
+    assert_eq!(["remote-user", "x-auth-user"].map(|name| header(&seen.head, name)), [Some("ann"); 2]);
     assert_eq!(call.reset_code().await, None);
 }
 

@@ -9,8 +9,8 @@ const PROTECTED_PREFIXES: [&str; 20] = [
     "x-forwarded",
     "x-phalanx-",
     "x-consumer",
-    "x-auth-",
     "x-client-cert",
+    "x-auth-",
     "cf-access-",
     "remote-",
     "x-amzn-oidc-",
@@ -27,6 +27,8 @@ const PROTECTED_PREFIXES: [&str; 20] = [
     "x-ssl-client",
     "x-tls-client",
 ];
+/// How many of the first [`PROTECTED_PREFIXES`] are the gateway's own.
+const OWN_PREFIXES: usize = 4;
 /// Protected headers for the client's identity or permitted path that no prefix covers.
 const IDENTITY_HEADERS: [&str; 4] = ["client-cert", "client-cert-chain", "x-original-url", "x-rewrite-url"];
 /// Protected headers in which a proxy reports the client's address and connection. All other
@@ -94,10 +96,12 @@ pub(super) fn is_protected(name: &str) -> bool {
         || PROTECTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// True if some servers treat the name like that of a protected header.
-pub fn is_protected_in_any_spelling(name: &str) -> bool {
-    OF_CLIENT_CONNECTION.iter().chain(&IDENTITY_HEADERS).any(|protected| is_same_for_some(name, protected))
-        || PROTECTED_PREFIXES.iter().any(|prefix| has_prefix_in_any_spelling(name, prefix))
+/// True for a header in which the gateway itself describes the client to targets, in any spelling. The
+/// identity headers of other proxies, such as `Remote-User`, are no such headers.
+pub fn is_reserved(name: &str) -> bool {
+    ["forwarded", "via", "x-real-ip", "x-request-id"].iter().any(|own| is_same_for_some(name, own))
+        || has_prefix_in_any_spelling(name, "client-cert")
+        || PROTECTED_PREFIXES[..OWN_PREFIXES].iter().any(|prefix| has_prefix_in_any_spelling(name, prefix))
 }
 
 /// True for a protected header that states the client's identity.
