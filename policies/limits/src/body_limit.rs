@@ -75,6 +75,12 @@ mod tests {
     }
 
     #[test]
+    fn a_misspelled_shadow_gets_a_hint() {
+        let violations = KIT.policy(r#"{"type": "body-limit", "max": "1KiB", "shadwo": true}"#).unwrap_err();
+        assert_eq!(violations[0].message, "there is no such field: did you mean shadow?");
+    }
+
+    #[test]
     fn the_limit_must_be_a_size() {
         assert_eq!(KIT.policy(r#"{"type": "body-limit"}"#).unwrap_err()[0].path, "policies.p");
         assert_eq!(

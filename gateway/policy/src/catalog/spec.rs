@@ -32,7 +32,19 @@ pub(super) fn parse<T: PolicyType>(path: &str, policy: &model::Policy) -> Result
         Ok(spec) if violations.is_empty() => return Ok(spec),
         parsed => violations.extend(parsed.err().unwrap_or_default()),
     }
+    if T::SHADOW != Shadow::Absent {
+        violations.iter_mut().for_each(|violation| suggest_shadow(path, violation));
+    }
     Err(violations)
+}
+
+/// Adds the hint for a misspelled `shadow`, which the type's own parser does not know.
+fn suggest_shadow(path: &str, violation: &mut Violation) {
+    let Some(field) = violation.path.strip_prefix(&format!("{path}.")) else { return };
+    let is_unknown = violation.message.starts_with(&document::unknown_field(field, &[]));
+    if is_unknown && model::suggest::most_similar(field, [SHADOW]).is_some() {
+        violation.message = document::unknown_field(field, &[SHADOW]);
+    }
 }
 
 /// Like [`parse_spec`], but also checks the limits in the schema.
