@@ -7,7 +7,6 @@ pub use crate::{
         compiler::{CompileResult, Compiler},
         grouped::{GroupedPolicy, build_override},
     },
-    identity::known_keys::{Digest, KnownKeys},
     request::{
         hooks::queue::HookQueue,
         parts::{Environment, RoutedRequest},

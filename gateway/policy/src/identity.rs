@@ -3,5 +3,4 @@
 pub mod caller;
 pub mod directory;
 pub(crate) mod hidden;
-pub(crate) mod known_keys;
 pub(crate) mod revocations;

@@ -7,6 +7,7 @@ pub(crate) mod compose;
 pub(crate) mod explain;
 mod idle_caches;
 pub(crate) mod install;
+mod known_keys;
 pub(crate) mod metrics;
 pub(crate) mod new_path;
 mod own_routes;
@@ -42,8 +43,8 @@ use policy::{
     Catalog, Declaration, Purpose, StateMap,
     caller::AccessToken,
     credential_source,
-    directory::{Directory, KnownKey},
-    host::{Compiler, Digest, GroupedPolicy, KnownKeys},
+    directory::Directory,
+    host::{Compiler, GroupedPolicy},
     stats::PolicyStats,
 };
 use upstream::{
@@ -51,7 +52,10 @@ use upstream::{
     names::Names,
 };
 
-use self::revocations::Revocations;
+use self::{
+    known_keys::{Digest, KnownKeys},
+    revocations::Revocations,
+};
 use crate::plan::{metrics::RouteCounts, own_routes::OwnRoutes, required::RequirementSet, router::Router};
 pub(crate) use route::{Action, CompiledRoute};
 
@@ -263,16 +267,18 @@ impl Plan {
 }
 
 impl Directory for Plan {
-    fn key(&self, credential: &str) -> Option<&KnownKey> {
+    fn key(&self, credential: &str) -> Option<&StoredKey> {
         self.peppers.iter().find_map(|pepper| {
             let tag = hmac::sign(pepper, credential.as_bytes());
             let digest: &Digest = tag.as_ref().try_into().ok()?;
-            self.keys.get(digest)
+            Some(&*self.keys.get(digest)?.stored)
         })
     }
 
-    fn is_trial(&self) -> bool {
-        self.is_trial
+    fn record_use(&self, key: &StoredKey, now_s: u64) {
+        if let Some(known) = self.keys.get(&key.digest).filter(|_| !self.is_trial) {
+            known.record_use(now_s);
+        }
     }
 
     fn key_named(&self, id: &str) -> Option<&StoredKey> {

@@ -159,11 +159,10 @@ pub(super) fn owner<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<Cal
         return Err(reasons::KEY_MALFORMED);
     }
     // The checksum is only verified for unknown keys; a known key is well-formed.
-    let known = exchange.directory.key(credential).ok_or_else(|| {
+    let key = exchange.directory.key(credential).ok_or_else(|| {
         let has_form = key::is_well_formed(credential) || key::is_foreign(credential);
         if has_form { reasons::KEY_UNKNOWN } else { reasons::KEY_MALFORMED }
     })?;
-    let key = &known.stored;
     if key.is_expired(exchange.now_s()) {
         return Err(reasons::KEY_EXPIRED);
     }
@@ -171,13 +170,13 @@ pub(super) fn owner<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<Cal
     let mut caller = exchange.caller.clone().unwrap_or_default();
     caller.identify(name, consumer)?;
     caller.key = Some(key.id().into());
-    exchange.record_use(known);
+    exchange.directory.record_use(key, exchange.now_s());
     Ok(caller)
 }
 
 /// Explains why a request with this API key was refused.
 pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason) -> Option<String> {
-    let Some(key) = exchange.directory.key(credential).map(|known| &known.stored) else {
+    let Some(key) = exchange.directory.key(credential) else {
         let text = match reason {
             reasons::KEY_MALFORMED => "the text is no API key: it has a typo, or a part is missing",
             _ => "the config has no such API key: it may have been revoked",

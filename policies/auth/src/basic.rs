@@ -213,7 +213,7 @@ fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
         return api_key::explain(exchange, &password, reason);
     }
     let key = exchange.directory.key(&password)?;
-    Some(format!("the API key belongs to the consumer `{}`, not to {}", key.stored.consumer, quoted(&user)))
+    Some(format!("the API key belongs to the consumer `{}`, not to {}", key.consumer, quoted(&user)))
 }
 
 /// Returns the refusal for a reason. A wrong user name and a wrong password get the same response.

@@ -4,15 +4,14 @@ use http::HeaderMap;
 use model::{Consumer, Name, key::StoredKey};
 
 use super::caller::AccessToken;
-pub use super::known_keys::KnownKey;
 
 /// Lets policies look up keys, consumers, groups and revocations in the config.
 pub trait Directory {
     /// The API key with this credential.
-    fn key(&self, credential: &str) -> Option<&KnownKey>;
+    fn key(&self, credential: &str) -> Option<&StoredKey>;
 
-    /// True if requests are only explained or tried, so that they are not recorded.
-    fn is_trial(&self) -> bool;
+    /// Records that a policy has accepted this API key, unless the request is only explained or tried.
+    fn record_use(&self, key: &StoredKey, now_s: u64);
 
     /// The API key with this id.
     fn key_named(&self, id: &str) -> Option<&StoredKey>;

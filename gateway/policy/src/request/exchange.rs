@@ -17,11 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use model::Name;
 
 use crate::{
-    Hooks,
-    caller::Caller,
-    directory::{Directory, KnownKey},
-    outbound::Outbound,
-    remaining_chain::RemainingChain,
+    Hooks, caller::Caller, directory::Directory, outbound::Outbound, remaining_chain::RemainingChain,
     stats::PolicyStats,
 };
 
@@ -159,13 +155,6 @@ impl<'a> Exchange<'a> {
         match &self.caller {
             Some(caller) => caller.hidden.restore_query(self.query.as_deref()),
             None => self.query.as_deref().map(Cow::Borrowed),
-        }
-    }
-
-    /// Records that a policy has accepted this API key.
-    pub fn record_use(&self, key: &KnownKey) {
-        if !self.directory.is_trial() {
-            key.record_use(self.now_s());
         }
     }
 

@@ -28,8 +28,7 @@ pub(super) fn check(
         None => of_form,
     };
     let directory = exchange.directory;
-    let known = directory.key(&secret).ok_or(TokenError::Client)?;
-    let key = &known.stored;
+    let key = directory.key(&secret).ok_or(TokenError::Client)?;
     let consumer = directory.consumer(key.consumer.as_str());
     let is_allowed = consumer.is_some_and(|(name, consumer)| {
         !consumer.disabled && allow.is_none_or(|allow| allow.contains(name, &consumer.groups))
@@ -37,7 +36,7 @@ pub(super) fn check(
     if key.consumer.as_str() != client || key.is_expired(exchange.now_s()) || !is_allowed {
         return Err(TokenError::Client);
     }
-    exchange.record_use(known);
+    exchange.directory.record_use(key, exchange.now_s());
     Ok((key.consumer.clone(), key.name()))
 }
 

@@ -10,13 +10,13 @@ use gateway_core::support::Map;
 use model::key::{KeyChange, Keys, StoredKey};
 
 /// The HMAC-SHA256 of an API key, with a pepper as its key.
-pub type Digest = [u8; 32];
+pub(crate) type Digest = [u8; 32];
 
 /// An API key of the config.
 #[derive(Debug)]
-pub struct KnownKey {
+pub(crate) struct KnownKey {
     /// The key as the config stores it.
-    pub stored: Arc<StoredKey>,
+    pub(crate) stored: Arc<StoredKey>,
     /// A part of the digest, stored inline so that a look-up need not load the bucket's other keys.
     tag: u32,
     /// When this node last accepted the key, in seconds since the Unix epoch; 0 if it never did.
@@ -40,7 +40,7 @@ impl KnownKey {
 /// The API keys of a config, bucketed by the first two bytes of their digests. With a million keys,
 /// a bucket holds about 15. An attacker can't flood one bucket without knowing the pepper.
 #[derive(Clone)]
-pub struct KnownKeys(Map<u16, Arc<[KnownKey]>>);
+pub(crate) struct KnownKeys(Map<u16, Arc<[KnownKey]>>);
 
 fn bucket(digest: &Digest) -> u16 {
     u16::from_le_bytes([digest[0], digest[1]])
@@ -52,24 +52,24 @@ fn tag(digest: &Digest) -> u32 {
 
 impl KnownKeys {
     /// Creates an empty set of keys.
-    pub fn new(hasher: RandomState) -> Self {
+    pub(crate) fn new(hasher: RandomState) -> Self {
         Self(Map::with_hasher(hasher))
     }
 
     /// Returns the key with this digest.
-    pub fn get(&self, digest: &Digest) -> Option<&KnownKey> {
+    pub(crate) fn get(&self, digest: &Digest) -> Option<&KnownKey> {
         let tag = tag(digest);
         self.0.get(&bucket(digest))?.iter().find(|key| key.tag == tag && key.stored.digest == *digest)
     }
 
     /// Returns when this node last accepted a key, in seconds since the Unix epoch. `None` if it never
     /// did.
-    pub fn last_used_s(&self, key: &StoredKey) -> Option<u64> {
+    pub(crate) fn last_used_s(&self, key: &StoredKey) -> Option<u64> {
         Some(self.get(&key.digest)?.last_used_s.load(Relaxed).into()).filter(|at_s| *at_s > 0)
     }
 
     /// Replaces the keys of one config by the keys of the next. Only buckets with changes are copied.
-    pub fn update(&mut self, old: &Keys, new: &Keys) {
+    pub(crate) fn update(&mut self, old: &Keys, new: &Keys) {
         let with_bucket = |change| match change {
             KeyChange::Removed(key) => (bucket(&key.digest), false, key),
             KeyChange::Added(key) => (bucket(&key.digest), true, key),
