@@ -61,11 +61,6 @@ impl Failure {
         let status = StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         Self { status, code: code.as_str().to_owned(), detail: detail.into() }
     }
-
-    /// Returns the failure for an invalid request (status 400).
-    pub fn invalid(detail: impl Into<String>) -> Self {
-        Self { status: StatusCode::BAD_REQUEST, ..Self::new(Code::Invalid, detail) }
-    }
 }
 
 /// Resolves to the body of a response, in JSON.

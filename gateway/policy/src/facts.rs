@@ -90,12 +90,6 @@ fn fact(name: &Name) -> Option<Fact> {
     found.map(|(_, fact)| *fact)
 }
 
-/// True if authentication can change any of these variables. Authentication identifies the caller,
-/// and sets and removes headers.
-pub fn needs_authentication(names: &[Name]) -> bool {
-    names.iter().any(|name| matches!(fact(name), Some(Fact::Caller(_) | Fact::Headers | Fact::Cookies)))
-}
-
 static HEAD: LazyLock<Scope> = LazyLock::new(|| {
     let names = CallerFact::ALL.iter().map(|(name, _)| *name).chain(["now"]);
     names.fold(Scope::new().request(), Scope::value)

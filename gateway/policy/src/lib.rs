@@ -63,7 +63,7 @@
 //! | `policy` | [`Policy`], a compiled policy |
 //! | `credentials` | [`credential_source`] and [`authenticator`] |
 //! | [`facts`] | the values for expressions |
-//! | `request` | [`Exchange`], [`BodyUse`], [`Hooks`], [`notes`], [`CostReport`], [`remaining_chain`], [`outbound`] and [`duplex`] |
+//! | `request` | [`Exchange`], [`BodyUse`], [`Hooks`], [`notes`], [`CostReport`], [`remaining_chain`] and [`outbound`] |
 //! | `declaration` | [`Declaration`]: what a policy reads, adds and removes |
 //! | `identity` | [`caller`] and [`directory`] |
 //! | [`stats`], `state` | counters of a policy; [`StateMap`] |
@@ -128,7 +128,6 @@ pub use self::{
     request::{
         body::BodyUse,
         cost::CostReport,
-        duplex,
         exchange::{CONSUMER_HEADER, Exchange, ReceivedRequest, Resume, Verdict},
         hooks::{Hooks, ResponseFacts, ResponseHook},
         notes, outbound, remaining_chain,

@@ -2,7 +2,6 @@
 
 pub(crate) mod body;
 pub(crate) mod cost;
-pub mod duplex;
 pub(crate) mod exchange;
 pub(crate) mod hooks;
 pub mod notes;

@@ -6,6 +6,7 @@ mod reach;
 
 use std::sync::Arc;
 
+use http::StatusCode;
 use model::{
     Code, Name, Purge,
     api::{
@@ -73,8 +74,7 @@ pub(crate) fn add_responders(
 }
 
 async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
-    let purges =
-        read(&call.body).map_err(|reason| Failure::invalid(format!("{reason}; nothing was purged")))?;
+    let purges = read(&call.body).map_err(|reason| invalid(format!("{reason}; nothing was purged")))?;
     reach::check(&call.cluster.config(), &call.body)
         .map_err(|reason| Failure::new(Code::NotFound, format!("nothing was purged: {reason}")))?;
     call.caller.purge(purges).await
@@ -122,7 +122,7 @@ async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
 
 async fn pages(call: Call<GetStoredPages>) -> Result<StoredPages, Failure> {
     let url = call.parameters.url;
-    PageAddress::parse(&url).map_err(Failure::invalid)?;
+    PageAddress::parse(&url).map_err(invalid)?;
     let Answers { mut answers, silent } = call.cluster.ask_all(&GetCachedPages { url }).await;
     if !call.caller.role().may_see_values() {
         answers.values_mut().for_each(|pages| hide_in_pages(pages));
@@ -142,6 +142,10 @@ fn hide_in_pages(pages: &mut [StoredPage]) {
     }
     // Sort after redacting: URL order would let a viewer guess a query by adding pages around it.
     pages.sort_by_cached_key(|page| serde_json::to_string(page).unwrap_or_default());
+}
+
+fn invalid(detail: impl Into<String>) -> Failure {
+    Failure { status: StatusCode::BAD_REQUEST, ..Failure::new(Code::Invalid, detail) }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use policy::{
     Stage, StartContext, StateMap, Verdict, Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
-    message::changed_body::ChangeVersion,
+    message::changed_body,
 };
 
 use crate::{
@@ -37,7 +37,7 @@ impl PolicyType for CachePolicy {
         let mut violations = Violations::default();
         let settings = spec.compile(&mut violations);
         violations.into_result()?;
-        let version = ChangeVersion::new(&context.fields_json()).number();
+        let version = changed_body::version(&context.fields_json());
         let (counts, node) = (context.stats.extension(), context.state());
         let cache = Cache { name: context.name.clone(), version, settings, counts, node };
         Ok(Arc::new(CachePolicy(Arc::new(cache))))

@@ -10,11 +10,13 @@
 //! | `response` | the same for the response |
 //! | `parts` | the filter for a `streamed` body |
 //! | `session` | the stream of one exchange, with its timeouts and failures |
+//! | `duplex` | a request whose body is sent while its response arrives |
 //! | `protocol` | messages, their order and their checks, without IO |
 //! | `spec` | the config |
 
 #![warn(clippy::too_many_lines)]
 
+mod duplex;
 pub mod fuzzing;
 mod parts;
 mod policy_type;

@@ -13,14 +13,11 @@ use bytes::Bytes;
 use futures::task::AtomicWaker;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use model::Code;
-use policy::{
-    DIAGNOSTIC, ErrorResponse, Exchange, Permit, Reason, Refusal, ResponseBody,
-    duplex::{DuplexStream, Received},
-    message::grpc,
-};
+use policy::{DIAGNOSTIC, ErrorResponse, Exchange, Permit, Reason, Refusal, ResponseBody, message::grpc};
 use tokio::time::Sleep;
 
 use crate::{
+    duplex::{DuplexStream, Received},
     protocol::{
         Conversation, Direction, Fault, METHOD_PATH,
         changes::{Changes, Immediate},

@@ -8,7 +8,7 @@ use http::HeaderName;
 use model::Name;
 use policy::{
     BodyUse, Exchange, OneOrList, Violations,
-    facts::{self, body_scope},
+    facts::body_scope,
     message::reading::{Ambiguous, Reading},
 };
 use schemars::JsonSchema;
@@ -299,7 +299,7 @@ pub(super) fn is_by_address(by: &[Property]) -> bool {
     let needs_authentication = |property: &Property| match property {
         Property::Network { .. } | Property::Route => false,
         Property::Consumer | Property::Group | Property::Key | Property::Header(_) => true,
-        Property::Expression(computed) => facts::needs_authentication(computed.program.names()),
+        Property::Expression(computed) => reads_identity(&computed.program),
     };
     by.iter().any(|property| matches!(property, Property::Network { .. }))
         && !by.iter().any(needs_authentication)
@@ -337,6 +337,12 @@ fn quote_value(value: &str) -> String {
     let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
     let is_word = shown.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/@".contains(&byte));
     if is_word { shown } else { format!("{shown:?}") }
+}
+
+/// True if authentication can change the result. It identifies the caller, and sets and removes headers.
+pub(crate) fn reads_identity(program: &Program) -> bool {
+    let mut names = program.names().iter().map(|name| name.as_str());
+    names.any(|name| name.starts_with("caller.") || matches!(name, "request.headers" | "request.cookies"))
 }
 
 #[cfg(test)]

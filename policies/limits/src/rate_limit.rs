@@ -10,6 +10,7 @@ mod charges;
 mod fields;
 mod meter;
 mod per;
+mod reservation;
 mod reserving;
 mod spec;
 

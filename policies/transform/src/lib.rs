@@ -2,6 +2,7 @@
 
 #![warn(clippy::too_many_lines)]
 
+mod new_body;
 mod reasons;
 mod schemas;
 mod soap;

@@ -14,7 +14,7 @@ use policy::{
     Upload, Verdict, Violations,
     helper::{self, Waiter},
     message::{
-        accept, changed_body,
+        accept,
         decoding::{BodyEncoding, DecodeError},
         grpc::{
             self,
@@ -32,6 +32,7 @@ use self::{
     reply::{Decompress, ToJson},
 };
 use crate::{
+    new_body::correct_request,
     reasons,
     schemas::{self, Files},
 };
@@ -284,7 +285,7 @@ impl Transcode {
         exchange.new_method = Some(Method::POST);
         exchange.new_path = Some(call.path().to_owned());
         exchange.query = None;
-        changed_body::correct_request(exchange.headers, messages.len());
+        correct_request(exchange.headers, messages.len());
         exchange.headers.remove(header::ACCEPT);
         exchange.headers.remove(header::ACCEPT_ENCODING);
         // The gateway sends no compressed messages, and asks for none.

@@ -18,7 +18,6 @@ use policy::{
     PolicyType, Reason, Refusal, Stage, StartContext, Upload, Verdict, Violations,
     facts::{self, MessageFacts, RequestCopy},
     helper,
-    message::changed_body::{self, ChangeVersion},
     stats::PolicyStats,
 };
 
@@ -30,6 +29,7 @@ use self::{
     mapping::{Changes, InputBody, Mapping},
     soap::SoapRequest,
 };
+use crate::new_body::{ChangeVersion, correct_request};
 
 /// The `Accept` header for targets whose responses are converted to another format.
 const ACCEPT_CONVERTIBLE: HeaderValue =
@@ -192,7 +192,7 @@ impl Transform {
         self.prepare_response(exchange);
         let Changes { body, format, headers, query, .. } = changes;
         if let Some(body) = body {
-            changed_body::correct_request(exchange.headers, body.len());
+            correct_request(exchange.headers, body.len());
             if let Some(format) = format {
                 exchange.headers.insert(header::CONTENT_TYPE, format.content_type());
             }

@@ -20,8 +20,6 @@ pub const DIGEST_HEADERS: [HeaderName; 6] = [
 pub const CDN_DIRECTIVES: [HeaderName; 2] =
     [HeaderName::from_static("cdn-cache-control"), HeaderName::from_static("surrogate-control")];
 
-const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
-
 /// The kind of content in a body, by its `Content-Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContentKind {
@@ -108,18 +106,9 @@ pub fn make_private<B>(response: &mut Response<B>) {
     response.extensions_mut().insert(AddedPrivate);
 }
 
-/// Updates the headers of a request for a new body of this length.
-pub fn correct_request(headers: &mut HeaderMap, length: usize) {
-    remove_charset(headers);
-    headers.remove(header::CONTENT_ENCODING);
-    headers.remove(header::TRAILER);
-    DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
-    headers.insert(header::CONTENT_LENGTH, length.into());
-}
-
 /// Removes the charset from `Content-Type`. A changed body is JSON in UTF-8, which needs none (RFC
 /// 8259, section 11).
-fn remove_charset(headers: &mut HeaderMap) {
+pub fn remove_charset(headers: &mut HeaderMap) {
     let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let without = value.and_then(decoding::without_charset);
     if let Some(value) = without.and_then(|value| HeaderValue::try_from(value).ok()) {
@@ -127,85 +116,12 @@ fn remove_charset(headers: &mut HeaderMap) {
     }
 }
 
-/// Identifies a configured transformation of response bodies. It is included in the ETags that
-/// clients get, so that a config change invalidates their cached responses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChangeVersion([u8; 8]);
-
-impl ChangeVersion {
-    /// Derives the version from a description of the change, identically on all nodes.
-    pub fn new(description: &[u8]) -> Self {
-        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, description);
-        let digit = |at: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[at] & 15)];
-        Self(std::array::from_fn(digit))
-    }
-
-    /// Returns the version as a number.
-    pub fn number(self) -> u64 {
-        u64::from_le_bytes(self.0)
-    }
-
-    /// Prepares a request whose response will be changed: asks for the body without
-    /// compression, and restores the target's original ETags.
-    pub fn prepare_request(self, headers: &mut HeaderMap) {
-        headers.insert(header::ACCEPT_ENCODING, IDENTITY);
-        headers.remove(header::IF_MODIFIED_SINCE);
-        // ETags of other versions must not validate a stored copy, and must make a precondition fail.
-        map_tags(headers, &header::IF_NONE_MATCH, |tag| self.original_tag(tag));
-        map_tags(headers, &header::IF_MATCH, |tag| self.original_tag(tag).or_else(|| Some(tag.to_owned())));
-    }
-
-    /// Adjusts the headers of a response that the transformation left unchanged: range requests are
-    /// not offered, and the ETag gets the form that [`prepare_request`](Self::prepare_request)
-    /// expects.
-    pub fn mark_unchanged(self, headers: &mut HeaderMap) {
-        headers.remove(header::ACCEPT_RANGES);
-        self.change_tag(headers);
-    }
-
-    /// Updates the headers of a response for a new body of this length. A response to HEAD has no
-    /// length.
-    pub fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
-        remove_charset(headers);
-        for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::LAST_MODIFIED, header::TRAILER]
-        {
-            headers.remove(name);
-        }
-        DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
-        if let Some(length) = length {
-            headers.insert(header::CONTENT_LENGTH, length.into());
-        }
-        self.mark_unchanged(headers);
-    }
-
-    /// Gives the ETag of a response the form that [`prepare_request`](Self::prepare_request) expects.
-    pub fn change_tag(self, headers: &mut HeaderMap) {
-        if let Some(tag) = headers.remove(header::ETAG)
-            && let Some(changed) = tag.to_str().ok().and_then(|tag| self.changed_tag(tag))
-            && let Ok(changed) = HeaderValue::try_from(changed)
-        {
-            headers.insert(header::ETAG, changed);
-        }
-    }
-
-    /// Returns the weak ETag (RFC 9110, section 8.8.1) of the changed response. It encodes whether
-    /// the original was strong.
-    fn changed_tag(self, tag: &str) -> Option<String> {
-        let (strength, tag) = tag.strip_prefix("W/").map_or(('s', tag), |tag| ('w', tag));
-        let tag = tag.strip_prefix('"')?.strip_suffix('"')?;
-        Some(format!("W/\"{tag};{strength}{}\"", String::from_utf8_lossy(&self.0)))
-    }
-
-    /// Returns the original of an ETag that was changed with this version.
-    fn original_tag(self, tag: &str) -> Option<String> {
-        let tag = tag.strip_prefix("W/").unwrap_or(tag).strip_prefix('"')?.strip_suffix('"')?;
-        let (tag, version) = tag.rsplit_once(';')?;
-        match version.as_bytes().split_first()? {
-            (b's', version) if version == self.0 => Some(format!("\"{tag}\"")),
-            (b'w', version) if version == self.0 => Some(format!("W/\"{tag}\"")),
-            _ => None,
-        }
-    }
+/// Derives a version from a description of a change, identically on all nodes. Its bytes are hexadecimal
+/// digits, so that ETags can contain them.
+pub fn version(description: &[u8]) -> u64 {
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, description);
+    let digit = |at: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[at] & 15)];
+    u64::from_le_bytes(std::array::from_fn(digit))
 }
 
 /// Replaces each ETag in a conditional header, or removes it if `map` returns `None`.
@@ -274,7 +190,7 @@ mod tests {
             ("application/json; v=1", "application/json; v=1"),
         ] {
             let mut headers = headers(&[("content-type", value)]);
-            correct_request(&mut headers, 1);
+            remove_charset(&mut headers);
             assert_eq!(headers[header::CONTENT_TYPE], want);
         }
     }
@@ -295,31 +211,5 @@ mod tests {
             make_private(&mut response);
             assert_eq!(response.headers()[header::CACHE_CONTROL], want);
         }
-    }
-
-    #[test]
-    fn targets_get_their_own_etags_back() {
-        let (version, other) = (ChangeVersion::new(b"1"), ChangeVersion::new(b"2"));
-        assert_ne!(version, other);
-        for tag in ["\"a\"", "W/\"a,b;c\"", "\"\""] {
-            let changed = version.changed_tag(tag).unwrap();
-            assert!(changed.starts_with("W/\""));
-            assert_eq!(version.original_tag(&changed).as_deref(), Some(tag));
-            assert_eq!(other.original_tag(&changed), None);
-        }
-        let [one, two] = ["\"1\"", "W/\"2,2\""].map(|tag| version.changed_tag(tag).unwrap());
-        let foreign = other.changed_tag("\"3\"").unwrap();
-        let all = format!("{one}, {foreign},{two}");
-        let mut request = headers(&[("accept-encoding", "gzip")]);
-        request.insert(header::IF_NONE_MATCH, HeaderValue::try_from(&all).unwrap());
-        request.insert(header::IF_MATCH, HeaderValue::try_from(&all).unwrap());
-        version.prepare_request(&mut request);
-        let text = |name| request.get(name).map(|value: &HeaderValue| value.to_str().unwrap().to_owned());
-        assert_eq!(text("if-none-match").as_deref(), Some("\"1\", W/\"2,2\""));
-        assert_eq!(text("if-match"), Some(format!("\"1\", {foreign}, W/\"2,2\"")));
-        assert_eq!(text("accept-encoding").as_deref(), Some("identity"));
-        let mut stale = headers(&[("if-none-match", "\"plain\""), ("if-match", "*")]);
-        version.prepare_request(&mut stale);
-        assert_eq!((stale.get("if-none-match"), stale.get("if-match").is_some()), (None, true));
     }
 }

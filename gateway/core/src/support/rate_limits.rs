@@ -1,16 +1,12 @@
 //! The counters of rate limits. The workers share them with the task that synchronises them with
 //! other nodes.
 
-mod reservation;
-
 use std::{num::NonZeroU64, sync::Arc};
 
 use crossbeam_queue::ArrayQueue;
 use limits::{Acquired, ConcurrencyLimit, Decision, GaugePusher, Gauges, Limiter, Pusher, Rule};
 use model::Name;
 use tokio::sync::Notify;
-
-pub use self::reservation::{Reservation, Reserved, Reserving};
 
 /// The maximum number of key names that wait to be fetched. Further names are dropped, and sent
 /// again with a later request for the same key.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use gateway_core::message::changed_body::ChangeVersion;
+use gateway_core::message::changed_body;
 use model::{Name, PolicyCatalog, Violation};
 use serde_json::{Map, Value};
 
@@ -41,8 +41,7 @@ impl GroupedPolicy {
         let changed = references.iter().map(|one| Some(compiler.config?.get(one.kind, &one.name)?.changed));
         let changed: Vec<_> = changed.collect();
         let version = |overrides: Option<&Map<String, Value>>| {
-            ChangeVersion::new(&serde_json::to_vec(&(policy, &changed, overrides)).unwrap_or_default())
-                .number()
+            changed_body::version(&serde_json::to_vec(&(policy, &changed, overrides)).unwrap_or_default())
         };
         let mut by_group = BTreeMap::new();
         for (group, entry) in compiler.config.iter().flat_map(|config| &config.groups) {

@@ -3,10 +3,8 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
-use gateway_core::{
-    client::upload::RequestBody,
-    message::{body::ResponseBody, reason::Reason},
-};
+pub use gateway_core::client::upload::{ChangedBody, RequestBody};
+use gateway_core::message::{body::ResponseBody, reason::Reason};
 use http::{Request, Response};
 use model::Name;
 
@@ -26,7 +24,8 @@ pub trait Outbound {
     /// sends requests should declare [`Explain::Unable`](crate::Explain::Unable).
     fn send(&self, upstream: &Name, request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>>;
 
-    /// Sends the request of a [`DuplexStream`](crate::duplex::DuplexStream). Policies use that type.
+    /// Like [`send`](Self::send), for an upstream with `protocol: http2` and a body that is written while
+    /// the response arrives. The upstream's timeouts `request` and `attempt` don't apply.
     fn send_duplex(
         &self,
         _upstream: &Name,

@@ -11,7 +11,10 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::usage::{Sources, Usage};
+use crate::{
+    partition,
+    usage::{Sources, Usage},
+};
 
 /// The maximum number of paths in `from`.
 const PATHS_MAX: usize = 8;
@@ -92,7 +95,7 @@ impl BodyCost {
 
     /// True if authentication can change the cost.
     pub(super) fn needs_authentication(&self) -> bool {
-        [&self.reserve, &self.value].iter().any(|program| facts::needs_authentication(program.names()))
+        [&self.reserve, &self.value].iter().any(|program| partition::reads_identity(program))
     }
 
     /// Copies the parts of the request that [`of_usage`](Self::of_usage) needs.

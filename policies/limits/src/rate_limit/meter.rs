@@ -7,10 +7,10 @@ use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use policy::{
     BodyEnd, BodyError, BodyFilter, CostReport, Delivery, Exchange, ResponseBody, ResponseFacts,
-    ResponseHook, facts::RequestCopy, message::changed_body::ContentKind, support::rate_limits::Reservation,
+    ResponseHook, facts::RequestCopy, message::changed_body::ContentKind,
 };
 
-use super::body_cost::BodyCost;
+use super::{body_cost::BodyCost, reservation::Reservation};
 use crate::usage::{Format, LastEvent, Usage, UsageReader};
 
 /// The open reservations of a request. Dropping the meter settles them.

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use futures::future::join_all;
 use http::{HeaderValue, header::RETRY_AFTER};
 use limits::Decision;
-use policy::{
-    Declaration, Exchange, Policy, Refusal, Verdict,
-    support::rate_limits::{Reserved, Reserving},
-};
+use policy::{Declaration, Exchange, Policy, Refusal, Verdict};
 
-use super::{RateLimit, body_cost::BodyCost, meter::Meter};
+use super::{
+    RateLimit,
+    body_cost::BodyCost,
+    meter::Meter,
+    reservation::{Reserved, Reserving, reserve},
+};
 use crate::partition::Partition;
 
 /// The longest `Retry-After`, in seconds. A refund can make room at any time, and Anthropic's clients obey
@@ -70,7 +72,7 @@ impl ReservingLimit {
         let (mut decided, mut waiting) = (Vec::with_capacity(limits.len()), Vec::new());
         for (at, limit) in limits.iter().enumerate() {
             let current = limit.at(&claim.partition, exchange.now_us);
-            match exchange.rates.reserve(current.key, current.rule, amount, exchange.now_us) {
+            match reserve(exchange.rates, current.key, current.rule, amount, exchange.now_us) {
                 Reserving::Decided(Reserved { decision: Decision::Refuse { retry_after_us }, .. }) => {
                     return self.refuse_for_limit(claim, at, retry_after_us, exchange);
                 }

@@ -8,10 +8,7 @@ use jiff::tz::TimeZone;
 use limits::{Rule, Scope};
 use model::Name;
 use policy::{
-    BodyUse, BuildContext, Exchange, Refusal, Violations,
-    facts::{self, body_scope},
-    message::reading,
-    parse_part,
+    BodyUse, BuildContext, Exchange, Refusal, Violations, facts::body_scope, message::reading, parse_part,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
@@ -244,7 +241,7 @@ impl Cost {
         match self {
             Self::Fixed(_) | Self::Response(_) => false,
             Self::Request(_) => true,
-            Self::Expression { value, .. } => facts::needs_authentication(value.names()),
+            Self::Expression { value, .. } => partition::reads_identity(value),
             Self::Body(cost) => cost.needs_authentication(),
         }
     }

@@ -10,10 +10,7 @@ use policy::{
     DIAGNOSTIC, Dependence, ErrorResponse, Missing, Reason, ResponseBody, ResponseFacts, ResponseHook,
     facts::{MessageFacts, RequestCopy},
     helper,
-    message::{
-        changed_body::{self, ChangeVersion},
-        vary,
-    },
+    message::{changed_body, vary},
     stats::PolicyStats,
 };
 
@@ -24,6 +21,7 @@ use super::{
     mapping::{Changes, InputBody, Mapping},
     soap,
 };
+use crate::new_body::ChangeVersion;
 
 /// Changes the response to one request.
 #[derive(Debug)]

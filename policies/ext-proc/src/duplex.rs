@@ -10,20 +10,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::{
-    client::upload::{ChangedBody, RequestBody},
-    message::{
-        body::{BodyError, FramePoll, ResponseBody},
-        reason::Reason,
-    },
-    support::task,
-};
 use http::{HeaderMap, Request, StatusCode};
 use http_body::{Body, Frame};
 use model::Name;
 use panics::Operation;
-
-use super::outbound::{Outbound, Outcome};
+use policy::{
+    BodyError, Reason, ResponseBody,
+    message::FramePoll,
+    outbound::{ChangedBody, Outbound, Outcome, RequestBody},
+    support::task,
+};
 
 /// How long the target may take to end a stream that the policy has finished.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,14 +28,14 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// The stream opens when it is first polled. It is never retried once a target may have processed
 /// it. Of the upstream's timeouts, `request` and `attempt` don't apply.
-pub struct DuplexStream {
+pub(crate) struct DuplexStream {
     outbox: Rc<RefCell<Outbox>>,
     receiving: Receiving,
 }
 
 /// A part of the response on a [`DuplexStream`].
 #[derive(Debug)]
-pub enum Received {
+pub(crate) enum Received {
     /// The status and the headers. gRPC servers may send them only with their first message.
     Head(StatusCode, HeaderMap),
     /// A chunk of the body.
@@ -65,7 +61,7 @@ struct Outbox {
 
 impl DuplexStream {
     /// Prepares a stream to an upstream with `protocol: http2`. `head` is as for [`Outbound::send`].
-    pub fn new(outbound: &dyn Outbound, upstream: &Name, head: Request<()>) -> Self {
+    pub(crate) fn new(outbound: &dyn Outbound, upstream: &Name, head: Request<()>) -> Self {
         let outbox = Rc::<RefCell<Outbox>>::default();
         let body = OutboxBody { outbox: outbox.clone(), source: RequestBody::Empty };
         let request = head.map(|()| RequestBody::Changed(Box::new(body)));
@@ -73,12 +69,12 @@ impl DuplexStream {
     }
 
     /// Queues a chunk of the request body. The caller must limit how much it queues.
-    pub fn send(&self, chunk: Bytes) {
+    pub(crate) fn send(&self, chunk: Bytes) {
         self.update(|outbox| outbox.chunks.push_back(chunk));
     }
 
     /// Returns the next part of the response, or the reason why the stream has failed.
-    pub fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Received, Reason>> {
+    pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Received, Reason>> {
         let received = match &mut self.receiving {
             Receiving::Head(sending) => {
                 let outcome = ready!(sending.as_mut().poll(cx));
@@ -104,7 +100,7 @@ impl DuplexStream {
     }
 
     /// Ends the request body, and discards the rest of the response in the background.
-    pub fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         self.update(|outbox| outbox.is_finished = true);
         if let Receiving::Body(mut body) = std::mem::replace(&mut self.receiving, Receiving::Ended) {
             let draining = async move {

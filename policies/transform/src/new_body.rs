@@ -1,0 +1,124 @@
+//! Corrects the headers of messages whose body a policy of this crate changes.
+
+use http::{HeaderMap, HeaderValue, header};
+use policy::message::changed_body::{DIGEST_HEADERS, map_tags, remove_charset, version};
+
+const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
+
+/// Updates the headers of a request for a new body of this length.
+pub(crate) fn correct_request(headers: &mut HeaderMap, length: usize) {
+    remove_charset(headers);
+    headers.remove(header::CONTENT_ENCODING);
+    headers.remove(header::TRAILER);
+    DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
+    headers.insert(header::CONTENT_LENGTH, length.into());
+}
+
+/// Identifies a configured transformation of response bodies. It is included in the ETags that
+/// clients get, so that a config change invalidates their cached responses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ChangeVersion([u8; 8]);
+
+impl ChangeVersion {
+    /// Derives the version from a description of the change, identically on all nodes.
+    pub(crate) fn new(description: &[u8]) -> Self {
+        Self(version(description).to_le_bytes())
+    }
+
+    /// Prepares a request whose response will be changed: asks for the body without
+    /// compression, and restores the target's original ETags.
+    pub(crate) fn prepare_request(self, headers: &mut HeaderMap) {
+        headers.insert(header::ACCEPT_ENCODING, IDENTITY);
+        headers.remove(header::IF_MODIFIED_SINCE);
+        // ETags of other versions must not validate a stored copy, and must make a precondition fail.
+        map_tags(headers, &header::IF_NONE_MATCH, |tag| self.original_tag(tag));
+        map_tags(headers, &header::IF_MATCH, |tag| self.original_tag(tag).or_else(|| Some(tag.to_owned())));
+    }
+
+    /// Adjusts the headers of a response that the transformation left unchanged: range requests are
+    /// not offered, and the ETag gets the form that [`prepare_request`](Self::prepare_request)
+    /// expects.
+    pub(crate) fn mark_unchanged(self, headers: &mut HeaderMap) {
+        headers.remove(header::ACCEPT_RANGES);
+        self.change_tag(headers);
+    }
+
+    /// Updates the headers of a response for a new body of this length. A response to HEAD has no
+    /// length.
+    pub(crate) fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
+        remove_charset(headers);
+        for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::LAST_MODIFIED, header::TRAILER]
+        {
+            headers.remove(name);
+        }
+        DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
+        if let Some(length) = length {
+            headers.insert(header::CONTENT_LENGTH, length.into());
+        }
+        self.mark_unchanged(headers);
+    }
+
+    /// Gives the ETag of a response the form that [`prepare_request`](Self::prepare_request) expects.
+    pub(crate) fn change_tag(self, headers: &mut HeaderMap) {
+        if let Some(tag) = headers.remove(header::ETAG)
+            && let Some(changed) = tag.to_str().ok().and_then(|tag| self.changed_tag(tag))
+            && let Ok(changed) = HeaderValue::try_from(changed)
+        {
+            headers.insert(header::ETAG, changed);
+        }
+    }
+
+    /// Returns the weak ETag (RFC 9110, section 8.8.1) of the changed response. It encodes whether
+    /// the original was strong.
+    fn changed_tag(self, tag: &str) -> Option<String> {
+        let (strength, tag) = tag.strip_prefix("W/").map_or(('s', tag), |tag| ('w', tag));
+        let tag = tag.strip_prefix('"')?.strip_suffix('"')?;
+        Some(format!("W/\"{tag};{strength}{}\"", String::from_utf8_lossy(&self.0)))
+    }
+
+    /// Returns the original of an ETag that was changed with this version.
+    fn original_tag(self, tag: &str) -> Option<String> {
+        let tag = tag.strip_prefix("W/").unwrap_or(tag).strip_prefix('"')?.strip_suffix('"')?;
+        let (tag, version) = tag.rsplit_once(';')?;
+        match version.as_bytes().split_first()? {
+            (b's', version) if version == self.0 => Some(format!("\"{tag}\"")),
+            (b'w', version) if version == self.0 => Some(format!("W/\"{tag}\"")),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn targets_get_their_own_etags_back() {
+        let (version, other) = (ChangeVersion::new(b"1"), ChangeVersion::new(b"2"));
+        assert_ne!(version, other);
+        for tag in ["\"a\"", "W/\"a,b;c\"", "\"\""] {
+            let changed = version.changed_tag(tag).unwrap();
+            assert!(changed.starts_with("W/\""));
+            assert_eq!(version.original_tag(&changed).as_deref(), Some(tag));
+            assert_eq!(other.original_tag(&changed), None);
+        }
+        let [one, two] = ["\"1\"", "W/\"2,2\""].map(|tag| version.changed_tag(tag).unwrap());
+        let foreign = other.changed_tag("\"3\"").unwrap();
+        let all = format!("{one}, {foreign},{two}");
+        let mut request = headers(&[("accept-encoding", "gzip")]);
+        request.insert(header::IF_NONE_MATCH, HeaderValue::try_from(&all).unwrap());
+        request.insert(header::IF_MATCH, HeaderValue::try_from(&all).unwrap());
+        version.prepare_request(&mut request);
+        let text = |name| request.get(name).map(|value: &HeaderValue| value.to_str().unwrap().to_owned());
+        assert_eq!(text("if-none-match").as_deref(), Some("\"1\", W/\"2,2\""));
+        assert_eq!(text("if-match"), Some(format!("\"1\", {foreign}, W/\"2,2\"")));
+        assert_eq!(text("accept-encoding").as_deref(), Some("identity"));
+        let mut stale = headers(&[("if-none-match", "\"plain\""), ("if-match", "*")]);
+        version.prepare_request(&mut stale);
+        assert_eq!((stale.get("if-none-match"), stale.get("if-match").is_some()), (None, true));
+    }
+}
