@@ -1,7 +1,6 @@
 //! HTTP messages: heads, bodies, paths, conditions on requests, the errors that clients see, and
 //! the HTTP/1.1 codec.
 
-pub mod accept;
 pub mod authority;
 pub mod body;
 pub(crate) mod body_copy;
@@ -17,7 +16,6 @@ pub mod h1;
 pub mod header_map;
 pub mod headers;
 pub mod host;
-pub mod html;
 pub mod http2;
 pub mod matcher;
 pub mod oauth;

@@ -14,7 +14,6 @@ pub mod memory;
 pub mod packed;
 pub mod rate_limits;
 pub mod socket;
-pub mod stripes;
 pub mod task;
 pub mod timer;
 pub mod violations;

@@ -2,11 +2,10 @@
 //! a message by the same rules as the proxy.
 
 pub use gateway_core::message::{
-    accept,
     body::{BodyStream, FramePoll, Unframed},
     changed_body, changes, decoding, encoded,
     error::X_REQUEST_ID,
-    grpc, header_map, host, html, matcher, oauth,
+    grpc, header_map, host, matcher, oauth,
     pattern::{Address, PathPattern},
     query_changes, query_edit, reading,
     secrets::{AddedSecrets, Secrets},

@@ -6,10 +6,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use gateway_core::{
-    message::reason::Reason,
-    support::stripes::{self, STRIPES},
-};
+use base::stripes::{self, STRIPES};
+use gateway_core::message::reason::Reason;
 use parking_lot::Mutex;
 
 use crate::StateMap;

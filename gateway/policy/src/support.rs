@@ -5,7 +5,7 @@ pub use gateway_core::{
         budget::{Budget, Shortage},
         lease::Moment,
         limits::Limits,
-        packed, rate_limits, stripes, task,
+        packed, rate_limits, task,
         timer::{cpu_time, millis},
     },
     tls::{ClientCertificate, distinguished_name, roots::read_trusted},

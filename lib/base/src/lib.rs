@@ -3,6 +3,7 @@
 //! This crate uses no async runtime and no other crate of the workspace, so every crate can depend
 //! on it.
 
+pub mod accept;
 pub mod address;
 pub mod backoff;
 pub mod budget;
@@ -13,6 +14,7 @@ pub mod contexts;
 pub mod cookie;
 pub mod file;
 pub mod hex;
+pub mod html;
 pub mod log_limit;
 pub mod log_writer;
 pub mod media_type;
@@ -20,5 +22,6 @@ pub mod percent;
 pub mod random;
 pub mod secret;
 pub mod stderr;
+pub mod stripes;
 pub mod text;
 pub mod weight;

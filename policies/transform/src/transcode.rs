@@ -6,6 +6,7 @@ mod reply;
 
 use std::sync::Arc;
 
+use base::accept;
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
@@ -14,7 +15,6 @@ use policy::{
     Upload, Verdict, Violations,
     helper::{self, Waiter},
     message::{
-        accept,
         decoding::{BodyEncoding, DecodeError},
         grpc::{
             self,

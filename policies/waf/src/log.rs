@@ -12,19 +12,14 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use base::stripes::{self, STRIPES};
 use http::HeaderValue;
 use model::{
     Name,
     api::{AttackReport, ReportedFinding, WafOutcome},
     credential::{self, HIDDEN},
 };
-use policy::{
-    Registry,
-    support::{
-        metrics::counter,
-        stripes::{self, STRIPES},
-    },
-};
+use policy::{Registry, support::metrics::counter};
 use prometheus::proto::{Counter, Metric, MetricType};
 
 use self::counts::RuleCounts;

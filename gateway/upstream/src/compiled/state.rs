@@ -6,10 +6,8 @@ use std::sync::{
     atomic::{AtomicU32, AtomicU64, Ordering},
 };
 
-use gateway_core::support::{
-    guard::Guard,
-    stripes::{self, STRIPES},
-};
+use base::stripes::{self, STRIPES};
+use gateway_core::support::guard::Guard;
 use tokio::sync::Notify;
 
 use super::stats::ByWorker;

@@ -6,10 +6,8 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwapOption;
-use gateway_core::support::{
-    stripes::{self, STRIPES},
-    timer,
-};
+use base::stripes::{self, STRIPES};
+use gateway_core::support::timer;
 
 use super::{latency::Latency, outcomes::Outcomes};
 

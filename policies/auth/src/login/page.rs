@@ -1,9 +1,10 @@
 //! Error pages for failed logins. Each shows the reason and a next step.
 
+use base::html;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::Code;
-use policy::{Form, Reason, Refusal, ResponseBody, message::html};
+use policy::{Form, Reason, Refusal, ResponseBody};
 
 use super::{SessionProblem, session::Session};
 use crate::{identity, reasons};

@@ -8,12 +8,10 @@ use std::{
     },
 };
 
+use base::stripes::{self, STRIPES};
 use policy::{
     Registry,
-    support::{
-        metrics::{counter, gauge},
-        stripes::{self, STRIPES},
-    },
+    support::metrics::{counter, gauge},
 };
 use prometheus::proto::{Metric, MetricType};
 

@@ -1,7 +1,7 @@
 //! Chooses the format of a page by the `Accept` header (RFC 9110, section 12.5.1).
 
+use base::accept;
 use http::HeaderValue;
-use policy::message::accept;
 
 use super::page::Format;
 

@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 
+use base::html;
 use http::{HeaderValue, StatusCode};
-use policy::{Violations, message::html};
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

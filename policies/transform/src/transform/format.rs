@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use base::media_type;
+use base::{accept, media_type};
 use bytes::Bytes;
 use expression::{Problem, Spelling, Value};
 use formats::{Envelope, Form, SoapVersion, Xml};
@@ -10,7 +10,6 @@ use http::{HeaderMap, HeaderValue, header};
 use policy::{
     Violations,
     message::{
-        accept,
         changed_body::ContentKind,
         decoding::{BodyEncoding, DecodeError},
     },

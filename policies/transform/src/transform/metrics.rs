@@ -5,13 +5,11 @@ use std::{
     time::Duration,
 };
 
+use base::stripes::{self, STRIPES};
 use expression::Reason;
 use policy::{
     StartContext,
-    support::{
-        metrics::{counter, histogram, labels},
-        stripes::{self, STRIPES},
-    },
+    support::metrics::{counter, histogram, labels},
 };
 use prometheus::proto::MetricType;
 

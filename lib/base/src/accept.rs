@@ -28,5 +28,5 @@ pub fn weight<'h>(accept: impl Iterator<Item = &'h HeaderValue>, (kind, subtype)
 
 /// An invalid weight counts as the lowest weight above zero.
 fn thousandths(weight: &str) -> u16 {
-    base::weight::read(weight.as_bytes()).unwrap_or(1)
+    crate::weight::read(weight.as_bytes()).unwrap_or(1)
 }

@@ -1,4 +1,4 @@
-//! HTML in responses of the gateway itself.
+//! HTML in generated pages.
 
 /// Escapes a string for HTML content and attribute values.
 pub fn escape(text: &str) -> String {
