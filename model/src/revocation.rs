@@ -1,8 +1,12 @@
 //! Revocations: tokens and sessions that are refused although they have not expired.
 
+use std::time::Duration;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// How long a revocation waits for all nodes by default (docs/adr/0069).
+pub const REVOCATION_WAIT: Duration = Duration::from_millis(500);
 /// The maximum number of revocations in a cluster.
 pub const REVOCATIONS_MAX: usize = 100_000;
 /// The maximum length of a claim that a revocation can name, in bytes.

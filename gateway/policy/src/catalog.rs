@@ -179,11 +179,6 @@ impl Catalog {
     pub fn get(&self, name: &str) -> Option<&Registration> {
         self.iter().find(|one| one.name == name)
     }
-
-    /// Returns the position of the type with this name in the order in which types run.
-    pub fn position(&self, name: &str) -> Option<usize> {
-        self.iter().position(|one| one.name == name)
-    }
 }
 
 impl PolicyCatalog for Catalog {

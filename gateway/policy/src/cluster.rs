@@ -18,8 +18,6 @@ use self::questions::{Answers, BoxError, Question, Responders};
 
 /// The default timeout for a node to answer a question.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a revocation waits for all nodes by default (docs/adr/0069).
-pub const REVOCATION_WAIT: Duration = Duration::from_millis(500);
 
 /// The cluster of this node. The node implements it.
 #[async_trait]

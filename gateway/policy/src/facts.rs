@@ -2,6 +2,7 @@
 
 mod decision;
 mod request;
+pub(crate) mod variables;
 
 use std::sync::LazyLock;
 
@@ -9,104 +10,21 @@ use expression::{Facts, Failure, Name, Scope, Value};
 use gateway_core::support::budget::Budget;
 use http::{HeaderMap, StatusCode};
 
+use self::variables::{Fact, fact};
 use crate::caller::CallerFact;
 pub use decision::Decision;
 pub use request::{FactSet, Params, RequestCopy, RequestView};
-
-/// A variable of [`request_scope`] or [`response_scope`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fact {
-    /// `request.method`
-    Method,
-    /// `request.scheme`
-    Scheme,
-    /// `request.host`
-    Host,
-    /// `request.port`
-    Port,
-    /// `request.authority`
-    Authority,
-    /// `request.path`
-    Path,
-    /// `request.query_string`
-    QueryString,
-    /// `request.address`
-    Address,
-    /// `request.id`
-    Id,
-    /// `request.query`
-    Query,
-    /// `request.headers`
-    Headers,
-    /// `request.params`: the variables of the path template.
-    Params,
-    /// `request.cookies`
-    Cookies,
-    /// A member of `caller`.
-    Caller(CallerFact),
-    /// `now`
-    Now,
-    /// `body`
-    Body,
-    /// `response.status`
-    Status,
-    /// `response.headers`
-    ResponseHeaders,
-}
-
-/// The variables, in the order in which the scopes declare them.
-const FACTS: [(&str, Fact); 25] = [
-    ("request.method", Fact::Method),
-    ("request.scheme", Fact::Scheme),
-    ("request.host", Fact::Host),
-    ("request.port", Fact::Port),
-    ("request.authority", Fact::Authority),
-    ("request.path", Fact::Path),
-    ("request.query_string", Fact::QueryString),
-    ("request.address", Fact::Address),
-    ("request.id", Fact::Id),
-    ("request.query", Fact::Query),
-    ("request.headers", Fact::Headers),
-    ("request.params", Fact::Params),
-    ("request.cookies", Fact::Cookies),
-    ("caller.consumer", Fact::Caller(CallerFact::Consumer)),
-    ("caller.groups", Fact::Caller(CallerFact::Groups)),
-    ("caller.key", Fact::Caller(CallerFact::Key)),
-    ("caller.issuer", Fact::Caller(CallerFact::Issuer)),
-    ("caller.subject", Fact::Caller(CallerFact::Subject)),
-    ("caller.client", Fact::Caller(CallerFact::Client)),
-    ("caller.scopes", Fact::Caller(CallerFact::Scopes)),
-    ("caller.claims", Fact::Caller(CallerFact::Claims)),
-    ("now", Fact::Now),
-    ("body", Fact::Body),
-    ("response.status", Fact::Status),
-    ("response.headers", Fact::ResponseHeaders),
-];
-
-/// Returns the fact for a variable. Scopes omit some variables, so the index is only a hint.
-fn fact(name: &Name) -> Option<Fact> {
-    let is_named = |(text, _): &&(&str, Fact)| *text == name.as_str();
-    let found = FACTS.get(name.index()).filter(is_named).or_else(|| FACTS.iter().find(is_named));
-    found.map(|(_, fact)| *fact)
-}
 
 static HEAD: LazyLock<Scope> = LazyLock::new(|| {
     let names = CallerFact::ALL.iter().map(|(name, _)| *name).chain(["now"]);
     names.fold(Scope::new().request(), Scope::value)
 });
-static RESPONSE_HEAD: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().response());
 static REQUEST: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body"));
 static BODY: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body").value("raw_body"));
-static RESPONSE: LazyLock<Scope> = LazyLock::new(|| REQUEST.clone().response());
 
 /// Returns the variables for an expression about a request whose body is not read.
 pub fn head_scope() -> &'static Scope {
     &HEAD
-}
-
-/// Returns the variables for an expression about a response whose body is not read.
-pub fn response_head_scope() -> &'static Scope {
-    &RESPONSE_HEAD
 }
 
 /// Returns the variables for an expression about a request.
@@ -118,16 +36,6 @@ pub fn request_scope() -> &'static Scope {
 /// [`Exchange::load_body`](crate::Exchange::load_body).
 pub fn body_scope() -> &'static Scope {
     &BODY
-}
-
-/// Returns the facts for the variables in [`request_scope`], in their order.
-pub fn request_facts() -> impl Iterator<Item = Fact> {
-    FACTS.iter().map(|(_, fact)| *fact).take_while(|fact| *fact != Fact::Status)
-}
-
-/// Returns the variables for an expression about a response.
-pub fn response_scope() -> &'static Scope {
-    &RESPONSE
 }
 
 /// Returns the value of a response header. Several lines become one, separated by commas. `Set-Cookie`
@@ -199,6 +107,7 @@ impl Facts for MessageFacts<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::variables::FACTS;
     use super::*;
 
     #[test]
@@ -218,7 +127,7 @@ mod tests {
     #[test]
     fn every_name_of_the_scopes_has_its_fact() {
         let names: Vec<String> =
-            response_scope().names().iter().map(|name| name.as_str().to_owned()).collect();
+            request_scope().clone().response().names().iter().map(|name| name.as_str().to_owned()).collect();
         assert_eq!(names, FACTS.map(|(name, _)| name));
         assert_eq!(request_scope().names().len(), FACTS.len() - 2);
     }

@@ -108,7 +108,7 @@ pub use gateway_core::{
         metrics::Registry,
     },
     outside::{HttpClient, RequestOptions},
-    support::{DIAGNOSTIC, delivery::Delivery, guard::Guard, helper, memory::Memory, violations::Violations},
+    support::{DIAGNOSTIC, delivery::Delivery, guard::Guard, memory::Memory, violations::Violations},
 };
 
 pub use self::{
@@ -128,9 +128,16 @@ pub use self::{
     request::{
         body::BodyUse,
         cost::CostReport,
-        exchange::{CONSUMER_HEADER, Exchange, ReceivedRequest, Resume, Verdict},
+        exchange::{CONSUMER_HEADER, Exchange, ReceivedRequest, Verdict},
         hooks::{Hooks, ResponseFacts, ResponseHook},
         notes, outbound, remaining_chain,
     },
     state::StateMap,
 };
+
+/// Threads for work that takes too long for a worker.
+pub mod helper {
+    pub use gateway_core::support::helper::{
+        DOCUMENT_BYTES_MAX, Expensive, Waiter, run, run_for, run_turn, try_here,
+    };
+}

@@ -3,13 +3,19 @@
 pub use gateway_core::{
     support::{
         budget::{Budget, Shortage},
-        lease::Moment,
         limits::Limits,
-        packed, rate_limits, task,
+        packed::unpack,
+        rate_limits::{KeyName, QuotaPeriod, RateLimits},
+        task::spawn,
         timer::{cpu_time, millis},
     },
-    tls::{ClientCertificate, distinguished_name, roots::read_trusted},
+    tls::{ClientCertificate, roots::read_trusted},
 };
+
+/// The subjects of certificates.
+pub mod distinguished_name {
+    pub use gateway_core::tls::distinguished_name::canonical;
+}
 
 /// The parts of Prometheus metrics, for a [`Registry`](crate::Registry).
 pub mod metrics {

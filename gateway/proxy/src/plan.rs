@@ -42,9 +42,8 @@ use model::{Config, Consumer, Name, Revision, key::StoredKey};
 use policy::{
     Catalog, Declaration, Purpose, StateMap,
     caller::AccessToken,
-    credential_source,
     directory::Directory,
-    host::{Compiler, GroupedPolicy},
+    host::{Compiler, GroupedPolicy, remove_cookies_with_prefix},
     stats::PolicyStats,
 };
 use upstream::{
@@ -306,9 +305,7 @@ impl Directory for Plan {
 
     #[inline]
     fn remove_private_cookies(&self, headers: &mut HeaderMap) {
-        self.private_cookies
-            .iter()
-            .for_each(|prefix| credential_source::remove_cookies_with_prefix(headers, prefix));
+        self.private_cookies.iter().for_each(|prefix| remove_cookies_with_prefix(headers, prefix));
     }
 
     fn rate_secret(&self) -> (u64, u64) {

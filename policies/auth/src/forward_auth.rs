@@ -19,7 +19,7 @@ use policy::{
     facts,
     message::{header_map::AppendLine, headers},
     outbound::Outcome,
-    support::task,
+    support::spawn,
 };
 
 use self::{
@@ -148,7 +148,7 @@ async fn call_sequentially(calls: Vec<impl Future<Output = Outcome>>) -> Outcome
 /// Drains a short body, so that the connection can be reused.
 fn discard(body: ResponseBody) {
     if !body.is_end_stream() {
-        task::spawn(Operation::Background, async move {
+        spawn(Operation::Background, async move {
             // A long or slow body closes the connection instead.
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect()).await;
         });

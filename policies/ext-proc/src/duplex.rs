@@ -18,7 +18,7 @@ use policy::{
     BodyError, Reason, ResponseBody,
     message::FramePoll,
     outbound::{ChangedBody, Outbound, Outcome, RequestBody},
-    support::task,
+    support::spawn,
 };
 
 /// How long the target may take to end a stream that the policy has finished.
@@ -106,7 +106,7 @@ impl DuplexStream {
             let draining = async move {
                 while let Some(Ok(_)) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {}
             };
-            task::spawn(Operation::Background, async move {
+            spawn(Operation::Background, async move {
                 // If the time runs out, the stream is cancelled.
                 let _ = tokio::time::timeout(FINISH_TIMEOUT, draining).await;
             });

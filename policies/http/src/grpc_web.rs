@@ -10,10 +10,7 @@ use http_body::Body;
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, ResponseBody,
     ResponseFacts, ResponseHook, Shadow, Stage, Verdict,
-    message::grpc::{
-        self, GRPC_STATUS,
-        compression::{self, GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
-    },
+    message::grpc::{self, GRPC_ACCEPT_ENCODING, GRPC_ENCODING, GRPC_STATUS},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -150,7 +147,7 @@ impl ResponseHook for ToGrpcWeb {
         let is_trailers_only = headers.contains_key(GRPC_STATUS) && response.body().is_end_stream();
         if !is_trailers_only {
             if !self.reads_compressed(response.headers()) {
-                compression::decompress(response, MESSAGE_BYTES_MAX, facts.memory);
+                grpc::decompress(response, MESSAGE_BYTES_MAX, facts.memory);
             }
             response.headers_mut().remove(header::CONTENT_LENGTH);
             response.body_mut().wrap(|body| GrpcWebBody::new(grpc::WithStatus::new(body), self.is_text));

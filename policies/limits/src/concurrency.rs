@@ -10,7 +10,7 @@ use limits::{Acquired, Bounds, ConcurrencyLimit};
 use model::{Code, Name};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage,
-    Verdict, Violations, support::rate_limits::KeyName,
+    Verdict, Violations, support::KeyName,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;

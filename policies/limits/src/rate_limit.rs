@@ -22,7 +22,7 @@ use model::{Code, Name, usage::period_key};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, ResponseHook,
     Stage, Verdict,
-    support::rate_limits::{KeyName, QuotaPeriod},
+    support::{KeyName, QuotaPeriod},
 };
 use smallvec::SmallVec;
 

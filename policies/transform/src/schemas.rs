@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::{Config, FileSet, Kind, Name};
-use policy::{BuildContext, Violations, support::packed};
+use policy::{BuildContext, Violations, support::unpack};
 
 /// The files of a description, by name.
 pub(crate) type Files = BTreeMap<String, String>;
@@ -22,7 +22,7 @@ pub(crate) fn load<T>(
 ) -> Option<T> {
     let set = &context.config?.schemas.get(name)?.spec;
     let mut report = |problem: String| violations.add("schema", problem);
-    let files = packed::unpack(set).map_err(|problem| report(format!("{name} {problem}"))).ok()?;
+    let files = unpack(set).map_err(|problem| report(format!("{name} {problem}"))).ok()?;
     let report_all = |problems: Vec<String>| {
         for problem in problems {
             report(format!("{name}: {problem}"));
@@ -42,7 +42,7 @@ pub(crate) fn check(
 ) {
     let Some(set) = config.schemas.get(name).filter(|_| kind == Kind::Schema) else { return };
     // The gateway reports a damaged set.
-    let Ok(files) = packed::unpack(&set.spec) else { return };
+    let Ok(files) = unpack(&set.spec) else { return };
     let path = format!("schemas.{name}");
     match compile(&files) {
         Err(problems) => problems.into_iter().for_each(|problem| violations.add(path.clone(), problem)),

@@ -16,10 +16,7 @@ use policy::{
     helper::{self, Waiter},
     message::{
         decoding::{BodyEncoding, DecodeError},
-        grpc::{
-            self,
-            compression::{GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
-        },
+        grpc::{self, GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
     },
 };
 use schemars::JsonSchema;

@@ -86,7 +86,8 @@ pub(super) fn compile(spec: Spec, soap: Option<SoapRequest>, context: BuildConte
         )
     });
     let response = spec.response.map(|response| {
-        Mapping::compile(response, facts::response_scope(), None, "response", context.stats, &mut violations)
+        let scope = facts::request_scope().clone().response();
+        Mapping::compile(response, &scope, None, "response", context.stats, &mut violations)
     });
     violations.into_result()?;
     let description = context.fields_json();

@@ -8,7 +8,7 @@ use std::{
 use ::waf::rules::{Files, Phase, Problem, Program, RuleSet, Scratch, Settings};
 use model::FileSet;
 use parking_lot::Mutex;
-use policy::support::packed;
+use policy::support::unpack;
 
 /// The highest paranoia level, which enables all rules.
 pub(super) const PARANOIA_MAX: u8 = 4;
@@ -53,7 +53,7 @@ pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
 }
 
 fn compile(set: &FileSet, usage: RuleSetOptions) -> Result<Program, Vec<String>> {
-    let unpacked = packed::unpack(set).map_err(|problem| vec![problem])?;
+    let unpacked = unpack(set).map_err(|problem| vec![problem])?;
     let mut files = Files::default();
     unpacked.into_iter().for_each(|(name, text)| files.insert(name, text));
     let last_phase = if usage.has_responses { Phase::ResponseBody } else { Phase::Body };

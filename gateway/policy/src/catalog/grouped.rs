@@ -79,11 +79,6 @@ impl GroupedPolicy {
         (!is_transparent).then_some(Effect { version, dependence })
     }
 
-    /// Returns the size above which the policy refuses the bodies of a caller in these groups.
-    pub fn body_bytes_max(&self, groups: &[Name]) -> Option<u64> {
-        self.for_groups(groups).declaration().body_bytes_max
-    }
-
     /// Returns what the policy reads, adds and removes. Overrides of groups don't change this.
     pub fn declaration(&self) -> &Declaration {
         self.base.declaration()

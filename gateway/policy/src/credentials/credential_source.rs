@@ -38,15 +38,6 @@ fn resembles_cookie(pair: &[u8], name: &str) -> bool {
         })
 }
 
-/// Removes the cookies whose names begin with this prefix.
-pub fn remove_cookies_with_prefix(headers: &mut HeaderMap, prefix: &str) {
-    // Searching is faster than splitting, and most requests have no such cookie.
-    let has_any = |line: &HeaderValue| memchr::memmem::find(line.as_bytes(), prefix.as_bytes()).is_some();
-    if headers.get_all(header::COOKIE).iter().any(has_any) {
-        remove_cookies(headers, |pair| pair.starts_with(prefix.as_bytes()));
-    }
-}
-
 /// Removes the cookies for whose `name=value` the function returns `true`.
 pub fn remove_cookies(headers: &mut HeaderMap, is_removed: impl Fn(&[u8]) -> bool) {
     if !cookie::pairs(headers).any(&is_removed) {

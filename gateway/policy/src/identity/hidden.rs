@@ -45,7 +45,7 @@ impl HiddenCredentials {
     }
 
     /// Returns the decoded value of a hidden query parameter.
-    pub fn parameter(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+    pub(crate) fn parameter(&self, name: &str) -> Option<Cow<'_, [u8]>> {
         matcher::parameter(Some(&self.query), name)
     }
 

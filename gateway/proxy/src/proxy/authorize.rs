@@ -10,10 +10,10 @@ use gateway_core::{
 use http::{Response, request::Parts};
 use model::{Code, Name};
 use policy::{
-    CompiledPolicy, Exchange, Resume, Stage, Verdict,
+    CompiledPolicy, Exchange, Stage, Verdict,
     caller::{Caller, HiddenCredentials},
     facts::RequestCopy,
-    host::{GroupedPolicy, RoutedRequest},
+    host::{GroupedPolicy, Resume, RoutedRequest},
     notes::AcceptedIds,
 };
 use upstream::retry::ClientMethod;

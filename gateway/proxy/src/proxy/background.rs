@@ -68,7 +68,8 @@ impl RemainingChain for RouteChain<'_> {
     }
 
     fn body_bytes_max(&self, groups: &[Name]) -> Option<u64> {
-        self.matched.policies().filter_map(|name| self.plan.policies.get(name)?.body_bytes_max(groups)).min()
+        let policies = self.matched.policies().filter_map(|name| self.plan.policies.get(name));
+        policies.filter_map(|policy| policy.for_groups(groups).declaration().body_bytes_max).min()
     }
 
     fn owns(&self, address: &Address, head: &Head<'_>) -> bool {

@@ -2,7 +2,7 @@
 
 use expression::Reason;
 use gateway_core::message::{error::ErrorResponse, reading::Ambiguous};
-use policy::{BodyUse, Exchange, Resume, Verdict};
+use policy::{BodyUse, Exchange, Verdict, host::Resume};
 
 use super::{Rejection, authorize::decide, services::Services};
 use crate::plan::route::{Candidates, UpstreamConditions};

@@ -8,8 +8,8 @@ use model::{
     Consumer, Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
     api::{CommonParameters, WaitFor, WriteResult},
     event::{self, Action},
+    revocation::REVOCATION_WAIT,
 };
-use policy::cluster::REVOCATION_WAIT;
 use raft::{Edit, Error, Expect};
 
 use super::{

@@ -4,7 +4,7 @@ use gateway::Plan;
 use http::HeaderName;
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, config::Secrets, key};
-use policy::support::Moment;
+use policy::host::Moment;
 use testkit::{World, config, run_in, run_under};
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, header};
 use model::{Name, RotatingKey, cluster::Secret, rotating_key::KeyAlgorithm};
-use policy::credential_source;
+use policy::host::remove_cookies_with_prefix;
 
 use super::{
     cookies::{self, Cookies},
@@ -73,7 +73,7 @@ impl Logins {
     #[must_use]
     pub fn hide(cookies: &[u8]) -> Vec<u8> {
         let mut headers = headers(cookies).unwrap_or_default();
-        credential_source::remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
+        remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
         headers.get(header::COOKIE).map(|left| left.as_bytes().to_vec()).unwrap_or_default()
     }
 }

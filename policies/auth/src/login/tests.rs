@@ -1,7 +1,7 @@
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
 use model::{RotatingKey, cluster::Secret, rotating_key::KeyAlgorithm};
-use policy::credential_source::remove_cookies_with_prefix;
+use policy::host::remove_cookies_with_prefix;
 use serde_json::json;
 
 use super::{

@@ -4,8 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::digest;
 use base::hex;
-use model::{Code, Kind, Name, Op, Outcome, Revision, Revocation, document, revocation::LOGOUTS_MAX};
-use policy::cluster::{Cluster, REVOCATION_WAIT};
+use model::{
+    Code, Kind, Name, Op, Outcome, Revision, Revocation, document,
+    revocation::{LOGOUTS_MAX, REVOCATION_WAIT},
+};
+use policy::cluster::Cluster;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Providers, WAIT_MAX};

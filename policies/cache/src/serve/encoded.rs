@@ -17,7 +17,7 @@ use policy::{
         BodyStream,
         encoded::{EncodedBodies, Form},
     },
-    support::task,
+    support::spawn,
 };
 
 use super::{Cache, request::Request};
@@ -73,7 +73,7 @@ impl EncodedBodies for StoredForms {
         self.content.encoded.insert(form, encoded.clone());
         let (cache, key, content) = (self.cache.clone(), self.key.clone(), self.content.clone());
         let (memory, bytes_max) = (cache.memory.reserve(None), self.bytes_max);
-        task::spawn(Operation::Background, async move {
+        spawn(Operation::Background, async move {
             match panics::catch_future(encoded.fill(body, bytes_max, memory)).await {
                 Ok(Ok(())) => cache.update_weight(&key),
                 Ok(Err(_)) | Err(_) => content.encoded.remove(&encoded),

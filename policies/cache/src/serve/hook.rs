@@ -25,7 +25,7 @@ use policy::{
         header_map::AppendLine,
         headers::other_spellings,
     },
-    support::task,
+    support::spawn,
 };
 
 use super::{
@@ -376,7 +376,7 @@ impl StoreResponse {
         self.notify(Progress::Found(entry.clone()));
         let (cache, key, fetch) =
             (self.policy.node.clone(), mem::take(&mut self.request.key), self.fetch.take());
-        task::spawn(Operation::Background, async move {
+        spawn(Operation::Background, async move {
             match content.fill(body, bytes_max, memory).await {
                 Ok(()) => cache.insert(&key, entry),
                 Err(reason) => cache.record_unstorable(&key, reason, fetch.is_some(), now_ms),

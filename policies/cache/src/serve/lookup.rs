@@ -14,7 +14,7 @@ use http_body::Body;
 use panics::Operation;
 use policy::{
     Exchange, Refusal, ResponseBody, ResponseHook, Verdict, caller::Caller, message::header_map::AppendLine,
-    remaining_chain::BackgroundRequest, support::task,
+    remaining_chain::BackgroundRequest, support::spawn,
 };
 
 use super::{Cache, hook::StoreResponse, repeat::Repeat, request::Request};
@@ -223,7 +223,7 @@ impl Cache {
             is_in_background: true,
         };
         let running = self.send_in_background(exchange, headers, Box::new(hook));
-        task::spawn(Operation::Background, async move {
+        spawn(Operation::Background, async move {
             let _permit = permit;
             running.await;
         });

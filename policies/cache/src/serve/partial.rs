@@ -5,7 +5,7 @@ use cache::{Unstorable, range, update};
 use http::{Response, StatusCode, header};
 use http_body::Body;
 use panics::Operation;
-use policy::{ResponseBody, support::task};
+use policy::{ResponseBody, support::spawn};
 
 use super::{hook::StoreResponse, repeat::Repeated};
 use crate::store::{entry::Page, fetch::FetchRole};
@@ -71,7 +71,7 @@ impl StoreResponse {
             repeated: None,
             is_in_background: true,
         });
-        task::spawn(Operation::Background, async move {
+        spawn(Operation::Background, async move {
             let _permit = permit;
             if let Some(Repeated { mut response, is_from_target: true }) = repeat.send().await {
                 whole.receive(&mut response, None, base::clock::unix_ms());

@@ -317,7 +317,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
     let facts = ResponseFacts {
         problem: None,
         id: &HeaderValue::from_static("id"),
-        rates: &policy::support::rate_limits::RateLimits::standalone(),
+        rates: &policy::support::RateLimits::standalone(),
         now_us: &|| 0,
         memory: &testkit::MEMORY,
         worker: 0,

@@ -1,8 +1,8 @@
 use gateway::Plan;
 use policy::{
     CompiledPolicy,
-    host::{Compiler, HookQueue},
-    support::rate_limits::{Pushers, RateLimits},
+    host::{Compiler, HookQueue, Pushers},
+    support::RateLimits,
 };
 use testkit::{World, caller, config, run_under};
 

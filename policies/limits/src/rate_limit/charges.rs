@@ -4,7 +4,7 @@ use std::{num::NonZeroU64, sync::Arc};
 
 use http::{HeaderMap, HeaderName, Response};
 use limits::Rule;
-use policy::{ResponseBody, ResponseFacts, ResponseHook, support::rate_limits::RateLimits};
+use policy::{ResponseBody, ResponseFacts, ResponseHook, support::RateLimits};
 use smallvec::SmallVec;
 
 /// The charge of a request on one counter.

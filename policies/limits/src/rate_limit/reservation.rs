@@ -4,7 +4,7 @@ use std::{num::NonZeroU64, pin::Pin, sync::Arc, time::Duration};
 
 use base::clock;
 use limits::{Decision, EXCHANGE_TIMEOUT_US, Rule, Waiter};
-use policy::support::rate_limits::RateLimits;
+use policy::support::RateLimits;
 use tokio::sync::oneshot;
 
 /// After this time, a request decides alone, because no task exchanges counts at the moment.

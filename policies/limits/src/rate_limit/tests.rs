@@ -7,7 +7,7 @@ use policy::{
     CompiledPolicy, ResponseBody, ResponseFacts,
     caller::Caller,
     host::{GroupedPolicy, HookQueue},
-    support::rate_limits::RateLimits,
+    support::RateLimits,
 };
 use testkit::{World, caller, config, run_under};
 

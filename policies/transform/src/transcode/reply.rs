@@ -20,7 +20,7 @@ use policy::{
     ResponseHook, helper,
     message::{
         BodyStream,
-        grpc::{GRPC_MESSAGE, GRPC_STATUS, compression},
+        grpc::{self, GRPC_MESSAGE, GRPC_STATUS},
         vary,
     },
 };
@@ -30,14 +30,8 @@ use super::{Transcode, budget::Limits};
 
 const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
 /// The headers that describe the gRPC response.
-const GRPC_HEADERS: [HeaderName; 6] = [
-    GRPC_STATUS,
-    GRPC_MESSAGE,
-    DETAILS,
-    compression::GRPC_ACCEPT_ENCODING,
-    header::CONTENT_LENGTH,
-    header::TRAILER,
-];
+const GRPC_HEADERS: [HeaderName; 6] =
+    [GRPC_STATUS, GRPC_MESSAGE, DETAILS, grpc::GRPC_ACCEPT_ENCODING, header::CONTENT_LENGTH, header::TRAILER];
 
 /// Decompresses the messages of a response, before [`ToJson`] reads them.
 #[derive(Debug)]
@@ -48,7 +42,7 @@ pub(super) struct Decompress {
 impl ResponseHook for Decompress {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         if is_grpc(response) {
-            compression::decompress(response, self.bytes_max, facts.memory);
+            grpc::decompress(response, self.bytes_max, facts.memory);
         }
     }
 }

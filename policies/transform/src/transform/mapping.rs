@@ -10,11 +10,10 @@ use policy::{
     facts::{Decision, FactSet, MessageFacts},
     helper::{Expensive, Waiter},
     message::{
-        AddedSecrets, Secrets,
+        AddedSecrets, ChangedQuery, CompiledQuery, Secrets,
         changed_body::ContentKind,
         changes::{CompiledHeaders, RenderedHeaders},
         decoding::BodyEncoding,
-        query_changes::{ChangedQuery, CompiledQuery},
     },
     stats::PolicyStats,
     support::Budget,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use policy::{
     Violations,
-    facts::{MessageFacts, Params, RequestView, response_scope},
+    facts::{MessageFacts, Params, RequestView, request_scope},
     message::PathPattern,
 };
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
     let mut violations = Violations::default();
     let mapping = Mapping::compile(
         spec.response.unwrap(),
-        response_scope(),
+        &request_scope().clone().response(),
         None,
         "r",
         &Default::default(),

@@ -1,8 +1,7 @@
 use model::{Change, Config, FileSet, Kind, Op, document};
 use policy::{
     Reason,
-    host::{CompileResult, Compiler},
-    support::packed,
+    host::{CompileResult, Compiler, pack},
 };
 use testkit::run;
 
@@ -20,7 +19,7 @@ paths:
 /// Compiles a policy with this schema.
 fn compiled(files: &[(&str, &str)], fields: &str) -> CompileResult {
     let files = files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
-    compiled_set(&packed::pack(&files).unwrap(), fields)
+    compiled_set(&pack(&files).unwrap(), fields)
 }
 
 fn compiled_set(set: &FileSet, fields: &str) -> CompileResult {
@@ -86,7 +85,7 @@ fn unusable_descriptions_are_reported() {
 #[test]
 fn requests_for_operations_that_are_left_out_are_refused() {
     let document = "openapi: 3.1.0\npaths: {'/{name}': {get: {}}, /admin: {get: {parameters: [{in: body}]}}}";
-    let set = packed::pack(&[("a.yaml".to_owned(), document.to_owned())].into()).unwrap();
+    let set = pack(&[("a.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let found = compiled_set(&set, "").unwrap_err();
     assert!(found.iter().any(|violation| violation.message.contains("GET /admin")), "{found:?}");
     let policy = compiled_set(&FileSet { skip_unsupported: true, ..set }, "").unwrap();

@@ -12,7 +12,7 @@ use http_body::{Body, SizeHint};
 use policy::{
     BodyError, BodyFilter, ResponseBody,
     message::{BodyStream, FramePoll},
-    support::task,
+    support::spawn,
 };
 use tokio::sync::oneshot;
 
@@ -51,7 +51,7 @@ impl StreamCopy {
             return None;
         }
         let (sender, copied) = oneshot::channel::<Copied>();
-        task::spawn(panics::Operation::Background, async move {
+        spawn(panics::Operation::Background, async move {
             if let Ok((bytes, is_whole, _reserved)) = copied.await {
                 inspect(bytes, is_whole).await;
             }

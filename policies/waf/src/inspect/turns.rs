@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn a_turn_that_never_ends_holds_up_no_other_inspection() {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.max_blocking_threads(helper::THREADS_MAX).build().unwrap();
+        let runtime = runtime.max_blocking_threads(policy::host::THREADS_MAX).build().unwrap();
         runtime.block_on(async {
             let (release, is_released) = mpsc::channel();
             let stuck = take_turns(is_released, true, |is_released, _| is_released.recv().is_ok());

@@ -8,7 +8,10 @@ use model::{
     route::{Match, PathMatch},
     template,
 };
-use policy::facts::{self, Fact};
+use policy::{
+    facts,
+    host::{Fact, request_facts},
+};
 
 /// Where the value of a variable comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +37,7 @@ pub(super) struct Names {
 
 impl Names {
     pub(super) fn new(compose: &Compose, variables: &Variables) -> Self {
-        let mut sources: Vec<Source> = facts::request_facts().map(Source::Request).collect();
+        let mut sources: Vec<Source> = request_facts().map(Source::Request).collect();
         let mut scope = facts::request_scope().clone();
         for (index, name) in variables.names.iter().enumerate() {
             scope = scope.value(name);

@@ -7,8 +7,7 @@ use gateway_core::{
 };
 use http::HeaderName;
 use model::{Compose, SecretText, TextOrSecret};
-use policy::Dependence;
-use policy::facts::Fact;
+use policy::{Dependence, host::Fact};
 
 use super::{
     ClientBodyUse,

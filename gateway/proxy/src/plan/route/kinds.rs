@@ -50,7 +50,8 @@ impl<'k> PolicyKinds<'k> {
 
     /// Returns these policies in the order of the catalog. Policies of the same type keep their order.
     pub(crate) fn sort(&self, mut names: Vec<&Name>) -> Box<[Name]> {
-        names.sort_by_cached_key(|name| self.name(name).and_then(|kind| self.catalog.position(kind)));
+        let position = |kind: &str| self.catalog.iter().position(|one| one.name == kind);
+        names.sort_by_cached_key(|name| self.name(name).and_then(position));
         names.into_iter().cloned().collect()
     }
 

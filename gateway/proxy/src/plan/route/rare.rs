@@ -1,7 +1,8 @@
 //! The rarely used parts of a compiled route.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use expression::Scope;
 use gateway_core::{
     message::{
         changes::{CompiledHeaders, Dependence},
@@ -21,6 +22,9 @@ use policy::facts::{self, FactSet};
 
 use super::{PolicyKinds, canary::CompiledCanary, conditions::UpstreamConditions};
 use crate::plan::{new_path::NewPathTemplate, required::PartialRequirements};
+
+/// The variables for the headers of a response.
+static RESPONSE_SCOPE: LazyLock<Scope> = LazyLock::new(|| facts::head_scope().clone().response());
 
 /// The rarely used parts of a route, boxed to keep the route small.
 #[derive(Debug, Default)]
@@ -191,7 +195,7 @@ pub(super) fn compile_headers(
 ) -> [CompiledHeaders; 2] {
     [
         (&request.headers, facts::head_scope(), Some(secrets), "request"),
-        (&response.headers, facts::response_head_scope(), None, "response"),
+        (&response.headers, &*RESPONSE_SCOPE, None, "response"),
     ]
     .map(|(changes, scope, secrets, part)| {
         CompiledHeaders::compile(changes, scope, secrets, &format!("{location}.{part}.headers"), violations)

@@ -4,7 +4,10 @@ use std::{cell::OnceCell, sync::Arc};
 
 use expression::{Facts, Failure, Name, Reason, Value};
 use gateway_core::support::memory::Memory;
-use policy::facts::{Fact, RequestView, header};
+use policy::{
+    facts::{RequestView, header},
+    host::Fact,
+};
 
 use super::{
     failure::{Cause, StepFailure},

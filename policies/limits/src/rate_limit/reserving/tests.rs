@@ -16,7 +16,7 @@ use policy::{
     BodyError, CompiledPolicy, ResponseBody, ResponseFacts, Upload,
     host::HookQueue,
     message::{BodyStream, FramePoll},
-    support::rate_limits::RateLimits,
+    support::RateLimits,
 };
 use serde_json::{Value, json};
 use testkit::{World, config, run_under};

@@ -1,0 +1,87 @@
+//! The variables of expressions, for hosts that look up their values themselves.
+
+use expression::Name;
+
+use crate::caller::CallerFact;
+
+/// A variable of [`request_scope`](super::request_scope), or of a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fact {
+    /// `request.method`
+    Method,
+    /// `request.scheme`
+    Scheme,
+    /// `request.host`
+    Host,
+    /// `request.port`
+    Port,
+    /// `request.authority`
+    Authority,
+    /// `request.path`
+    Path,
+    /// `request.query_string`
+    QueryString,
+    /// `request.address`
+    Address,
+    /// `request.id`
+    Id,
+    /// `request.query`
+    Query,
+    /// `request.headers`
+    Headers,
+    /// `request.params`: the variables of the path template.
+    Params,
+    /// `request.cookies`
+    Cookies,
+    /// A member of `caller`.
+    Caller(CallerFact),
+    /// `now`
+    Now,
+    /// `body`
+    Body,
+    /// `response.status`
+    Status,
+    /// `response.headers`
+    ResponseHeaders,
+}
+
+/// The variables, in the order in which the scopes declare them.
+pub(super) const FACTS: [(&str, Fact); 25] = [
+    ("request.method", Fact::Method),
+    ("request.scheme", Fact::Scheme),
+    ("request.host", Fact::Host),
+    ("request.port", Fact::Port),
+    ("request.authority", Fact::Authority),
+    ("request.path", Fact::Path),
+    ("request.query_string", Fact::QueryString),
+    ("request.address", Fact::Address),
+    ("request.id", Fact::Id),
+    ("request.query", Fact::Query),
+    ("request.headers", Fact::Headers),
+    ("request.params", Fact::Params),
+    ("request.cookies", Fact::Cookies),
+    ("caller.consumer", Fact::Caller(CallerFact::Consumer)),
+    ("caller.groups", Fact::Caller(CallerFact::Groups)),
+    ("caller.key", Fact::Caller(CallerFact::Key)),
+    ("caller.issuer", Fact::Caller(CallerFact::Issuer)),
+    ("caller.subject", Fact::Caller(CallerFact::Subject)),
+    ("caller.client", Fact::Caller(CallerFact::Client)),
+    ("caller.scopes", Fact::Caller(CallerFact::Scopes)),
+    ("caller.claims", Fact::Caller(CallerFact::Claims)),
+    ("now", Fact::Now),
+    ("body", Fact::Body),
+    ("response.status", Fact::Status),
+    ("response.headers", Fact::ResponseHeaders),
+];
+
+/// Returns the fact for a variable. Scopes omit some variables, so the index is only a hint.
+pub(super) fn fact(name: &Name) -> Option<Fact> {
+    let is_named = |(text, _): &&(&str, Fact)| *text == name.as_str();
+    let found = FACTS.get(name.index()).filter(is_named).or_else(|| FACTS.iter().find(is_named));
+    found.map(|(_, fact)| *fact)
+}
+
+/// Returns the facts for the variables in [`request_scope`](super::request_scope), in their order.
+pub fn request_facts() -> impl Iterator<Item = Fact> {
+    FACTS.iter().map(|(_, fact)| *fact).take_while(|fact| *fact != Fact::Status)
+}
