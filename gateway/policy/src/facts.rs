@@ -10,14 +10,13 @@ use expression::{Facts, Failure, Name, Scope, Value};
 use gateway_core::support::budget::Budget;
 use http::{HeaderMap, StatusCode};
 
-use self::variables::{Fact, fact};
-use crate::caller::CallerFact;
+use self::variables::{FACTS, Fact, fact};
 pub use decision::Decision;
 pub use request::{FactSet, Params, RequestCopy, RequestView};
 
 static HEAD: LazyLock<Scope> = LazyLock::new(|| {
-    let names = CallerFact::ALL.iter().map(|(name, _)| *name).chain(["now"]);
-    names.fold(Scope::new().request(), Scope::value)
+    let values = FACTS.iter().filter(|(_, fact)| matches!(fact, Fact::Caller(_) | Fact::Now));
+    values.map(|(name, _)| *name).fold(Scope::new().request(), Scope::value)
 });
 static REQUEST: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body"));
 static BODY: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body").value("raw_body"));
@@ -107,7 +106,6 @@ impl Facts for MessageFacts<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::variables::FACTS;
     use super::*;
 
     #[test]

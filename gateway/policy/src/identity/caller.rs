@@ -71,20 +71,6 @@ pub enum CallerFact {
     Claims,
 }
 
-impl CallerFact {
-    /// All members, with their names.
-    pub(crate) const ALL: [(&str, Self); 8] = [
-        ("caller.consumer", Self::Consumer),
-        ("caller.groups", Self::Groups),
-        ("caller.key", Self::Key),
-        ("caller.issuer", Self::Issuer),
-        ("caller.subject", Self::Subject),
-        ("caller.client", Self::Client),
-        ("caller.scopes", Self::Scopes),
-        ("caller.claims", Self::Claims),
-    ];
-}
-
 impl<'a> Caller<'a> {
     /// Records that the caller is this consumer. The groups of the consumer come first.
     ///
