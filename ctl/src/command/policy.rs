@@ -90,6 +90,6 @@ mod tests {
         for kind in schema["$defs"]["Policy"]["properties"]["type"]["enum"].as_array().unwrap() {
             assert!(help.contains(&format!("\n  {}\n", kind.as_str().unwrap())), "{kind}");
         }
-        assert!(help.contains("Fields: allow, deny\n"), "{help}");
+        assert!(help.contains("Fields: allow, deny, shadow\n"), "{help}");
     }
 }
