@@ -3,7 +3,6 @@
 import * as api from "../api.js";
 import { badge, card, changeButton, examplesLink, heading, joined, named, notice } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
-import { costs, figures, subject } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, percent, relative } from "../parts/format.js";
 import { loadLimits, usage } from "../parts/limits.js";
@@ -12,6 +11,7 @@ import { table } from "../parts/table.js";
 import { parameter, timeOptions, timeRange } from "../state.js";
 import { ending } from "./consumers.js";
 import { reason } from "./route.js";
+import { trafficTable } from "../parts/columns.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -75,20 +75,8 @@ export async function load() {
     card("Keys", keyTable(keys.items)),
     card(
       "Routes",
-      table({
-        label: "Routes",
-        rows: routes.rows,
-        key: (row) => row.keys[0],
-        empty: "There were no requests in this period.",
-        columns: [
-          subject("route"),
-          ...figures(
-            ["requests", "4xx", "errors", "average", "last_use"],
-            (/** @type {Api.TrafficRow} */ row) => row,
-            (row) => ({ consumer: name, route: row.keys[0] }),
-          ),
-          ...costs(routes.rows),
-        ],
+      trafficTable("route", routes.rows, ["requests", "4xx", "errors", "average", "last_use", "cost"], {
+        filter: { consumer: name },
       }),
     ),
     configAndHistory(consumer, history),

@@ -3,9 +3,8 @@
 import * as api from "../api.js";
 import { card, heading } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
-import { figures, subject } from "../parts/columns.js";
+import { NO_REQUESTS, trafficTable } from "../parts/columns.js";
 import { gwctl } from "../parts/format.js";
-import { table } from "../parts/table.js";
 import { memberName, parameter, timeOptions, timeRange } from "../state.js";
 import { healthBadge } from "./cluster.js";
 
@@ -22,7 +21,7 @@ export async function load() {
   if (!member) throw new api.Failure(`There is no node ${name}.`, 404);
   const query = { node: member.id, since: timeRange() };
   const [series, routes] = await Promise.all([api.series(query), api.traffic({ ...query, limit: 300 })]);
-  const empty = routes.silent ? "The node does not answer." : "There were no requests in this period.";
+  const empty = routes.silent ? "The node does not answer." : NO_REQUESTS;
   return () => [
     heading([name, " ", healthBadge(member)], [
       `Node at ${member.address}, ${member.role}`,
@@ -31,20 +30,7 @@ export async function load() {
     charts(series),
     card(
       "Routes",
-      table({
-        label: "Routes",
-        rows: routes.rows,
-        key: (row) => row.keys[0],
-        empty,
-        columns: [
-          subject("route"),
-          ...figures(
-            ["requests", "4xx", "errors", "p99"],
-            (/** @type {Api.TrafficRow} */ row) => row,
-            (row) => ({ route: row.keys[0] }),
-          ),
-        ],
-      }),
+      trafficTable("route", routes.rows, ["requests", "4xx", "errors", "p99"], { empty }),
     ),
   ];
 }

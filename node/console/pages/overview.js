@@ -3,7 +3,7 @@
 import * as api from "../api.js";
 import { card, icon, meter, named, revisionLink } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
-import { errorShare, figures, objectsOf, subject } from "../parts/columns.js";
+import { errorShare, figures, nameColumn, NO_REQUESTS, objectsOf, trafficTable } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, percent, plural, relative } from "../parts/format.js";
 import { isOpen, problemList, toneOf } from "../parts/problems.js";
@@ -23,6 +23,7 @@ export async function load() {
     api.problems(),
     api.history({ limit: 100 }),
   ]);
+  const failing = consumers.items.flatMap((item) => item.traffic ?? []);
   return () => [
     verdict(report, routes.total, history.items),
     charts(series),
@@ -35,18 +36,7 @@ export async function load() {
         { class: "stack" },
         card(
           "Consumers with errors",
-          table({
-            label: "Consumers",
-            rows: consumers.items.flatMap((item) => item.traffic ?? []),
-            key: (row) => row.keys[0],
-            columns: [
-              subject("consumer"),
-              ...figures(
-                ["requests", "errors"],
-                (/** @type {Api.TrafficRow} */ row) => row,
-                (row) => ({ consumer: row.keys[0] }),
-              ),
-            ],
+          trafficTable("consumer", failing, ["requests", "errors"], {
             empty: "No consumer has had an error.",
           }),
         ),
@@ -80,7 +70,7 @@ function verdict(report, total, events) {
     ? `${count(total.requests)} requests in this period, ${
       percent(total.client_errors / total.requests)
     } 4xx, ${percent(errorShare(total))} errors, p99 ${duration(total.ms.p99)}.`
-    : "There were no requests in this period.";
+    : NO_REQUESTS;
   return h(
     "section",
     { class: `card verdict ${tone}` },
@@ -111,9 +101,9 @@ function busiest(rows) {
     label: "Routes",
     rows,
     key: (row) => row.keys[0],
-    empty: "There were no requests in this period.",
+    empty: NO_REQUESTS,
     columns: [
-      subject("route"),
+      nameColumn("route", (row) => row.keys[0]),
       {
         ...requests,
         cell: (row) =>

@@ -1,8 +1,8 @@
 // One change of the config: its diff, the traffic before and after it, and how to undo it.
 
 import * as api from "../api.js";
-import { card, changeButton, heading, named, notice } from "../parts/blocks.js";
-import { REFUSED_BAD, shareCell } from "../parts/columns.js";
+import { card, changeButton, heading, notice } from "../parts/blocks.js";
+import { nameColumn, REFUSED_BAD, shareCell } from "../parts/columns.js";
 import { diff } from "../parts/diff.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, plural, time } from "../parts/format.js";
@@ -66,13 +66,7 @@ export async function load() {
         key: (row) => row.route,
         empty: "There are no statistics for that period.",
         columns: [
-          {
-            name: "Route",
-            field: "route",
-            style: "short",
-            value: (row) => row.route,
-            cell: (row) => named("route", row.route),
-          },
+          nameColumn("route", (row) => row.route),
           pair("Requests", (side) => side.requests, count),
           pair(
             "4xx",

@@ -3,7 +3,7 @@
 import * as api from "../api.js";
 import { card, changeButton, examplesLink, heading, joined, named } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
-import { costs, figures, subject } from "../parts/columns.js";
+import { figures, NO_REQUESTS, trafficTable } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, percent } from "../parts/format.js";
 import { actions, configAndHistory, destination, hosts, paths, policiesOf } from "../parts/objects.js";
@@ -14,8 +14,6 @@ import { nodeName, parameter, timeOptions, timeRange } from "../state.js";
 import { loadTargets, targetTable } from "./upstreams.js";
 
 /** @import * as Api from "../types.d.ts" */
-
-const NO_REQUESTS = "There were no requests in this period.";
 
 export const docs = "docs/recipes/traffic.md";
 export const title = () => parameter("name");
@@ -86,23 +84,8 @@ export async function load() {
     ),
     card(
       "Consumers",
-      table({
-        label: "Consumers",
-        rows: consumers.rows,
-        key: (row) => row.keys[0],
-        empty: NO_REQUESTS,
-        columns: [
-          subject("consumer"),
-          ...figures(
-            ["requests", "4xx", "errors", "average", "last_use"],
-            itself,
-            ({ keys: [consumer] }) => ({
-              route: route.name,
-              consumer,
-            }),
-          ),
-          ...costs(consumers.rows),
-        ],
+      trafficTable("consumer", consumers.rows, ["requests", "4xx", "errors", "average", "last_use", "cost"], {
+        filter: { route: route.name },
       }),
     ),
     upstreams.length > 0 && card("Targets", targetTable(targets)),

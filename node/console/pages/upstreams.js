@@ -1,8 +1,8 @@
 // All targets: their state in the cluster, and their drains.
 
 import * as api from "../api.js";
-import { badge, card, changeButton, copyable, heading, named, notice } from "../parts/blocks.js";
-import { figures } from "../parts/columns.js";
+import { badge, card, changeButton, copyable, heading, notice } from "../parts/blocks.js";
+import { figures, nameColumn } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, plural, span } from "../parts/format.js";
 import { table } from "../parts/table.js";
@@ -93,14 +93,7 @@ function drainButton(target) {
 
 /** @param {Target[]} rows @param {string} [filter] */
 export function targetTable(rows, filter) {
-  /** @type {import("../parts/table.js").Column<Target>} */
-  const upstream = {
-    name: "Upstream",
-    field: "upstream",
-    style: "short",
-    value: (row) => row.upstream,
-    cell: (row) => named("upstream", row.upstream),
-  };
+  const upstream = nameColumn("upstream", (/** @type {typeof rows[number]} */ row) => row.upstream);
   const hasUpstream = filter || rows.some((row) => row.upstream !== rows[0].upstream);
   return table({
     label: "Targets",

@@ -3,6 +3,7 @@
 import { examplesLink, joined, named, revisionLink } from "./blocks.js";
 import { h } from "./dom.js";
 import { count, duration, percent, plural, relative, time } from "./format.js";
+import { table } from "./table.js";
 
 /** @import * as Api from "../types.d.ts" */
 /** @import { Column } from "./table.js" */
@@ -72,21 +73,37 @@ export function figures(fields, traffic, examples) {
   });
 }
 
-/** The column for costs, if any row has one. @param {Api.TrafficRow[]} rows @returns {Column<Api.TrafficRow>[]} */
-export function costs(rows) {
-  return rows.some((row) => row.cost) ? figures(["cost"], (/** @type {Api.TrafficRow} */ row) => row) : [];
+export const NO_REQUESTS = "There were no requests in this period.";
+
+/**
+ * A column with a link to the object of a row.
+ * @template Row
+ * @param {"route" | "consumer" | "upstream"} kind
+ * @param {(row: Row) => string} value the name of the object
+ * @returns {Column<Row>}
+ */
+export function nameColumn(kind, value) {
+  const name = kind[0].toUpperCase() + kind.slice(1);
+  return { name, field: kind, style: "short", value, cell: (row) => named(kind, value(row)) };
 }
 
-/** The column for the routes or consumers of a traffic report. @param {"route" | "consumer"} kind @returns {Column<Api.TrafficRow>} */
-export function subject(kind) {
-  const name = kind === "route" ? "Route" : "Consumer";
-  return {
-    name,
-    field: kind,
-    style: "short",
-    value: (row) => row.keys[0],
-    cell: (row) => named(kind, row.keys[0]),
-  };
+/**
+ * The routes or the consumers of a traffic report. The column "cost" is shown only if a row has a cost.
+ * @param {"route" | "consumer"} kind
+ * @param {Api.TrafficRow[]} rows
+ * @param {(keyof typeof FIGURES)[]} fields
+ * @param {{filter?: import("../state.js").Changes, empty?: string}} options `filter` narrows the example requests
+ */
+export function trafficTable(kind, rows, fields, { filter, empty = NO_REQUESTS }) {
+  const key = (/** @type {Api.TrafficRow} */ row) => row.keys[0];
+  const subject = nameColumn(kind, key);
+  const shown = fields.filter((field) => field !== "cost" || rows.some((row) => row.cost));
+  const numbers = figures(
+    shown,
+    (/** @type {Api.TrafficRow} */ row) => row,
+    (row) => ({ ...filter, [kind]: key(row) }),
+  );
+  return table({ label: `${subject.name}s`, rows, key, empty, columns: [subject, ...numbers] });
 }
 
 /** The last change of an object. @type {Column<Api.Item>} */

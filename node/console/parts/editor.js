@@ -1,8 +1,8 @@
 // The YAML editor. Its examples and its list of fields come from the node's schema of the config.
 
 import * as api from "../api.js";
-import { address, PLURALS, withCode } from "./blocks.js";
-import { Dialog, field, propose } from "./change.js";
+import { address, field, PLURALS, withCode } from "./blocks.js";
+import { Dialog, propose } from "./change.js";
 import { h } from "./dom.js";
 import { planDocument } from "./plans.js";
 import { yaml } from "./yaml.js";

@@ -2,8 +2,8 @@
 
 import * as api from "../api.js";
 import { known, link } from "../state.js";
-import { address, PLURALS, withCode } from "./blocks.js";
-import { checkbox, field, input, propose, select, textOf, wordsOf } from "./change.js";
+import { address, field, PLURALS, withCode } from "./blocks.js";
+import { checkbox, input, propose, select, textOf, wordsOf } from "./change.js";
 import { h } from "./dom.js";
 import { gwctl, plural } from "./format.js";
 import { summary } from "./objects.js";

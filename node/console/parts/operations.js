@@ -2,8 +2,8 @@
 
 import * as api from "../api.js";
 import { known } from "../state.js";
-import { copyable, notice } from "./blocks.js";
-import { checkbox, field, input, perform, propose, select, textOf } from "./change.js";
+import { copyable, field, notice } from "./blocks.js";
+import { checkbox, input, perform, propose, select, textOf } from "./change.js";
 import { h } from "./dom.js";
 import { gwctl } from "./format.js";
 import { planDocument } from "./plans.js";
