@@ -5,8 +5,8 @@ import { badge, card, copyable, heading, named } from "../parts/blocks.js";
 import { figures } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { plural, relative } from "../parts/format.js";
-import { table } from "../parts/table.js";
 import { known, nodeName, timeRange } from "../state.js";
+import { tableCard } from "../parts/table.js";
 
 /** @import * as Api from "../types.d.ts" */
 /** @import { Column } from "../parts/table.js" */
@@ -40,57 +40,54 @@ export async function load() {
     rows.find((row) => row.keys[0] === String(member.id));
   return () => [
     heading("Cluster", describe(known.cluster)),
-    card(
-      "",
-      table({
-        label: "Nodes",
-        rows: known.cluster?.members ?? [],
-        key: (member) => member.id,
-        filter: "role:voter or errors>1",
-        empty: "This node is not in a cluster.",
-        columns: [
-          {
-            name: "Node",
-            field: "name",
-            style: "short",
-            value: (member) => member.name,
-            cell: ({ id }) => named("node", nodeName(id)),
-          },
-          {
-            name: "State",
-            field: "state",
-            value: (member) => member.health,
-            cell: (
-              member,
-            ) => [healthBadge(member), member.problem && h("div", { class: "quiet" }, member.problem)],
-          },
-          { name: "Role", field: "role", style: "short", value: (member) => member.role },
-          { name: "Zone", field: "zone", style: "short", value: (member) => member.zone },
-          { name: "Address", field: "address", style: "code", value: (member) => member.address },
-          ...(known.cluster?.members.some((member) => member.floating_ips.length) ? [FLOATING_IPS] : []),
-          {
-            name: "Version",
-            field: "version",
-            style: "short",
-            value: (member) => member.version || undefined,
-          },
-          {
-            name: "Revision",
-            field: "revision",
-            style: "number",
-            value: (member) => member.installed ?? undefined,
-          },
-          ...figures(["requests", "errors", "p99"], trafficOf),
-          {
-            name: "Certificate expires",
-            field: "certificate",
-            style: "number",
-            value: (member) => member.certificate_expires_at_ms ?? undefined,
-            cell: ({ certificate_expires_at_ms: at }) => at && relative(at / 1000),
-          },
-        ],
-      }),
-    ),
+    tableCard("", {
+      label: "Nodes",
+      rows: known.cluster?.members ?? [],
+      key: (member) => member.id,
+      filter: "role:voter or errors>1",
+      empty: "This node is not in a cluster.",
+      columns: [
+        {
+          name: "Node",
+          field: "name",
+          style: "short",
+          value: (member) => member.name,
+          cell: ({ id }) => named("node", nodeName(id)),
+        },
+        {
+          name: "State",
+          field: "state",
+          value: (member) => member.health,
+          cell: (
+            member,
+          ) => [healthBadge(member), member.problem && h("div", { class: "quiet" }, member.problem)],
+        },
+        { name: "Role", field: "role", style: "short", value: (member) => member.role },
+        { name: "Zone", field: "zone", style: "short", value: (member) => member.zone },
+        { name: "Address", field: "address", style: "code", value: (member) => member.address },
+        ...(known.cluster?.members.some((member) => member.floating_ips.length) ? [FLOATING_IPS] : []),
+        {
+          name: "Version",
+          field: "version",
+          style: "short",
+          value: (member) => member.version || undefined,
+        },
+        {
+          name: "Revision",
+          field: "revision",
+          style: "number",
+          value: (member) => member.installed ?? undefined,
+        },
+        ...figures(["requests", "errors", "p99"], trafficOf),
+        {
+          name: "Certificate expires",
+          field: "certificate",
+          style: "number",
+          value: (member) => member.certificate_expires_at_ms ?? undefined,
+          cell: ({ certificate_expires_at_ms: at }) => at && relative(at / 1000),
+        },
+      ],
+    }),
     card(
       "Add a node",
       h(

@@ -7,7 +7,7 @@ import { h } from "../parts/dom.js";
 import { count, gwctl, percent, relative } from "../parts/format.js";
 import { loadLimits, usage } from "../parts/limits.js";
 import { actions, configAndHistory } from "../parts/objects.js";
-import { table } from "../parts/table.js";
+import { table, tableCard } from "../parts/table.js";
 import { parameter, timeOptions, timeRange } from "../state.js";
 import { ending } from "./consumers.js";
 import { reason } from "./route.js";
@@ -50,28 +50,25 @@ export async function load() {
     refusals(reasons, limitsOf(name)),
     charts(series, false),
     reasons.rows.length > 0 && card("Why requests fail", reasonTable(reasons)),
-    card(
-      "Limits and quotas",
-      table({
-        label: "Limits",
-        rows: limitsOf(name),
-        key: (limit) => `${limit.policy} ${limit.period}`,
-        empty: "No limit counts this consumer at present.",
-        columns: [
-          {
-            name: "Policy",
-            field: "policy",
-            value: (limit) => limit.policy,
-            cell: (limit) => named("policy", limit.policy),
-          },
-          {
-            name: "Requests",
-            cell: ({ used, allowed, period }) => `${count(used)} of ${count(allowed)} ${period}`,
-          },
-          { name: "Used", field: "used", style: "number", value: (limit) => limit.share, cell: usage },
-        ],
-      }),
-    ),
+    tableCard("Limits and quotas", {
+      label: "Limits",
+      rows: limitsOf(name),
+      key: (limit) => `${limit.policy} ${limit.period}`,
+      empty: "No limit counts this consumer at present.",
+      columns: [
+        {
+          name: "Policy",
+          field: "policy",
+          value: (limit) => limit.policy,
+          cell: (limit) => named("policy", limit.policy),
+        },
+        {
+          name: "Requests",
+          cell: ({ used, allowed, period }) => `${count(used)} of ${count(allowed)} ${period}`,
+        },
+        { name: "Used", field: "used", style: "number", value: (limit) => limit.share, cell: usage },
+      ],
+    }),
     card("Keys", keyTable(keys.items)),
     card(
       "Routes",

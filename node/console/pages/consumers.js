@@ -1,12 +1,12 @@
 // All consumers: their requests, keys and limits.
 
 import * as api from "../api.js";
-import { badge, card, changeButton, heading, joined, named } from "../parts/blocks.js";
+import { badge, changeButton, heading, joined, named } from "../parts/blocks.js";
 import { figures } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { gwctl, relative } from "../parts/format.js";
 import { loadLimits, usage } from "../parts/limits.js";
-import { search, table } from "../parts/table.js";
+import { search, tableCard } from "../parts/table.js";
 import { fixedRange, timeOptions, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -33,39 +33,36 @@ export async function load() {
       "API clients, their keys, and how close they are to their limits.",
       changeButton("Add a consumer", (forms) => forms.editConsumer(), "primary"),
     ),
-    card(
-      "",
-      table({
-        label: "Consumers",
-        rows: items,
-        total,
-        key: (consumer) => consumer.name,
-        filter: "acme, group:gold or errors>1",
-        empty: "There are no consumers yet.",
-        columns: [
-          {
-            name: "Consumer",
-            field: "name",
-            style: "short",
-            cell: (
-              { name, spec },
-            ) => [named("consumer", name), " ", spec.disabled && badge("warn", "disabled")],
-          },
-          {
-            name: "Groups",
-            field: "group",
-            cell: ({ spec }) => spec.groups && joined(spec.groups.map((name) => named("group", name))),
-          },
-          { name: "Keys", style: "short", cell: ({ name }) => describeKeys(keysOf.get(name) ?? []) },
-          { name: "Limit used", cell: ({ name }) => limitsOf(name).map(usage)[0] },
-          ...figures(
-            ["requests", "4xx", "errors", "average", "last_use"],
-            (/** @type {Api.Item<Api.Consumer>} */ consumer) => consumer.traffic,
-            (consumer) => ({ consumer: consumer.name }),
-          ),
-        ],
-      }),
-    ),
+    tableCard("", {
+      label: "Consumers",
+      rows: items,
+      total,
+      key: (consumer) => consumer.name,
+      filter: "acme, group:gold or errors>1",
+      empty: "There are no consumers yet.",
+      columns: [
+        {
+          name: "Consumer",
+          field: "name",
+          style: "short",
+          cell: (
+            { name, spec },
+          ) => [named("consumer", name), " ", spec.disabled && badge("warn", "disabled")],
+        },
+        {
+          name: "Groups",
+          field: "group",
+          cell: ({ spec }) => spec.groups && joined(spec.groups.map((name) => named("group", name))),
+        },
+        { name: "Keys", style: "short", cell: ({ name }) => describeKeys(keysOf.get(name) ?? []) },
+        { name: "Limit used", cell: ({ name }) => limitsOf(name).map(usage)[0] },
+        ...figures(
+          ["requests", "4xx", "errors", "average", "last_use"],
+          (/** @type {Api.Item<Api.Consumer>} */ consumer) => consumer.traffic,
+          (consumer) => ({ consumer: consumer.name }),
+        ),
+      ],
+    }),
   ];
 }
 

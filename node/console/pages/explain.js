@@ -4,7 +4,7 @@ import * as api from "../api.js";
 import { badge, card, heading, joined, named, notice, withCode } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { gwctl, plural, sentence } from "../parts/format.js";
-import { table } from "../parts/table.js";
+import { table, tableCard } from "../parts/table.js";
 import { adjust, go, link, parameter } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -114,30 +114,26 @@ function answer(explanation) {
       : notice("bad", other),
     !!dropped &&
     notice("warn", `The setting underscores_in_headers is off, so the node drops ${dropped}.`),
-    policies.length > 0 && card(
-      "Policies, in execution order",
-      table({
-        label: "Policies",
-        rows: policies,
-        key: (policy) => policy.name,
-        empty: "",
-        columns: [
-          {
-            name: "Policy",
-            cell: ({ name, required_by }) =>
-              h(
-                "span",
-                {},
-                named("policy", name),
-                !!required_by && [" (required by ", named("requirement", required_by), ")"],
-              ),
-          },
-          { name: "Type", style: "short", value: (policy) => policy.type },
-          { name: "Result", cell: ({ result }) => badge(TONES[result] ?? "plain", result.replace("_", " ")) },
-          { name: "Why", cell: why },
-        ],
-      }),
-    ),
+    policies.length > 0 && tableCard("Policies, in execution order", {
+      label: "Policies",
+      rows: policies,
+      key: (policy) => policy.name,
+      columns: [
+        {
+          name: "Policy",
+          cell: ({ name, required_by }) =>
+            h(
+              "span",
+              {},
+              named("policy", name),
+              !!required_by && [" (required by ", named("requirement", required_by), ")"],
+            ),
+        },
+        { name: "Type", style: "short", value: (policy) => policy.type },
+        { name: "Result", cell: ({ result }) => badge(TONES[result] ?? "plain", result.replace("_", " ")) },
+        { name: "Why", cell: why },
+      ],
+    }),
     card(
       parameter("all") ? "Routes, in matching order" : "The closest routes",
       table({

@@ -90,7 +90,6 @@ function findingTable(reports) {
     label: "Findings",
     rows,
     key: (row) => rows.indexOf(row),
-    empty: "",
     columns: [
       { name: "Rule", cell: (row) => [h("span", { class: "quiet" }, row.rule), " ", row.message] },
       { name: "Field", cell: (row) => row.target ? h("code", {}, row.target) : "the whole request" },
@@ -107,7 +106,6 @@ function attemptTable(attempts) {
     label: "Attempts",
     rows: attempts.map((attempt, at) => ({ ...attempt, number: at + 1 })),
     key: (row) => row.number,
-    empty: "",
     columns: [
       { name: "Attempt", style: "short", value: (row) => row.step ? `step ${row.step}` : row.number },
       { name: "Upstream", cell: (row) => named("upstream", row.upstream) },

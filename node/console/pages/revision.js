@@ -7,8 +7,8 @@ import { diff } from "../parts/diff.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, plural, time } from "../parts/format.js";
 import { verdictCard } from "../parts/rollouts.js";
-import { table } from "../parts/table.js";
 import { known, parameter } from "../state.js";
+import { tableCard } from "../parts/table.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -58,40 +58,37 @@ export async function load() {
           : "Only keys, certificates or secrets. The history keeps no copies of them.",
       ),
     ),
-    card(
-      "10 minutes before and after",
-      table({
-        label: "Routes",
-        rows: routes,
-        key: (row) => row.route,
-        empty: "There are no statistics for that period.",
-        columns: [
-          nameColumn("route", (row) => row.route),
-          pair("Requests", (side) => side.requests, count),
-          pair(
-            "4xx",
-            (side) => side.requests ? side.client_errors / side.requests : undefined,
-            (share, row) =>
-              shareCell(
-                share,
-                Boolean(
-                  row && (row.worse?.client_errors || (share >= REFUSED_BAD && row.route !== "(none)")),
-                ),
+    tableCard("10 minutes before and after", {
+      label: "Routes",
+      rows: routes,
+      key: (row) => row.route,
+      empty: "There are no statistics for that period.",
+      columns: [
+        nameColumn("route", (row) => row.route),
+        pair("Requests", (side) => side.requests, count),
+        pair(
+          "4xx",
+          (side) => side.requests ? side.client_errors / side.requests : undefined,
+          (share, row) =>
+            shareCell(
+              share,
+              Boolean(
+                row && (row.worse?.client_errors || (share >= REFUSED_BAD && row.route !== "(none)")),
               ),
-          ),
-          pair(
-            "Errors",
-            (side) => side.requests ? side.errors / side.requests : undefined,
-            (share, row) => shareCell(share, Boolean(row && (row.worse?.errors || share >= REFUSED_BAD))),
-          ),
-          pair(
-            "p99",
-            (side) => side.p99_ms,
-            (ms, row) => h("span", { class: row?.worse?.slower && "alarm" }, duration(ms)),
-          ),
-        ],
-      }),
-    ),
+            ),
+        ),
+        pair(
+          "Errors",
+          (side) => side.requests ? side.errors / side.requests : undefined,
+          (share, row) => shareCell(share, Boolean(row && (row.worse?.errors || share >= REFUSED_BAD))),
+        ),
+        pair(
+          "p99",
+          (side) => side.p99_ms,
+          (ms, row) => h("span", { class: row?.worse?.slower && "alarm" }, duration(ms)),
+        ),
+      ],
+    }),
   ];
 }
 

@@ -1,12 +1,12 @@
 // All routes, with their traffic.
 
 import * as api from "../api.js";
-import { card, changeButton, heading, named } from "../parts/blocks.js";
+import { changeButton, heading, named } from "../parts/blocks.js";
 import { CHANGED, figures } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { gwctl } from "../parts/format.js";
 import { destination, hosts, paths, policiesOf } from "../parts/objects.js";
-import { search, table } from "../parts/table.js";
+import { search, tableCard } from "../parts/table.js";
 import { fixedRange, timeOptions, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -33,51 +33,48 @@ export async function load() {
       "Which requests the gateway accepts, and where it forwards them.",
       changeButton("Add a route", (forms) => forms.editRoute(), "primary"),
     ),
-    card(
-      "",
-      table({
-        label: "Routes",
-        rows: items,
-        total,
-        order: ORDER,
-        key: (route) => route.name,
-        filter: "orders, host:api or errors>1",
-        empty: "There are no routes yet.",
-        columns: [
-          {
-            name: "Route",
-            field: "name",
-            style: "clipped",
-            cell: ({ name, spec }) => [
-              named("route", name),
-              line(Object.entries(spec.labels ?? {}).map((label) => label.join("=")), "quiet"),
-            ],
-          },
-          {
-            name: "Path and host",
-            field: "path",
-            style: "clipped",
-            isMinor: true,
-            cell: ({ spec }) => [line(paths(spec), "code"), line(hosts(spec), "code quiet")],
-          },
-          {
-            name: "Upstream and policies",
-            field: "upstream",
-            style: "clipped",
-            isMinor: true,
-            cell: (route) => [
-              destination(route.spec),
-              line(policiesOf(route).map(({ name, note }) => name + note), "quiet"),
-            ],
-          },
-          ...figures(
-            ["requests", "4xx", "errors", "p99", "last_use"],
-            (/** @type {Api.Item<Api.Route>} */ route) => route.traffic,
-            (route) => ({ route: route.name }),
-          ),
-          CHANGED,
-        ],
-      }),
-    ),
+    tableCard("", {
+      label: "Routes",
+      rows: items,
+      total,
+      order: ORDER,
+      key: (route) => route.name,
+      filter: "orders, host:api or errors>1",
+      empty: "There are no routes yet.",
+      columns: [
+        {
+          name: "Route",
+          field: "name",
+          style: "clipped",
+          cell: ({ name, spec }) => [
+            named("route", name),
+            line(Object.entries(spec.labels ?? {}).map((label) => label.join("=")), "quiet"),
+          ],
+        },
+        {
+          name: "Path and host",
+          field: "path",
+          style: "clipped",
+          isMinor: true,
+          cell: ({ spec }) => [line(paths(spec), "code"), line(hosts(spec), "code quiet")],
+        },
+        {
+          name: "Upstream and policies",
+          field: "upstream",
+          style: "clipped",
+          isMinor: true,
+          cell: (route) => [
+            destination(route.spec),
+            line(policiesOf(route).map(({ name, note }) => name + note), "quiet"),
+          ],
+        },
+        ...figures(
+          ["requests", "4xx", "errors", "p99", "last_use"],
+          (/** @type {Api.Item<Api.Route>} */ route) => route.traffic,
+          (route) => ({ route: route.name }),
+        ),
+        CHANGED,
+      ],
+    }),
   ];
 }

@@ -3,8 +3,8 @@
 import { card, changeButton, joined, named } from "./blocks.js";
 import { EVENT } from "./columns.js";
 import { h } from "./dom.js";
-import { table } from "./table.js";
 import { yaml } from "./yaml.js";
+import { tableCard } from "./table.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -80,16 +80,13 @@ export function configAndHistory(item, history) {
   return h(
     "div",
     { class: "columns" },
-    card(
-      "History",
-      table({
-        label: "History",
-        rows: history.items,
-        key: (event) => event.number,
-        columns: item.kind === "route" ? EVENT : EVENT.slice(0, 4),
-        empty: "The last change is older than the history.",
-      }),
-    ),
+    tableCard("History", {
+      label: "History",
+      rows: history.items,
+      key: (event) => event.number,
+      columns: item.kind === "route" ? EVENT : EVENT.slice(0, 4),
+      empty: "The last change is older than the history.",
+    }),
     card("Config", h("pre", { class: "inside" }, yaml(item.spec).join("\n"))),
   );
 }

@@ -68,7 +68,6 @@ function decisions({ admitted, refused, would_refuse, reasons }, isShadow) {
       label: "Reasons",
       rows,
       key: ([reason]) => reason,
-      empty: "",
       columns: [
         { name: "Reason", cell: ([reason]) => h("a", { href: link({ page: "requests", reason }) }, reason) },
         { name: "Requests", style: "number", cell: ([, number]) => count(number) },

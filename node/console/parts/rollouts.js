@@ -75,7 +75,6 @@ const rowTable = (label, rows) =>
     label,
     rows,
     key: (row) => row.routes.join(" "),
-    empty: "",
     columns: [
       {
         name: "Routes (before → after)",
@@ -215,7 +214,6 @@ export function canaryCard({ name, spec }) {
       label: "Versions",
       rows: sides,
       key: (row) => row.side,
-      empty: "",
       columns: [
         { name: "Upstream", cell: (row) => [named("upstream", row.upstream), ` (${row.side})`] },
         ...COUNTS.map(([name, field]) => ({

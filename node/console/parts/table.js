@@ -1,7 +1,7 @@
 // A table whose columns can be sorted and filtered. Large tables leave both to the node.
 
 import { adjust, parameter } from "../state.js";
-import { icon } from "./blocks.js";
+import { card, icon } from "./blocks.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
 
@@ -76,16 +76,21 @@ export function arrange(rows, columns, filter, sort) {
  * The main table of a page has a `filter`: the example in its search field. `total` says that the node has
  * filtered and sorted the rows, and has found so many. `order` is the default of the parameter `sort`.
  * @template Row
- * @param {{
+ * @typedef {{
  *   label: string,
  *   rows: Row[],
  *   columns: Column<Row>[],
  *   key: (row: Row) => string | number,
- *   empty: Child,
+ *   empty?: Child,
  *   filter?: string,
  *   total?: number,
  *   order?: string,
- * }} options
+ * }} Options
+ */
+
+/**
+ * @template Row
+ * @param {Options<Row>} options
  */
 export function table({ label, rows, columns, key, empty, filter, total, order = "" }) {
   const prefix = filter ? "" : `${label.toLowerCase().replaceAll(" ", "_")}_`;
@@ -169,6 +174,14 @@ export function table({ label, rows, columns, key, empty, filter, total, order =
     ),
   );
 }
+
+/**
+ * A card with only a table.
+ * @template Row
+ * @param {string} title
+ * @param {Options<Row>} options
+ */
+export const tableCard = (title, options) => card(title, table(options));
 
 /**
  * @param {Omit<Column<never>, "value" | "cell">} column
