@@ -1,7 +1,7 @@
 // Which route matches a request, why the others do not, and what its policies decide.
 
 import * as api from "../api.js";
-import { badge, card, heading, joined, named, notice, withCode } from "../parts/blocks.js";
+import { badge, card, field, heading, joined, named, notice, withCode } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { gwctl, plural, sentence } from "../parts/format.js";
 import { table, tableCard } from "../parts/table.js";
@@ -49,8 +49,6 @@ function form() {
     headers = text("headers").split("\n").filter((line) => line.trim());
     go(link({ method: text("method").toUpperCase(), url: text("url"), all: undefined }));
   }
-  const field = (/** @type {string} */ label, /** @type {HTMLElement} */ control) =>
-    h("label", { class: "field" }, h("span", {}, label), control);
   return h(
     "form",
     { class: "request", onsubmit: submit, spellcheck: "false" },

@@ -1,7 +1,7 @@
 // Asks for an admin token if the page comes from a node and not from gwctl.
 
 import * as api from "../api.js";
-import { copyable, notice } from "../parts/blocks.js";
+import { copyable, field, notice } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { sentence } from "../parts/format.js";
 import { brand } from "../parts/frame.js";
@@ -33,10 +33,8 @@ export function login(reason) {
       h("h1", {}, "Log in"),
       // Password managers store the token under this name.
       h("input", { hidden: true, autocomplete: "username", value: "admin token" }),
-      h(
-        "label",
-        { class: "field" },
-        h("span", {}, "Admin token"),
+      field(
+        "Admin token",
         h("input", {
           name: "token",
           type: "password",

@@ -1,7 +1,7 @@
 // The recent failed and refused requests of all nodes.
 
 import * as api from "../api.js";
-import { card, heading, named, notice } from "../parts/blocks.js";
+import { card, field, heading, named, notice } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { duration, gwctl, relative, sentence } from "../parts/format.js";
 import { table } from "../parts/table.js";
@@ -56,10 +56,8 @@ function form() {
     "form",
     { class: "filters", onsubmit: submit, spellcheck: "false" },
     Object.entries(FILTERS).map(([name, example]) =>
-      h(
-        "label",
-        { class: "field" },
-        h("span", {}, name[0].toUpperCase() + name.slice(1)),
+      field(
+        name[0].toUpperCase() + name.slice(1),
         h("input", { name, value: parameter(name), placeholder: `such as ${example}` }),
       )
     ),

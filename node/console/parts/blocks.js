@@ -50,6 +50,17 @@ export function heading(title, subtitle, ...actions) {
 export const card = (title, ...content) =>
   h("section", { class: "card" }, title && h("h2", {}, title), content);
 
+/** A labelled field of a form. @param {string} label @param {Child} control @param {string} [hint] */
+export function field(label, control, hint) {
+  return h(
+    "label",
+    { class: "field" },
+    h("span", {}, label),
+    control,
+    hint && h("small", { class: "quiet" }, hint),
+  );
+}
+
 /** A state in words. The colour only repeats it. @param {Tone} tone @param {Child} text */
 export const badge = (tone, text) => h("span", { class: `badge ${tone}` }, text);
 

@@ -2,7 +2,7 @@
 
 import * as api from "../api.js";
 import { go, known, reload } from "../state.js";
-import { badge, copyable, icon, notice, withCode } from "./blocks.js";
+import { badge, copyable, field, icon, notice, withCode } from "./blocks.js";
 import { diff } from "./diff.js";
 import { h, update } from "./dom.js";
 import { percent, quote, sentence } from "./format.js";
@@ -31,17 +31,6 @@ import { percent, quote, sentence } from "./format.js";
 
 /** How often the nodes are asked whether they have the change, at first and at the end, in milliseconds. */
 const [POLL_MIN, POLL_MAX] = [150, 5000];
-
-/** A labelled field of a form. @param {string} label @param {Child} control @param {string} [hint] */
-export function field(label, control, hint) {
-  return h(
-    "label",
-    { class: "field" },
-    h("span", {}, label),
-    control,
-    hint && h("small", { class: "quiet" }, hint),
-  );
-}
 
 /** @param {string} name @param {string[][]} options pairs of value and text */
 export const select = (name, options) =>
