@@ -7,7 +7,7 @@ import { checkbox, input, propose, select, textOf, wordsOf } from "./change.js";
 import { h } from "./dom.js";
 import { gwctl, plural } from "./format.js";
 import { summary } from "./objects.js";
-import { checkIsNew, planDocument } from "./plans.js";
+import { checkIsNew, effects, planDocument } from "./plans.js";
 
 export { showFailure } from "./change.js";
 export { editYaml } from "./editor.js";
@@ -365,13 +365,10 @@ export function remove({ kind, name, changed }) {
   const [path, isKey] = [PLURALS[kind] ?? `${kind}s`, kind === "key"];
   const hasPage = ["route", "consumer", "upstream"].includes(kind);
   propose(`${isKey ? "Revoke" : "Delete"} ${noun(kind)} ${name}`, undefined, async () => {
-    const { steps = [], counts, reroutes, unprotected } = await api.remove(path, name);
-    const keys = steps.filter((step) => step.kind !== kind);
+    const planned = effects(await api.remove(path, name));
+    const keys = planned.steps.filter((step) => step.kind !== kind);
     return {
-      steps,
-      counts,
-      reroutes,
-      unprotected,
+      ...planned,
       warning: keys.length
         ? `This also revokes ${plural(keys.length, "key")} of ${name} permanently.`
         : undefined,
@@ -387,21 +384,11 @@ export function remove({ kind, name, changed }) {
 
 /** @param {"revert" | "rollback"} how @param {number} revision */
 export function undo(how, revision) {
-  propose(
-    how === "revert" ? `Revert revision ${revision}` : `Roll back to revision ${revision}`,
-    undefined,
-    async () => {
-      const { revision: base, steps = [], counts, reroutes, unprotected } = await api.undo(how, revision);
-      return {
-        steps,
-        counts,
-        reroutes,
-        unprotected,
-        base,
-        command: gwctl([how, revision]),
-        canWait: known.rollouts?.change?.revision !== revision,
-        make: (options) => api.undo(how, revision, options),
-      };
-    },
-  );
+  const title = how === "revert" ? `Revert revision ${revision}` : `Roll back to revision ${revision}`;
+  propose(title, undefined, async () => ({
+    ...effects(await api.undo(how, revision)),
+    command: gwctl([how, revision]),
+    canWait: known.rollouts?.change?.revision !== revision,
+    make: (options) => api.undo(how, revision, options),
+  }));
 }

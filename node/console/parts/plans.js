@@ -14,19 +14,15 @@ import { PLURALS } from "./blocks.js";
  * @returns {Promise<Plan>}
  */
 export async function planDocument(document, command, item) {
-  const { revision, steps = [], counts, reroutes, unprotected } = await api.apply(document);
+  const result = await api.apply(document);
   // After the plan, so that no change slips through: `base` guards against later ones.
   if (item) await checkIsUnchanged(item);
-  return {
-    steps,
-    counts,
-    reroutes,
-    unprotected,
-    base: revision,
-    command,
-    canWait: true,
-    make: (options) => api.apply(document, options),
-  };
+  return { ...effects(result), command, canWait: true, make: (options) => api.apply(document, options) };
+}
+
+/** The parts of a plan that a dry run reports. @param {Api.WriteResult} result */
+export function effects({ revision, steps = [], counts, reroutes, unprotected }) {
+  return { base: revision, steps, counts, reroutes, unprotected };
 }
 
 /** Fails if a form would undo what somebody else has changed since it was opened. @param {Api.Item} item */
