@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use http::HeaderValue;
-use model::{Code, Config, Kind, Name, Violation};
+use model::{Code, Name};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Refusal, Stage, Verdict,
     Violations,
@@ -88,7 +88,6 @@ impl PolicyType for ClientCertificatePolicy {
         if let Some(allow) = &mut spec.allow {
             check(allow, &mut violations);
             allow.fingerprints = allow.fingerprints.iter().map(|text| text.to_ascii_lowercase()).collect();
-            // An invalid stored subject just matches no client; it must not block the whole config.
             allow.subjects =
                 allow.subjects.iter().filter_map(|text| distinguished_name::canonical(text)).collect();
         }
@@ -99,32 +98,18 @@ impl PolicyType for ClientCertificatePolicy {
             consumer: spec.consumer,
         }))
     }
-
-    fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
-        let policy =
-            config.policies.get(name).filter(|entry| kind == Kind::Policy && entry.spec.kind == Self::NAME);
-        violations.extend(policy.map(|entry| check_subjects(name, &entry.spec)).unwrap_or_default());
-    }
-}
-
-/// Checks the subjects of a policy that is about to be stored.
-fn check_subjects(name: &Name, policy: &model::Policy) -> Vec<Violation> {
-    let spec = policy::parse_spec::<ClientCertificatePolicy>(name, policy).ok();
-    let subjects = spec.and_then(|spec| spec.allow).map(|allow| allow.subjects).unwrap_or_default();
-    let wrong = subjects.iter().filter(|text| distinguished_name::canonical(text).is_none());
-    let violations = wrong.map(|text| Violation {
-        path: format!("policies.{name}.allow.subjects"),
-        message: format!(
-            "{text:?} is not a distinguished name such as CN=api,O=Acme (RFC 4514); a comma in a value is written \\,"
-        ),
-    });
-    violations.collect()
 }
 
 fn check(allow: &Allow, violations: &mut Violations) {
     if allow.subjects.is_empty() && allow.names.is_empty() && allow.fingerprints.is_empty() {
         violations
             .add("allow", "would refuse every request: name subjects, names or fingerprints".to_owned());
+    }
+    for text in allow.subjects.iter().filter(|text| distinguished_name::canonical(text).is_none()) {
+        let message = format!(
+            "{text:?} is not a distinguished name such as CN=api,O=Acme (RFC 4514); a comma in a value is written \\,"
+        );
+        violations.add("allow.subjects", message);
     }
     for text in &allow.names {
         if !matches!(text.split_once(':'), Some(("dns" | "uri" | "email", rest)) if !rest.is_empty()) {
@@ -259,19 +244,15 @@ mod tests {
     #[test]
     fn subjects_match_in_any_notation() {
         let certificate = new_certificate("Acme, Inc.", "a.example", "uri:a");
-        for (subject, passes) in [
-            (r"CN=Acme\\, Inc.", true),
-            (r"cn = Acme\\2C\\20Inc.", true),
-            // Not a name. A config from before this was checked may have it.
-            ("CN=Acme, Inc.", false),
-        ] {
-            let doc = format!(r#"{{"type":"client-certificate","allow":{{"subjects":["{subject}"]}}}}"#);
-            let ran = run(&KIT.policy(&doc).unwrap(), |exchange| exchange.certificate = Some(certificate));
-            assert_eq!(ran.is_ok(), passes, "{subject}");
-            let spec: model::Policy = serde_json::from_str(&doc).unwrap();
-            let violations = check_subjects(&Name::new("p").unwrap(), &spec);
-            assert_eq!(violations.is_empty(), passes, "{violations:?}");
+        let policy = |subject: &str| {
+            KIT.policy(&format!(r#"{{"type":"client-certificate","allow":{{"subjects":["{subject}"]}}}}"#))
+        };
+        for subject in [r"CN=Acme\\, Inc.", r"cn = Acme\\2C\\20Inc."] {
+            let ran = run(&policy(subject).unwrap(), |exchange| exchange.certificate = Some(certificate));
+            assert!(ran.is_ok(), "{subject}");
         }
+        let violations = policy("CN=Acme, Inc.").unwrap_err();
+        assert!(violations[0].message.contains("is not a distinguished name"), "{violations:?}");
     }
 
     #[test]
