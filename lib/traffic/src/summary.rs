@@ -9,6 +9,7 @@ mod sampled;
 mod tests;
 
 use prost::Message;
+use serde::{Deserialize, Serialize};
 
 use self::{
     columns::{Callers, GridColumns, Routes, TotalsPart},
@@ -25,7 +26,7 @@ const BYTES_MAX: u64 = 32 << 20;
 const LEVEL: i32 = 3;
 
 /// The parts of a summary besides the totals. Reading only some parts is faster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parts {
     /// The statistics of each route, and of its upstreams.
     pub routes: bool,

@@ -44,7 +44,6 @@ pub(crate) struct TrafficQuestion {
     /// The time ranges to return totals for.
     pub(crate) sums: Vec<Span>,
     /// The time series to return, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) steps: Option<Steps>,
 }
 
@@ -97,7 +96,6 @@ pub(crate) struct Steps {
     /// Counts only these routes. If there are none, there are only totals.
     pub(crate) routes: Vec<String>,
     /// Replaces `routes`: the steps have only totals, of the requests that pass this filter.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) filter: Option<StepFilter>,
 }
 
@@ -121,32 +119,21 @@ impl StepFilter {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Span {
     times_s: Range<u64>,
-    #[serde(default)]
-    routes: bool,
-    #[serde(default)]
-    consumers: bool,
-    #[serde(default)]
-    targets: bool,
-    #[serde(default)]
-    sampled: bool,
+    parts: Parts,
     /// For members that don't answer, also count days that only partly overlap the range.
     #[serde(skip)]
     has_overlapping_days: bool,
 }
 
 impl Span {
-    pub(crate) fn new(times_s: Range<u64>, Parts { routes, consumers, targets, sampled }: Parts) -> Self {
-        Self { times_s, routes, consumers, targets, sampled, has_overlapping_days: false }
+    pub(crate) fn new(times_s: Range<u64>, parts: Parts) -> Self {
+        Self { times_s, parts, has_overlapping_days: false }
     }
 
     /// Includes partly overlapping days, for queries where overcounting is safer than
     /// undercounting.
     pub(crate) fn with_overlapping_days(self) -> Self {
         Self { has_overlapping_days: true, ..self }
-    }
-
-    fn parts(&self) -> Parts {
-        Parts { routes: self.routes, consumers: self.consumers, targets: self.targets, sampled: self.sampled }
     }
 }
 
@@ -177,7 +164,6 @@ impl Steps {
 pub(crate) struct TrafficAnswer {
     /// In the order of [`TrafficQuestion::sums`]. `None` if the node has no statistics for a range.
     sums: Vec<Option<String>>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     steps: Vec<String>,
 }
 
@@ -186,9 +172,9 @@ impl Traffic {
     fn answer(&self, question: &TrafficQuestion) -> TrafficAnswer {
         let encode = |summary: Summary| STANDARD.encode(summary.encode());
         let sum = |asked: &Span| {
-            let (counts, from_s) = self.sum(&asked.times_s, asked.parts());
+            let (counts, from_s) = self.sum(&asked.times_s, asked.parts);
             let from_s = from_s?;
-            Some(encode(counts.summary(from_s, asked.times_s.end.max(from_s), asked.parts())))
+            Some(encode(counts.summary(from_s, asked.times_s.end.max(from_s), asked.parts)))
         };
         let steps = question.steps.iter().flat_map(|steps| {
             steps.add_up(|parts, each| self.read(steps.length_s, &steps.times_s, parts, each))
@@ -227,20 +213,20 @@ impl Traffic {
         let mut received = Received::default();
         for asked in &question.sums {
             let (mut counts, mut first_s, mut is_partial) = (Counts::default(), None, false);
-            self.copies.read(node, &asked.times_s, asked.parts(), &mut |day| {
+            self.copies.read(node, &asked.times_s, asked.parts, &mut |day| {
                 let is_counted = asked.has_overlapping_days || is_within(day, &asked.times_s);
                 // A day without requests only marks a gap.
                 if is_counted && day.requests() > 0 {
                     first_s.get_or_insert(day.from_s);
                     counts.add(day);
                 }
-                is_partial |= !is_counted || asked.sampled || day.has_gap;
+                is_partial |= !is_counted || asked.parts.sampled || day.has_gap;
                 if !day.node_name.is_empty() {
                     received.name.clone_from(&day.node_name);
                 }
             });
             received.is_partial |= is_partial && received.sums.is_empty();
-            let sum = first_s.map(|from_s| counts.summary(from_s, asked.times_s.end, asked.parts()));
+            let sum = first_s.map(|from_s| counts.summary(from_s, asked.times_s.end, asked.parts));
             received.sums.push(sum);
         }
         if let Some(steps) = question.steps.as_ref().filter(|steps| steps.length_s >= DAY_S) {
