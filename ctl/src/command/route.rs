@@ -69,16 +69,10 @@ pub(crate) struct RouteSpec {
     /// Header that requests must have, with this value.
     #[arg(long, value_name = "NAME=VALUE")]
     header: Vec<String>,
-    /// Query parameter that requests must have, with this value.
-    #[arg(long, value_name = "NAME=VALUE")]
-    query: Vec<String>,
     /// Redirect HTTP requests to the same URL over HTTPS. `--https-redirect=false` forwards them
     /// again.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     https_redirect: Option<bool>,
-    /// Forward the path exactly as the client sent it, for GitLab, npm registries and S3 stores.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    raw_path: Option<bool>,
     /// Write the requests to the access log: `on`, `off`, or an expression that selects some of
     /// them, such as `status >= 500`. By default, each node decides.
     #[arg(long, value_name = "on|off|EXPRESSION", value_parser = access_log)]
@@ -147,7 +141,6 @@ Examples:
         self.change_match(name, spec)?;
         field::put_option(spec, &["policies"], &self.policy);
         field::put_option(spec, &["https_redirect"], self.https_redirect);
-        field::put_option(spec, &["raw_path"], self.raw_path);
         field::put_option(spec, &["access_log"], &self.access_log);
         field::put_option(spec, &["request", "host"], &self.host_rewrite);
         let prefix = self.rewrite_prefix.as_ref().map(|prefix| json!({"prefix": prefix}));
@@ -204,7 +197,7 @@ impl RouteSpec {
             ("template", &self.template),
         ];
         let path = paths.into_iter().find_map(|(kind, path)| path.as_ref().map(|path| json!({ kind: path })));
-        if path.is_none() && self.method.is_empty() && self.header.is_empty() && self.query.is_empty() {
+        if path.is_none() && self.method.is_empty() && self.header.is_empty() {
             return Ok(());
         }
         let mut matches = spec["match"].as_array().cloned().unwrap_or_default();
@@ -217,11 +210,9 @@ impl RouteSpec {
         let mut matched = matches.pop().unwrap_or_else(|| json!({}));
         field::put_option(&mut matched, &["path"], path);
         field::put_option(&mut matched, &["methods"], &self.method);
-        for (values, pairs) in [("headers", &self.header), ("query", &self.query)] {
-            for pair in pairs {
-                let (name, value) = split(pair)?;
-                field::put(&mut matched, &[values, name], json!({ "exact": value }));
-            }
+        for header in &self.header {
+            let (name, value) = split(header)?;
+            field::put(&mut matched, &["headers", name], json!({ "exact": value }));
         }
         field::put(spec, &["match"], json!([matched]));
         Ok(())
@@ -387,7 +378,6 @@ mod tests {
             Ok(json!({"https_redirect": true, "upstream": "u"}))
         );
         assert_eq!(new("--upstream u --label v=2"), Ok(json!({"labels": {"v": "2"}, "upstream": "u"})));
-        assert_eq!(new("--upstream u --raw-path"), Ok(json!({"raw_path": true, "upstream": "u"})));
         assert_eq!(
             new("--upstream orders:90 --upstream orders-v2:10"),
             Ok(json!({"upstreams": [

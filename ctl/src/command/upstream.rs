@@ -70,9 +70,6 @@ pub(crate) struct UpstreamSpec {
     /// Timeout for connecting to a target.
     #[arg(long, value_name = "DURATION")]
     connect_timeout: Option<String>,
-    /// Timeout for the response headers, after the request was sent.
-    #[arg(long, value_name = "DURATION")]
-    response_timeout: Option<String>,
     /// Timeout for the whole request, with all attempts and the response body.
     #[arg(long, value_name = "DURATION")]
     request_timeout: Option<String>,
@@ -111,7 +108,6 @@ Examples:
         field::put_option(spec, &["tls", "ca"], self.tls_ca.as_deref().map(read).transpose()?);
         field::put_option(spec, &["retry", "attempts"], self.retries);
         field::put_option(spec, &["timeout", "connect"], &self.connect_timeout);
-        field::put_option(spec, &["timeout", "response"], &self.response_timeout);
         field::put_option(spec, &["timeout", "request"], &self.request_timeout);
         field::put_option(spec, &["health", "active", "http", "path"], &self.health_path);
         if self.health_path.is_some() {
