@@ -90,14 +90,7 @@ impl Plan {
         }
         let has_same_policies = self.config.policies.ptr_eq(&config.policies);
         if !has_same_policies || !self.config.rotating_keys.ptr_eq(&config.rotating_keys) {
-            match OwnRoutes::compile(&self.catalog, config) {
-                Ok(routes) => next.own_routes = routes,
-                Err(more) => violations.extend(more),
-            }
-            let is_used = |kind: &str| config.policies.values().any(|policy| policy.spec.kind == kind);
-            let kinds =
-                self.catalog.iter().filter(|kind| !kind.private_cookies.is_empty() && is_used(kind.name));
-            next.private_cookies = kinds.flat_map(|kind| kind.private_cookies).copied().collect();
+            next.install_own_routes_and_cookies(config, &mut violations);
         }
         next.install_consumers(config);
         next.install_revocations(config);
@@ -121,6 +114,17 @@ impl Plan {
         }
         next.config = config.clone();
         Ok(next)
+    }
+
+    /// Installs the routes that policies add, and the names of the cookies that only the gateway may see.
+    fn install_own_routes_and_cookies(&mut self, config: &Config, violations: &mut Violations) {
+        match OwnRoutes::compile(&self.catalog, config) {
+            Ok(routes) => self.own_routes = routes,
+            Err(more) => violations.extend(more),
+        }
+        let is_used = |kind: &str| config.policies.values().any(|policy| policy.spec.kind == kind);
+        let kinds = self.catalog.iter().filter(|kind| !kind.private_cookies.is_empty() && is_used(kind.name));
+        self.private_cookies = kinds.flat_map(|kind| kind.private_cookies).copied().collect();
     }
 
     /// Installs the peppers, and the secrets that are derived from them.
