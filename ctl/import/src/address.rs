@@ -1,6 +1,9 @@
 //! Server URLs.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
+
+/// The maximum connect and response timeout of an upstream, in milliseconds.
+pub(crate) const TIMEOUT_MS_MAX: u64 = 3_600_000;
 
 /// The URL of a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,10 +27,15 @@ impl Address {
         Some(Self { scheme, host: host.to_ascii_lowercase(), port, path: path.to_owned() })
     }
 
-    /// Returns an upstream for this server.
-    pub(crate) fn upstream(&self) -> Map<String, Value> {
-        let mut upstream = Map::from_iter([("targets".to_owned(), json!([{"address": self.target()}]))]);
-        upstream.extend(transport(&self.scheme));
+    /// Returns an upstream for this server. `verifies` is true if it checks the server's certificate.
+    pub(crate) fn upstream(&self, verifies: bool) -> Value {
+        let mut upstream = json!({"targets": [{"address": self.target()}]});
+        if is_tls(&self.scheme) {
+            upstream["tls"] = if verifies { json!({}) } else { json!({"verify": false}) };
+        }
+        if matches!(self.scheme.as_str(), "grpc" | "grpcs" | "h2c") {
+            upstream["protocol"] = json!("http2");
+        }
         upstream
     }
 
@@ -58,21 +66,9 @@ pub(crate) fn split_port(authority: &str, default: u16) -> Option<(&str, u16)> {
     is_valid.then_some((host, port))
 }
 
-fn is_tls(scheme: &str) -> bool {
+/// True if the scheme uses TLS.
+pub(crate) fn is_tls(scheme: &str) -> bool {
     matches!(scheme, "https" | "grpcs" | "wss")
-}
-
-/// Returns the fields of an upstream for this scheme. The other gateways don't check certificates
-/// by default.
-pub(crate) fn transport(scheme: &str) -> Map<String, Value> {
-    let mut fields = Map::new();
-    if is_tls(scheme) {
-        fields.insert("tls".to_owned(), json!({"verify": false}));
-    }
-    if matches!(scheme, "grpc" | "grpcs" | "h2c") {
-        fields.insert("protocol".to_owned(), json!("http2"));
-    }
-    fields
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ mod sources;
 mod variables;
 
 use model::Kind;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use self::{
     entry_point::{EntryPoint, Exposure},
@@ -340,22 +340,19 @@ impl<'t> Traefik<'t> {
             );
             return None;
         };
-        let mut upstream: Map<String, Value> = first.upstream();
-        let target = |(address, server): (&Address, &Node)| match server.number("weight") {
-            Some(weight) => json!({"address": address.target(), "weight": weight}),
-            None => json!({"address": address.target()}),
-        };
-        let targets: Vec<Value> = addresses.iter().zip(balancer.list("servers")).map(target).collect();
-        upstream.insert("targets".to_owned(), Value::Array(targets));
-        upstream.insert("timeout".to_owned(), json!({"response": RESPONSE_TIMEOUT}));
+
         let transport = match balancer.text("serverstransport").filter(|name| *name != "default@internal") {
             Some(transport) => self.find("serverstransports", &qualify(transport, name), rule),
             None => self.sources.settings.get("serverstransport"),
         };
         let skips_check = transport.and_then(|transport| transport.flag("insecureskipverify")) == Some(true);
-        if let Some(tls) = upstream.get_mut("tls").and_then(Value::as_object_mut).filter(|_| !skips_check) {
-            tls.remove("verify");
-        }
+        let mut upstream = first.upstream(!skips_check);
+        let target = |(address, server): (&Address, &Node)| match server.number("weight") {
+            Some(weight) => json!({"address": address.target(), "weight": weight}),
+            None => json!({"address": address.target()}),
+        };
+        upstream["targets"] = addresses.iter().zip(balancer.list("servers")).map(target).collect();
+        upstream["timeout"] = json!({"response": RESPONSE_TIMEOUT});
         if let Some(transport) = transport {
             self.report_unread("`serversTransport`", transport, &[], rule);
         }
@@ -367,11 +364,11 @@ impl<'t> Traefik<'t> {
                         json!(milliseconds(u64::try_from(time.as_millis()).unwrap_or(5_000).max(100)));
                 }
             }
-            upstream.insert("health".to_owned(), json!({"active": active}));
+            upstream["health"] = json!({"active": active});
         }
         if let Some(cookie) = balancer.at(&["sticky", "cookie"]) {
             let name = cookie.text("name").unwrap_or("phalanx-target");
-            upstream.insert("sticky".to_owned(), json!({"cookie": name}));
+            upstream["sticky"] = json!({"cookie": name});
         }
         if balancer.flag("passhostheader") == Some(false) {
             rule.treatment.host = Some(first.authority());
@@ -384,6 +381,6 @@ impl<'t> Traefik<'t> {
             );
         }
         self.report_unread("the service", service, &[], rule);
-        Some(self.output.share(Kind::Upstream, unqualified(name), Value::Object(upstream), &service.position))
+        Some(self.output.share(Kind::Upstream, unqualified(name), upstream, &service.position))
     }
 }

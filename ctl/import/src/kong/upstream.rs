@@ -1,10 +1,10 @@
 //! Services, upstreams and targets of Kong.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{Kong, identity, is_named, reference};
 use crate::{
-    address::{self, Address},
+    address::{self, Address, TIMEOUT_MS_MAX},
     field::put,
     node::Node,
     rule::Rule,
@@ -14,8 +14,6 @@ use model::Kind;
 
 /// The default response timeout of a service, in milliseconds.
 const TIMEOUT_MS: u64 = 60_000;
-/// The maximum connect and response timeout in Phalanx, in milliseconds.
-const TIMEOUT_MS_MAX: u64 = 3_600_000;
 
 /// Returns the path of a service without trailing slash.
 pub(super) fn path(service: &Node) -> String {
@@ -52,49 +50,41 @@ impl<'k> Kong<'k> {
             rule.close(&service.position, text);
             return "unknown".to_owned();
         };
-        let mut upstream = address.upstream();
+        let verifies = address::is_tls(&address.scheme) && service.flag("tls_verify") == Some(true);
+        let mut upstream = address.upstream(verifies);
         if let Some(balanced) = self.find_upstream(&address.host) {
-            upstream.extend(self.translate_pool(balanced));
+            self.translate_pool(balanced, &mut upstream);
         }
-        let tls = upstream.get_mut("tls").and_then(Value::as_object_mut);
-        if let Some(tls) = tls {
-            if service.flag("tls_verify") == Some(true) {
-                tls.remove("verify");
-            }
+        if let Some(tls) = upstream.get_mut("tls") {
             let authorities = service.texts("ca_certificates");
             let known = self.root.list("ca_certificates").iter();
             let known = known.filter(|known| authorities.iter().any(|id| is_named(known, Some(id))));
             let pem: String =
                 known.filter_map(|known| Some(known.text("cert")?.trim().to_owned() + "\n")).collect();
-            if !pem.is_empty() {
-                tls.insert("ca".to_owned(), json!(pem));
-            }
+            put(tls, "ca", (!pem.is_empty()).then_some(pem));
         }
         let limit =
             |field| milliseconds(service.number(field).unwrap_or(TIMEOUT_MS).clamp(1, TIMEOUT_MS_MAX));
-        let timeout = json!({"connect": limit("connect_timeout"), "response": limit("read_timeout")});
-        upstream.insert("timeout".to_owned(), timeout);
+        upstream["timeout"] = json!({"connect": limit("connect_timeout"), "response": limit("read_timeout")});
         if let Some(retries) = service.number("retries") {
-            upstream.insert("retry".to_owned(), json!({"attempts": retries.min(10)}));
+            upstream["retry"] = json!({"attempts": retries.min(10)});
         }
         if reference(service, "client_certificate").is_some() {
             let text = "the service asks for a client certificate: add it with `gwctl certificate add`, and name it in \
                         `tls.certificate` of the upstream";
-            self.output.findings.add(crate::Effect::Step, &service.position, text);
+            self.output.report_step(&service.position, text);
         }
         let name = service.text("name").unwrap_or(&address.host);
         let comments = vec![service.position.to_string()];
-        let name = self.output.add(Kind::Upstream, name, Value::Object(upstream), comments);
+        let name = self.output.add(Kind::Upstream, name, upstream, comments);
         self.upstreams.insert(identity(service), name.clone());
         name
     }
 
     /// Returns the upstream of Kong with this name.
     fn find_upstream(&self, name: &str) -> Option<&'k Node> {
-        let upstreams = self.root.list("upstreams").iter();
-        upstreams
-            .into_iter()
-            .find(|upstream| upstream.text("name").is_some_and(|known| known.eq_ignore_ascii_case(name)))
+        let mut upstreams = self.root.list("upstreams").iter();
+        upstreams.find(|upstream| upstream.text("name").is_some_and(|known| known.eq_ignore_ascii_case(name)))
     }
 
     /// Returns the `Host` that Kong sends to a service.
@@ -110,8 +100,7 @@ impl<'k> Kong<'k> {
     }
 
     /// Translates the targets, the balancing and the health checks of an upstream.
-    fn translate_pool(&self, upstream: &Node) -> Map<String, Value> {
-        let mut fields = Map::new();
+    fn translate_pool(&self, upstream: &Node, fields: &mut Value) {
         let own = self
             .root
             .list("targets")
@@ -129,7 +118,7 @@ impl<'k> Kong<'k> {
                 .filter_map(Value::as_object_mut)
                 .for_each(|target| drop(target.remove("weight")));
         }
-        fields.insert("targets".to_owned(), Value::Array(targets));
+        fields["targets"] = Value::Array(targets);
         let named = |field: &str| upstream.text(field).unwrap_or_default();
         let key = match named("hash_on") {
             "ip" => Some(json!("address")),
@@ -145,22 +134,17 @@ impl<'k> Kong<'k> {
             (None, "latency") => Some(json!("p2c")),
             _ => None,
         };
-        fields.extend(balance.map(|balance| ("balance".to_owned(), balance)));
-        let mut health = Map::new();
-        if let Some(active) = upstream.at(&["healthchecks", "active"]) {
-            health.extend(active_check(active).map(|check| ("active".to_owned(), check)));
-        }
+        put(fields, "balance", balance);
+        let mut health = json!({});
+        put(&mut health, "active", upstream.at(&["healthchecks", "active"]).and_then(active_check));
         let failures = upstream.at(&["healthchecks", "passive", "unhealthy"]);
         let failures = failures.into_iter().flat_map(|unhealthy| {
             ["http_failures", "tcp_failures", "timeouts"].iter().filter_map(|field| unhealthy.number(field))
         });
         if let Some(failures) = failures.filter(|count| *count > 0).min() {
-            health.insert("passive".to_owned(), json!({"failures": failures}));
+            health["passive"] = json!({"failures": failures});
         }
-        if !health.is_empty() {
-            fields.insert("health".to_owned(), Value::Object(health));
-        }
-        fields
+        put(fields, "health", health);
     }
 }
 

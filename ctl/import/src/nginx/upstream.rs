@@ -1,19 +1,17 @@
 //! Upstreams with their targets and timeouts.
 
 use model::Kind;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{Nginx, Scope, directives, syntax::Directive};
 use crate::{
     Effect,
-    address::{Address, split_port},
+    address::{Address, TIMEOUT_MS_MAX, split_port},
     field::put,
     rule::Rule,
     text::milliseconds,
 };
 
-/// The maximum connect and response timeout in Phalanx, in milliseconds.
-const TIMEOUT_MS_MAX: u64 = 3_600_000;
 /// The default idle timeout of Phalanx within a response, in milliseconds.
 const IDLE_MS: u64 = 300_000;
 
@@ -70,20 +68,16 @@ impl Nginx<'_> {
         rule: &Rule,
         scope: &Scope<'_>,
     ) -> String {
-        let mut upstream = address.upstream();
+        let mut upstream = address.upstream(scope.is_on("proxy_ssl_verify"));
         let group = self.http.iter().find(|directive| {
             directive.name == "upstream" && directive.first().eq_ignore_ascii_case(&address.host)
         });
         if let Some(group) = group {
-            upstream.extend(self.translate_pool(group, rule));
+            self.translate_pool(group, &mut upstream, rule);
         }
-        if let Some(tls) = upstream.get_mut("tls").and_then(Value::as_object_mut) {
-            if scope.is_on("proxy_ssl_verify") {
-                tls.remove("verify");
-            }
-            if let Some(name) = scope.one("proxy_ssl_name").filter(|name| !name.first().contains('$')) {
-                tls.insert("sni".to_owned(), json!(name.first().to_ascii_lowercase()));
-            }
+        let name = scope.one("proxy_ssl_name").filter(|name| !name.first().contains('$'));
+        if let (Some(tls), Some(name)) = (upstream.get_mut("tls"), name) {
+            tls["sni"] = json!(name.first().to_ascii_lowercase());
         }
         let limit = |name: &str| time(scope.text(name)).filter(|limit| *limit > 0).unwrap_or(60_000);
         let (connect, read) = (limit("proxy_connect_timeout"), limit("proxy_read_timeout"));
@@ -92,18 +86,17 @@ impl Nginx<'_> {
         if read > IDLE_MS {
             timeout["idle"] = json!(milliseconds(read.min(86_400_000)));
         }
-        upstream.insert("timeout".to_owned(), timeout);
-        upstream.extend(retry(scope).map(|retry| ("retry".to_owned(), retry)));
+        upstream["timeout"] = timeout;
+        put(&mut upstream, "retry", retry(scope));
         let position = group.map_or(&pass.position, |group| &group.position);
         let is_name = group.is_some()
             || address.host.contains(|char: char| char.is_ascii_alphabetic()) && address.host != "localhost";
         let name = if is_name { address.host.clone() } else { address.target() };
-        self.output.share(Kind::Upstream, &name, Value::Object(upstream), position)
+        self.output.share(Kind::Upstream, &name, upstream, position)
     }
 
     /// Translates an `upstream` block.
-    fn translate_pool(&mut self, group: &Directive, rule: &Rule) -> Map<String, Value> {
-        let mut fields = Map::new();
+    fn translate_pool(&mut self, group: &Directive, upstream: &mut Value, rule: &Rule) {
         let mut targets = Vec::new();
         for server in group.all("server").filter(|server| !server.has("down")) {
             let Some((host, port)) = split_port(server.first(), 80) else {
@@ -120,7 +113,7 @@ impl Nginx<'_> {
             if let Some(failures) = failures {
                 let mut passive = json!({"failures": failures});
                 put(&mut passive, "eject", eject.filter(|_| failures > 0).map(milliseconds));
-                fields.insert("health".to_owned(), json!({"passive": passive}));
+                upstream["health"] = json!({"passive": passive});
             }
         }
         for directive in &group.block {
@@ -132,7 +125,7 @@ impl Nginx<'_> {
                 self.report(effect, directive, &text, rule);
             }
         }
-        fields.insert("targets".to_owned(), Value::Array(targets));
+        upstream["targets"] = Value::Array(targets);
         let balance = group.block.iter().find_map(|directive| match directive.name.as_str() {
             "least_conn" | "least_time" => Some(json!("least_requests")),
             "random" => Some(json!("random")),
@@ -162,8 +155,7 @@ impl Nginx<'_> {
                 format!("this `{}` is left out. Use `balance` or `sticky` of the upstream", directive.name);
             self.report(Effect::Changed, directive, &text, rule);
         }
-        fields.extend(balance.map(|balance| ("balance".to_owned(), balance)));
-        fields
+        put(upstream, "balance", balance);
     }
 }
 

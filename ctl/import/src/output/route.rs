@@ -109,7 +109,7 @@ impl Output {
                     Some(_) => "old-gateway".to_owned(),
                     None => {
                         let comment = "The old gateway, for everything that is not imported yet.".to_owned();
-                        self.add(Kind::Upstream, "old-gateway", Value::Object(old.upstream()), vec![comment])
+                        self.add(Kind::Upstream, "old-gateway", old.upstream(false), vec![comment])
                     }
                 };
                 // The old gateway checks everything except the client's address, which it does not see.

@@ -131,14 +131,15 @@ impl Traefik<'_> {
                 let Some(address) = config.text("address").and_then(Address::parse) else {
                     return rule.close(position, "the address of `forwardAuth` can't be read");
                 };
-                let mut upstream = address.upstream();
+
                 let skips_check =
                     config.get("tls").and_then(|tls| tls.flag("insecureskipverify")) == Some(true);
-                if let Some(tls) = upstream.get_mut("tls").filter(|_| !skips_check) {
-                    *tls = json!({});
-                }
-                let upstream =
-                    self.output.share(Kind::Upstream, &address.host, Value::Object(upstream), position);
+                let upstream = self.output.share(
+                    Kind::Upstream,
+                    &address.host,
+                    address.upstream(!skips_check),
+                    position,
+                );
                 let options = [
                     ("authResponseHeadersRegex", "Name the headers in `take`"),
                     ("addAuthCookiesToResponse", "Use `client_headers`"),
