@@ -143,12 +143,9 @@ impl<'m> Manifests<'m> {
                 let mut rule = Rule { is_synthetic: index > 0, ..rule.clone() };
                 rule.conditions = vec![Condition { scheme, ..condition }];
                 self.filters(route, node, &mut rule);
-                let forwards =
-                    ["upstream", "upstreams"].iter().any(|field| rule.treatment.action.contains_key(*field));
-                if !forwards && !rule.treatment.responds_directly() {
-                    rule.treatment.action.clear();
+                if !rule.treatment.forwards() && !rule.treatment.responds_directly() {
                     // The Gateway API requires a 500 for rules without backends.
-                    rule.treatment.action.insert("respond".to_owned(), json!({"status": 500}));
+                    rule.treatment.answer("respond", json!({"status": 500}));
                 }
                 rules.push(rule);
             }

@@ -35,8 +35,6 @@ struct Kong<'k> {
     consumers: HashMap<usize, String>,
     /// The rules that use a service, route, upstream or plugin, keyed by `identity`.
     users: HashMap<usize, Vec<Origin>>,
-    audience: Option<String>,
-    issuer: Option<String>,
 }
 
 /// Translates a declarative config of Kong (`kong.yml`). `file` is its name for messages.
@@ -59,16 +57,11 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
         limits: HashMap::new(),
         consumers: HashMap::new(),
         users: HashMap::new(),
-        audience: options.audience.clone(),
-        issuer: options.issuer.clone(),
     };
     kong.consumers();
     let mut rules: Vec<(route::Priority, Rule)> = Vec::new();
     for service in root.list("services") {
-        let is_own = |route: &&Node| {
-            let service_of = reference(route, "service");
-            service_of.is_some() && is_named(service, service_of)
-        };
+        let is_own = |route: &&Node| is_named(service, reference(route, "service"));
         for route in service.list("routes").iter().chain(root.list("routes").iter().filter(is_own)) {
             rules.extend(kong.route(route, Some(service)));
         }

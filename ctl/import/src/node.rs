@@ -130,6 +130,11 @@ impl Node {
         fields.iter().map(|(name, value)| (name.as_str(), value))
     }
 
+    /// Returns the fields of a map in a field.
+    pub(crate) fn entries<'n>(&'n self, key: &str) -> impl Iterator<Item = (&'n str, &'n Self)> + use<'n> {
+        self.get(key).into_iter().flat_map(Self::fields)
+    }
+
     /// Returns the items of a list in a field. A single value counts as a list with one item.
     pub(crate) fn list(&self, key: &str) -> &[Self] {
         match self.get(key) {
@@ -167,6 +172,11 @@ impl Node {
             "false" | "no" | "off" | "n" => Some(false),
             _ => None,
         }
+    }
+
+    /// True if a field is there and true.
+    pub(crate) fn is_on(&self, key: &str) -> bool {
+        self.flag(key) == Some(true)
     }
 
     /// True if the node is the scalar `false`.

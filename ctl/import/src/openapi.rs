@@ -32,7 +32,7 @@ pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Re
     output.refer(Kind::Upstream, upstream.as_str());
     let all_servers = servers(root, &mut output);
     let mut rules = Vec::new();
-    for (template, item) in root.get("paths").into_iter().flat_map(Node::fields) {
+    for (template, item) in root.entries("paths") {
         if !template.starts_with('/') {
             continue;
         }
@@ -138,7 +138,7 @@ fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
     let mut servers = Vec::new();
     for server in node.list("servers") {
         let mut url = server.text("url").unwrap_or_default().to_owned();
-        for (name, variable) in server.get("variables").into_iter().flat_map(Node::fields) {
+        for (name, variable) in server.entries("variables") {
             url = url.replace(&format!("{{{name}}}"), variable.text("default").unwrap_or_default());
         }
         match Server::parse(&url) {

@@ -317,7 +317,6 @@ fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
 /// Converts a path condition to a regex.
 fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
     let condition = conditions[at].clone();
-    let mut text = condition.path.to_regex();
     if let Path::Below(path) = &condition.path {
         let longer = |other: &Condition| {
             other.path == Path::Longer(path.clone()) && other.equals_except_path(&condition)
@@ -327,11 +326,8 @@ fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
             conditions.remove(at);
             return;
         }
-        if path.is_empty() {
-            text = "/.*".to_owned();
-        }
     }
-    conditions[at].path = Path::Regex(text);
+    conditions[at].path = Path::Regex(condition.path.to_regex());
 }
 
 /// Pads regexes where necessary to preserve their order, because Phalanx prefers the longest one.

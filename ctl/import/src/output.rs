@@ -32,7 +32,8 @@ struct Object {
 /// The document that is being built.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
-    file: String,
+    /// The first line of the old config, for findings about all of it.
+    start: SourcePosition,
     pub(crate) options: Options,
     objects: BTreeMap<(Kind, String), Object>,
     /// Maps the old names of groups and consumers to their new names.
@@ -49,7 +50,8 @@ pub(crate) struct Output {
 impl Output {
     /// Begins the document for a file.
     pub(crate) fn new(file: &str, options: &Options) -> Self {
-        Self { file: file.to_owned(), options: options.clone(), ..Self::default() }
+        let start = SourcePosition { file: file.into(), line: 1 };
+        Self { start, options: options.clone(), ..Self::default() }
     }
 
     /// Returns a name that no object of this kind has yet.
@@ -80,6 +82,11 @@ impl Output {
     pub(crate) fn add_tcp_route(&mut self, preferred_name: &str, value: Value, position: &SourcePosition) {
         self.routes += 1;
         self.add(Kind::TcpRoute, preferred_name, value, vec![position.to_string()]);
+    }
+
+    /// Reports something about all routes that are made from a rule.
+    pub(crate) fn report(&mut self, effect: Effect, position: &SourcePosition, text: &str, rule: &Rule) {
+        self.findings.add_rule(effect, position, text, rule.origin());
     }
 
     /// Reports something that works differently than in the old gateway.
@@ -146,13 +153,15 @@ impl Output {
         self.objects.get(&(kind, name.to_owned())).map(|object| &object.value)
     }
 
+    /// True if the document has a policy with this name and type.
+    pub(crate) fn has_policy(&self, name: &str, policy_type: &str) -> bool {
+        self.get(Kind::Policy, name).is_some_and(|policy| policy["type"] == policy_type)
+    }
+
     /// True if `rule` lacks a check that `than` has.
     pub(crate) fn is_weaker(&self, rule: &Rule, than: &Rule) -> bool {
         let harmless = ["cors", "compress", "error-pages", "request-id", "grpc-web", "transform"];
-        let is_check = |name: &&String| {
-            let kind = self.get(Kind::Policy, name).and_then(|policy| policy["type"].as_str());
-            !kind.is_some_and(|kind| harmless.contains(&kind))
-        };
+        let is_check = |name: &&String| !harmless.iter().any(|kind| self.has_policy(name, kind));
         let is_missing = |name: &String| !rule.treatment.policies.contains(name);
         let refuses =
             |rule: &Rule| !rule.problems.is_empty() || rule.treatment.action.contains_key("respond");
@@ -219,16 +228,15 @@ impl Output {
         }
         let count = self.script.iter().filter(|command| command.starts_with("gwctl ")).count();
         if count > 0 {
-            let position = SourcePosition { file: self.file.as_str().into(), line: 1 };
             let text = format!(
                 "keys and certificates ({count}) are not part of the document: write them to a script with \
                  `--credentials FILE`, and run it after `gwctl apply`"
             );
-            self.report_step(&position, text);
+            self.findings.add(Effect::Step, &self.start, text);
         }
         let findings = std::mem::take(&mut self.findings).into_sorted();
         let mut document = String::new();
-        let title = format!("Imported from {}. To see the changes: gwctl plan -f FILE", self.file);
+        let title = format!("Imported from {}. To see the changes: gwctl plan -f FILE", self.start.file);
         write_comment("", &title, &mut document);
         for finding in findings.iter().filter(|finding| finding.effect != Effect::Closed) {
             write_comment("", &format!("- {finding:#}"), &mut document);
@@ -290,7 +298,7 @@ impl Output {
             let (file, line) = comment.rsplit_once(':')?;
             Some(SourcePosition { file: file.into(), line: line.parse().ok()? })
         });
-        position.unwrap_or_else(|| SourcePosition { file: self.file.as_str().into(), line: 1 })
+        position.unwrap_or_else(|| self.start.clone())
     }
 }
 

@@ -100,6 +100,16 @@ pub(crate) enum Rewrite {
 }
 
 impl Treatment {
+    /// Replaces the action. `field` is `respond` or `redirect`.
+    pub(crate) fn answer(&mut self, field: &str, value: Value) {
+        self.action = Map::from_iter([(field.to_owned(), value)]);
+    }
+
+    /// True if the route forwards requests.
+    pub(crate) fn forwards(&self) -> bool {
+        self.action.contains_key("upstream") || self.action.contains_key("upstreams")
+    }
+
     /// True if the route responds directly instead of forwarding.
     pub(crate) fn responds_directly(&self) -> bool {
         self.action.contains_key("respond") || self.action.contains_key("redirect")
@@ -152,6 +162,11 @@ impl Rule {
     /// Returns the host patterns, or the wildcard if there are none.
     pub(crate) fn patterns(&self) -> impl Iterator<Item = &str> {
         self.hosts.iter().map(String::as_str).chain(self.hosts.is_empty().then_some(host::ANY))
+    }
+
+    /// True if some host matches both rules.
+    pub(crate) fn shares_host(&self, other: &Self) -> bool {
+        self.patterns().any(|one| other.patterns().any(|two| host::intersect(one, two).is_some()))
     }
 
     /// Returns the path rewrite. Closed routes and direct responses have none.

@@ -82,7 +82,7 @@ pub fn traefik(
     let file = file.unwrap_or("the folder");
     let mut output = Output::new(file, options);
     let sources = Sources::read(files, environment, &mut output)?;
-    let routers = sources.http.get("routers").into_iter().flat_map(Node::fields);
+    let routers = sources.http.entries("routers");
     let routers: Vec<_> =
         routers.map(|(name, router)| (name, router, Exposure::new(router, &sources.settings))).collect();
     let has_plain = routers.iter().any(|(.., exposure)| exposure.accepts_http());
@@ -145,23 +145,14 @@ fn texts(node: &Node, key: &str) -> Vec<String> {
 }
 
 impl<'t> Traefik<'t> {
-    /// Reports a difference in the behaviour of a route.
-    fn report(&mut self, effect: Effect, position: &SourcePosition, text: &str, rule: &Rule) {
-        self.output.findings.add_rule(effect, position, text, rule.origin());
-    }
-
     /// Reports each option of an object that was not read. An unknown option counts as breaking.
     fn report_unread(&mut self, what: &str, object: &Node, ignored: &[&str], rule: &Rule) {
         for (path, option) in object.unread(ignored) {
             let is_harmless =
                 path.split('.').any(|name| HARMLESS.contains(&name) || name.starts_with("domains"));
             let effect = if is_harmless { Effect::Changed } else { Effect::Breaking };
-            self.report(
-                effect,
-                &option.position,
-                &format!("an option of {what} is left out: `{path}`"),
-                rule,
-            );
+            let text = format!("an option of {what} is left out: `{path}`");
+            self.output.report(effect, &option.position, &text, rule);
         }
     }
 
@@ -217,7 +208,7 @@ impl<'t> Traefik<'t> {
         defaults.dedup();
         if defaults.len() > 1 {
             let text = "the `middlewares` of all entry points of the router apply to both HTTP and HTTPS";
-            self.report(Effect::Breaking, &router.position, text, &base);
+            self.output.report(Effect::Breaking, &router.position, text, &base);
         }
         let middlewares = defaults.concat().into_iter().chain(texts(router, "middlewares"));
         let middlewares: Vec<String> = middlewares.map(|middleware| qualify(&middleware, name)).collect();
@@ -233,11 +224,11 @@ impl<'t> Traefik<'t> {
                 rule.refused.extend(path.to_expression());
                 rule.excluded.push(path);
                 let text = "paths that the rule excludes with `!` get 403, unless a route names them";
-                self.report(Effect::Changed, &router.position, text, &rule);
+                self.output.report(Effect::Changed, &router.position, text, &rule);
             }
             if rule.hosts.iter().any(|host| host.contains('*')) {
                 let text = "`HostRegexp` has become a wildcard, which takes all subdomains";
-                self.report(Effect::Changed, &router.position, text, &rule);
+                self.output.report(Effect::Changed, &router.position, text, &rule);
             }
             if !alternative.addresses.is_empty() {
                 let text = "`ClientIP` in the rule of the router: use the policy `ip`";
@@ -255,7 +246,7 @@ impl<'t> Traefik<'t> {
             }
             if rule.treatment.https_redirect {
                 let text = "requests over HTTP are redirected to HTTPS with status 308";
-                self.report(Effect::Changed, &router.position, text, &rule);
+                self.output.report(Effect::Changed, &router.position, text, &rule);
             }
             if rule.treatment.action.is_empty() && rule.problems.is_empty() {
                 rule.close(&router.position, "the router has no service");
@@ -263,7 +254,7 @@ impl<'t> Traefik<'t> {
             if !rule.treatment.responds_directly() {
                 rule.treatment.request.describe_client();
                 let text = "targets no longer get `X-Forwarded-Server`, the host name of Traefik";
-                self.report(Effect::Changed, &router.position, text, &rule);
+                self.output.report(Effect::Changed, &router.position, text, &rule);
             }
             rules.push(rule);
         }
@@ -340,12 +331,11 @@ impl<'t> Traefik<'t> {
             );
             return None;
         };
-
         let transport = match balancer.text("serverstransport").filter(|name| *name != "default@internal") {
             Some(transport) => self.find("serverstransports", &qualify(transport, name), rule),
             None => self.sources.settings.get("serverstransport"),
         };
-        let skips_check = transport.and_then(|transport| transport.flag("insecureskipverify")) == Some(true);
+        let skips_check = transport.is_some_and(|transport| transport.is_on("insecureskipverify"));
         let mut upstream = first.upstream(!skips_check);
         let target = |(address, server): (&Address, &Node)| match server.number("weight") {
             Some(weight) => json!({"address": address.target(), "weight": weight}),
@@ -374,7 +364,7 @@ impl<'t> Traefik<'t> {
             rule.treatment.host = Some(first.authority());
         }
         // Without this option, Traefik ignores the path in a URL.
-        if balancer.list("servers").iter().any(|server| server.flag("preservepath") == Some(true)) {
+        if balancer.list("servers").iter().any(|server| server.is_on("preservepath")) {
             rule.close(
                 &balancer.position,
                 "`preservePath` has no equivalent. Use `request.path` of the route",

@@ -60,7 +60,7 @@ impl Manifests<'_> {
             if let Some(option) = node.get(field) {
                 let text = format!("`{field}` is left out. Use `{replacement}` of the upstream");
                 let effect = if field == "retry" { Effect::Changed } else { Effect::Breaking };
-                self.output.findings.add_rule(effect, &option.position, &text, rule.origin());
+                self.output.report(effect, &option.position, &text, rule);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Filters of rules.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::Manifests;
 use crate::{
@@ -37,7 +37,7 @@ impl Manifests<'_> {
                 }
                 "RequestRedirect" => {
                     let redirect = filter.get("requestRedirect").map_or_else(|| json!({}), redirect);
-                    rule.treatment.action = Map::from_iter([("redirect".to_owned(), redirect)]);
+                    rule.treatment.answer("redirect", redirect);
                 }
                 "RequestMirror" => {
                     let Some(mirror) = filter.get("requestMirror") else { continue };

@@ -40,7 +40,7 @@ impl Kong<'_> {
         if names.is_empty() {
             names.push("apikey".to_owned());
         }
-        let hide = config.flag("hide_credentials").unwrap_or(false);
+        let hide = config.is_on("hide_credentials");
         let mut policies = Vec::new();
         for (from, field) in [("header", "key_in_header"), ("query", "key_in_query")] {
             for name in names.iter().filter(|_| config.flag(field) != Some(false)) {
@@ -48,9 +48,9 @@ impl Kong<'_> {
                 policies.push(self.output.share(Kind::Policy, &format!("key-in-{from}"), policy, position));
             }
         }
-        if config.flag("key_in_body") == Some(true) {
+        if config.is_on("key_in_body") {
             let text = "API keys in bodies are not accepted (`key_in_body`)";
-            self.output.findings.add_rule(Effect::Breaking, position, text, rule.origin());
+            self.output.report(Effect::Breaking, position, text, rule);
         }
         auth_plugins.add(policies, config);
         auth_plugins.keys.push("key-auth");
@@ -62,7 +62,7 @@ impl Kong<'_> {
         config: &Node,
         auth_plugins: &mut AuthPlugins,
     ) {
-        let hide = config.flag("hide_credentials").unwrap_or(false);
+        let hide = config.is_on("hide_credentials");
         let policy = json!({"type": "basic", "hide": hide});
         let policy = self.output.share(Kind::Policy, "basic", policy, position);
         auth_plugins.add(vec![policy], config);
@@ -135,7 +135,7 @@ impl Kong<'_> {
             put(&mut policy, field, (!groups.is_empty()).then(|| json!([{"groups": groups}])));
         }
         self.output.attach(rule, "acl", policy, position);
-        if config.flag("hide_groups_header") != Some(true) {
+        if !config.is_on("hide_groups_header") {
             let groups = "{caller.groups.join(', ')}".to_owned();
             rule.treatment.request.set.insert("x-consumer-groups".to_owned(), groups);
         }
@@ -159,9 +159,7 @@ impl Kong<'_> {
             if let Some(limits) = limits.filter(|_| !self.limits.is_empty()) {
                 let text = "the limit of a consumer replaces the limits of all routes that have one, and of no others";
                 self.output.report_change(position, text);
-                let is_rate = |name: &&String| {
-                    self.output.get(Kind::Policy, name).is_some_and(|policy| policy["type"] == "rate-limit")
-                };
+                let is_rate = |name: &&String| self.output.has_policy(name, "rate-limit");
                 let policies = self.limits.values().flatten().filter(is_rate);
                 let policies: Value = policies.map(|policy| (policy.clone(), limits.clone())).collect();
                 let (preferred_name, group) = (format!("{name}-limits"), json!({"policies": policies}));

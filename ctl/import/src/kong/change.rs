@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{Kong, template};
 use crate::{
@@ -79,7 +79,7 @@ impl Kong<'_> {
                 rule.close(position, text);
             } else {
                 let text = format!("{text}. Until then, targets don't get the header");
-                self.output.findings.add_rule(Effect::Breaking, position, &text, rule.origin());
+                self.output.report(Effect::Breaking, position, &text, rule);
             }
         }
         if changes_part(config, "body") {
@@ -120,12 +120,12 @@ impl Kong<'_> {
         let unknown = change_headers(config, "response", &mut rule.treatment.response);
         if !unknown.is_empty() || changes_part(config, "json") {
             let text = "this change of responses is left out: use the policy `transform`";
-            self.output.findings.add_rule(Effect::Breaking, position, text, rule.origin());
+            self.output.report(Effect::Breaking, position, text, rule);
         }
     }
 
     pub(super) fn cors(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
-        let credentials = config.flag("credentials") == Some(true);
+        let credentials = config.is_on("credentials");
         let mut origins = config.texts("origins");
         if origins.is_empty() {
             origins.push("*".to_owned());
@@ -157,16 +157,16 @@ impl Kong<'_> {
             "max_age",
             config.number("max_age").map(|age| milliseconds(age.min(86_400) * 1_000)),
         );
-        if config.flag("preflight_continue") == Some(true) {
+        if config.is_on("preflight_continue") {
             let text = "the gateway answers preflights itself (`preflight_continue`)";
-            self.output.findings.add_rule(Effect::Changed, position, text, rule.origin());
+            self.output.report(Effect::Changed, position, text, rule);
         }
         self.output.attach(rule, "cors", policy, position);
     }
 
     pub(super) fn correlation_id(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let header = config.text("header_name").unwrap_or("kong-request-id").to_ascii_lowercase();
-        let echo = config.flag("echo_downstream").unwrap_or(false);
+        let echo = config.is_on("echo_downstream");
         // Nodes generate this id themselves, and accept it only from trusted proxies.
         let is_own = header == "x-request-id";
         let policy = json!({"type": "request-id", "header": header, "accept": !is_own, "response": echo});
@@ -193,7 +193,7 @@ impl Kong<'_> {
         let policy = json!({"type": "authorize", "deny": deny.collect::<Vec<_>>()});
         self.output.attach(rule, "no-bots", policy, position);
         let text = "bots are recognised by the words bot, crawl, spider and slurp in `User-Agent`, and not by a list";
-        self.output.findings.add_rule(Effect::Changed, position, text, rule.origin());
+        self.output.report(Effect::Changed, position, text, rule);
     }
 
     pub(super) fn terminate(&mut self, config: &Node, rule: &mut Rule) {
@@ -206,17 +206,17 @@ impl Kong<'_> {
             }
         };
         let respond = json!({"status": status, "headers": {"content-type": kind}, "body": body});
-        rule.treatment.action = Map::from_iter([("respond".to_owned(), respond)]);
+        rule.treatment.answer("respond", respond);
     }
 
     pub(super) fn redirect(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let status = config.number("status_code").unwrap_or(301);
         let Some(location) = config.text("location") else { return };
-        if config.flag("keep_incoming_path") == Some(true) {
+        if config.is_on("keep_incoming_path") {
             return rule.close(position, "this redirect: use `redirect` of the route with `host` and `path`");
         }
         let respond = json!({"status": status, "headers": {"location": location}});
-        rule.treatment.action = Map::from_iter([("respond".to_owned(), respond)]);
+        rule.treatment.answer("respond", respond);
     }
 }
 

@@ -19,11 +19,8 @@ impl<'k> Kong<'k> {
     /// True if the config has both passwords and API keys. Phalanx stores both as keys, so groups
     /// must restrict where each consumer may authenticate.
     pub(super) fn has_passwords_and_keys(&self) -> bool {
-        let has = |kind| {
-            let consumers = self.root.list("consumers").iter();
-            !self.root.list(kind).is_empty()
-                || consumers.into_iter().any(|consumer| !consumer.list(kind).is_empty())
-        };
+        let owners = || self.root.list("consumers").iter().chain([self.root]);
+        let has = |kind| owners().any(|owner| !owner.list(kind).is_empty());
         has("basicauth_credentials") && has("keyauth_credentials")
     }
 

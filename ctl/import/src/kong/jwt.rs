@@ -63,7 +63,7 @@ impl Kong<'_> {
         rule: &mut Rule,
         auth_plugins: &mut AuthPlugins,
     ) {
-        let Some(issuer) = self.issuer.clone() else {
+        let Some(issuer) = self.output.options.issuer.clone() else {
             let text = "the file has no `jwt_secrets`. Export it with its consumers, or name your identity provider \
                         with `--issuer URL`";
             return rule.close(position, text);
@@ -71,7 +71,7 @@ impl Kong<'_> {
         let text = format!(
             "every valid token of {issuer} is accepted, and its caller has no consumer and no groups"
         );
-        self.output.findings.add_rule(Effect::Breaking, position, &text, rule.origin());
+        self.output.report(Effect::Breaking, position, &text, rule);
         let policy = self.token_policy(&issuer, config, position);
         auth_plugins.add(vec![self.output.share(Kind::Policy, "jwt", policy, position)], config);
     }
@@ -91,7 +91,7 @@ impl Kong<'_> {
             }
             None => {
                 let secret = credential.text("secret").ok_or("the credential has no `secret`")?;
-                if config.flag("secret_is_base64") == Some(true) {
+                if config.is_on("secret_is_base64") {
                     return Err("secrets in base64: decode it, and use the policy `jwt`".to_owned());
                 }
                 if secret.len() < SECRET_BYTES_MIN {
@@ -114,7 +114,7 @@ impl Kong<'_> {
 
     /// Returns a policy for the tokens of this issuer, with the same token sources as the plugin.
     fn token_policy(&mut self, issuer: &str, config: &Node, position: &SourcePosition) -> Value {
-        let audience = self.audience.clone().unwrap_or_else(|| {
+        let audience = self.output.options.audience.clone().unwrap_or_else(|| {
             let text = "access tokens need an audience, which Kong does not check: import again with `--audience NAME`. \
                         Until then, all tokens are refused";
             self.output.report_step(position, text);

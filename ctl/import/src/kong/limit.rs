@@ -53,7 +53,7 @@ impl Kong<'_> {
         for (kind, end, fields) in kinds {
             let Some(mut policy) = fields else { continue };
             (policy["type"], policy["by"]) = (json!(kind), by.clone());
-            if config.flag("hide_client_headers") == Some(true) {
+            if config.is_on("hide_client_headers") {
                 policy["headers"] = json!(false);
             }
             if let Some(status) = config.number("error_code").filter(|status| *status != 429) {

@@ -135,7 +135,7 @@ impl<'k> Kong<'k> {
                     ),
                 );
             }
-            "request-termination" if config.get("trigger").is_some() || config.flag("echo") == Some(true) => {
+            "request-termination" if config.get("trigger").is_some() || config.is_on("echo") => {
                 rule.close(
                     position,
                     "`trigger` and `echo` have no equivalent. Use a second route with a condition",
@@ -168,12 +168,12 @@ impl<'k> Kong<'k> {
             }
             "proxy-cache" | "proxy-cache-advanced" => {
                 let text = "`proxy-cache` is left out. Use the policy `cache`";
-                self.output.findings.add_rule(Effect::Changed, position, text, rule.origin());
+                self.output.report(Effect::Changed, position, text, rule);
             }
             name if is_log(name) => {
                 let text = "plugins for logs, metrics and traces are left out. Nodes have Prometheus metrics, an \
                             access log, and sinks for OpenTelemetry";
-                self.output.findings.add_rule(Effect::Changed, position, text, rule.origin());
+                self.output.report(Effect::Changed, position, text, rule);
             }
             name => rule.close(position, format!("the plugin `{name}` has no equivalent{}", advice(name))),
         }

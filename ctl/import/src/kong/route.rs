@@ -34,7 +34,7 @@ impl Priority {
         Self {
             conditions: kinds.iter().filter(|kind| !route.list(kind).is_empty()).count(),
             has_only_exact_hosts: !hosts.is_empty() && hosts.iter().all(|host| !host.contains('*')),
-            headers: route.get("headers").map_or(0, |headers| headers.fields().count()),
+            headers: route.entries("headers").count(),
             has_regex,
             regex_priority: if has_regex { route.number("regex_priority").unwrap_or(0) } else { 0 },
             path_length: path.filter(|_| !has_regex).map_or(0, str::len),
@@ -77,22 +77,19 @@ impl<'k> Kong<'k> {
         let has = |wanted: &str| protocols.iter().any(|protocol| protocol == wanted);
         // Kong also accepts HTTPS on routes for HTTP.
         rule.treatment.https_redirect = (has("https") || has("grpcs")) && !has("http") && !has("grpc");
-        match service {
-            Some(service) => {
-                let upstream = self.upstream(service, &mut rule);
-                rule.treatment.action.insert("upstream".to_owned(), json!(upstream));
-                if route.flag("preserve_host") != Some(true) {
-                    rule.treatment.host = self.host_of(service);
-                }
+        if let Some(service) = service {
+            let upstream = self.upstream(service, &mut rule);
+            rule.treatment.action.insert("upstream".to_owned(), json!(upstream));
+            if !route.is_on("preserve_host") {
+                rule.treatment.host = self.host_of(service);
             }
-            None => rule.treatment.action.clear(),
         }
         self.apply_plugins(route, service, &mut rule);
         if !rule.treatment.responds_directly() {
             rule.treatment.request.describe_client();
             let text = "targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and `X-Kong-Request-Id`. \
                         If they need them, set them in `request.headers`, with `request.path` or `request.id`";
-            self.output.findings.add_rule(Effect::Changed, &route.position, text, rule.origin());
+            self.output.report(Effect::Changed, &route.position, text, &rule);
         }
         if rule.treatment.action.is_empty() {
             rule.close(&route.position, "the route has no service in this file");
@@ -111,13 +108,10 @@ impl<'k> Kong<'k> {
             let text = "only the first label of a host can be a wildcard. Name the other hosts";
             rule.close(&route.position, text);
         }
-        for (name, values) in route.get("headers").into_iter().flat_map(Node::fields) {
-            let single = values.as_text().map(str::to_owned);
-            let values: Vec<String> = match single {
-                Some(value) => vec![value],
-                None => route.get("headers").map(|headers| headers.texts(name)).unwrap_or_default(),
-            };
-            condition.headers.insert(name.to_ascii_lowercase(), header(&values));
+        if let Some(headers) = route.get("headers") {
+            for (name, _) in headers.fields() {
+                condition.headers.insert(name.to_ascii_lowercase(), header(&headers.texts(name)));
+            }
         }
         if !route.list("snis").is_empty() {
             rule.close(&route.position, "routes can't depend on the SNI. Use `hosts`");

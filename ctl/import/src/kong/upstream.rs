@@ -50,7 +50,7 @@ impl<'k> Kong<'k> {
             rule.close(&service.position, text);
             return "unknown".to_owned();
         };
-        let verifies = address::is_tls(&address.scheme) && service.flag("tls_verify") == Some(true);
+        let verifies = address::is_tls(&address.scheme) && service.is_on("tls_verify");
         let mut upstream = address.upstream(verifies);
         if let Some(balanced) = self.find_upstream(&address.host) {
             self.translate_pool(balanced, &mut upstream);

@@ -1,6 +1,6 @@
 //! Access control, authentication, limits and response changes.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{Nginx, Scope, reply, syntax::Directive, upstream::time};
 use crate::{Effect, field::put, rule::Rule, text};
@@ -79,7 +79,7 @@ impl<'n> Nginx<'n> {
         }
         let position = &list[0].position;
         if ends_with_deny && allowed.is_empty() {
-            rule.treatment.action = Map::from_iter([("respond".to_owned(), json!({"status": 403}))]);
+            rule.treatment.answer("respond", json!({"status": 403}));
             return;
         }
         if ends_with_deny || !denied.is_empty() {
@@ -178,15 +178,15 @@ impl<'n> Nginx<'n> {
         });
         let node = zones.next()?;
         let by = match node.first() {
-            "$binary_remote_addr" | "$remote_addr" => Some(json!("address")),
+            "$binary_remote_addr" | "$remote_addr" => json!("address"),
             // A constant, because the client chooses the host of a catch-all or wildcard server.
             "$server_name" => {
                 let names = scope.server().own().iter().find(|names| names.name == "server_name");
-                Some(json!({"expression": text::literal(names.map_or("", Directive::first))}))
+                json!({"expression": text::literal(names.map_or("", Directive::first))})
             }
-            "$host" | "$http_host" => Some(json!({"expression": "request.host"})),
-            "$request_uri" | "$uri" => Some(json!({"expression": "request.path"})),
-            key => Some(json!({"header": key.strip_prefix("$http_")?.replace('_', "-")})),
+            "$host" | "$http_host" => json!({"expression": "request.host"}),
+            "$request_uri" | "$uri" => json!({"expression": "request.path"}),
+            key => json!({"header": key.strip_prefix("$http_")?.replace('_', "-")}),
         };
         let difference = match node.first() {
             "$server_name" if scope.text("server_name").is_empty() => Some("also counts without a name"),
@@ -217,7 +217,7 @@ impl<'n> Nginx<'n> {
             let limit = json!({"requests": requests, "per": format!("1{unit}"), "burst": burst});
             json!({"type": "rate-limit", "limit": limit})
         };
-        policy["by"] = by?;
+        policy["by"] = by;
         put(&mut policy, "shadow", scope.is_on(&format!("{}_dry_run", limit.name)).then_some(true));
         put(&mut policy, "refusal", (status != 429).then(|| json!({"status": status})));
         Some(policy)

@@ -2,13 +2,13 @@
 
 use std::cmp::Reverse;
 
-use serde_json::{Map, json};
+use serde_json::json;
 
 use super::{Nginx, Scope, syntax::Directive};
 use crate::{
     path::Path,
     pattern,
-    rule::{Condition, Rule},
+    rule::{Condition, Rule, Treatment},
     text,
 };
 
@@ -171,14 +171,9 @@ impl<'n> Nginx<'n> {
         redirect.conditions = vec![Condition::new(Path::Exact(path.to_owned()))];
         redirect.problems.clear();
         redirect.refused.clear();
-        redirect.treatment = crate::rule::Treatment {
-            https_redirect: rule.treatment.https_redirect,
-            action: Map::from_iter([(
-                "redirect".to_owned(),
-                json!({"status": 301, "path": {"full": start}}),
-            )]),
-            ..Default::default()
-        };
+        redirect.treatment =
+            Treatment { https_redirect: rule.treatment.https_redirect, ..Treatment::default() };
+        redirect.treatment.answer("redirect", json!({"status": 301, "path": {"full": start}}));
         let rank = (Class::Exact, Reverse(0), found.len());
         found.push(RankedRule { rank, rule: redirect, prefix: String::new(), parent: String::new() });
     }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Map, json};
+use serde_json::json;
 
 use super::{Nginx, Scope, reply, rewrite, syntax::Directive};
 use crate::{
@@ -58,7 +58,7 @@ impl<'n> Nginx<'n> {
         if scope.own_one("internal").is_some() {
             // An `internal` location is not reachable by clients.
             rule.is_synthetic = true;
-            rule.treatment.action = Map::from_iter([("respond".to_owned(), json!({"status": 404}))]);
+            rule.treatment.answer("respond", json!({"status": 404}));
             return self.report_internal(location, rule, scope);
         }
         if let Some(reply) = scope.own_one("return") {

@@ -1,7 +1,6 @@
 //! `return`, and redirects.
 
-use model::Kind;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{Nginx, Scope, rewrite, syntax::Directive, value};
 use crate::{
@@ -77,9 +76,7 @@ impl Nginx<'_> {
     /// Makes the rule respond like `return` or `rewrite … redirect`. nginx runs these before its
     /// access checks.
     pub(super) fn reply(&mut self, reply: &Directive, rule: &mut Rule, scope: &Scope<'_>) {
-        rule.treatment.policies.retain(|policy| {
-            self.output.get(Kind::Policy, policy).is_some_and(|policy| policy["type"] == "client-certificate")
-        });
+        rule.treatment.policies.retain(|policy| self.output.has_policy(policy, "client-certificate"));
         let Some((mut status, text)) = answer(reply) else {
             let text =
                 format!("this `{}` has no equivalent. Use `redirect` or `respond` of a route", reply.name);
@@ -136,7 +133,7 @@ impl Nginx<'_> {
         rule.treatment.https_redirect &=
             !action.as_ref().is_some_and(|(_, value)| value["scheme"] == "https");
         match action {
-            Some((field, value)) => rule.treatment.action = Map::from_iter([(field.to_owned(), value)]),
+            Some((field, value)) => rule.treatment.answer(field, value),
             None => rule.close(&reply.position, format!("`{text}` has variables without an equivalent")),
         }
     }

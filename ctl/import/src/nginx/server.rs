@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Map, json};
+use serde_json::json;
 
 use super::{Nginx, Scope, location, names, reply, syntax::Directive};
 use crate::{
@@ -344,7 +344,7 @@ impl<'n> Nginx<'n> {
             // Unmatched requests must not fall through to other servers.
             let mut rest = Rule { is_synthetic: true, ..base };
             rest.name.push_str("-rest");
-            rest.treatment.action = Map::from_iter([("respond".to_owned(), json!({"status": 404}))]);
+            rest.treatment.answer("respond", json!({"status": 404}));
             rules.push(rest);
         }
         rules.extend(other_hosts);

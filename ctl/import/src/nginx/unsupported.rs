@@ -25,7 +25,7 @@ fn is_neutral(directive: &Directive) -> bool {
 impl Nginx<'_> {
     /// Reports how a directive affects a route.
     pub(super) fn report(&mut self, effect: Effect, directive: &Directive, text: &str, rule: &Rule) {
-        self.output.findings.add_rule(effect, &directive.position, text, rule.origin());
+        self.output.report(effect, &directive.position, text, rule);
     }
 
     /// Reports each directive that is neither translated nor harmless. Closes the rule if the

@@ -1,7 +1,7 @@
 //! Replaces conditions that compare a path prefix as a string. In Phalanx, a prefix matches whole
 //! segments: `/a` matches `/a/b`, but not `/ab`.
 
-use serde_json::{Map, json};
+use serde_json::json;
 
 use super::{copy, narrow};
 use crate::{
@@ -60,19 +60,19 @@ fn handle_partial_segments(rules: &mut Vec<Rule>, at: usize, longer: Condition, 
             "Keeps these paths from a route with fewer checks. `{}` took them before.",
             rules[at].name
         )];
-        let respond = Map::from_iter([("respond".to_owned(), json!({"status": 404}))]);
-        rest.treatment = Treatment { action: respond, ..Treatment::default() };
+        rest.treatment = Treatment::default();
+        rest.treatment.answer("respond", json!({"status": 404}));
         rules.push(rest);
     }
     let text = "a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…`";
-    output.findings.add_rule(Effect::Changed, &rules[at].position, text, rules[at].origin());
+    output.report(Effect::Changed, &rules[at].position, text, &rules[at]);
 }
 
 /// The old prefix `/a/` does not match `/a`, but a Phalanx prefix does. So the rules that used to
 /// match `/a` get an exact condition for it.
 fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut Output) {
     let rule = rules[at].clone();
-    let mut others: Vec<&Rule> = rules.iter().filter(|other| is_for_same_host(&rule, other)).collect();
+    let mut others: Vec<&Rule> = rules.iter().filter(|other| rule.shares_host(other)).collect();
     others.sort_by_key(|other| other.rank);
     let (mut copies, mut is_taken) = (Vec::new(), false);
     let candidates = others.iter().flat_map(|other| other.conditions.iter().map(move |one| (*other, one)));
@@ -99,7 +99,7 @@ fn preserve_exact_path(rules: &mut Vec<Rule>, at: usize, exact: &Condition, outp
     rules.append(&mut copies);
     if !is_taken {
         let text = "a path such as `/a/` did not take `/a`. Here it does";
-        output.findings.add_rule(Effect::Changed, &rule.position, text, rule.origin());
+        output.report(Effect::Changed, &rule.position, text, &rule);
     }
 }
 
@@ -110,15 +110,10 @@ fn covers_except_path(wider: &Rule, condition: &Condition, rule: &Rule, wanted: 
         && (condition.equals_except_path(wanted) || condition.equals_except_path(&Condition::new(Path::ANY)))
 }
 
-fn is_for_same_host(one: &Rule, other: &Rule) -> bool {
-    one.patterns().any(|one| other.patterns().any(|other| host::intersect(one, other).is_some()))
-}
-
 /// Returns the indexes of the next rule after `at` and of its condition that overlaps `condition`.
 fn find_next_overlap(rules: &[Rule], at: usize, condition: &Condition) -> Option<(usize, usize)> {
     let others = rules.iter().enumerate();
-    let others =
-        others.filter(|(_, other)| other.rank > rules[at].rank && is_for_same_host(&rules[at], other));
+    let others = others.filter(|(_, other)| other.rank > rules[at].rank && rules[at].shares_host(other));
     let taken = others.filter_map(|(at, other)| {
         let index = other.conditions.iter().position(|other| condition.may_overlap(other))?;
         Some((other.rank, (at, index)))

@@ -3,11 +3,9 @@
 //! Decides which routes get `raw_path`, and reports the differences that remain. `cargo xtask bench
 //! imports` compares these claims with nginx and Traefik.
 
-use model::Kind;
-
 use super::Output;
 use crate::{
-    Effect, SourcePosition, host,
+    Effect,
     path::Path,
     rule::{Rewrite, Rule},
 };
@@ -97,7 +95,7 @@ impl Output {
             let is_decoded = rule.is_path_decoded || rule.treatment.rewrite != Rewrite::None;
             if source.raw_path_changes().is_none() || is_exact {
                 PathMode::Normal
-            } else if !forwards(rule) {
+            } else if !rule.treatment.forwards() {
                 if keeps_path { PathMode::Raw } else { PathMode::Normal }
             } else if source == Source::Nginx && is_decoded {
                 PathMode::Decoded
@@ -137,8 +135,8 @@ impl Output {
                      policy, because targets may treat both alike. To forward it, add the match \
                      `exact: {path}/` to its route"
                 );
-                self.findings.add_rule(effect, &guard.position, &text, guard.origin());
-                self.findings.add_rule(effect, &guard.position, &text, rule.origin());
+                self.report(effect, &guard.position, &text, guard);
+                self.report(effect, &guard.position, &text, rule);
             }
         }
     }
@@ -149,8 +147,7 @@ impl Output {
             guard.treatment.policies.iter().filter(|name| !than.treatment.policies.contains(name));
         if !guard.problems.is_empty() {
             // A route to the old gateway keeps only these policies.
-            return further
-                .any(|name| self.get(Kind::Policy, name).is_some_and(|policy| policy["type"] == "ip"));
+            return further.any(|name| self.has_policy(name, "ip"));
         }
         !guard.treatment.action.contains_key("redirect")
             && (further.next().is_some() || !guard.refused.is_empty())
@@ -166,36 +163,28 @@ impl Output {
             PathMode::Normal | PathMode::Raw => {}
         }
         // These concern most routes, so a list of routes would only make the report longer.
-        let file = SourcePosition { file: self.file.as_str().into(), line: 1 };
+        let file = self.start.clone();
         if let Some(raw) = source.raw_path_changes() {
             self.report_change(&file, if mode == PathMode::Raw { raw } else { NORMALISED });
             self.report_change(&file, GUARDED);
         }
-        if let Some(text) = source.common_changes().filter(|_| forwards(rule)) {
+        if let Some(text) = source.common_changes().filter(|_| rule.treatment.forwards()) {
             self.report_change(&file, text);
         }
     }
-}
-
-fn forwards(rule: &Rule) -> bool {
-    ["upstream", "upstreams"].iter().any(|field| rule.treatment.action.contains_key(*field))
-}
-
-fn shares_host(rule: &Rule, other: &Rule) -> bool {
-    rule.patterns().any(|one| other.patterns().any(|two| host::intersect(one, two).is_some()))
 }
 
 /// Returns the rule and condition that forward `path` with a trailing slash, if they also match
 /// `path`.
 fn find_route_with_slash<'r>(rules: &'r [Rule], guard: &Rule, path: &str) -> Option<(&'r Rule, &'r Path)> {
     let with_slash = Path::Exact(format!("{path}/"));
-    let matching = rules.iter().filter(|rule| shares_host(rule, guard)).filter_map(|rule| {
+    let matching = rules.iter().filter(|rule| rule.shares_host(guard)).filter_map(|rule| {
         let condition = rule.conditions.iter().find(|condition| condition.path.may_overlap(&with_slash))?;
         Some((rule, &condition.path))
     });
     let (rule, found) = matching.min_by_key(|(rule, _)| rule.rank)?;
     let matches_both = matches!(found, Path::Inside(_)) || found.matches(path);
-    (matches_both && rule.problems.is_empty() && forwards(rule)).then_some((rule, found))
+    (matches_both && rule.problems.is_empty() && rule.treatment.forwards()).then_some((rule, found))
 }
 
 /// True if `rule` is open, and sets or removes a request header that `than` leaves to the client,
@@ -210,7 +199,7 @@ fn scrubs_more_headers(rule: &Rule, than: &Rule) -> bool {
         }
         None => !other.remove.contains(name),
     };
-    rule.problems.is_empty() && names.any(is_left) && forwards(rule)
+    rule.problems.is_empty() && names.any(is_left) && rule.treatment.forwards()
 }
 
 /// True if `rule`, with `raw_path`, might match another spelling of a path of `other`.
@@ -218,7 +207,7 @@ fn scrubs_more_headers(rule: &Rule, than: &Rule) -> bool {
 /// The data plane refuses such a request if `other` has a further policy (ADR 0059), but it can't
 /// know the checks of the old gateway, and it does not compare changes to headers.
 fn could_bypass(rule: &Rule, other: &Rule) -> bool {
-    shares_host(rule, other)
+    rule.shares_host(other)
         && rule.conditions.iter().any(|condition| {
             // All readings of a path stay below its prefix, where only earlier rules win. But they
             // can leave a regex: `/[^/]+` matches `/admin%2Fusers`.

@@ -7,6 +7,7 @@ use super::{Output, Source, forwarding::PathMode};
 use crate::{
     Effect, SourcePosition,
     address::Address,
+    field::put,
     path::Path,
     rule::{Condition, Rewrite, Rule, Treatment},
 };
@@ -61,28 +62,25 @@ impl Output {
         }
         let mut comments = vec![rule.position.to_string()];
         comments.append(&mut rule.notes);
-        let mut route = Map::new();
-        if !rule.hosts.is_empty() {
-            route.insert("hosts".to_owned(), json!(rule.hosts));
-        }
+        let mut route = json!({});
+        put(&mut route, "hosts", json!(rule.hosts));
         if rule.conditions != [Condition::new(Path::ANY)] {
-            let matches: Vec<Value> = rule.conditions.iter().map(Condition::to_json).collect();
-            route.insert("match".to_owned(), Value::Array(matches));
+            route["match"] = rule.conditions.iter().map(Condition::to_json).collect();
         }
-        if rule.treatment.https_redirect {
-            route.insert("https_redirect".to_owned(), json!(true));
-        }
+        put(&mut route, "https_redirect", rule.treatment.https_redirect.then_some(true));
         let mut action = forwarding_fields(&rule);
         if mode == PathMode::Raw {
             action.insert("raw_path".to_owned(), json!(true));
         }
         if rule.problems.is_empty() {
             self.report_forwarding(&rule, mode, source);
-            route.extend(action);
+            for (field, value) in action {
+                route[field] = value;
+            }
         } else {
             self.close(&rule, &mut route, action, &mut comments);
         }
-        self.add(Kind::Route, &rule.name, Value::Object(route), comments);
+        self.add(Kind::Route, &rule.name, route, comments);
     }
 
     /// Makes the route respond with an error or forward to the old gateway, and adds a comment on
@@ -90,7 +88,7 @@ impl Output {
     fn close(
         &mut self,
         rule: &Rule,
-        route: &mut Map<String, Value>,
+        route: &mut Value,
         mut action: Map<String, Value>,
         comments: &mut Vec<String>,
     ) {
@@ -102,7 +100,6 @@ impl Output {
             comments.push(format!("Closed: {}{position}", problem.text));
             self.findings.add_route(Effect::Closed, &problem.position, &problem.text, &rule.name);
         }
-        let policies = action.remove("policies");
         let field = match self.old_gateway_for(rule) {
             Some(old) => {
                 let name = match self.get(Kind::Upstream, "old-gateway") {
@@ -113,27 +110,16 @@ impl Output {
                     }
                 };
                 // The old gateway checks everything except the client's address, which it does not see.
-                let names = policies.as_ref().and_then(Value::as_array).into_iter().flatten();
-                let is_by_address = |name: &&Value| {
-                    let policy = name.as_str().and_then(|name| self.get(Kind::Policy, name));
-                    policy.is_some_and(|policy| policy["type"] == "ip")
-                };
-                let kept: Vec<Value> = names.filter(is_by_address).cloned().collect();
-                if !kept.is_empty() {
-                    route.insert("policies".to_owned(), Value::Array(kept));
-                }
-                action.extend(policies.map(|policies| ("policies".to_owned(), policies)));
+                let kept = rule.treatment.policies.iter().filter(|name| self.has_policy(name, "ip"));
+                put(route, "policies", kept.cloned().collect::<Vec<_>>());
                 action.remove("raw_path");
-                route.insert("raw_path".to_owned(), json!(true));
-                route.insert("upstream".to_owned(), json!(name));
+                route["raw_path"] = json!(true);
+                route["upstream"] = json!(name);
                 "upstream"
             }
             None => {
-                route.extend(policies.map(|policies| ("policies".to_owned(), policies)));
-                route.insert(
-                    "respond".to_owned(),
-                    json!({"status": CLOSED_ROUTE_STATUS, "body": "Not available yet.\n"}),
-                );
+                put(route, "policies", action.remove("policies"));
+                route["respond"] = json!({"status": CLOSED_ROUTE_STATUS, "body": "Not available yet.\n"});
                 "respond"
             }
         };
@@ -149,8 +135,8 @@ impl Output {
 fn resolve_https_redirect(rule: &mut Rule) {
     let is_only = |scheme| rule.conditions.iter().all(|condition| condition.scheme == Some(scheme));
     if rule.treatment.https_redirect && is_only("http") {
-        let action = Map::from_iter([("redirect".to_owned(), json!({"status": 308, "scheme": "https"}))]);
-        rule.treatment = Treatment { action, ..Treatment::default() };
+        rule.treatment = Treatment::default();
+        rule.treatment.answer("redirect", json!({"status": 308, "scheme": "https"}));
     } else if is_only("https") {
         rule.treatment.https_redirect = false;
     }

@@ -40,7 +40,7 @@ impl Output {
                 "the users in `{list}` need new passwords, because it has only digests: gwctl key create --consumer NAME"
             ),
         };
-        self.findings.add_rule(Effect::Step, position, &text, rule.origin());
+        self.report(Effect::Step, position, &text, rule);
         self.attach(rule, "basic", json!({"type": "basic", "hide": hide}), position);
         let only = json!({"type": "authorize", "allow": [{"groups": [group]}]});
         self.attach(rule, &format!("only-{group}"), only, position);

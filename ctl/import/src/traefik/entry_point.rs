@@ -19,7 +19,7 @@ fn is_loopback(address: &str) -> bool {
 fn is_secondary(own: &str, settings: &Node) -> bool {
     let is_standard =
         |address: &str| !is_loopback(address) && (address.ends_with(":80") || address.ends_with(":443"));
-    let mut all = settings.get("entrypoints").into_iter().flat_map(Node::fields);
+    let mut all = settings.entries("entrypoints");
     !own.is_empty() && !is_standard(own) && all.any(|(_, config)| is_standard(address(Some(config))))
 }
 
@@ -27,8 +27,8 @@ fn is_secondary(own: &str, settings: &Node) -> bool {
 fn names(router: &Node, settings: &Node) -> Vec<String> {
     let mut names = texts(router, "entrypoints");
     if names.is_empty() {
-        let all = || settings.get("entrypoints").into_iter().flat_map(Node::fields);
-        let defaults = all().filter(|(_, config)| config.flag("asdefault") == Some(true));
+        let all = || settings.entries("entrypoints");
+        let defaults = all().filter(|(_, config)| config.is_on("asdefault"));
         names.extend(defaults.map(|(name, _)| name.to_owned()));
         if names.is_empty() {
             names.extend(all().map(|(name, _)| name.to_owned()));
@@ -96,7 +96,7 @@ impl<'e> EntryPoint<'e> {
 
 /// Reports the entry points that redirect all requests, because routes redirect only their own.
 pub(super) fn report_redirections(settings: &Node, output: &mut Output) {
-    for (name, config) in settings.get("entrypoints").into_iter().flat_map(Node::fields) {
+    for (name, config) in settings.entries("entrypoints") {
         if EntryPoint::find(name, settings).is_some_and(|entry_point| entry_point.redirects()) {
             let text = format!(
                 "`redirections` of the entry point `{name}` now applies only to requests that match a \
@@ -154,7 +154,7 @@ impl<'e> Exposure<'e> {
         if is_plain && self.scheme == Some("https") {
             let text = "the router has `tls`, but its `entryPoints` are for HTTP. The route takes requests \
                         on the port for HTTPS instead";
-            output.findings.add_rule(Effect::Breaking, &rule.position, text, rule.origin());
+            output.report(Effect::Breaking, &rule.position, text, rule);
         }
     }
 

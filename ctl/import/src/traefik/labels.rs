@@ -24,7 +24,7 @@ pub(super) fn pairs(node: &Node, field: &str, variables: &Variables<'_>) -> Vec<
             if field == "command" { text.split_whitespace().collect() } else { vec![text] };
         Some(words.into_iter().map(move |word| (word.split_once('=').unwrap_or((word, "true")), item)))
     });
-    let mapped = node.get(field).into_iter().flat_map(Node::fields);
+    let mapped = node.entries(field);
     let mapped = mapped.map(|(key, value)| ((key, value.as_text().unwrap_or_default()), value));
     let pairs = listed.flatten().chain(mapped).map(|((key, value), item)| {
         let mut unset = None;
@@ -76,9 +76,7 @@ pub(super) fn read(
             http.insert(&[*kind, *object, UNSET], Node::scalar(&value.position, variable));
         }
     }
-    let names = |kind: &str| -> Vec<String> {
-        http.get(kind).into_iter().flat_map(Node::fields).map(|(name, _)| name.to_owned()).collect()
-    };
+    let names = |kind: &str| -> Vec<String> { http.entries(kind).map(|(name, _)| name.to_owned()).collect() };
     let (mut routers, mut services) = (names("routers"), names("services"));
     if routers.is_empty() && is_enabled == Some(true) && http.get("middlewares").is_none() {
         let text = "the container has no router for HTTP. If it relies on `defaultRule`, give it a `rule`";

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::Kind;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{
     Traefik, path, redirect,
@@ -50,7 +50,7 @@ impl Traefik<'_> {
         for (name, advice) in options {
             if let Some(option) = config.get(&name.to_ascii_lowercase()) {
                 let text = format!("`{name}` is left out. {advice}");
-                self.report(Effect::Breaking, &option.position, &text, rule);
+                self.output.report(Effect::Breaking, &option.position, &text, rule);
             }
         }
     }
@@ -81,7 +81,7 @@ impl Traefik<'_> {
                     rule.close(position, text);
                 } else if kind.starts_with("replacepath") {
                     let text = format!("`{kind}` no longer sends the old path in `X-Replaced-Path`");
-                    self.report(Effect::Changed, position, &text, rule);
+                    self.output.report(Effect::Changed, position, &text, rule);
                 }
             }
             // Requests that already use the scheme pass through this middleware.
@@ -93,16 +93,16 @@ impl Traefik<'_> {
                 rule.treatment.https_redirect = true;
             }
             "redirectscheme" => {
-                let status = if config.flag("permanent") == Some(true) { 301 } else { 302 };
+                let status = if config.is_on("permanent") { 301 } else { 302 };
                 let mut redirect =
                     json!({"status": status, "scheme": config.text("scheme").unwrap_or("https")});
                 put(&mut redirect, "port", config.number("port").filter(|port| *port != 443));
-                rule.treatment.action = Map::from_iter([("redirect".to_owned(), redirect)]);
+                rule.treatment.answer("redirect", redirect);
                 let text = format!(
                     "`redirectScheme` now has status {status} for all methods, so clients may repeat a POST \
                      as GET. To keep the method, use 307 or 308"
                 );
-                self.report(Effect::Changed, position, &text, rule);
+                self.output.report(Effect::Changed, position, &text, rule);
             }
             "redirectregex" => {
                 if redirect::by_regex(config, rule).is_none() {
@@ -113,13 +113,13 @@ impl Traefik<'_> {
             }
             "headers" => self.headers(config, rule),
             "basicauth" => {
-                let hide = config.flag("removeheader").unwrap_or(false);
+                let hide = config.is_on("removeheader");
                 let users = texts(config, "users");
                 let users: Vec<&str> = users.iter().filter_map(|user| user.split(':').next()).collect();
                 let list = config.text("usersfile").unwrap_or(name);
                 self.output.add_users(rule, list, &users, hide, position);
                 let text = "with `basicAuth`, targets also get the name of the user in `X-Consumer`";
-                self.report(Effect::Changed, position, text, rule);
+                self.output.report(Effect::Changed, position, text, rule);
                 if let Some(header) = config.text("headerfield") {
                     rule.treatment
                         .request
@@ -131,15 +131,9 @@ impl Traefik<'_> {
                 let Some(address) = config.text("address").and_then(Address::parse) else {
                     return rule.close(position, "the address of `forwardAuth` can't be read");
                 };
-
-                let skips_check =
-                    config.get("tls").and_then(|tls| tls.flag("insecureskipverify")) == Some(true);
-                let upstream = self.output.share(
-                    Kind::Upstream,
-                    &address.host,
-                    address.upstream(!skips_check),
-                    position,
-                );
+                let skips_check = config.get("tls").is_some_and(|tls| tls.is_on("insecureskipverify"));
+                let upstream = address.upstream(!skips_check);
+                let upstream = self.output.share(Kind::Upstream, &address.host, upstream, position);
                 let options = [
                     ("authResponseHeadersRegex", "Name the headers in `take`"),
                     ("addAuthCookiesToResponse", "Use `client_headers`"),
@@ -186,7 +180,7 @@ impl Traefik<'_> {
                 let text = format!(
                     "`{kind}` is left out: upstreams have `retry` and `health`, and there is a policy `error-pages`"
                 );
-                return self.report(Effect::Changed, position, &text, rule);
+                return self.output.report(Effect::Changed, position, &text, rule);
             }
             _ => return rule.close(position, format!("the middleware `{kind}` has no equivalent")),
         }
@@ -206,7 +200,7 @@ impl Traefik<'_> {
             ("customresponseheaders", &mut treatment.response),
         ];
         for (field, headers) in lists {
-            for (name, value) in config.get(field).into_iter().flat_map(Node::fields) {
+            for (name, value) in config.entries(field) {
                 match value.as_text().unwrap_or_default() {
                     "" => headers.remove.push(name.to_owned()),
                     host if name == "host" => treatment.host = Some(host.to_ascii_lowercase()),
@@ -220,7 +214,7 @@ impl Traefik<'_> {
             for (field, directive) in
                 [("stsincludesubdomains", "; includeSubDomains"), ("stspreload", "; preload")]
             {
-                if config.flag(field) == Some(true) {
+                if config.is_on(field) {
                     value.push_str(directive);
                 }
             }
@@ -231,7 +225,7 @@ impl Traefik<'_> {
             ("contenttypenosniff", "x-content-type-options", "nosniff"),
             ("browserxssfilter", "x-xss-protection", "1; mode=block"),
         ] {
-            if config.flag(field) == Some(true) {
+            if config.is_on(field) {
                 set(name, value.to_owned());
             }
         }
@@ -247,7 +241,7 @@ impl Traefik<'_> {
                 set(name, escape_template(value));
             }
         }
-        if config.flag("sslredirect") == Some(true) {
+        if config.is_on("sslredirect") {
             treatment.https_redirect = true;
         }
         let origins =
@@ -257,7 +251,7 @@ impl Traefik<'_> {
         if origins.is_empty() && regexes.is_empty() {
             return;
         }
-        let credentials = config.flag("accesscontrolallowcredentials") == Some(true);
+        let credentials = config.is_on("accesscontrolallowcredentials");
         let origins = origins.into_iter().map(|origin| match origin.as_str() {
             "*" if credentials => json!({"regex": ".*"}),
             _ => json!(origin),

@@ -1,7 +1,7 @@
 //! The middleware `redirectRegex`, if it changes only the scheme and the host.
 
 use regex::Regex;
-use serde_json::{Map, json};
+use serde_json::json;
 
 use crate::{address::Address, field::put, node::Node, rule::Rule};
 
@@ -35,10 +35,10 @@ pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
     let [origin] = &origins[..] else { return None };
     let Some(origin) = origin else { return Some(()) };
     let to = Address::parse(origin).filter(|to| to.path.is_empty())?;
-    let status = if config.flag("permanent") == Some(true) { 301 } else { 302 };
+    let status = if config.is_on("permanent") { 301 } else { 302 };
     let mut redirect = json!({"status": status, "scheme": to.scheme, "host": to.host});
     put(&mut redirect, "port", (to.authority() != to.host).then_some(to.port));
-    rule.treatment.action = Map::from_iter([("redirect".to_owned(), redirect)]);
+    rule.treatment.answer("redirect", redirect);
     Some(())
 }
 

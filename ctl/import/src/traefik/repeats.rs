@@ -18,7 +18,7 @@ pub(super) fn remove(rules: impl Iterator<Item = Rule>, output: &mut Output) -> 
             kept.push(rule);
         } else if !rule.is_synthetic {
             let text = "the router is not needed, because another one does the same for its `rule`";
-            output.findings.add_rule(Effect::Changed, &rule.position, text, rule.origin());
+            output.report(Effect::Changed, &rule.position, text, &rule);
         }
     }
     kept

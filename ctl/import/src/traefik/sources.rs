@@ -38,10 +38,6 @@ pub(super) fn unqualified(name: &str) -> &str {
     name.split_once('@').map_or(name, |(name, _)| name)
 }
 
-fn containers(compose: &Node) -> impl Iterator<Item = (&str, &Node)> {
-    compose.get("services").into_iter().flat_map(Node::fields)
-}
-
 /// A service of Compose. The files of one folder override each other.
 struct Container<'c> {
     name: &'c str,
@@ -100,7 +96,7 @@ impl Sources {
         let mut all: Vec<Container<'_>> = Vec::new();
         for (file, documents, variables) in &parsed {
             let folder = Path::new(file.trim_start_matches("./")).parent();
-            for (name, part) in documents.iter().flat_map(containers) {
+            for (name, part) in documents.iter().flat_map(|document| document.entries("services")) {
                 match all.iter_mut().find(|known| known.name == name && known.folder == folder) {
                     Some(known) => known.parts.push(part),
                     None => all.push(Container { name, folder, parts: vec![part], variables }),
@@ -110,7 +106,7 @@ impl Sources {
         sources.add_labels(&all, output);
         parsed.iter().try_for_each(|(file, _, variables)| variables.check_size(file))?;
         let names = Vec::from_iter(taken.take()).join(", ");
-        let router = sources.http.get("routers").and_then(|routers| routers.fields().next());
+        let router = sources.http.entries("routers").next();
         if let Some((_, router)) = router.filter(|_| !names.is_empty()) {
             let text = format!(
                 "these variables were taken from the environment, so the document may have their values: {names}"
@@ -152,7 +148,7 @@ impl Sources {
                 }
             }
         }
-        for (_, container) in containers(document) {
+        for (_, container) in document.entries("services") {
             for (field, prefix, separator) in [("command", "--", '.'), ("environment", "traefik_", '_')] {
                 for Pair { key, value, .. } in labels::pairs(container, field, variables) {
                     let Some(path) = key.strip_prefix(prefix) else { continue };
