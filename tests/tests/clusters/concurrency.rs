@@ -81,8 +81,15 @@ fn requests_of_a_dead_node_no_longer_count() {
     let clients: Vec<_> = (0..LIMIT as usize)
         .map(|at| {
             let proxy = cluster.nodes[2].proxy;
-            let client = thread::spawn(move || http::get(proxy, HELD, &[]).map(|answer| answer.status));
-            until("the origin has the request", || (origin.held() == at + 1).then_some(()));
+            let send = || thread::spawn(move || http::get(proxy, HELD, &[]).map(|answer| answer.status));
+            let mut client = send();
+            until("the origin has the request", || {
+                // While a slow node misses its peers, it admits only its share of the limit.
+                if client.is_finished() {
+                    assert_eq!(std::mem::replace(&mut client, send()).join().unwrap().unwrap(), 429);
+                }
+                (origin.held() == at + 1).then_some(())
+            });
             client
         })
         .collect();
