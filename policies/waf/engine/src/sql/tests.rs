@@ -13,6 +13,7 @@ fn attacks_are_found() {
         "1; DROP TABLE users",
         "admin'--",
         "1 AND SLEEP(5)#",
+        "$1into}outfile '",
     ] {
         assert!(find_sql(attack.as_bytes()).is_some(), "{attack}");
     }
@@ -48,13 +49,14 @@ fn a_tolerant_search_accepts_globs_and_code_but_no_padded_attack() {
 }
 
 /// Parts of SQL, so that random texts are often attacks. There are no zeros, because libinjectionrs
-/// reads them in another way than libinjection after a variable.
+/// reads them in another way than libinjection after a variable. `INTO` is in upper case, because
+/// libinjectionrs, unlike libinjection, finds `INTO OUTFILE` only then.
 #[rustfmt::skip]
 const PARTS: &[&str] = &[
     " ", " ", " ", " ", "'", "\"", "`", "1", "0x1f", "1.5e3", "a", "name", "OR", "and", "=", "<", "<=>", "::", ":=", "--", "-- ", "#",
     "/*", "*/", "/*!", "/**/", ";", ",", ".", "(", ")", "{", "}", "[", "]", "@", "@@version", "$1", "$$", "$a$", "+",
     "-", "!", "~", "not", "in", "like", "union", "all", "select", "from", "where", "group", "by", "having", "limit",
-    "order", "into", "outfile", "drop", "table", "if", "user", "database", "null", "\\", "\\N", "collate",
+    "order", "INTO", "outfile", "drop", "table", "if", "user", "database", "null", "\\", "\\N", "collate",
     "latin1_bin", "int", "binary", "x'1f'", "b'01'", "n'", "q'(", ")'", "u&'", "nq'[", "sleep(5)", "exec",
     "sp_password", "\n", "\t", "%", "|", "||", "&&", "^", "*", "/", "?", ":", "case", "when", "then", "end", "xor",
 ];
