@@ -18,7 +18,7 @@ use std::{
 };
 
 use crossbeam_queue::ArrayQueue;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::{
     EPOCH_MAX_US, Pusher,
@@ -80,7 +80,7 @@ pub struct Limiter {
     fraction: AtomicU32,
     /// How often each key was reset, if at all. Requests don't read this. The pusher clears the
     /// counts of a key before it changes the number.
-    resets: Mutex<HashMap<NonZeroU64, Resets>>,
+    pub(crate) resets: Mutex<HashMap<NonZeroU64, Resets>>,
     /// When any key was last reset, in microseconds since the Unix epoch. It spares refunds the lock.
     last_reset_us: AtomicU64,
     /// The shares of the keys with large costs.
@@ -174,11 +174,7 @@ impl Limiter {
 
     /// Returns how often a key was reset, as last passed to [`Pusher::set_resets`].
     pub fn resets(&self, key: NonZeroU64) -> u32 {
-        self.all_resets().get(&key).map_or(0, |resets| resets.count)
-    }
-
-    pub(crate) fn all_resets(&self) -> MutexGuard<'_, HashMap<NonZeroU64, Resets>> {
-        self.resets.lock()
+        self.resets.lock().get(&key).map_or(0, |resets| resets.count)
     }
 
     fn fraction(&self) -> f64 {

@@ -88,7 +88,7 @@ impl Limiter {
     pub fn periods(&self) -> impl Iterator<Item = PeriodUsage> + '_ {
         let slots = self.counters_if_any().map(|counters| counters.table.slots()).unwrap_or_default();
         // Read these first, so that counts from before a reset never get the new number.
-        let resets = self.all_resets().clone();
+        let resets = self.resets.lock().clone();
         (0..).zip(slots).filter_map(move |(index, slot)| {
             let (key, period) = (slot.current_key()?, slot.period()?);
             let (refunds, count) = (self.counters().table.refunds(index), slot.count());
@@ -118,7 +118,7 @@ impl Limiter {
     pub fn long_windows(&self, now_us: u64) -> impl Iterator<Item = LongWindow> + '_ {
         let slots = self.counters_if_any().map(|counters| counters.table.slots()).unwrap_or_default();
         // Read these first, so that counts from before a reset never get the new number.
-        let resets = self.all_resets().clone();
+        let resets = self.resets.lock().clone();
         slots.iter().filter_map(move |slot| {
             let (key, rule) = (slot.current_key()?, slot.rule().filter(|rule| rule.has_long_window())?);
             let (window, _) = rule.window(now_us);

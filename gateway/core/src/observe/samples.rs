@@ -17,7 +17,7 @@ use std::{
 use ahash::RandomState;
 use base::{address::network, clock};
 use model::Name;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use traffic::{Sampled, path_shape};
 
 pub use self::recent::{MatchedNames, RecentRequest};
@@ -45,19 +45,15 @@ struct SampleStore {
 }
 
 impl Samples {
-    fn collected(&self) -> MutexGuard<'_, SampleStore> {
-        self.store.lock()
-    }
-
     /// Returns and resets the request counts by address and path.
     pub fn take_counts(&self) -> Sampled {
-        std::mem::take(&mut self.collected().counts)
+        std::mem::take(&mut self.store.lock().counts)
     }
 
     /// Returns up to 1,000 requests of the last day, with only these headers and query parameters.
     /// Their weights add up to the requests of this hour and the last.
     pub fn recent_requests(&self, names: &MatchedNames) -> Vec<RecentRequest> {
-        let requests = self.collected().recent.list(clock::unix_s());
+        let requests = self.store.lock().recent.list(clock::unix_s());
         requests.iter().map(|(request, weight)| request.only(names, *weight)).collect()
     }
 }
@@ -126,7 +122,7 @@ impl Sampler {
     pub fn flush(&self) {
         let (taken, mut groups) = (self.taken.take(), self.groups.borrow_mut());
         if !taken.is_empty() || !groups.is_empty() {
-            let SampleStore { counts, recent } = &mut *self.to.collected();
+            let SampleStore { counts, recent } = &mut *self.to.store.lock();
             for Sample { requests, client, unrouted_path } in taken {
                 counts.addresses.add(&client_key(client), requests);
                 if let Some(path) = unrouted_path {

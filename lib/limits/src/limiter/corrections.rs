@@ -36,7 +36,7 @@ impl Limiter {
         let table = &self.counters().table;
         let Some(index) = table.find(key) else { return };
         if acquired_us < self.last_reset_us.load(Relaxed)
-            && self.all_resets().get(&key).is_some_and(|resets| acquired_us < resets.at_us)
+            && self.resets.lock().get(&key).is_some_and(|resets| acquired_us < resets.at_us)
         {
             return;
         }

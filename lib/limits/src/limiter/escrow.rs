@@ -11,8 +11,6 @@ use std::{
     sync::atomic::Ordering::Relaxed,
 };
 
-use parking_lot::MutexGuard;
-
 use super::{Decision, Limiter, retry_after_us};
 use crate::{Query, Rule, Scope, slot::UNSHARED, time::Tick};
 
@@ -95,7 +93,7 @@ impl Limiter {
         if self.nodes() < 2 || rule.scope() == Scope::Node {
             return Some(self.acquire(key, rule, cost, now_us, wake_pusher));
         }
-        let accounts = &mut *self.accounts();
+        let accounts = &mut *self.escrow.lock();
         let mut nothing = 0;
         let account = accounts.by_key.get_mut(&key);
         let usable = account.filter(|account| account.rule == rule && account.exchange.is_none());
@@ -120,10 +118,6 @@ impl Limiter {
         }
         account.requests.push_back(WaitingRequest { rule, cost, arrived_us: now_us, waiter: waiter() });
         None
-    }
-
-    pub(super) fn accounts(&self) -> MutexGuard<'_, Accounts> {
-        self.escrow.lock()
     }
 
     /// Admits a request from the allowance, or refuses it because the limit has no room. Returns `None` if

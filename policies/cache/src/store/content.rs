@@ -14,7 +14,7 @@ use cache::Unstorable;
 use futures::future::poll_fn;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use policy::{
     ResponseBody,
     message::{
@@ -137,17 +137,13 @@ impl Content {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, PartialBody> {
-        self.arriving.lock()
-    }
-
     /// Returns a reader of the bytes from `start` to `end`, or `None` if the body is not stored and
     /// its start was already dropped.
     pub(crate) fn reader(self: &Arc<Self>, start: u64, end: Option<u64>) -> Option<Reader> {
         let mut reader =
             Reader { content: self.clone(), slot: None, position: start, end, has_sent_trailers: false };
         if self.complete.get().is_none() {
-            let mut arriving = self.lock();
+            let mut arriving = self.arriving.lock();
             // It may have been completed in the meantime.
             if self.complete.get().is_none() {
                 if arriving.end.is_some() || arriving.passing.is_some() {
@@ -181,7 +177,7 @@ impl Content {
             let mut data = match frame.into_data() {
                 Ok(data) => data,
                 Err(frame) => {
-                    self.lock().trailers =
+                    self.arriving.lock().trailers =
                         frame.trailers_ref().map(|trailers| copy_headers(trailers, |_| true));
                     continue;
                 }
@@ -192,7 +188,7 @@ impl Content {
                 self.push(part, bytes_max, &mut memory).await?;
             }
         }
-        let mut arriving = self.lock();
+        let mut arriving = self.arriving.lock();
         if self.announced.is_some_and(|announced| announced != arriving.length) {
             return Err(Unstorable::Incomplete);
         }
@@ -212,7 +208,7 @@ impl Content {
     async fn push(&self, part: Bytes, bytes_max: u64, memory: &mut Permit) -> Result<(), Unstorable> {
         let length = part.len();
         let is_passing = {
-            let mut arriving = self.lock();
+            let mut arriving = self.arriving.lock();
             if arriving.passing.is_none() {
                 if arriving.length + length as u64 > bytes_max {
                     arriving.passing = Some(Unstorable::TooLarge);
@@ -235,7 +231,7 @@ impl Content {
     /// Waits until the slowest reader is near the end. Returns `false` if nobody reads the body.
     async fn wait_for_readers(&self) -> bool {
         poll_fn(|cx| {
-            let mut arriving = self.lock();
+            let mut arriving = self.arriving.lock();
             match arriving.drop_read_parts() {
                 None => Poll::Ready(false),
                 Some(left) if left <= WINDOW_BYTES => Poll::Ready(true),
@@ -254,27 +250,23 @@ impl Content {
 pub(crate) struct EncodedForms(Mutex<Vec<(Form, Arc<Content>)>>);
 
 impl EncodedForms {
-    fn lock(&self) -> MutexGuard<'_, Vec<(Form, Arc<Content>)>> {
-        self.0.lock()
-    }
-
     /// Returns the memory of all forms, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.lock().iter().filter_map(|(_, body)| body.length()).sum()
+        self.0.lock().iter().filter_map(|(_, body)| body.length()).sum()
     }
 
     pub(crate) fn find(&self, form: Form) -> Option<Arc<Content>> {
-        self.lock().iter().find(|(known, _)| *known == form).map(|(_, body)| body.clone())
+        self.0.lock().iter().find(|(known, _)| *known == form).map(|(_, body)| body.clone())
     }
 
     pub(crate) fn insert(&self, form: Form, body: Arc<Content>) {
-        let mut forms = self.lock();
+        let mut forms = self.0.lock();
         forms.retain(|(known, _)| known.encoding != form.encoding);
         forms.push((form, body));
     }
 
     pub(crate) fn remove(&self, body: &Arc<Content>) {
-        self.lock().retain(|(_, known)| !Arc::ptr_eq(known, body));
+        self.0.lock().retain(|(_, known)| !Arc::ptr_eq(known, body));
     }
 }
 
@@ -323,7 +315,7 @@ struct EndOnDrop<'c>(&'c Content);
 
 impl Drop for EndOnDrop<'_> {
     fn drop(&mut self) {
-        let mut arriving = self.0.lock();
+        let mut arriving = self.0.arriving.lock();
         arriving.end.get_or_insert(End::Broken);
         arriving.wake_readers();
         if self.0.complete.get().is_some() {

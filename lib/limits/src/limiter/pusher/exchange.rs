@@ -43,7 +43,7 @@ impl Pusher {
         if self.peers.reachable == reachable {
             return;
         }
-        for account in self.limiter.accounts().by_key.values_mut() {
+        for account in self.limiter.escrow.lock().by_key.values_mut() {
             match &mut account.exchange {
                 Some(exchange) => exchange.silent.retain(|node| reachable.contains(node)),
                 // Nodes that were unreachable have not left room for this allowance.
@@ -57,7 +57,7 @@ impl Pusher {
     /// [`Self::poll`] must be called afterwards.
     pub fn reply(&self, from: u64, query: Query, now_us: u64) -> Reply {
         let Query { key, number, share, is_stored } = query;
-        let mut accounts = self.limiter.accounts();
+        let mut accounts = self.limiter.escrow.lock();
         let allowance = accounts.by_key.get_mut(&key).map_or(0, |account| {
             let first = account.exchange.as_ref().filter(|_| self.peers.me < from);
             let need = first.map_or(0, |exchange| exchange.need);
@@ -80,7 +80,7 @@ impl Pusher {
     /// afterwards.
     pub fn receive_reply(&mut self, from: u64, peer: usize, reply: &Reply, now_us: u64) {
         let (limiter, record) = (self.limiter.clone(), &reply.record);
-        let mut accounts = limiter.accounts();
+        let mut accounts = limiter.escrow.lock();
         let Some(account) = accounts.by_key.get_mut(&record.key) else { return };
         let Some(exchange) = account.exchange.as_mut().filter(|it| it.query.number == reply.number) else {
             // The peer is distant, but has lowered its allowance.
@@ -102,7 +102,7 @@ impl Pusher {
     /// [`Self::poll`] does, which must be called afterwards.
     pub fn exchange(&mut self, now_us: u64, mut send: impl FnMut(u64, Query)) -> Option<u64> {
         let limiter = self.limiter.clone();
-        let (accounts, mut next_us) = (&mut *limiter.accounts(), None);
+        let (accounts, mut next_us) = (&mut *limiter.escrow.lock(), None);
         accounts.waiting.retain(|key| {
             let Some(account) = accounts.by_key.get_mut(key) else { return false };
             let at_us = self.advance(*key, account, now_us, &mut send);

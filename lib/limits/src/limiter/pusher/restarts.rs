@@ -111,7 +111,7 @@ impl Pusher {
     /// the key. From then on, records with another number are ignored.
     pub fn set_resets(&mut self, key: NonZeroU64, resets: u32, now_us: u64) {
         if resets == 0 {
-            self.limiter.all_resets().remove(&key);
+            self.limiter.resets.lock().remove(&key);
             return;
         }
         if resets == self.limiter.resets(key) {
@@ -129,7 +129,7 @@ impl Pusher {
                 self.limiter.begin_epoch(slot, rule, now_us);
             }
         }
-        self.limiter.all_resets().insert(key, Resets { count: resets, at_us: now_us });
+        self.limiter.resets.lock().insert(key, Resets { count: resets, at_us: now_us });
         self.limiter.last_reset_us.store(now_us, Relaxed);
     }
 }

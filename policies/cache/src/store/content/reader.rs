@@ -71,7 +71,7 @@ impl Body for Reader {
         if let Some(complete) = content.complete.get() {
             return Poll::Ready(this.next(complete).map(Ok));
         }
-        let mut arriving = content.lock();
+        let mut arriving = content.arriving.lock();
         if let Some(complete) = content.complete.get() {
             return Poll::Ready(this.next(complete).map(Ok));
         }
@@ -125,7 +125,7 @@ impl Body for Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         let Some(slot) = self.slot else { return };
-        let mut arriving = self.content.lock();
+        let mut arriving = self.content.arriving.lock();
         if let Some(reader) = arriving.readers.get_mut(slot) {
             *reader = None;
         }
