@@ -20,7 +20,8 @@ use hickory_resolver::{
 };
 
 /// The files that configure names on this machine. Changes take effect without a restart.
-const SYSTEM_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
+const SYSTEM_FILES: [&str; 2] = ["/etc/resolv.conf", HOSTS_FILE];
+const HOSTS_FILE: &str = "/etc/hosts";
 
 /// The sources of names, as the machine's files configured them at one time.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ impl Sources {
         options.use_hosts_file = ResolveHosts::Never;
         let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
         let mut dns = builder.with_options(options).build()?;
-        let hosts = Arc::new(Hosts::from_system().unwrap_or_default());
+        let hosts = Arc::new(parse_hosts(&std::fs::read(HOSTS_FILE).unwrap_or_default()));
         dns.set_hosts(hosts.clone());
         Ok(Self { dns, hosts, modified })
     }
@@ -72,6 +73,15 @@ impl Sources {
         }
         ips
     }
+}
+
+/// Parses a hosts file in any encoding. hickory alone rejects the whole file if a comment is not
+/// UTF-8.
+pub(crate) fn parse_hosts(bytes: &[u8]) -> Hosts {
+    let mut hosts = Hosts::default();
+    // Reading UTF-8 from memory can't fail.
+    let _ = hosts.read_hosts_conf(String::from_utf8_lossy(bytes).as_bytes());
+    hosts
 }
 
 fn read_modified() -> [Option<SystemTime>; SYSTEM_FILES.len()] {

@@ -79,6 +79,16 @@ async fn a_name_in_the_hosts_file_gets_no_addresses_from_the_name_server() {
 }
 
 #[tokio::test]
+async fn a_comment_in_another_encoding_hides_no_name_of_the_hosts_file() {
+    let (servers, _) = start_name_server().await;
+    let resolver = Resolver::new(servers.clone());
+    let mut read = Sources::read(&servers, resolver.strategy).unwrap();
+    read.hosts = Arc::new(crate::sources::parse_hosts(b"# Z\xfcrich\n10.0.0.1 gw-1\n"));
+    *resolver.sources.lock() = Some(Arc::new(read));
+    assert_eq!(lookup(&resolver, "gw-1").await, Ok(ips(&["10.0.0.1"])));
+}
+
+#[tokio::test]
 async fn a_connection_tries_each_address_of_a_host() {
     let (servers, zone) = start_name_server().await;
     let (resolver, listener) = (Resolver::new(servers), TcpListener::bind("127.0.0.1:0").await.unwrap());
