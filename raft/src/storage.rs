@@ -30,7 +30,6 @@ use self::{
     store::{
         Stores,
         sled::SledStores,
-        watched::WatchedStores,
         writer::{StoreLimits, StoreWriter},
     },
     sync::{Syncer, Worker},
@@ -95,7 +94,7 @@ impl Storage {
         let disk = DiskWatch::default();
         let backend = Backend {
             files: Arc::new(WatchedFiles { files: SystemFiles, watch: disk.clone() }),
-            stores: Arc::new(WatchedStores { stores: SledStores(dir.join("store")), watch: disk.clone() }),
+            stores: Arc::new(SledStores { dir: dir.join("store"), watch: disk.clone() }),
             boot: boot::current(),
             segment_bytes: SEGMENT_BYTES,
             store_limits: StoreLimits::default(),

@@ -6,7 +6,6 @@
 //! or the machine has restarted (docs/adr/0011).
 
 pub(crate) mod sled;
-pub(crate) mod watched;
 pub(crate) mod writer;
 
 use std::{path::Path, sync::Arc};

@@ -1,41 +1,57 @@
-//! The store over sled 0.34: one tree, and atomic batches.
+//! The store over sled 0.34: one tree, and atomic batches. A [`DiskWatch`] tracks its writes. A
+//! node reads its store only while it starts, so reads are not tracked.
 
 use std::{
     io,
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
 use super::{Pair, Store, Stores};
-use crate::{Error, state::record::Step};
+use crate::{
+    Error,
+    state::record::Step,
+    storage::disk_watch::{Access, DiskWatch},
+};
 
 /// The size of sled's page cache. It is small because frequently used data, such as the config, is
 /// in memory anyway.
 const CACHE_BYTES: u64 = 8 << 20;
+/// A step needs CPU time too. It gets the time of this many more bytes.
+const STEP_BYTES: usize = 2 << 10;
+/// Deleting a store and creating a new one gets the time of this many bytes.
+const MAKE_BYTES: usize = 32 << 20;
 
 /// The folder of a node's store.
-pub(crate) struct SledStores(pub(crate) PathBuf);
+pub(crate) struct SledStores {
+    pub(crate) dir: PathBuf,
+    pub(crate) watch: DiskWatch,
+}
 
 impl Stores for SledStores {
     fn open(&self) -> Result<Arc<dyn Store>, Error> {
-        Ok(Arc::new(SledStore::open(&self.0)?))
+        Ok(Arc::new(SledStore::open(&self.dir, self.watch.clone())?))
     }
 
     fn make(&self) -> Result<Arc<dyn Store>, Error> {
-        match std::fs::remove_dir_all(&self.0) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(&self.0, &error)),
+        let make = || match std::fs::remove_dir_all(&self.dir) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(&self.dir, &error)),
             _ => self.open(),
-        }
+        };
+        self.watch.run(Access::Write, self.dir.as_path(), MAKE_BYTES, make)
     }
 }
 
 /// A store in sled.
-pub(crate) struct SledStore {
+struct SledStore {
     db: sled::Db,
-    file: PathBuf,
+    file: Arc<Path>,
+    watch: DiskWatch,
+    /// The bytes of the single steps since the last flush.
+    unflushed: AtomicUsize,
     /// True after a failed write. Then the state of the disk is unknown, so every further write
     /// fails until a restart.
     poisoned: AtomicBool,
@@ -43,7 +59,7 @@ pub(crate) struct SledStore {
 
 impl SledStore {
     /// Opens the store in this folder, or creates it.
-    pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
+    fn open(dir: &Path, watch: DiskWatch) -> Result<Self, Error> {
         let file = dir.join("db");
         let failed = |error: sled::Error| match error {
             // Another process uses the store, or the disk can't be read. This doesn't mean that the
@@ -59,25 +75,30 @@ impl SledStore {
             .flush_every_ms(None)
             .open()
             .map_err(failed)?;
-        Ok(Self { db, file, poisoned: AtomicBool::new(false) })
+        Ok(Self {
+            db,
+            file: file.into(),
+            watch,
+            unflushed: AtomicUsize::new(0),
+            poisoned: AtomicBool::new(false),
+        })
     }
 
     fn failed(&self, doing: &str, error: &dyn std::fmt::Display) -> Error {
-        Error::damaged(&self.file, doing, error.to_string())
+        Error::damaged(self.file(), doing, error.to_string())
     }
 
-    fn poison(&self, doing: &str, error: &dyn std::fmt::Display) -> Error {
-        self.poisoned.store(true, Ordering::SeqCst);
+    /// Runs a write of this many bytes, unless an earlier one has failed.
+    fn run_write(&self, bytes: usize, write: impl FnOnce() -> sled::Result<()>) -> Result<(), Error> {
         // Usually the disk is full. This doesn't mean that existing data is damaged.
-        Error::Io { file: self.file.clone(), reason: format!("{doing}: {error}") }
-    }
-
-    fn check_not_poisoned(&self) -> Result<(), Error> {
+        let failed = |reason| Error::Io { file: self.file.to_path_buf(), reason };
         if self.poisoned.load(Ordering::SeqCst) {
-            let reason = "an earlier write failed; nothing is written until a restart".to_owned();
-            return Err(Error::Io { file: self.file.clone(), reason });
+            return Err(failed("an earlier write failed; nothing is written until a restart".to_owned()));
         }
-        Ok(())
+        self.watch.run(Access::Write, self.file.clone(), bytes, write).map_err(|error| {
+            self.poisoned.store(true, Ordering::SeqCst);
+            failed(format!("writing: {error}"))
+        })
     }
 }
 
@@ -95,7 +116,7 @@ impl Store for SledStore {
     }
 
     fn apply(&self, steps: Vec<Step>) -> Result<(), Error> {
-        self.check_not_poisoned()?;
+        let bytes = steps.iter().map(|step| step.bytes() + STEP_BYTES).sum();
         let mut batch = sled::Batch::default();
         for step in steps {
             match step {
@@ -103,25 +124,23 @@ impl Store for SledStore {
                 Step::Delete(key) => batch.remove(key),
             }
         }
-        self.db.apply_batch(batch).map_err(|error| self.poison("writing", &error))
+        self.run_write(bytes, || self.db.apply_batch(batch))
     }
 
     fn write(&self, step: Step) -> Result<(), Error> {
-        self.check_not_poisoned()?;
-        let written = match step {
-            Step::Put(key, value) => self.db.insert(key, value),
-            Step::Delete(key) => self.db.remove(key),
-        };
-        written.map(drop).map_err(|error| self.poison("writing", &error))
+        self.unflushed.fetch_add(step.bytes(), Ordering::Relaxed);
+        self.run_write(step.bytes(), || match step {
+            Step::Put(key, value) => self.db.insert(key, value).map(drop),
+            Step::Delete(key) => self.db.remove(key).map(drop),
+        })
     }
 
     fn flush(&self) -> Result<(), Error> {
-        self.check_not_poisoned()?;
-        self.db.flush().map(drop).map_err(|error| self.poison("writing", &error))
+        self.run_write(self.unflushed.swap(0, Ordering::Relaxed), || self.db.flush().map(drop))
     }
 
     fn bytes(&self) -> Option<u64> {
-        self.db.size_on_disk().ok()
+        self.watch.run(Access::Read, self.file.clone(), 0, || self.db.size_on_disk().ok())
     }
 
     fn file(&self) -> &Path {

@@ -75,7 +75,8 @@ impl Store for Hooked<Arc<dyn Store>> {
 /// Returns a writer with a new, empty store.
 fn start(dir: &Path) -> (Arc<StoreWriter>, Arc<Mutex<Hooks>>) {
     let hooks = Arc::<Mutex<Hooks>>::default();
-    let stores = Arc::new(Hooked(SledStores(dir.join("store")), hooks.clone()));
+    let stores =
+        Arc::new(Hooked(SledStores { dir: dir.join("store"), watch: Default::default() }, hooks.clone()));
     let boot = Boot::new(Arc::new(SystemFiles), dir.join("store-boot"));
     let limits = StoreLimits { slack_bytes: 1 << 20, ..StoreLimits::default() };
     let writer = StoreWriter::new(stores, boot, Some("boot".into()), limits);
