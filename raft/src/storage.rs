@@ -36,7 +36,7 @@ use self::{
 };
 use crate::{
     Error,
-    state::{State, history::Past, record::VoteRecord, types::LogId},
+    state::{State, history::Past, record::VoteRecord, wire},
 };
 
 /// Everything that this node has on disk, in its data directory:
@@ -254,7 +254,7 @@ fn abstain_from_reserved_terms(journal: &Journal, mark: &Mark) -> Result<(), Err
 
 /// Writes a snapshot if the log has purged entries that no snapshot covers.
 fn cover_purged_entries(journal: &Journal, state: &State, snapshots: &Snapshots) -> Result<(), Error> {
-    let id = |record: Option<_>| record.map(LogId::from);
+    let id = |record: Option<_>| record.map(wire::read_log_id);
     let lacked = if state.applied > id(journal.last()) { state.applied } else { id(journal.purged()) };
     if lacked > snapshots.last() {
         snapshots.write(state)?;

@@ -52,7 +52,7 @@ pub(crate) fn ms(from: u64, to: u64) -> Duration {
 
 /// The tokio runtime with seeded random numbers.
 #[derive(Debug)]
-pub struct Seeded(TokioRuntime);
+pub(crate) struct Seeded(TokioRuntime);
 
 impl AsyncRuntime for Seeded {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;

@@ -76,7 +76,7 @@ impl State {
     /// Encodes the [`AppliedRecord`].
     pub(crate) fn applied_payload(&self) -> Vec<u8> {
         let record = AppliedRecord {
-            last: self.applied.as_ref().map(Into::into),
+            last: self.applied.as_ref().map(wire::log_id_message),
             membership: Some(wire::stored_membership(&self.membership)),
             revision: self.config.revision.0,
             made_by: self.made_by,
@@ -89,7 +89,7 @@ impl State {
         let membership = wire::read_stored_membership(applied.membership.unwrap_or_default())
             .map_err(BadRecord::payload)?;
         let mut state = Self {
-            applied: applied.last.map(Into::into),
+            applied: applied.last.map(wire::read_log_id),
             membership,
             made_by: applied.made_by,
             ..Self::default()

@@ -4,6 +4,7 @@
 //! is frozen (docs/adr/0001).
 
 use bincode::Options;
+pub(crate) use cluster_proto::raft::{LogId as LogIdRecord, Vote as VoteRecord};
 pub(crate) use journal::seal;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -92,24 +93,6 @@ impl EntryV1 {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, BadRecord> {
         bincode_options().deserialize(bytes).map_err(BadRecord::payload)
     }
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct VoteRecord {
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    #[prost(uint64, tag = "2")]
-    pub node_id: u64,
-    #[prost(bool, tag = "3")]
-    pub committed: bool,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct LogIdRecord {
-    #[prost(uint64, tag = "1")]
-    pub term: u64,
-    #[prost(uint64, tag = "2")]
-    pub index: u64,
 }
 
 /// The position of the state machine.

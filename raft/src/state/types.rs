@@ -13,7 +13,7 @@ use crate::runtime::now_ms;
 
 /// The types that this crate uses with openraft: standard Raft, with one leader per term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Types;
+pub(crate) struct Types;
 
 impl openraft::RaftTypeConfig for Types {
     type D = Request;

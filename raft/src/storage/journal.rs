@@ -93,12 +93,12 @@ impl Journal {
 
     /// The last vote.
     pub(crate) fn vote(&self) -> Option<VoteRecord> {
-        self.lock().index.vote.clone()
+        self.lock().index.vote
     }
 
     /// The last entry that was purged.
     pub(crate) fn purged(&self) -> Option<LogIdRecord> {
-        self.lock().index.purged.clone()
+        self.lock().index.purged
     }
 
     /// The last entry, or the last one purged.

@@ -18,7 +18,7 @@ use crate::{
     Error,
     error::BadRecord,
     state::{
-        record::{EntryV1, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST, LogIdRecord, VoteRecord, decode},
+        record::{EntryV1, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST, LogIdRecord, decode},
         types::{Entry, LogId, Request, Types, Vote, log_id, term},
         wire,
     },
@@ -36,18 +36,6 @@ const READ_BYTES_MAX: u64 = 4 << 20;
 pub(crate) struct Log {
     journal: Arc<Journal>,
     syncer: Syncer,
-}
-
-impl From<&LogId> for LogIdRecord {
-    fn from(id: &LogId) -> Self {
-        Self { term: term(id), index: id.index }
-    }
-}
-
-impl From<LogIdRecord> for LogId {
-    fn from(record: LogIdRecord) -> Self {
-        log_id(record.term, record.index)
-    }
 }
 
 /// Puts an entry into the envelope in which it is stored.
@@ -89,7 +77,7 @@ impl Log {
     /// The id of the last entry, or of the last purged one if the log is empty.
     #[cfg(test)]
     pub(crate) fn last(&self) -> Option<LogId> {
-        self.journal.last().map(LogId::from)
+        self.journal.last().map(wire::read_log_id)
     }
 
     /// The stored entries in this range of indexes, in order.
@@ -140,10 +128,7 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.journal.vote().map(|vote| match vote.committed {
-            true => Vote::new_committed(vote.term, vote.node_id),
-            false => Vote::new(vote.term, vote.node_id),
-        }))
+        Ok(self.journal.vote().map(wire::read_vote))
     }
 }
 
@@ -153,7 +138,7 @@ impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let id = |record: Option<LogIdRecord>| record.map(LogId::from);
+        let id = |record: Option<LogIdRecord>| record.map(wire::read_log_id);
         Ok(LogState { last_purged_log_id: id(self.journal.purged()), last_log_id: id(self.journal.last()) })
     }
 
@@ -162,9 +147,8 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let leader = &vote.leader_id;
-        let vote = VoteRecord { term: leader.term, node_id: leader.voted_for, committed: vote.committed };
-        self.journal.write(&[Record::Vote(vote.clone())])?;
+        let vote = wire::vote(vote);
+        self.journal.write(&[Record::Vote(vote)])?;
         Ok(self.syncer.vote(vote).await?)
     }
 
@@ -175,7 +159,7 @@ impl RaftLogStorage<Types> for Log {
     {
         let mut last = None;
         let seal = |entry: Entry| {
-            last = Some(LogIdRecord::from(&entry.log_id));
+            last = Some(wire::log_id_message(&entry.log_id));
             Record::Entry(seal(&entry))
         };
         let records: Vec<Record> = entries.into_iter().map(seal).collect();
@@ -186,19 +170,19 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        let last = last.as_ref().map(LogIdRecord::from);
+        let last = last.as_ref().map(wire::log_id_message);
         // The mark is lowered before the log is truncated. Otherwise a crash in between would look
         // like a loss of entries.
-        self.syncer.wait(MarkUpdate::Lower(last.clone())).await?;
+        self.syncer.wait(MarkUpdate::Lower(last)).await?;
         self.journal.write(&[Record::Truncated(last)])?;
         Ok(self.syncer.wait(MarkUpdate::Nothing).await?)
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        let upto = LogIdRecord::from(&upto);
+        let upto = wire::log_id_message(&upto);
         let raise = match self.journal.last() {
             Some(last) if last.index > upto.index => MarkUpdate::Nothing,
-            _ => MarkUpdate::Last(upto.clone()),
+            _ => MarkUpdate::Last(upto),
         };
         self.journal.write(&[Record::Purged(upto)])?;
         self.syncer.wait(raise).await?;

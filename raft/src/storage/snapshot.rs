@@ -25,6 +25,7 @@ use crate::{
         State,
         record::{self, AppliedRecord},
         types::LogId,
+        wire,
     },
 };
 
@@ -175,7 +176,7 @@ impl Snapshots {
         let mut input = Sequential::new(self.current()?.open().ok()?);
         input.read_exact(&mut [0; MAGIC.len()]).ok()?;
         let applied = read_frame(&mut input, 0, FRAME_BYTES_MAX).ok()?;
-        record::decode::<AppliedRecord>(&applied).ok()?.last.map(Into::into)
+        record::decode::<AppliedRecord>(&applied).ok()?.last.map(wire::read_log_id)
     }
 
     /// Writes `state` durably as the newest snapshot of this node.

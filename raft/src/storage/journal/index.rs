@@ -54,7 +54,7 @@ impl Replay for Index {
 impl Index {
     /// Returns the state for the header of a segment, so that older segments can be removed.
     pub(super) fn state(&self) -> Vec<u8> {
-        State { vote: self.vote.clone(), purged: self.purged.clone() }.encode_to_vec()
+        State { vote: self.vote, purged: self.purged }.encode_to_vec()
     }
 
     /// Updates the index for the next record, which is at this position.
@@ -73,13 +73,13 @@ impl Index {
                 let offset = self.entries.back().map_or(0, Entry::next_offset);
                 self.entries.push_back(Entry { id, position, offset });
             }
-            Record::Vote(vote) => self.vote = Some(vote.clone()),
+            Record::Vote(vote) => self.vote = Some(*vote),
             Record::Truncated(last) => {
                 let kept = |entry: &Entry| last.as_ref().is_some_and(|last| entry.id.index <= last.index);
                 while self.entries.pop_back_if(|entry| !kept(entry)).is_some() {}
             }
             Record::Purged(upto) => {
-                self.purged = Some(upto.clone());
+                self.purged = Some(*upto);
                 while self.entries.pop_front_if(|entry| entry.id.index <= upto.index).is_some() {}
                 self.highest.retain(|_, highest| *highest > upto.index);
             }
@@ -95,7 +95,7 @@ impl Index {
 
     /// The last entry, or the last purged one if there are no entries.
     pub(super) fn last(&self) -> Option<LogIdRecord> {
-        self.entries.back().map(|entry| entry.id.clone()).or_else(|| self.purged.clone())
+        self.entries.back().map(|entry| entry.id).or(self.purged)
     }
 
     /// The entries from index `from` up to, but not including, `to`.

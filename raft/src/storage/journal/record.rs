@@ -47,7 +47,7 @@ impl Record {
         let (kind, body) = match self {
             Self::Entry(entry) => (ENTRY, entry.encode()?),
             Self::Vote(vote) => (VOTE, vote.encode_to_vec()),
-            Self::Truncated(last) => (TRUNCATED, Truncation { last: last.clone() }.encode_to_vec()),
+            Self::Truncated(last) => (TRUNCATED, Truncation { last: *last }.encode_to_vec()),
             Self::Purged(upto) => (PURGED, upto.encode_to_vec()),
         };
         Ok([&[kind], &body[..]].concat())

@@ -142,7 +142,7 @@ fn the_format_on_disk_does_not_change() {
     let dir = tempfile::tempdir().unwrap();
     let journal = begin_in(dir.path());
     let vote = VoteRecord { term: 3, node_id: 2, committed: true };
-    journal.write(&[Record::Vote(vote.clone()), Record::Purged(id(2, 6))]).unwrap();
+    journal.write(&[Record::Vote(vote), Record::Purged(id(2, 6))]).unwrap();
     // The next segment begins with the vote and the purged entry.
     journal.write(&[Record::Entry(EntryV1 { term: 3, index: 7, kind: 1, body: vec![9; 600] })]).unwrap();
     journal.write(&[Record::Entry(EntryV1 { term: 3, index: 8, kind: 1, body: b"body".to_vec() })]).unwrap();
@@ -228,7 +228,7 @@ proptest! {
                 Operation::Truncate(keep) => {
                     let kept = model.entries.len() * usize::from(keep) / 256;
                     let last = model.entries.values().take(kept).next_back();
-                    let last = last.map(|entry| id(entry.term, entry.index)).or(model.purged.clone());
+                    let last = last.map(|entry| id(entry.term, entry.index)).or(model.purged);
                     let from = last.as_ref().map_or(0, |last| last.index + 1);
                     model.entries.split_off(&from);
                     journal.write(&[Record::Truncated(last)]).unwrap();
@@ -238,14 +238,14 @@ proptest! {
                     let Some(upto) = model.entries.values().nth(last).cloned() else { continue };
                     let upto = id(upto.term, upto.index);
                     model.entries = model.entries.split_off(&(upto.index + 1));
-                    journal.write(&[Record::Purged(upto.clone())]).unwrap();
+                    journal.write(&[Record::Purged(upto)]).unwrap();
                     model.purged = Some(upto);
                     journal.barrier().unwrap();
                     journal.remove_purged_segments().unwrap();
                 }
                 Operation::Vote => {
                     let vote = VoteRecord { term, node_id: 1, committed: false };
-                    journal.write(&[Record::Vote(vote.clone())]).unwrap();
+                    journal.write(&[Record::Vote(vote)]).unwrap();
                     model.vote = Some(vote);
                 }
                 Operation::Reopen(garbage) => {
