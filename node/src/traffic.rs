@@ -36,7 +36,9 @@ use self::{
 use crate::cluster::{clocks::Clocks, member::Membership, questions::Responders};
 
 pub(crate) use former::copy_own_days;
-pub(crate) use report::{Received, Span, StepFilter, Steps, TrafficQuestion, ask, installed_at};
+pub(crate) use report::{
+    Received, Span, StepFilter, Steps, TrafficQuestion, add_up, ask, ask_for, installed_at, summaries,
+};
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
 pub(crate) use steps::STEP_S;
 pub(crate) use store::{HOUR_S, MINUTE_S};

@@ -269,6 +269,26 @@ pub(crate) async fn ask(
     completed.unwrap_or_else(|_| Answers { answers: BTreeMap::new(), silent: all })
 }
 
+/// Asks all members for the totals of one span.
+pub(crate) async fn ask_for(traffic: &Arc<Traffic>, member: &Member, span: Span) -> Answers<Received> {
+    ask(traffic, member, TrafficQuestion { sums: vec![span], steps: None }, &[]).await
+}
+
+/// Returns each node's totals for the span at `index` of the question.
+pub(crate) fn summaries(
+    answers: &BTreeMap<NodeId, Received>,
+    index: usize,
+) -> impl Iterator<Item = (NodeId, &Summary)> {
+    answers.iter().filter_map(move |(id, received)| Some((*id, received.sums.get(index)?.as_ref()?)))
+}
+
+/// Adds up the [`summaries`] of all nodes.
+pub(crate) fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Counts {
+    let mut counts = Counts::default();
+    summaries(answers, index).for_each(|(_, summary)| counts.add(summary));
+    counts
+}
+
 /// Returns `None` if the answer is invalid or too large.
 fn receive(answer: &TrafficAnswer) -> Option<Received> {
     let room = Cell::new(UNPACKED_BYTES_MAX);
@@ -299,11 +319,8 @@ pub(crate) async fn installed_at(
     now_s: u64,
 ) -> (BTreeMap<u64, u64>, Vec<NodeId>) {
     let asked = Span::new(now_s.saturating_sub(INSTALL_LOOKBACK_S)..now_s + 1, Parts::default());
-    let question = TrafficQuestion { sums: vec![asked], steps: None };
-    let Answers { answers, silent } = ask(traffic, member, question, &[]).await;
-    let mut counts = Counts::default();
-    answers.values().flat_map(|received| received.sums.iter().flatten()).for_each(|sum| counts.add(sum));
-    (counts.totals().installs.clone(), silent)
+    let Answers { answers, silent } = ask_for(traffic, member, asked).await;
+    (add_up(&answers, 0).totals().installs.clone(), silent)
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@ use crate::{
     cluster::{member::Member, questions::Answers},
     node::Node,
     traffic::{
-        HOUR_S, MINUTE_S, Received, STEP_S, Span, StepFilter, Steps, TrafficQuestion, ask, installed_at,
+        HOUR_S, MINUTE_S, Received, STEP_S, Span, StepFilter, Steps, TrafficQuestion, add_up, ask, ask_for,
+        installed_at, summaries,
     },
 };
 
@@ -73,18 +74,11 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let now_s = clock::unix_s();
     let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
     let member = &*node.member()?;
-    let sums = vec![Span::new(times_s.clone(), query.parts())];
-    let Answers { mut answers, mut silent } =
-        ask(&node.traffic, member, TrafficQuestion { sums, steps: None }, &[]).await;
+    let span = Span::new(times_s.clone(), query.parts());
+    let Answers { mut answers, mut silent } = ask_for(&node.traffic, member, span).await;
     let cluster = member.consensus.cluster().borrow().clone();
     select_node(member, call.parameters.node, &mut answers, &mut silent)?;
-    let (mut sum, mut from_s) = (Sum::default(), None);
-    for (id, received) in &answers {
-        if let Some(Some(summary)) = received.sums.first() {
-            sum.add(&id.to_string(), summary);
-            from_s = Some(from_s.map_or(summary.from_s, |first: u64| first.min(summary.from_s)));
-        }
-    }
+    let sum = sum_by_node(&answers);
     let config = member.consensus.config().borrow().clone();
     check_label(&query, &config)?;
     let label = |route: &str| {
@@ -95,7 +89,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let (members, former): (Vec<NodeId>, Vec<NodeId>) =
         answers.keys().copied().partition(|id| cluster.nodes.contains_key(id));
     let report = TrafficReport {
-        from_s: from_s.unwrap_or(times_s.start),
+        from_s: first_s(&answers).unwrap_or(times_s.start),
         to_s: times_s.end.min(now_s),
         total: total(&query, sum.counts(), &config)?,
         by: query.by.to_string(),
@@ -133,13 +127,16 @@ fn select_node(
     Ok(())
 }
 
-/// Adds up the totals at `index` across the answers of all nodes.
-fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Counts {
-    let mut counts = Counts::default();
-    for summary in answers.values().filter_map(|received| received.sums.get(index)?.as_ref()) {
-        counts.add(summary);
-    }
-    counts
+/// Adds up the first span of all nodes, for a [`Query`].
+fn sum_by_node(answers: &BTreeMap<NodeId, Received>) -> Sum {
+    let mut sum = Sum::default();
+    summaries(answers, 0).for_each(|(id, summary)| sum.add(&id.to_string(), summary));
+    sum
+}
+
+/// Returns the earliest time in the first span of which a node has statistics.
+fn first_s(answers: &BTreeMap<NodeId, Received>) -> Option<u64> {
+    summaries(answers, 0).map(|(_, summary)| summary.from_s).min()
 }
 
 /// Returns the commit time of a revision, if it is still in the history.
@@ -211,15 +208,9 @@ pub(super) async fn traffic_by_object(
     };
     let (query, now_s) = (Query { top: usize::MAX, ..Query::new(by) }, clock::unix_s());
     let member = &*node.member()?;
-    let sums = vec![Span::new(times(period, now_s)?, query.parts())];
-    let Answers { answers, silent } =
-        ask(&node.traffic, member, TrafficQuestion { sums, ..Default::default() }, &[]).await;
-    let mut sum = Sum::default();
-    for (id, received) in &answers {
-        for summary in received.sums.iter().flatten() {
-            sum.add(&id.to_string(), summary);
-        }
-    }
+    let span = Span::new(times(period, now_s)?, query.parts());
+    let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
+    let sum = sum_by_node(&answers);
     let rows = |query: &Query| query.answer(&sum, |_| None).into_iter().flat_map(|found| found.rows).map(row);
     let mut found: search::Traffic =
         rows(&query).filter_map(|row| Some((row.keys.first()?.clone(), row))).collect();
@@ -267,8 +258,7 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
     // The cluster may be younger than the first side, and the second side may not have ended.
-    let first_s = answers.values().filter_map(|received| Some(received.sums.first()?.as_ref()?.from_s)).min();
-    let before = (&add_up(&answers, 0), minute_s.saturating_sub(first_s.unwrap_or(minute_s)));
+    let before = (&add_up(&answers, 0), minute_s.saturating_sub(first_s(&answers).unwrap_or(minute_s)));
     let after = (&add_up(&answers, 1), sides[1].end.min(clock::unix_s()).saturating_sub(sides[1].start));
     let mut routes: Vec<ComparedRoute> = traffic::compare(before, after).into_iter().map(compared).collect();
     // Only refusals can come from an object that a route does not name, such as a group or a key.
@@ -390,13 +380,8 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let from_s = now_s.saturating_sub(seconds(call.parameters.since, DEFAULT_PERIOD_S));
     let member = &*node.member()?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
-    let question = TrafficQuestion { sums: vec![span], steps: None };
-    let Answers { answers, silent } = ask(&node.traffic, member, question, &[]).await;
-    let (mut counts, mut first_s) = (Counts::default(), now_s);
-    for summary in answers.values().flat_map(|received| received.sums.iter().flatten()) {
-        counts.add(summary);
-        first_s = first_s.min(summary.from_s);
-    }
+    let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
+    let (counts, first_s) = (add_up(&answers, 0), first_s(&answers).unwrap_or(now_s).min(now_s));
     let config = member.consensus.config().borrow().clone();
     let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();
     let routes = config.routes.keys().filter(is_unused).cloned().collect();

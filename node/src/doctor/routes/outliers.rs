@@ -10,7 +10,7 @@ use crate::{
     cluster::member::Member,
     doctor::Doctor,
     node::Node,
-    traffic::{Span, TrafficQuestion, ask},
+    traffic::{Span, ask_for, summaries},
 };
 
 /// Targets are compared by the attempts of at most this time, in seconds.
@@ -45,14 +45,10 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
     let Some(since_s) = since_s else { return };
     let now_s = clock::unix_s();
     let times_s = since_s.max(now_s.saturating_sub(COMPARED_S))..now_s + 1;
-    let question =
-        TrafficQuestion { sums: vec![Span::new(times_s, Query::new(By::Target).parts())], steps: None };
-    let answers = ask(&node.traffic, member, question, &[]).await.answers;
+    let answers =
+        ask_for(&node.traffic, member, Span::new(times_s, Query::new(By::Target).parts())).await.answers;
     let mut sum = Sum::default();
-    answers
-        .values()
-        .flat_map(|received| received.sums.iter().flatten())
-        .for_each(|summary| sum.add("", summary));
+    summaries(&answers, 0).for_each(|(_, summary)| sum.add("", summary));
     for incident in doctor.incidents.lock().0.iter_mut().filter(|one| one.needs_outliers()) {
         let (route, upstream) = (incident.row.routes.first().cloned(), incident.failure.upstream.clone());
         let query = Query { route, upstream, top: usize::MAX, ..Query::new(By::Target) };

@@ -8,14 +8,14 @@ use model::{
     api::{AdmittedReport, ConsumerRequests, GetAdmittedRequests},
 };
 use serde_json::json;
-use traffic::{By, Columns, NONE, OTHERS, Query, Sum};
+use traffic::{By, Columns, NONE, OTHERS, Query};
 
-use super::{super::objects::View, check_names, former_nodes, times};
+use super::{super::objects::View, check_names, first_s, former_nodes, sum_by_node, times};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::questions::Answers,
     node::Node,
-    traffic::{Span, TrafficQuestion, ask},
+    traffic::{Span, ask_for},
 };
 
 pub(super) async fn admitted_requests(
@@ -27,12 +27,9 @@ pub(super) async fn admitted_requests(
     let query =
         Query { consumer: call.parameters.consumer.clone(), top: usize::MAX, ..Query::new(By::Consumer) };
     let member = &*node.member()?;
-    let question = TrafficQuestion { sums: vec![Span::new(times_s.clone(), query.parts())], steps: None };
-    let Answers { answers, silent } = ask(&node.traffic, member, question, &[]).await;
-    let summaries =
-        || answers.iter().filter_map(|(id, received)| Some((id, received.sums.first()?.as_ref()?)));
-    let mut sum = Sum::default();
-    summaries().for_each(|(id, summary)| sum.add(&id.to_string(), summary));
+    let span = Span::new(times_s.clone(), query.parts());
+    let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
+    let sum = sum_by_node(&answers);
     let rows = query.answer(&sum, |_| None).map_err(|error| Refusal::invalid(error.to_string()))?.rows;
 
     let mut items = BTreeMap::<String, ConsumerRequests>::new();
@@ -60,7 +57,7 @@ pub(super) async fn admitted_requests(
     let partial = answers.iter().filter(|(id, received)| received.is_partial && !silent.contains(id));
     let left = partial.map(|(id, _)| *id).collect();
     let report = AdmittedReport {
-        from_s: summaries().map(|(_, summary)| summary.from_s).min(),
+        from_s: first_s(&answers),
         to_s: times_s.end.min(now_s),
         items: items.into_iter().map(|(consumer, item)| ConsumerRequests { consumer, ..item }).collect(),
         unassigned,
