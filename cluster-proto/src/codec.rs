@@ -45,6 +45,11 @@ pub fn check<M: Name>(message: &[u8]) -> Result<(), TooManyFields> {
     count(message, message_type, &mut remaining, DEPTH_MAX)
 }
 
+/// Encodes a message, for [`decode`].
+pub fn encode(message: &impl Message) -> Vec<u8> {
+    message.encode_to_vec()
+}
+
 /// Checks the number of fields of a message and decodes it.
 pub fn decode<M: Name + Default>(message: &[u8]) -> Result<M, prost::DecodeError> {
     #[allow(deprecated)] // prost has no other constructor

@@ -12,7 +12,6 @@ use model::{
     rollout::{DefaultGuard, Guard, NO_ROUTE, check_guard_duration},
     usage::NodeProcess,
 };
-use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{history, reroutes, warnings};
@@ -196,7 +195,7 @@ struct CheckChange(String);
 impl CheckChange {
     fn new(ops: &[Op]) -> Self {
         let change = command::Change { base: 0, ops: ops.iter().map(Into::into).collect() };
-        Self(STANDARD.encode(change.encode_to_vec()))
+        Self(STANDARD.encode(codec::encode(&change)))
     }
 
     fn into_ops(self) -> Result<Vec<Op>, BoxError> {
