@@ -60,6 +60,10 @@ pub struct HttpProxy {
 impl HttpProxy {
     /// Parses `http://[USER:PASSWORD@]HOST[:PORT]`, with percent-encoded credentials.
     pub fn parse(text: &str) -> Option<Self> {
+        // With such a character unencoded in the password, a part of it could be taken for the host.
+        if text.contains(['?', '#']) || text.matches('@').count() > 1 {
+            return None;
+        }
         let uri: Uri = text.trim().parse().ok()?;
         let authority = uri.authority().filter(|_| uri.scheme_str() == Some("http") && uri.path() == "/")?;
         let mut authorization = None;
