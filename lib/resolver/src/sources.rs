@@ -16,11 +16,12 @@ use hickory_resolver::{
         op::Query,
         rr::{Name, RecordType},
     },
-    system_conf::read_system_conf,
+    system_conf::parse_resolv_conf,
 };
 
 /// The files that configure names on this machine. Changes take effect without a restart.
-const SYSTEM_FILES: [&str; 2] = ["/etc/resolv.conf", HOSTS_FILE];
+const SYSTEM_FILES: [&str; 2] = [RESOLV_FILE, HOSTS_FILE];
+const RESOLV_FILE: &str = "/etc/resolv.conf";
 const HOSTS_FILE: &str = "/etc/hosts";
 
 /// The sources of names, as the machine's files configured them at one time.
@@ -37,8 +38,9 @@ impl Sources {
     pub(crate) fn read(servers: &[SocketAddr], strategy: LookupIpStrategy) -> Result<Self, NetError> {
         let modified = read_modified();
         let (config, mut options) = if servers.is_empty() {
-            read_system_conf().unwrap_or_else(|error| {
-                tracing::debug!(%error, "can't read /etc/resolv.conf; using the DNS server on this machine");
+            let text = std::fs::read(RESOLV_FILE).map(|bytes| without_invalid_domains(&bytes));
+            text.map_err(NetError::from).and_then(parse_resolv_conf).unwrap_or_else(|error| {
+                tracing::warn!(%error, "can't use /etc/resolv.conf; using the DNS server on this machine");
                 // The default of the C library, see resolv.conf(5).
                 (config_for(&[SocketAddr::from(([127, 0, 0, 1], 53))]), ResolverOpts::default())
             })
@@ -84,6 +86,19 @@ pub(crate) fn parse_hosts(bytes: &[u8]) -> Hosts {
     hosts
 }
 
+/// Returns `resolv.conf` without comments and invalid search domains. hickory alone rejects the whole
+/// file for one such domain, and a whole line for one byte that is not UTF-8.
+fn without_invalid_domains(bytes: &[u8]) -> String {
+    let clean = |line: &str| {
+        let mut words: Vec<_> = line.split(['#', ';']).next().unwrap_or_default().split_whitespace().collect();
+        if matches!(words.first(), Some(&("search" | "domain"))) {
+            words.retain(|word| Name::from_str_relaxed(word).is_ok());
+        }
+        words.join(" ") + "\n"
+    };
+    String::from_utf8_lossy(bytes).lines().map(clean).collect()
+}
+
 fn read_modified() -> [Option<SystemTime>; SYSTEM_FILES.len()] {
     SYSTEM_FILES.map(|file| std::fs::metadata(file).and_then(|file| file.modified()).ok())
 }
@@ -97,4 +112,20 @@ fn config_for(servers: &[SocketAddr]) -> ResolverConfig {
         NameServerConfig::new(server.ip(), true, connections.into())
     });
     ResolverConfig::from_parts(None, Vec::new(), servers.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_invalid_search_domains_are_skipped() {
+        let file = b"nameserver 10.0.0.2 # Z\xfcrich\noptions ndots:5\n\
+            search .corp.test ~corp.test a..test z\xfc.test good.test # old.test\n";
+        let (config, options) = parse_resolv_conf(without_invalid_domains(file)).unwrap();
+        assert_eq!(config.name_servers()[0].ip, IpAddr::from([10, 0, 0, 2]));
+        assert_eq!(config.search(), [Name::from_ascii("good.test").unwrap()]);
+        assert_eq!(options.ndots, 5);
+        assert!(parse_resolv_conf(without_invalid_domains(b"domain a..test\nnameserver ::1")).is_ok());
+    }
 }
