@@ -50,7 +50,7 @@ pub(super) fn header<'v>(name: &HeaderName, value: &'v str, is_credential: bool)
         return HIDDEN.into();
     }
     let is_path = value.trim_start_matches('<').starts_with('/');
-    if !is_path && !value.contains("://") && name != header::LOCATION {
+    if !is_path && !value.contains("://") && name != header::LOCATION && name != header::REFRESH {
         return value.into();
     }
     // The fragment is left out like the query, because OAuth sends tokens in it.
@@ -102,6 +102,8 @@ mod tests {
             ("referer", "https://ana:hush@a.example/@b;id=hush", "https://<hidden>@a.example/@b;id="),
             ("location", "done#access_token=1", "done#<hidden>"),
             ("location", "cart;jsessionid=hush?a=1", "cart;jsessionid=?<hidden>"),
+            ("refresh", "0;url=/x?token=hush", "0;url=/x?<hidden>"),
+            ("refresh", "5", "5"),
             ("link", "</a;id=hush/b>; rel=next", "</a;id=/b>; rel=next"),
             ("sec-ch-ua-mobile", "?0", "?0"),
             ("accept", "text/html;q=1", "text/html;q=1"),
