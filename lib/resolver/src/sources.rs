@@ -90,7 +90,8 @@ pub(crate) fn parse_hosts(bytes: &[u8]) -> Hosts {
 /// file for one such domain, and a whole line for one byte that is not UTF-8.
 fn without_invalid_domains(bytes: &[u8]) -> String {
     let clean = |line: &str| {
-        let mut words: Vec<_> = line.split(['#', ';']).next().unwrap_or_default().split_whitespace().collect();
+        let mut words: Vec<_> =
+            line.split(['#', ';']).next().unwrap_or_default().split_whitespace().collect();
         if matches!(words.first(), Some(&("search" | "domain"))) {
             words.retain(|word| Name::from_str_relaxed(word).is_ok());
         }

@@ -63,7 +63,9 @@ fn the_credentials_of_a_proxy_are_never_shown() {
 
 #[test]
 fn a_part_of_a_password_is_never_taken_for_the_proxy() {
-    for rest in ["p@ss#@a:3128", "p@ss?@a:3128", "p@ss/@a:3128", "p@ss@a", "12#@a", "12?@a", "12/@a", "p@a:99999"] {
+    for rest in
+        ["p@ss#@a:3128", "p@ss?@a:3128", "p@ss/@a:3128", "p@ss@a", "12#@a", "12?@a", "12/@a", "p@a:99999"]
+    {
         assert!(HttpProxy::parse(&format!("http://ann:{rest}")).is_none(), "{rest}");
     }
     assert!(HttpProxy::parse("http://ann:p%40ss%23@a:3128/").is_some());
