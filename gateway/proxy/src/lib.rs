@@ -26,6 +26,7 @@ pub use gateway_core::{
         retry_after::retry_after,
     },
     observe::{
+        redact,
         access::{AccessLog, Destination},
         metrics::Registry,
         queue::SinkState,

@@ -1,5 +1,5 @@
-//! Hides credentials in the records of requests. The access log, sinks, traces, taps and the list of
-//! failed requests all follow these rules (docs/adr/0127).
+//! Hides credentials in the records of requests. The access log, sinks, traces, taps, the audit
+//! log and the list of failed requests all follow these rules (docs/adr/0127).
 
 use std::borrow::Cow;
 
@@ -53,13 +53,18 @@ pub(super) fn header<'v>(name: &HeaderName, value: &'v str, is_credential: bool)
     if !is_path && !value.contains("://") && name != header::LOCATION && name != header::REFRESH {
         return value.into();
     }
+    urls(value).into()
+}
+
+/// Returns URLs, separated by spaces, without user information, query and values of path parameters.
+pub fn urls(value: &str) -> String {
     // The fragment is left out like the query, because OAuth sends tokens in it.
     let (urls, query) = value.split_at(value.find(['?', '#']).unwrap_or(value.len()));
     let mut shown = urls.split(' ').map(url).collect::<Vec<_>>().join(" ");
     if let Some(delimiter) = query.get(..1) {
         shown.extend([delimiter, HIDDEN]);
     }
-    shown.into()
+    shown
 }
 
 /// Returns a URL without its user information and the values of its path parameters.

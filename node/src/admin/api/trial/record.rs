@@ -1,6 +1,7 @@
 //! Writes a trial to the audit log before it sends anything.
 
-use model::{Code, credential, event::MESSAGE_BYTES_MAX, secrets::SecretUse};
+use gateway::redact;
+use model::{Code, event::MESSAGE_BYTES_MAX, secrets::SecretUse};
 
 use crate::{
     admin::{
@@ -19,7 +20,7 @@ const MORE: &str = "; and more";
 
 /// Describes the request of a trial in one line, without its credentials and query.
 pub(super) fn describe(method: &str, url: &str) -> String {
-    let url = credential::hide_in_urls(url.split(['?', '#']).next().unwrap_or_default());
+    let url = redact::urls(url);
     format!("{method} {url}").replace(char::is_control, " ").chars().take(REQUEST_CHARS_MAX).collect()
 }
 
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn a_request_is_described_without_its_credentials() {
-        assert!(!describe("GET\n", "https://a:hush@b/c?hush").contains(['\n', '?']));
+        assert_eq!(describe("GET\n", "https://a:hush@b/c?hush"), "GET  https://<hidden>@b/c?<hidden>");
+        assert_eq!(describe("POST", "http://b/c;jsessionid=hush"), "POST http://b/c;jsessionid=");
         assert!(!describe("GET", "https://a:hush@b/c#hush").contains("hush"));
     }
 }
