@@ -1,9 +1,6 @@
 //! Collects the failures in a trial, which the data plane reports only in its log.
 
-use std::{
-    fmt::{self, Write},
-    sync::Arc,
-};
+use std::{fmt, sync::Arc};
 
 use gateway_core::support::DIAGNOSTIC;
 use parking_lot::Mutex;
@@ -65,13 +62,12 @@ impl Subscriber for Problems {
 struct Text {
     message: String,
     location: String,
-    reason: String,
+    reasons: String,
 }
 
 impl Text {
     fn finish(self) -> String {
-        let location = if self.location.is_empty() { String::new() } else { format!(" ({})", self.location) };
-        format!("{}{location}: {}", self.message, self.reason)
+        [self.message, self.location, self.reasons].concat()
     }
 }
 
@@ -81,12 +77,11 @@ impl Visit for Text {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // Writing to a String never fails.
-        let _ = match field.name() {
-            "message" => write!(self.message, "{value:?}"),
-            "failure" | "error" | "reason" => write!(self.reason, "{value:?}"),
-            name => write!(self.location, "{name} {value:?}"),
-        };
+        match field.name() {
+            "message" => self.message = format!("{value:?}"),
+            "failure" | "error" | "reason" | "detail" | "problem" => self.reasons += &format!(": {value:?}"),
+            name => self.location += &format!(" ({name} {value:?})"),
+        }
     }
 }
 
@@ -103,5 +98,18 @@ mod tests {
             tracing::warn!(target: DIAGNOSTIC, "something else");
         });
         assert_eq!(problems.take(), ["it has failed (policy p): no JSON"]);
+    }
+
+    #[test]
+    fn the_fields_of_an_event_are_kept_apart() {
+        let problems = Problems::default();
+        tracing::dispatcher::with_default(&problems.log(), || {
+            tracing::debug!(target: DIAGNOSTIC, policy = "p", reason = "denied", detail = "No.", "refused");
+            tracing::debug!(target: DIAGNOSTIC, policy = "p", problem = "no JSON", "invalid");
+            tracing::debug!(target: DIAGNOSTIC, step = "s", header = "h", "dropped");
+        });
+        let expected =
+            ["refused (policy p): denied: No.", "invalid (policy p): no JSON", "dropped (step s) (header h)"];
+        assert_eq!(problems.take(), expected);
     }
 }
