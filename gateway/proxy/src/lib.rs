@@ -26,10 +26,10 @@ pub use gateway_core::{
         retry_after::retry_after,
     },
     observe::{
-        redact,
         access::{AccessLog, Destination},
         metrics::Registry,
         queue::SinkState,
+        redact,
         samples::{MatchedNames, RecentRequest, Samples},
         tap::{TapBatch, TapError},
     },

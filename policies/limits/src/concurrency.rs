@@ -69,9 +69,9 @@ struct AdaptiveSpec {
     #[serde(default = "min_default")]
     #[schemars(range(min = 1))]
     min: u32,
-    /// The highest limit.
+    /// The highest limit. At least `min`.
     #[serde(default = "max_default")]
-    #[schemars(range(max = ConcurrencyLimit::LIMIT_MAX))]
+    #[schemars(range(min = 1, max = ConcurrencyLimit::LIMIT_MAX))]
     max: u32,
     /// How many times slower than usual the upstream may get before the limit falls.
     #[serde(default = "tolerance_default")]
