@@ -5,7 +5,7 @@ mod help;
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, builder::Resettable};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use model::api::WaitFor;
 
 use crate::{
@@ -208,7 +208,7 @@ impl Cli {
         words: impl IntoIterator<Item = impl Into<OsString>>,
     ) -> Result<Self, clap::Error> {
         let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
-        let mut root = without_empty_variables(Self::command());
+        let mut root = base::command_line::without_empty_variables(Self::command());
         if words.iter().any(|word| matches!(word.to_str(), Some("-h" | "--help" | "help"))) {
             root = help::with_policy_types(root);
         }
@@ -305,21 +305,6 @@ impl Command {
             Command::Version => output::write(concat!("gwctl ", env!("CARGO_PKG_VERSION"), "\n")),
         }
     }
-}
-
-/// Ignores empty environment variables. Compose files set a variable to an empty string if it is
-/// not set on the host.
-fn without_empty_variables(command: clap::Command) -> clap::Command {
-    command
-        .mut_args(|argument| {
-            let value = argument.get_env().and_then(std::env::var_os);
-            if value.is_some_and(|value| value.is_empty()) {
-                argument.env(Resettable::Reset)
-            } else {
-                argument
-            }
-        })
-        .mut_subcommands(without_empty_variables)
 }
 
 #[cfg(test)]

@@ -124,7 +124,7 @@ pub fn main(catalog: Catalog) -> ExitCode {
     // Most files contain secrets or traffic data, so make all of them private to the node's user.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let command = || terminal::without_links(Arguments::command());
-    let matches = terminal::without_empty_variables(command()).get_matches();
+    let matches = base::command_line::without_empty_variables(command()).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let code = match arguments.command {
         Command::Run { config, given } => with_settings(given, config, |settings| {

@@ -9,6 +9,7 @@ pub mod backoff;
 pub mod budget;
 pub mod cidr;
 pub mod clock;
+pub mod command_line;
 pub mod connection_limiter;
 pub mod contexts;
 pub mod cookie;

@@ -6,21 +6,7 @@ use std::{
     io::{self, Write},
 };
 
-use clap::{Command, builder::Resettable};
-
-/// Ignores empty environment variables. Compose files expand an unset variable to an empty string.
-pub(crate) fn without_empty_variables(command: Command) -> Command {
-    command
-        .mut_args(|argument| {
-            let value = argument.get_env().and_then(std::env::var_os);
-            if value.is_some_and(|value| value.is_empty()) {
-                argument.env(Resettable::Reset)
-            } else {
-                argument
-            }
-        })
-        .mut_subcommands(without_empty_variables)
-}
+use clap::Command;
 
 /// Replaces the Markdown links in help texts with their text. The links are for the docs, which are
 /// generated from the same texts.
