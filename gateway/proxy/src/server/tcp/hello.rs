@@ -1,6 +1,8 @@
 //! Reads the ClientHello of a TLS connection (RFC 8446, section 4.1.2) to find the server name. All
 //! bytes are kept, so that they can be forwarded.
 
+pub(crate) mod fuzzing;
+
 use std::io;
 
 use rustls::server::{Accepted, Acceptor};
@@ -109,30 +111,6 @@ impl Reader {
     }
 }
 
-/// Reads a ClientHello from a stream that arrives in these pieces. Returns the server name or the
-/// reason for an error, and the number of bytes read.
-pub fn read_pieces<'p>(
-    pieces: impl IntoIterator<Item = &'p [u8]>,
-) -> (Result<Option<String>, &'static str>, usize) {
-    let mut reader = Reader::default();
-    for mut piece in pieces {
-        while !piece.is_empty() {
-            let (now, later) = piece.split_at(reader.missing_bytes().min(piece.len()));
-            piece = later;
-            let result = match reader.take(now) {
-                Ok(None) => continue,
-                Ok(Some(accepted)) => Ok(accepted.client_hello().server_name().map(str::to_owned)),
-                Err(HelloError::NotTls) => Err("no TLS"),
-                Err(HelloError::Invalid(..)) => Err("bad"),
-                Err(HelloError::TooLong) => Err("too long"),
-                Err(HelloError::Closed) => Err("gone"),
-            };
-            return (result, reader.bytes.len());
-        }
-    }
-    (Err("gone"), reader.bytes.len())
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -142,7 +120,7 @@ mod tests {
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
     use rustls_pki_types::ServerName;
 
-    use super::*;
+    use super::{fuzzing::read_pieces, *};
 
     /// Returns the ClientHello of rustls for this host, in one record.
     fn hello(host: &str) -> Vec<u8> {
