@@ -167,28 +167,25 @@ pub(crate) enum SavedBody {
 impl SavedBody {
     /// Returns the request with its body from the beginning, or `None` if the beginning is no
     /// longer saved.
-    pub(crate) fn restore(
-        &self,
-        mut request: Box<Request<RequestBody>>,
-    ) -> Option<Box<Request<RequestBody>>> {
-        *request.body_mut() = match self {
-            Self::Empty => RequestBody::Empty,
-            Self::Own(bytes) => RequestBody::Full(Some(bytes.clone())),
-            Self::Body(replay) => replay.clone().restart()?,
-        };
-        Some(request)
+    pub(crate) fn restore(&self, request: Box<Request<RequestBody>>) -> Option<Box<Request<RequestBody>>> {
+        self.put_into(request, Replay::restart)
     }
 
     /// Returns a second request with its own copy of the body, for a parallel attempt. Returns
     /// `None` unless the whole body has been received and saved.
-    pub(crate) fn duplicate(
+    pub(crate) fn duplicate(&self, request: Box<Request<RequestBody>>) -> Option<Box<Request<RequestBody>>> {
+        self.put_into(request, Replay::additional_reader)
+    }
+
+    fn put_into(
         &self,
         mut request: Box<Request<RequestBody>>,
+        read: fn(Rc<Replay>) -> Option<RequestBody>,
     ) -> Option<Box<Request<RequestBody>>> {
         *request.body_mut() = match self {
             Self::Empty => RequestBody::Empty,
             Self::Own(bytes) => RequestBody::Full(Some(bytes.clone())),
-            Self::Body(replay) => replay.clone().additional_reader()?,
+            Self::Body(replay) => read(replay.clone())?,
         };
         Some(request)
     }
