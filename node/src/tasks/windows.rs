@@ -42,8 +42,11 @@ pub(crate) async fn catch_up(member: Arc<Member>, data: PathBuf, mut clocks: wat
             let mut members: Vec<NodeId> =
                 member.consensus.cluster().borrow().nodes.keys().copied().collect();
             members.retain(|node| *node != member.identity.node_id);
-            member.limits.has_caught_up.fetch_or(members.is_empty(), Relaxed);
-            join_all(members.into_iter().map(|node| learn_twice(&member, node))).await;
+            // An answer lacks the counts of the other running nodes, so the first one is not enough.
+            let answers = join_all(members.iter().map(|node| ask(&member, *node))).await;
+            member.limits.has_caught_up.fetch_or(members.is_empty() || answers.contains(&true), Relaxed);
+            let rounds = members.into_iter().zip(answers);
+            join_all(rounds.map(|(node, has_answered)| learn_twice(&member, node, has_answered))).await;
             std::future::pending::<()>().await;
         };
         let stepped = async { clocks.wait_for(|clocks| clocks.steps != steps).await.is_ok() };
@@ -54,26 +57,30 @@ pub(crate) async fn catch_up(member: Arc<Member>, data: PathBuf, mut clocks: wat
     }
 }
 
-async fn learn_twice(member: &Member, node: NodeId) {
-    learn_from(member, node).await;
+async fn learn_twice(member: &Member, node: NodeId, has_answered: bool) {
+    if !has_answered {
+        learn_from(member, node).await;
+    }
     sleep(SECOND_ROUND_AFTER).await;
     learn_from(member, node).await;
 }
 
 /// Asks a node until it answers, or is no longer a member.
 async fn learn_from(member: &Member, node: NodeId) {
-    for attempt in 0..u32::MAX {
-        if !member.consensus.cluster().borrow().nodes.contains_key(&node) {
-            return;
-        }
-        match member.ask_one(node, &GetWindows(member.identity.node_id), TIMEOUT).await {
-            Ok(answer) => {
-                member.limits.learn_answer(answer).await;
-                member.limits.has_caught_up.store(true, Relaxed);
-                return;
-            }
-            Err(error) => tracing::debug!(%node, %error, "a member has not sent its counts of rate limits"),
+    let is_member = || member.consensus.cluster().borrow().nodes.contains_key(&node);
+    for attempt in (0..u32::MAX).take_while(|_| is_member()) {
+        if ask(member, node).await {
+            return member.limits.has_caught_up.store(true, Relaxed);
         }
         sleep(BACKOFF.jittered_delay(attempt)).await;
     }
+}
+
+/// Asks a node once. Returns `false` if it has not answered.
+async fn ask(member: &Member, node: NodeId) -> bool {
+    let answer = member.ask_one(node, &GetWindows(member.identity.node_id), TIMEOUT).await;
+    let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "a member has sent no counts"));
+    let Ok(answer) = answer else { return false };
+    member.limits.learn_answer(answer).await;
+    true
 }
