@@ -67,13 +67,17 @@ pub fn urls(value: &str) -> String {
     shown
 }
 
-/// Returns a URL without its user information and the values of its path parameters.
-fn url(url: &str) -> Cow<'_, str> {
-    let Some((scheme, rest)) = url.split_once("://") else { return path(url) };
-    let (authority, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let user = if has_user(authority) { "<hidden>@" } else { "" };
-    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    path(&[scheme, "://", user, host, rest].concat()).into_owned().into()
+/// Returns a URL without the values of its path parameters, and without user information, also that
+/// of URLs in its path.
+fn url(url: &str) -> String {
+    let mut parts = url.split("://");
+    let mut shown = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (authority, rest) = part.split_at(part.find('/').unwrap_or(part.len()));
+        let user = if has_user(authority) { "<hidden>@" } else { "" };
+        shown.extend(["://", user, authority.rsplit_once('@').map_or(authority, |(_, host)| host), rest]);
+    }
+    path(&shown).into_owned()
 }
 
 #[cfg(test)]
@@ -105,6 +109,8 @@ mod tests {
             ("host", "ana:hush@a.example", HIDDEN),
             ("referer", "https://a.example/b?code=1", "https://a.example/b?<hidden>"),
             ("referer", "https://ana:hush@a.example/@b;id=hush", "https://<hidden>@a.example/@b;id="),
+            ("location", "/get/ftp://ana:hush@b.example/c", "/get/ftp://<hidden>@b.example/c"),
+            ("location", "http://a/ftp://ana:hush@b.example", "http://a/ftp://<hidden>@b.example"),
             ("location", "done#access_token=1", "done#<hidden>"),
             ("location", "cart;jsessionid=hush?a=1", "cart;jsessionid=?<hidden>"),
             ("refresh", "0;url=/x?token=hush", "0;url=/x?<hidden>"),
