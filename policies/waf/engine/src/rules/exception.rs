@@ -54,7 +54,10 @@ impl Exception {
     fn parse(target: &str) -> Result<Target, Problem> {
         let mut names = Names::default();
         names.regex_bytes_max = REGEX_BYTES_MAX;
-        match Target::parse(target, &mut names) {
+        // `ARGS:` selects the values without a name. Stored configs have this form.
+        let unnamed = target.strip_suffix(':').filter(|variable| !variable.contains(':'));
+        let pattern = unnamed.map(|variable| format!("{variable}:/^$/"));
+        match Target::parse(pattern.as_deref().unwrap_or(target), &mut names) {
             Ok(parsed) if !parsed.is_count && matches!(parsed.source, Source::Request(_)) => Ok(parsed),
             // An error in the regular expression. The other problems have advice for rule files.
             Err(problem) if !problem.is_unsupported => Err(problem),
@@ -144,6 +147,13 @@ mod tests {
         for variable in VARIABLES {
             assert_eq!(Exception::for_tag("attack-sqli", Some(variable)).unwrap().check_built_in(), Ok(()));
         }
+    }
+
+    #[test]
+    fn a_target_with_an_empty_name_selects_only_unnamed_values() {
+        let exception = Exception::for_rules(&[SQL.id], Some("ARGS:")).unwrap();
+        assert!(exception.covers(SQL, List::BodyArguments, b""));
+        assert!(!exception.covers(SQL, List::BodyArguments, b"a"));
     }
 
     #[test]
