@@ -17,6 +17,7 @@ use std::{
     },
 };
 
+use base::random::mix_bits;
 use crossbeam_queue::ArrayQueue;
 use parking_lot::Mutex;
 
@@ -24,7 +25,7 @@ use crate::{
     EPOCH_MAX_US, Pusher,
     rule::{Rule, Scope},
     share::{KeyState, PUSH_DIVISOR, Share},
-    sketch::{Sketch, mix_bits},
+    sketch::Sketch,
     slot::{CLOCK_LAG_US_MAX, EPOCH_STALE, PUSH_PENDING, Slot, UNSHARED},
     sync_block::SyncBlocks,
     table::Table,

@@ -7,6 +7,8 @@ use std::sync::atomic::{
     Ordering::{AcqRel, Relaxed},
 };
 
+use base::random::mix_bits;
+
 use crate::rule::Rule;
 
 const ROWS: u64 = 2;
@@ -51,13 +53,6 @@ impl Sketch {
         }
         true
     }
-}
-
-/// Mixes the bits of a number (the last steps of SplitMix64).
-pub(crate) fn mix_bits(mut bits: u64) -> u64 {
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    bits ^ (bits >> 31)
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("yaml", &[]),
     ("model", &["base", "yaml"]),
     ("cache", &["base"]),
-    ("limits", &[]),
+    ("limits", &["base"]),
     ("floating", &[]),
     ("expression", &["base"]),
     ("import", &["model", "yaml"]),

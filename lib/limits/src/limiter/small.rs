@@ -5,8 +5,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use base::random::mix_bits;
+
 use super::{Decision, Limiter};
-use crate::{Record, Rule, Scope, log::Log, sketch::mix_bits, slot::UNSHARED, time::Tick};
+use crate::{Record, Rule, Scope, log::Log, slot::UNSHARED, time::Tick};
 
 /// The maximum delay from [`Limiter::jitter_us`], in microseconds.
 const JITTER_US_MAX: u64 = 20_000;
