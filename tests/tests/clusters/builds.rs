@@ -17,7 +17,7 @@ fn resolve(options: &str) -> BTreeSet<String> {
 
 #[test]
 fn dev_dependencies_add_no_feature_to_a_crate_of_the_demo() {
-    let (demo, tests) = (resolve("--workspace --edges no-dev"), resolve("--workspace"));
+    let (demo, tests) = (resolve("--edges no-dev"), resolve("--workspace"));
     let changed: Vec<_> = demo.difference(&tests).collect();
     assert!(changed.is_empty(), "add the features of the tests to gateway/testkit: {changed:#?}");
 }
