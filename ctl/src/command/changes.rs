@@ -26,9 +26,11 @@ pub(super) fn print_result(global: &Global, applied: &WriteResult) -> Result<(),
     Ok(())
 }
 
-/// Prints the result of a dry run.
+/// Prints the result and the warnings of a dry run.
 pub(crate) fn report_plan(global: &Global, applied: &WriteResult) -> Result<(), Failure> {
-    output::print(global.output, applied, format_plan)
+    output::print(global.output, applied, format_plan)?;
+    output::warn(&applied.warnings);
+    Ok(())
 }
 
 fn format_result(applied: &WriteResult) -> String {

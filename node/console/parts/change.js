@@ -18,6 +18,7 @@ import { percent, quote, sentence } from "./format.js";
  *   counts?: Api.Counts,
  *   reroutes?: Api.WriteResult["reroutes"],
  *   unprotected?: Api.WriteResult["unprotected"],
+ *   warnings?: Api.WriteResult["warnings"],
  *   base?: number,
  *   command: string,
  *   canWait?: boolean,
@@ -258,6 +259,7 @@ function review(dialog, plan, back) {
   const content = [
     plan.warning && notice("warn", plan.warning),
     diff(plan.steps, plan.counts),
+    plan.warnings?.map((warning) => notice("warn", sentence(warning))),
     plan.unprotected?.map(({ from, to, policies, share, examples }) =>
       notice(
         "warn",

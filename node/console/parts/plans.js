@@ -21,8 +21,8 @@ export async function planDocument(document, command, item) {
 }
 
 /** The parts of a plan that a dry run reports. @param {Api.WriteResult} result */
-export function effects({ revision, steps = [], counts, reroutes, unprotected }) {
-  return { base: revision, steps, counts, reroutes, unprotected };
+export function effects({ revision, steps = [], counts, reroutes, unprotected, warnings }) {
+  return { base: revision, steps, counts, reroutes, unprotected, warnings };
 }
 
 /** Fails if a form would undo what somebody else has changed since it was opened. @param {Api.Item} item */
