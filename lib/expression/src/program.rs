@@ -59,8 +59,8 @@ impl Program {
         &self.0.text
     }
 
-    /// Returns the names of the scope that the expression reads, each once. Loop variables are not
-    /// among them.
+    /// Returns the names of the scope that the expression reads, each once, and a lookup once for
+    /// each [key](Name::key). Loop variables are not among them.
     pub fn names(&self) -> &[Name] {
         &self.0.names
     }

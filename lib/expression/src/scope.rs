@@ -8,6 +8,7 @@ pub struct Name {
     text: Box<str>,
     index: usize,
     is_lookup: bool,
+    pub(crate) key: Option<Box<str>>,
 }
 
 impl Name {
@@ -29,6 +30,12 @@ impl Name {
     /// Returns true if the name was added with [`Scope::lookup`].
     pub fn is_lookup(&self) -> bool {
         self.is_lookup
+    }
+
+    /// Returns the entry of a lookup that an expression reads, unless the expression computes it:
+    /// `accept` for `request.headers['accept']`.
+    pub fn key(&self) -> Option<&str> {
+        self.key.as_deref()
     }
 }
 
@@ -118,7 +125,7 @@ impl Scope {
 
     fn with(mut self, name: &str, is_lookup: bool) -> Self {
         let index = self.names.len();
-        Arc::make_mut(&mut self.names).push(Name { text: name.into(), index, is_lookup });
+        Arc::make_mut(&mut self.names).push(Name { text: name.into(), index, is_lookup, key: None });
         self
     }
 }

@@ -31,7 +31,7 @@ impl<'c> Compiler<'c> {
         match self.resolve(of) {
             Resolution::Lookup(index) => {
                 let key = self.boxed(key);
-                Code::Has(Box::new(Code::Entry(self.name(index), key, of.at)))
+                Code::Has(Box::new(Code::Entry(self.name(index, Some(&key)), key, of.at)))
             }
             meaning => {
                 let of = self.value_of(meaning, of.at);
@@ -64,7 +64,7 @@ impl<'c> Compiler<'c> {
                 }
                 Resolution::Lookup(index) => {
                     let key = Code::Constant(name.as_str().into());
-                    optional(Code::Entry(self.name(index), Box::new(key), at), *is_optional)
+                    optional(Code::Entry(self.name(index, Some(&key)), Box::new(key), at), *is_optional)
                 }
                 Resolution::Group(group) => self.member_of_group(&group, name, *is_optional, at),
             },
@@ -80,7 +80,7 @@ impl<'c> Compiler<'c> {
                 }
                 Resolution::Lookup(index) => {
                     let key = self.boxed(key);
-                    optional(Code::Entry(self.name(index), key, at), *is_optional)
+                    optional(Code::Entry(self.name(index, Some(&key)), key, at), *is_optional)
                 }
                 Resolution::Group(group) => match &key.form {
                     Form::Literal(value) if value.as_text().is_some() => {
@@ -132,7 +132,7 @@ impl<'c> Compiler<'c> {
         if let Some(name) = names.iter().find(|name| name.as_str() == full) {
             return Some(match name.is_lookup() {
                 true => Resolution::Lookup(name.index()),
-                false => Resolution::Value(Code::Fact(self.name(name.index()), at)),
+                false => Resolution::Value(Code::Fact(self.name(name.index(), None), at)),
             });
         }
         let is_group = |name: &str| name.strip_prefix(full).is_some_and(|rest| rest.starts_with('.'));
@@ -150,12 +150,16 @@ impl<'c> Compiler<'c> {
         members
     }
 
-    /// Records that the expression reads a name of the scope. Returns its index in the program.
-    fn name(&mut self, index: usize) -> usize {
-        if let Some(known) = self.names.iter().position(|name| name.index() == index) {
+    /// Records that the expression reads a name of the scope, or its entry `key`. Returns the index
+    /// of the name in the program.
+    fn name(&mut self, index: usize, key: Option<&Code>) -> usize {
+        let mut name = self.scope.names()[index].clone();
+        if let Some(Code::Constant(key)) = key {
+            name.key = key.as_text().map(Box::from);
+        }
+        if let Some(known) = self.names.iter().position(|known| *known == name) {
             return known;
         }
-        let name = self.scope.names()[index].clone();
         self.names.push(name);
         self.names.len() - 1
     }
