@@ -114,7 +114,13 @@ impl Policy for WebhookSignature {
 
     fn declare(&self) -> Declaration {
         let credentials = vec![CredentialSource::Header(self.header.clone())];
-        Declaration { credentials, requires_credential: true, ..Declaration::default() }
+        // A signature says nothing about the caller.
+        Declaration {
+            credentials,
+            gives: Some(Vec::new()),
+            requires_credential: true,
+            ..Declaration::default()
+        }
     }
 }
 

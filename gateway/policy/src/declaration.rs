@@ -4,8 +4,10 @@ pub(crate) mod source;
 
 use gateway_core::message::changes::Dependence;
 use http::HeaderName;
+use model::Name;
 
 use self::source::CredentialSource;
+use crate::caller::CallerFact;
 
 /// What a policy reads, adds and removes. Other policies and the proxy derive their behavior from
 /// this, so that none of them must know the policy's type.
@@ -26,6 +28,22 @@ pub struct Declaration {
     /// The request headers in which the policy describes the caller to targets. The policy must remove
     /// the client's values. They are part of a caller's cache key, and steps of compositions get them.
     pub identity_headers: Vec<HeaderName>,
+    /// The facts about the caller that the policy can set. With `None`, a policy that authenticates
+    /// may set all of them, and another policy sets none.
+    pub gives: Option<Vec<CallerFact>>,
+    /// The facts about the caller that the policy uses. `apply` warns if no earlier policy gives one.
+    pub needs: Vec<CallerFact>,
+    /// The facts among `needs` without which a rule lets all requests pass. If the policy
+    /// [controls access](crate::Stage::controls_access), `apply` refuses a route that lacks one.
+    pub denies_by: Vec<CallerFact>,
+    /// The variables that the policy's expressions read. Those of `caller` count as `needs`. The
+    /// request headers among them are not dropped for an underscore in their name.
+    pub variables: Vec<expression::Name>,
+    /// True if the policy makes requests that need HTTP/2 to the targets of its route or step.
+    pub needs_http2: bool,
+    /// The upstreams that the policy itself calls with HTTP/2. They must be among its references, and
+    /// `apply` requires `protocol: http2` of them.
+    pub http2_upstreams: Vec<Name>,
     /// The headers that the policy writes into responses. `cors` exposes them.
     pub response_headers: Vec<HeaderName>,
     /// The request headers that distinguish all responses of the route. They are added to `Vary`.

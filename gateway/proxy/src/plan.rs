@@ -1,6 +1,7 @@
 //! A Plan: a config compiled for the data plane. It shares all unchanged parts with the previous
 //! Plan.
 
+mod affected;
 pub(crate) mod check;
 mod combinations;
 pub(crate) mod compose;
@@ -9,6 +10,7 @@ mod idle_caches;
 pub(crate) mod install;
 mod known_keys;
 pub(crate) mod metrics;
+mod needs;
 pub(crate) mod new_path;
 mod own_routes;
 pub(crate) mod paths;

@@ -52,7 +52,7 @@ enum Otherwise {
 #[derive(Debug)]
 pub(crate) struct AnyOf {
     members: Vec<Member>,
-    /// The credentials and identity headers of all members.
+    /// The credentials, identity headers and facts of all members.
     declaration: Declaration,
     otherwise: Otherwise,
 }
@@ -101,9 +101,11 @@ impl PolicyType for AnyOf {
                 credentials.iter().filter(|source| !sources.contains(source)).cloned().collect();
             Member { policy: policy.clone(), sources, other_sources, other_headers: headers(Some(at)) }
         });
+        let gives: Option<Vec<_>> = declared.iter().map(|one| one.gives.clone()).collect();
         Ok(Arc::new(AnyOf {
             members: members.collect(),
             declaration: Declaration {
+                gives: gives.map(|of_members| of_members.concat()),
                 credentials,
                 requires_credential: spec.otherwise == Otherwise::Refuse,
                 hides_credential: declared.iter().all(|one| one.hides_credential),

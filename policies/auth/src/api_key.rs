@@ -9,7 +9,7 @@ use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
     Violations,
     authenticator::{Authenticator, Fit},
-    caller::Caller,
+    caller::{Caller, CallerFact},
     credential_source::CredentialSource,
 };
 use schemars::JsonSchema;
@@ -24,6 +24,9 @@ use crate::{
 
 /// The shared fields that don't apply, because an API key has no claims.
 pub(super) const LEFT_OUT: [&str; 3] = ["consumer", "groups", "headers"];
+
+/// What an API key says about the caller.
+pub(super) const FACTS: [CallerFact; 3] = [CallerFact::Consumer, CallerFact::Groups, CallerFact::Key];
 
 const CHALLENGE: HeaderValue = HeaderValue::from_static("ApiKey");
 
@@ -91,7 +94,7 @@ impl Policy for ApiKey {
     }
 
     fn declare(&self) -> Declaration {
-        self.identity.declare(&self.sources)
+        Declaration { gives: Some(FACTS.to_vec()), ..self.identity.declare(&self.sources) }
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

@@ -12,6 +12,7 @@ use model::{Kind, Name, policy::Reference};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType, Reason,
     Refusal, Stage, Verdict, Violations,
+    caller::CallerFact,
     facts::body_scope,
     message::reading::{self, Ambiguous},
 };
@@ -180,6 +181,13 @@ enum Mismatch {
 }
 
 impl Rule {
+    /// Returns the facts about the caller that the fields besides `when` compare.
+    fn needs(&self) -> impl Iterator<Item = CallerFact> {
+        let consumer = self.consumers.as_ref().map(|_| CallerFact::Consumer);
+        let groups = self.groups.as_ref().map(|_| CallerFact::Groups);
+        consumer.into_iter().chain(groups).chain(self.scopes.first().map(|_| CallerFact::Scopes))
+    }
+
     fn reads_method(&self) -> bool {
         let mut names = self.when.iter().flat_map(Program::names);
         self.methods.is_some() || names.any(|name| name.as_str() == "request.method")
@@ -262,12 +270,9 @@ impl Policy for Authorize {
 
     fn declare(&self) -> Declaration {
         let rules = || self.deny.iter().chain(self.allow.iter().flatten());
-        let reads = |prefix: &str| {
-            rules()
-                .flat_map(|rule| &rule.when)
-                .flat_map(Program::names)
-                .any(|name| name.as_str().starts_with(prefix))
-        };
+        let variables: Vec<_> =
+            rules().flat_map(|rule| &rule.when).flat_map(Program::names).cloned().collect();
+        let reads = |prefix: &str| variables.iter().any(|name| name.as_str().starts_with(prefix));
         let field_names = if rules().any(|rule| rule.body != BodyUse::None) {
             FieldNames::Exact
         } else if reads("request.query") {
@@ -276,7 +281,9 @@ impl Policy for Authorize {
             FieldNames::Unused
         };
         let reads_content = field_names != FieldNames::Unused || self.reads_method || reads("request.path");
-        Declaration { reads_content, field_names, ..Declaration::default() }
+        let needs = rules().flat_map(Rule::needs).collect();
+        let denies_by = self.deny.iter().flat_map(Rule::needs).collect();
+        Declaration { needs, denies_by, variables, reads_content, field_names, ..Declaration::default() }
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {

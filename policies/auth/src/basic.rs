@@ -17,7 +17,7 @@ use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
     Violations,
     authenticator::{Authenticator, Fit},
-    caller::Caller,
+    caller::{Caller, CallerFact},
     credential_source::CredentialSource,
 };
 use schemars::JsonSchema;
@@ -106,7 +106,9 @@ impl Policy for Basic {
     }
 
     fn declare(&self) -> Declaration {
-        self.identity.declare(&SOURCES)
+        let of_users = [CallerFact::Issuer, CallerFact::Subject, CallerFact::Claims];
+        let gives = if self.users.is_some() { of_users } else { api_key::FACTS };
+        Declaration { gives: Some(gives.to_vec()), ..self.identity.declare(&SOURCES) }
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

@@ -9,6 +9,7 @@ use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Refusal, Stage, Verdict,
     Violations,
     authenticator::{Authenticator, Fit},
+    caller::CallerFact,
     credential_source::CredentialSource,
     support::{ClientCertificate, distinguished_name},
 };
@@ -146,7 +147,14 @@ fn pattern_matches(pattern: &str, name: &str) -> bool {
 
 impl Policy for ClientCertificatePolicy {
     fn declare(&self) -> Declaration {
-        Declaration { credentials: SOURCES.to_vec(), requires_credential: true, ..Declaration::default() }
+        let gives =
+            Some(self.consumer.iter().flat_map(|_| [CallerFact::Consumer, CallerFact::Groups]).collect());
+        Declaration {
+            gives,
+            credentials: SOURCES.to_vec(),
+            requires_credential: true,
+            ..Declaration::default()
+        }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

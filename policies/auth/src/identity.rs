@@ -17,7 +17,11 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::{Program, Template};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
-use policy::{Declaration, Exchange, Reason, Refusal, caller::Caller, credential_source::CredentialSource};
+use policy::{
+    Declaration, Exchange, Reason, Refusal,
+    caller::{Caller, CallerFact},
+    credential_source::CredentialSource,
+};
 
 use self::claims::ConsumerClaim;
 pub(super) use self::{
@@ -51,9 +55,14 @@ impl Identity {
         &self.name
     }
 
-    /// Declares a policy that needs a credential in one of these sources.
+    /// Declares a policy that needs a credential in one of these sources, and reads its claims.
     pub(super) fn declare(&self, sources: &[CredentialSource]) -> Declaration {
+        use CallerFact::{Claims, Client, Consumer, Groups, Issuer, Scopes, Subject};
+        let mut gives = vec![Issuer, Subject, Client, Scopes, Claims];
+        gives.extend(self.consumer.iter().flat_map(|_| [Consumer, Groups]));
+        gives.extend(self.groups.as_ref().map(|_| Groups));
         Declaration {
+            gives: Some(gives),
             credentials: sources.to_vec(),
             requires_credential: true,
             hides_credential: self.hides_credential,

@@ -22,6 +22,7 @@ use policy::{
     BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType, ProviderOutage,
     Reason, Refusal, Stage, StartContext, Verdict, Violations,
     authenticator::{Authenticator, Fit},
+    caller::CallerFact,
     credential_source::CredentialSource,
 };
 
@@ -118,7 +119,13 @@ impl Policy for JwtPolicy {
     }
 
     fn declare(&self) -> Declaration {
-        self.0.identity.declare(&self.0.rules.sources)
+        let mut declaration = self.0.identity.declare(&self.0.rules.sources);
+        // A token of the cluster names the API key that it was issued for.
+        declaration
+            .gives
+            .get_or_insert_default()
+            .extend(self.0.rules.is_own_issuer.then_some(CallerFact::Key));
+        declaration
     }
 
     fn provider_outage(&self) -> Option<ProviderOutage> {

@@ -7,6 +7,7 @@ use policy::{
     BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType, Refusal, Shadow,
     Stage, StartContext, StateMap, Verdict, Violations,
     admin::Endpoint,
+    caller::CallerFact,
     cluster::{Cluster, ControlPlane},
     message::changed_body,
 };
@@ -63,12 +64,17 @@ impl PolicyType for CachePolicy {
 impl Policy for CachePolicy {
     fn declare(&self) -> Declaration {
         let settings = &self.0.settings;
-        let varies_by = settings.owners.iter().filter_map(|owner| match owner {
-            Owner::Header(name) => Some(name.clone()),
-            _ => None,
-        });
-        let varies_by: Vec<_> = varies_by.collect();
+        let (mut needs, mut varies_by) = (Vec::new(), Vec::new());
+        for owner in &settings.owners {
+            match owner {
+                Owner::Consumer => needs.push(CallerFact::Consumer),
+                Owner::Group => needs.push(CallerFact::Groups),
+                Owner::Subject => needs.push(CallerFact::Subject),
+                Owner::Header(name) => varies_by.push(name.clone()),
+            }
+        }
         Declaration {
+            needs,
             reads: varies_by.clone(),
             varies_by,
             response_headers: settings.has_status_header.then_some(CACHE_STATUS).into_iter().collect(),

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use model::{Config, Kind, Name, policy::Reference, upstream::Protocol};
+use model::{Kind, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Declaration, Dependence, Exchange, Policy, PolicyType, Refusal, Stage,
-    Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Dependence, Exchange, Policy, PolicyType, Refusal, Stage, Verdict,
 };
 
 use crate::{
@@ -30,38 +29,6 @@ impl PolicyType for ExtProc {
     fn references(spec: &Spec) -> Vec<Reference> {
         vec![Reference::new("upstream", Kind::Upstream, &spec.upstream)]
     }
-
-    /// gRPC needs HTTP/2. A change of either the policy or its upstream can break this rule.
-    fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
-        let lacks_http2 = |upstream: &str| {
-            config.upstreams.get(upstream).is_some_and(|entry| entry.spec.protocol != Protocol::Http2)
-        };
-        match kind {
-            Kind::Policy => {
-                let upstream = config.policies.get(name).and_then(|entry| upstream_of(&entry.spec));
-                if let Some(upstream) = upstream.filter(|upstream| lacks_http2(upstream)) {
-                    let message =
-                        format!("gRPC needs HTTP/2: give the upstream {upstream} `protocol: http2`");
-                    violations.add(format!("policies.{name}.upstream"), message);
-                }
-            }
-            Kind::Upstream if lacks_http2(name.as_str()) => {
-                let mut policies = config.policies.iter();
-                if let Some((user, _)) =
-                    policies.find(|(_, entry)| upstream_of(&entry.spec) == Some(name.as_str()))
-                {
-                    let message = format!("must be http2, because the policy {user} calls it with gRPC");
-                    violations.add(format!("upstreams.{name}.protocol"), message);
-                }
-            }
-            _ => {}
-        }
-    }
-}
-
-/// Returns the processor's upstream if the policy has this type.
-fn upstream_of(policy: &model::Policy) -> Option<&str> {
-    if policy.kind == ExtProc::NAME { policy.body.get("upstream")?.as_str() } else { None }
 }
 
 impl Policy for ExtProc {
@@ -70,7 +37,8 @@ impl Policy for ExtProc {
     }
 
     fn declare(&self) -> Declaration {
+        let http2_upstreams = vec![self.0.upstream.clone()];
         // A processor may read and change anything.
-        Declaration { dependence: Dependence::Request, ..Declaration::default() }
+        Declaration { http2_upstreams, dependence: Dependence::Request, ..Declaration::default() }
     }
 }

@@ -101,7 +101,8 @@ impl Policy for GrpcWeb {
     fn declare(&self) -> Declaration {
         let response_headers =
             vec![GRPC_STATUS, grpc::GRPC_MESSAGE, HeaderName::from_static("grpc-status-details-bin")];
-        Declaration { reads: REQUEST_HEADERS.to_vec(), response_headers, ..Declaration::default() }
+        let reads = REQUEST_HEADERS.to_vec();
+        Declaration { reads, response_headers, needs_http2: true, ..Declaration::default() }
     }
 }
 

@@ -156,18 +156,9 @@ impl AdaptiveSpec {
 
 impl Policy for Concurrency {
     fn declare(&self) -> Declaration {
-        let is_early_limit = match &self.limit {
-            Limit::Fixed { by, .. } => {
-                partition::is_by_address(by) && partition::body_use(by) == BodyUse::None
-            }
-            Limit::Adaptive(..) => false,
-        };
-        Declaration {
-            is_transparent: true,
-            is_early_limit,
-            refunds_earlier_limits: true,
-            ..Declaration::default()
-        }
+        let by: &[Property] = if let Limit::Fixed { by, .. } = &self.limit { by } else { &[] };
+        let is_early_limit = partition::is_by_address(by) && partition::body_use(by) == BodyUse::None;
+        Declaration { is_transparent: true, is_early_limit, ..partition::declare(by) }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

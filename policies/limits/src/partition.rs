@@ -7,7 +7,8 @@ use expression::Program;
 use http::HeaderName;
 use model::Name;
 use policy::{
-    BodyUse, Exchange, OneOrList, Violations,
+    BodyUse, Declaration, Exchange, OneOrList, Violations,
+    caller::CallerFact,
     facts::body_scope,
     message::reading::{Ambiguous, Reading},
 };
@@ -282,6 +283,24 @@ impl Partition {
 pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> Option<Name> {
     let has_own_counters = by.iter().any(|part| matches!(part, Property::Consumer | Property::Key));
     group.filter(|_| !has_own_counters).cloned()
+}
+
+/// Declares a limit with these properties.
+pub(super) fn declare(by: &[Property]) -> Declaration {
+    let mut declaration = Declaration { refunds_earlier_limits: true, ..Declaration::default() };
+    for property in by {
+        match property {
+            Property::Consumer => declaration.needs.push(CallerFact::Consumer),
+            Property::Group => declaration.needs.push(CallerFact::Groups),
+            Property::Key => declaration.needs.push(CallerFact::Key),
+            Property::Header(name) => declaration.reads.push(name.clone()),
+            Property::Expression(computed) => {
+                declaration.variables.extend_from_slice(computed.program.names())
+            }
+            Property::Network { .. } | Property::Route => {}
+        }
+    }
+    declaration
 }
 
 /// Returns the form in which the properties need the request body.

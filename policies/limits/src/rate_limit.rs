@@ -176,19 +176,15 @@ impl PolicyType for QuotaType {
 impl Policy for RateLimit {
     fn declare(&self) -> Declaration {
         let names = self.policy_header.iter().flat_map(|_| [fields::RATELIMIT, fields::RATELIMIT_POLICY]);
-        let reads = self.by.iter().filter_map(|property| match property {
-            Property::Header(name) => Some(name.clone()),
-            _ => None,
-        });
+        let mut declaration = partition::declare(&self.by);
+        self.cost.declare(&mut declaration);
         Declaration {
-            reads: reads.collect(),
             response_headers: names.collect(),
             // Unauthenticated clients must not make the gateway read bodies.
             is_early_limit: self.body == BodyUse::None
                 && partition::is_by_address(&self.by)
                 && !self.cost.needs_authentication(),
-            refunds_earlier_limits: true,
-            ..Declaration::default()
+            ..declaration
         }
     }
 

@@ -121,6 +121,7 @@ impl Policy for Signature {
             reads: self.format.signed_headers(),
             credentials: vec![CredentialSource::Header(self.format.signature_header())],
             requires_credential: true,
+            gives: Some(Vec::new()),
             ..Declaration::default()
         }
     }

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Content, Exchange, Operations, Policy, PolicyType, Reason, Refusal, Stage,
-    Upload, Verdict, Violations,
+    BuildContext, BuildResult, Content, Declaration, Exchange, Operations, Policy, PolicyType, Reason,
+    Refusal, Stage, Upload, Verdict, Violations,
     helper::{self, Waiter},
     message::{
         decoding::{BodyEncoding, DecodeError},
@@ -200,6 +200,10 @@ impl Policy for Transcode {
             });
             move |exchange: &mut Exchange<'_>| policy.finish(exchange, call, converted)
         }))
+    }
+
+    fn declare(&self) -> Declaration {
+        Declaration { needs_http2: true, ..Declaration::default() }
     }
 
     fn operations(&self) -> Option<&dyn Operations> {

@@ -69,6 +69,24 @@ fn documents_can_be_planned_applied_pruned_and_exported() {
     }
     let wrong = gwctl.feed("apply -f -", "version: 1\nroutes: {b: {upstream: none}}\n");
     assert!(wrong.code == 1 && wrong.err.contains("routes.b.upstream"), "{}", wrong.err);
+
+    // A plan has the warnings of the change, also if that changes only an upstream.
+    let upstream = |protocol: &str| {
+        format!(
+            "version: 1\nupstreams: {{u: {{protocol: {protocol}, targets: [{{address: '127.0.0.1:1'}}]}}}}\n"
+        )
+    };
+    let web = "policies: {web: {type: grpc-web}}\nroutes: {a: {policies: [web], upstream: u}}\n";
+    let working = gwctl.feed("apply -f -", &(upstream("http2") + web));
+    assert!(working.code == 0 && !working.err.contains("warning"), "{}", working.err);
+    for command in ["plan -f -", "apply -f -"] {
+        let output = gwctl.feed(command, &upstream("http1"));
+        assert!(
+            output.err.contains("warning: route a: policy web needs HTTP/2"),
+            "{command}: {}",
+            output.err
+        );
+    }
 }
 
 #[test]

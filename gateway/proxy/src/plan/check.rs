@@ -7,7 +7,7 @@ use gateway_core::{
     support::{packed, violations::Violations},
     tls,
 };
-use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation};
+use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation, upstream::Protocol};
 use policy::{
     Catalog,
     host::{Compiler, build_override},
@@ -17,7 +17,10 @@ use upstream::{
     connection::transport,
 };
 
-use crate::plan::{combinations, install, own_routes::OwnRoutes, required, route::PolicyKinds, sinks::Sinks};
+use crate::plan::{
+    affected::Affected, combinations, install, own_routes::OwnRoutes, required, route::PolicyKinds,
+    sinks::Sinks,
+};
 
 /// Returns all violations that `change` would add to `config` and that only the data plane can
 /// detect: in policies and their overrides by groups, patterns, rewrites, header names and
@@ -90,7 +93,8 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
     }
     check_users_of_secrets(catalog, &after, change, &mut violations);
     check_routes_of_policies(catalog, config, &after, change, &mut violations);
-    combinations::check(catalog, &after, change, &mut violations);
+    let affected = Affected::new(PolicyKinds { catalog, config: &after }, &change.ops, None);
+    combinations::check(&affected, &mut violations);
     let mut violations = violations.into_vec();
     violations.sort();
     violations.dedup();
@@ -150,10 +154,16 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
     let Some(entry) = after.policies.get(name) else { return };
     let compiler = Compiler::check(catalog, after);
     // Keep the base policy alive, so that its overrides share its compiled files.
-    let _base = match compiler.build(name, &entry.spec) {
+    let base = match compiler.build(name, &entry.spec) {
         Ok(base) => base,
         Err(more) => return violations.extend(more),
     };
+    for upstream in &base.declaration().http2_upstreams {
+        if after.upstreams.get(upstream).is_some_and(|entry| entry.spec.protocol != Protocol::Http2) {
+            let message = format!("must be http2, because the policy {name} calls this upstream with HTTP/2");
+            violations.add(format!("upstreams.{upstream}.protocol"), message);
+        }
+    }
     for (group, spec) in &after.groups {
         if let Some(fields) = spec.spec.policies.get(name)
             && let Err(more) = build_override(name, &entry.spec, group, fields, compiler)
@@ -195,11 +205,13 @@ fn check_routes_of_policies(
     }
 }
 
-/// Returns the policies that refer to changed secrets, policies and files: a secret can be too short, and a
-/// policy can have a new type that does not fit.
+/// Returns the policies that refer to changed secrets, policies, files and upstreams: a secret can be
+/// too short, a policy can have a new type that does not fit, and an upstream another protocol.
 fn dependent_policies<'c>(catalog: &Catalog, after: &'c Config, change: &Change) -> BTreeSet<&'c Name> {
     let changed = change.ops.iter().filter_map(|op| match op {
-        Op::Put { kind: Kind::Secret | Kind::Policy | Kind::Schema | Kind::RuleSet, .. } => Some(op.target()),
+        Op::Put {
+            kind: Kind::Secret | Kind::Policy | Kind::Schema | Kind::RuleSet | Kind::Upstream, ..
+        } => Some(op.target()),
         _ => None,
     });
     let changed: BTreeSet<(Kind, &Name)> = changed.collect();

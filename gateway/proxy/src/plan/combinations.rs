@@ -1,49 +1,21 @@
 //! Refuses combinations of policies that can't work, by their declarations.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use gateway_core::support::violations::Violations;
-use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Route};
-use policy::{Catalog, Declaration, Stage, credential_source::CredentialSource, host::Compiler};
+use model::{Name, PolicyCatalog, Route};
+use policy::{Declaration, Stage, credential_source::CredentialSource};
 
-use crate::plan::route::PolicyKinds;
+use crate::plan::{affected::Affected, needs};
 
-/// Checks the routes that a change puts, and the routes of the policies and requirements that it puts.
-pub(super) fn check(catalog: &Catalog, after: &Config, change: &Change, violations: &mut Violations) {
-    let put = change.ops.iter().filter(|op| matches!(op, Op::Put { .. })).map(Op::target);
-    let put: BTreeSet<(Kind, &Name)> = put.collect();
-    let has = |kind| put.iter().any(|(own, _)| *own == kind);
-    let has_requirement = has(Kind::Requirement);
-    let mut checker = Checker { kinds: PolicyKinds { catalog, config: after }, declared: BTreeMap::new() };
-    if has_requirement || has(Kind::Policy) {
-        for (name, entry) in &after.routes {
-            let is_new = has_requirement
-                || put.contains(&(Kind::Route, name))
-                || after
-                    .policies_of(&entry.spec)
-                    .names()
-                    .iter()
-                    .any(|own| put.contains(&(Kind::Policy, *own)));
-            if is_new {
-                checker.check_route(name, &entry.spec, violations);
-            }
-        }
-        return;
-    }
-    let routes = put.iter().filter(|(kind, _)| *kind == Kind::Route);
-    for (name, entry) in routes.filter_map(|(_, name)| after.routes.get_key_value(*name)) {
-        checker.check_route(name, &entry.spec, violations);
+/// Checks the routes that a change affects.
+pub(super) fn check(affected: &Affected<'_>, violations: &mut Violations) {
+    for &(name, entry) in &affected.routes {
+        affected.check_route(name, &entry.spec, violations);
+        needs::check(affected, name, &entry.spec, violations);
     }
 }
 
-struct Checker<'c> {
-    kinds: PolicyKinds<'c>,
-    /// Each policy is compiled at most once.
-    declared: BTreeMap<Name, Declaration>,
-}
-
-impl Checker<'_> {
-    fn check_route(&mut self, name: &Name, route: &Route, violations: &mut Violations) {
+impl Affected<'_> {
+    fn check_route(&self, name: &Name, route: &Route, violations: &mut Violations) {
         let policies = self.kinds.config.policies_of(route);
         let names = self.kinds.sort(policies.names());
         let in_stage = |stage| -> Vec<&Name> {
@@ -81,7 +53,7 @@ impl Checker<'_> {
     }
 
     /// Says why no request can pass both policies. `first` runs before `second`.
-    fn compete_for_credential(&mut self, first: &Name, second: &Name) -> Option<String> {
+    fn compete_for_credential(&self, first: &Name, second: &Name) -> Option<String> {
         let (one, other) = (self.declaration(first), self.declaration(second));
         let source = other.credentials.first().filter(|_| other.requires_credential)?;
         let is_covered = other.credentials.iter().all(|source| one.credentials.contains(source));
@@ -109,10 +81,8 @@ impl Checker<'_> {
     }
 
     /// An invalid policy declares nothing. It is reported elsewhere.
-    fn declaration(&mut self, name: &Name) -> Declaration {
-        let compiler = Compiler::check(self.kinds.catalog, self.kinds.config);
-        let declare = || compiler.policy(name).map(|policy| policy.declaration().clone()).unwrap_or_default();
-        self.declared.entry(name.clone()).or_insert_with(declare).clone()
+    fn declaration(&self, name: &Name) -> Declaration {
+        self.policy(name).map(|policy| policy.declaration().clone()).unwrap_or_default()
     }
 }
 

@@ -46,6 +46,8 @@ pub struct Composition {
     pub(crate) variables: Box<[Box<str>]>,
     /// The source of each variable in expressions.
     pub(crate) sources: Box<[Source]>,
+    /// The variables of the client's request that expressions read, except its body.
+    pub(crate) reads: Box<[expression::Name]>,
     /// What the response depends on, besides the URL and `vary`.
     pub(crate) dependence: Dependence,
     /// The request headers on which the response depends.
@@ -134,7 +136,8 @@ impl Composition {
             client_body: uses.client_body,
             variables: variables.names,
             sources: names.sources.into(),
-            dependence: uses.dependence.max(of_sent),
+            dependence: Dependence::from_names(&uses.request).max(of_sent),
+            reads: uses.request.into(),
             vary: vary.into(),
             counts,
         };

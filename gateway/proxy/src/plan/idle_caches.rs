@@ -1,51 +1,26 @@
 //! Warns about caches that can't store any response of their route.
 
-use std::collections::{BTreeMap, BTreeSet};
+use model::Name;
+use policy::{Dependence, Stage};
 
-use model::{Config, Kind, Name};
-use policy::{Dependence, Stage, host::Compiler};
+use crate::plan::{CompiledRoute, affected::Affected};
 
-use crate::plan::{CompiledRoute, Plan, route::PolicyKinds};
-
-/// Returns a warning for each changed route whose messages depend on more than its cache tells apart.
-/// `put` are the objects of the change, and `after` is the config with the change applied.
-pub(super) fn warnings(plan: &Plan, after: &Config, put: &BTreeSet<(Kind, &Name)>) -> Vec<String> {
-    let kinds = PolicyKinds { catalog: &plan.catalog, config: after };
-    let has = |kind: Kind| put.iter().any(|(own, _)| *own == kind);
-    let (has_policy, has_requirement) = (has(Kind::Policy), has(Kind::Requirement));
-    let is_put = |policy: &Name| put.contains(&(Kind::Policy, policy));
+/// Returns a warning for each affected route whose messages depend on more than its cache tells apart.
+pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
+    let (kinds, after) = (&affected.kinds, affected.kinds.config);
     let is_cache = |policy: &Name| kinds.get(policy).is_some_and(|kind| kind.stage == Stage::Cache);
-    // Each policy is compiled at most once.
-    let mut declared: BTreeMap<Name, Dependence> = BTreeMap::new();
-    let mut dependence_of = |policy: &Name| {
-        *declared.entry(policy.clone()).or_insert_with(|| {
-            let compiled = (!is_put(policy)).then_some(&plan.policies);
-            let compiler = Compiler { compiled, ..Compiler::check(&plan.catalog, after) };
-            let declaration =
-                compiler.policy(policy).map(|built| built.declaration().clone()).unwrap_or_default();
-            if declaration.is_transparent { Dependence::None } else { declaration.dependence }
-        })
+    let dependence_of = |policy: &Name| {
+        let policy = affected.policy(policy).filter(|policy| !policy.declaration().is_transparent);
+        policy.map_or(Dependence::None, |policy| policy.declaration().dependence)
     };
     let mut warnings = Vec::new();
-    for (name, entry) in after.routes.iter().take_while(|_| !put.is_empty()) {
-        let is_new = has_requirement || put.contains(&(Kind::Route, name));
-        if !is_new && !has_policy {
-            continue;
-        }
+    for &(name, entry) in &affected.routes {
         let policies = after.policies_of(&entry.spec);
-        let names = policies.names();
-        let Some(cache) = names.iter().copied().find(|own| is_cache(own)) else { continue };
-        let is_new = is_new || names.iter().copied().any(is_put);
-        if !is_new && entry.spec.compose.is_none() {
-            continue;
-        }
-        let Ok(route) = CompiledRoute::compile(name, entry, &after.requirements, &kinds) else { continue };
-        let of_steps = || route.steps().iter().flat_map(|step| &step.policies);
-        if !is_new && !of_steps().any(is_put) {
-            continue;
-        }
+        let Some(cache) = policies.names().into_iter().find(|own| is_cache(own)) else { continue };
+        let Ok(route) = CompiledRoute::compile(name, entry, &after.requirements, kinds) else { continue };
+        let of_steps = route.steps().iter().flat_map(|step| &step.policies);
         let later = route.policies.iter().skip_while(|own| *own != cache).skip(1);
-        let later = later.filter(|own| policies.always_runs(own)).chain(of_steps());
+        let later = later.filter(|own| policies.always_runs(own)).chain(of_steps);
         let of_policies = later.map(|own| (dependence_of(own), Some(own))).max().unwrap_or_default();
         let (dependence, cause) = of_policies.max((route.dependence(), None));
         if dependence > dependence_of(cache) {
@@ -66,15 +41,16 @@ pub(super) fn warnings(plan: &Plan, after: &Config, put: &BTreeSet<(Kind, &Name)
 
 #[cfg(test)]
 mod tests {
-    use model::document::Document;
+    use model::{Config, document::Document};
     use serde_json::json;
 
-    use super::*;
+    use crate::plan::Plan;
 
     #[test]
     fn a_cache_that_never_stores_causes_a_warning() {
         let set = |value: &str| json!({"headers": {"set": {"x-a": value}}});
         let policies = json!({
+            "keys": {"type": "api-key"},
             "all": {"type": "cache"},
             "own": {"type": "cache", "by": "consumer"},
             "edit": {"type": "transform", "request": set("{caller.consumer}")},
@@ -87,6 +63,7 @@ mod tests {
             (&["all"][..], "{request.path}", ""),
             (&["edit"][..], "{request.address}", ""),
         ] {
+            let names = [names, &["keys"][..]].concat();
             let route = json!({"policies": names, "upstream": "u", "request": set(value)});
             let document = json!({"version": 1, "policies": policies, "routes": {"r": route}});
             let mut config = Config::default();

@@ -183,6 +183,15 @@ impl CompiledRoute {
         }
     }
 
+    /// Returns the variables of the request and its caller that the route's expressions read.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = &expression::Name> {
+        let own = self.rare.iter().flat_map(|rare| rare.variables([&self.request, &self.response]));
+        let of_mirrors = self.rare.iter().flat_map(|rare| &rare.mirrors).flat_map(CompiledHeaders::names);
+        let of_steps =
+            if let Action::Compose(composition) = &self.action { &*composition.reads } else { &[] };
+        own.chain(of_mirrors).chain(of_steps)
+    }
+
     /// True if a policy needs the request as the client has sent it.
     pub(crate) fn keeps_received_request(&self) -> bool {
         self.rare.as_ref().is_some_and(|rare| rare.keeps_received_request)

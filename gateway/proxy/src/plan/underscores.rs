@@ -3,14 +3,18 @@
 
 use gateway_core::message::{grpc::Call, headers};
 use http::{HeaderMap, HeaderName, Method};
-use model::upstream::Protocol;
+use model::{
+    Name,
+    upstream::{Balance, HashKey, Hashing, Protocol},
+};
 use policy::Declaration;
 
 use crate::plan::{Action, CompiledRoute, Matched, Plan, route::CompiledCanary};
 
 impl Plan {
     /// Drops the headers with punctuation in their names, and returns these names. Keeps headers
-    /// that the route references by name, and the metadata of gRPC calls to an HTTP/2 upstream.
+    /// that the route, its policies or its upstreams name, and the metadata of gRPC calls to an
+    /// HTTP/2 upstream.
     #[cold]
     pub(crate) fn drop_punctuated(
         &self,
@@ -23,14 +27,29 @@ impl Plan {
             return Vec::new();
         }
         let read: Vec<HeaderName> = self.declarations(matched).flat_map(Declaration::read_headers).collect();
+        let variables = self.declarations(matched).flat_map(|one| &one.variables).chain(route.variables());
+        let keys = variables.filter(|name| name.as_str() == "request.headers").filter_map(|name| name.key());
+        let keys: Vec<&str> =
+            keys.chain(route.upstreams().filter_map(|name| self.hashed_header(name))).collect();
         let is_dropped = |name: &&HeaderName| {
-            headers::has_punctuation(name.as_str()) && !read.contains(name) && !route.names_header(name)
+            headers::has_punctuation(name.as_str())
+                && !read.contains(name)
+                && !route.names_header(name)
+                && !keys.iter().any(|key| key.eq_ignore_ascii_case(name.as_str()))
         };
         let dropped: Vec<HeaderName> = headers.keys().filter(is_dropped).cloned().collect();
         for name in &dropped {
             headers.remove(name);
         }
         dropped
+    }
+
+    /// Returns the header by which an upstream chooses its targets.
+    fn hashed_header(&self, upstream: &Name) -> Option<&str> {
+        match &self.upstream(upstream)?.spec.balance {
+            Balance::Maglev(Hashing { by: HashKey::Header(name) }) => Some(name.as_str()),
+            _ => None,
+        }
     }
 
     /// True if all upstreams of the route may speak HTTP/2. Any client can claim to send gRPC.

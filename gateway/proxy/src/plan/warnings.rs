@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{Config, Kind, Name, Op, PolicyCatalog, Route};
 use policy::{Operations, Stage, host::Compiler};
 
-use crate::plan::{Matched, Plan, idle_caches, route::PolicyKinds, shared_keys};
+use crate::plan::{Matched, Plan, affected::Affected, idle_caches, needs, route::PolicyKinds, shared_keys};
 
 /// At most this many routes are examined for each policy.
 const ROUTES_MAX: usize = 100;
@@ -27,7 +27,10 @@ impl Plan {
             .collect();
         let has_new_requirement = put.iter().any(|(kind, _)| *kind == Kind::Requirement);
         let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &put));
-        warnings.extend(idle_caches::warnings(self, after, &put).into_iter().take(ROUTES_MAX));
+        let affected = Affected::new(PolicyKinds { catalog: &self.catalog, config: after }, ops, Some(self));
+        warnings.extend(idle_caches::warnings(&affected).into_iter().take(ROUTES_MAX));
+        warnings.extend(needs::missing_facts(&affected).into_iter().take(ROUTES_MAX));
+        warnings.extend(needs::missing_http2(&affected, ops).into_iter().take(ROUTES_MAX));
         let routed = LazyCell::new(|| self.with_routes_of(after));
         let compile = |name: &Name, is_changed: bool| {
             let compiled = (!is_changed).then_some(&self.policies);

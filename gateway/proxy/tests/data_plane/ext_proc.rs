@@ -340,5 +340,5 @@ fn the_upstream_of_a_processor_needs_http2() {
     let change = Document::read(&document.to_string()).unwrap().change(&Config::default(), false);
     let violations = gateway::check(&policies::standard(), &Config::default(), &change);
     let paths: Vec<&str> = violations.iter().map(|violation| violation.path.as_str()).collect();
-    assert_eq!(paths, ["policies.p.upstream", "upstreams.u.protocol"]);
+    assert_eq!(paths, ["upstreams.u.protocol"]);
 }

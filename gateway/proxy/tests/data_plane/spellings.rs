@@ -38,6 +38,36 @@ impl Rig {
 }
 
 #[tokio::test]
+async fn a_header_with_an_underscore_stays_if_the_config_reads_it() {
+    let origin = Origin::with_body("").await;
+    let targets = json!([{"address": origin.address.to_string()}]);
+    let by = json!({"header": "x_hash"});
+    let limit = json!({"requests": 9, "per": "1s"});
+    let set = |name: &str| json!({"headers": {"set": {"x-a": format!("{{request.headers['{name}']}}")}}});
+    let route = json!({
+        "policies": ["rules", "slots", "rate", "edit"],
+        "request": set("X_Route"),
+        "upstreams": [{"upstream": "u", "when": "'x_when' in request.headers"}],
+    });
+    let rules = json!({"type": "authorize", "allow": [{"when": "request.headers.x_rule == '1'"}]});
+    let expression = json!({"expression": "request.headers.x_by"});
+    let objects = [
+        (Kind::Upstream, "u", json!({"targets": targets, "balance": {"maglev": {"by": by}}})),
+        (Kind::Policy, "rules", rules),
+        (Kind::Policy, "slots", json!({"type": "concurrency", "by": {"header": "x_slot"}, "limit": 9})),
+        (Kind::Policy, "rate", json!({"type": "rate-limit", "by": expression, "limit": limit})),
+        (Kind::Policy, "edit", json!({"type": "transform", "request": set("x_edit")})),
+        (Kind::Route, "r", route),
+    ];
+    let rig = Rig { gateway: start(settings(), &objects), origin };
+    let read = ["x_hash", "x_route", "x_when", "x_rule", "x_slot", "x_by", "x_edit"];
+    let lines = read.map(|name| format!("{name}: 1\r\n")).concat() + "x_other: 1\r\n";
+    let head = rig.post("/", &lines, "a", "").await.head;
+    assert_eq!(read.map(|name| header(&head, name)), [Some("1"); 7], "{head}");
+    assert_eq!(header(&head, "x_other"), None);
+}
+
+#[tokio::test]
 async fn headers_with_punctuation_are_dropped_unless_they_are_allowed() {
     for is_allowed in [false, true] {
         let policy = json!({"type": "request-id", "header": "trace_id", "accept": true});

@@ -9,14 +9,17 @@ use crate::{node::Node, settings::Settings};
 /// The maximum number of warnings about one change.
 const WARNINGS_MAX: usize = 10;
 
-/// Returns the operations of a change that can cause warnings about bypasses.
+/// Returns the operations of a change that can cause warnings about routes, or that their policies
+/// need to compile.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
+    use Kind::{Group, Policy, Requirement, Route, Schema, Secret, Upstream};
     let is_routing =
-        |op: &&Op| matches!(op.target().0, Kind::Route | Kind::Policy | Kind::Schema | Kind::Requirement);
+        |op: &&Op| matches!(op.target().0, Route | Policy | Schema | Requirement | Upstream | Group | Secret);
     ops.iter().filter(is_routing).cloned().collect()
 }
 
-/// Returns a warning for each rule that clients can bypass after these valid operations.
+/// Returns a warning for each rule that clients can bypass, and for each policy that can't work, after
+/// these valid operations.
 pub(super) fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
     let plan = node.with_gateway(Gateway::plan).ok();
     // Only the first node may compile a change that this node holds back.

@@ -43,7 +43,7 @@ pub(super) struct BodyCostSpec {
 pub(super) struct BodyCost {
     pub(super) reserve: Program,
     pub(super) sources: Arc<Sources>,
-    value: Program,
+    pub(super) value: Program,
     /// The parts of the request that `value` reads.
     facts: FactSet,
     /// The path of the cost in the config.

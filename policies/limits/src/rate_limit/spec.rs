@@ -8,7 +8,8 @@ use jiff::tz::TimeZone;
 use limits::{Rule, Scope};
 use model::Name;
 use policy::{
-    BodyUse, BuildContext, Exchange, Refusal, Violations, facts::body_scope, message::reading, parse_part,
+    BodyUse, BuildContext, Declaration, Exchange, Refusal, Violations, facts::body_scope, message::reading,
+    parse_part,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
@@ -233,6 +234,16 @@ impl Cost {
             Self::Expression { value, .. } => BodyUse::of(value.names()),
             Self::Body(cost) => BodyUse::of(cost.reserve.names()),
             Self::Fixed(_) | Self::Request(_) | Self::Response(_) => BodyUse::None,
+        }
+    }
+
+    /// Adds the inputs of the cost to a declaration.
+    pub(super) fn declare(&self, Declaration { reads, variables, .. }: &mut Declaration) {
+        match self {
+            Self::Fixed(_) | Self::Response(_) => {}
+            Self::Request(header) => reads.push(header.name.clone()),
+            Self::Expression { value, .. } => variables.extend_from_slice(value.names()),
+            Self::Body(cost) => variables.extend([cost.reserve.names(), cost.value.names()].concat()),
         }
     }
 

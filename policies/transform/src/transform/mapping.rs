@@ -48,6 +48,8 @@ pub(super) struct Mapping {
     pub(super) facts: FactSet,
     /// What the changes depend on, besides the URL.
     pub(super) dependence: Dependence,
+    /// The variables that the expressions read.
+    pub(super) variables: Vec<expression::Name>,
     pub(super) field_names: FieldNames,
     pub(super) bytes_max: usize,
     /// True if larger bodies pass unchanged.
@@ -183,16 +185,15 @@ impl Mapping {
             .flat_map(Program::names)
             .chain(headers.names())
             .any(|name| name.as_str() == "body");
-        let (reads_body, field_names, facts, dependence) = {
+        let (reads_body, field_names, variables) = {
             let programs = [&when, &status, &body].into_iter().flatten().flat_map(Program::names);
             let names = programs.chain(headers.names()).chain(query.names());
-            let names: Vec<_> = names.chain(edit.iter().flat_map(Edit::names)).collect();
+            let names: Vec<_> = names.chain(edit.iter().flat_map(Edit::names)).cloned().collect();
             let reads_body = names.iter().any(|name| name.as_str() == "body");
-            let dependence = Dependence::from_names(names.iter().copied());
             let changes_body = body.is_some() || edit.is_some() || formats.changes_format();
             // Edits cover all spellings of a name, but an expression reads exactly one member.
             let field_names = if reads_body { FieldNames::Exact } else { FieldNames::AnySpelling };
-            (reads_body || changes_body, field_names, FactSet::of(names), dependence)
+            (reads_body || changes_body, field_names, names)
         };
         let body = match (edit, body) {
             (Some(edit), _) => BodyChange::Edit(edit),
@@ -208,8 +209,9 @@ impl Mapping {
             query,
             reads_body,
             head_needs_body,
-            facts,
-            dependence,
+            facts: FactSet::of(&variables),
+            dependence: Dependence::from_names(&variables),
+            variables,
             field_names,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             passes_larger: spec.larger == Otherwise::Pass,

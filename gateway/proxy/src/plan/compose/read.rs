@@ -7,7 +7,7 @@ use gateway_core::{
 };
 use http::HeaderName;
 use model::{Compose, SecretText, TextOrSecret};
-use policy::{Dependence, host::Fact};
+use policy::host::Fact;
 
 use super::{
     ClientBodyUse,
@@ -37,8 +37,8 @@ pub(super) struct Reader<'r, 'k> {
 #[derive(Debug, Default)]
 pub(super) struct Uses {
     pub(super) client_body: ClientBodyUse,
-    /// What the expressions depend on, besides the URL.
-    pub(super) dependence: Dependence,
+    /// The variables of the client's request, except its body.
+    pub(super) request: Vec<Name>,
 }
 
 impl<'r, 'k> Reader<'r, 'k> {
@@ -202,9 +202,7 @@ impl<'r, 'k> Reader<'r, 'k> {
                     self.needs.insert(step);
                 }
                 Source::Request(Fact::Body) => self.uses.client_body.is_json = true,
-                Source::Request(_) => {
-                    self.uses.dependence = self.uses.dependence.max(Dependence::from_names([name]))
-                }
+                Source::Request(_) => self.uses.request.push(name.clone()),
                 _ => {}
             }
         }

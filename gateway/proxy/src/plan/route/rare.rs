@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use expression::Scope;
+use expression::{Name, Scope};
 use gateway_core::{
     message::{
         changes::{CompiledHeaders, Dependence},
@@ -129,7 +129,7 @@ impl RareParts {
         parts.mirrors = mirrors.collect();
         parts.conditions = UpstreamConditions::compile(spec, path, violations);
         parts.facts = parts.facts_read(headers);
-        parts.dependence = parts.find_dependence(headers);
+        parts.dependence = Dependence::from_names(parts.variables(headers));
         let [request, _] = headers;
         parts.secrets.record(request, &parts.target.query);
         for split in &parts.splits {
@@ -161,12 +161,16 @@ impl RareParts {
         has_expressions.then(|| FactSet::of(self.url_names().chain(of_headers)))
     }
 
-    /// Returns the dependence of the expressions. `headers` are the route's own changes.
-    fn find_dependence(&self, headers: [&CompiledHeaders; 2]) -> Dependence {
+    /// Returns the variables that the expressions read, except those of mirrors. `headers` are the
+    /// route's own changes.
+    pub(super) fn variables<'r>(
+        &'r self,
+        headers: [&'r CompiledHeaders; 2],
+    ) -> impl Iterator<Item = &'r Name> {
         let of_splits = self.splits.iter().flat_map(|split| [&split.request, &split.response]);
         let of_headers = headers.into_iter().chain(of_splits).flat_map(CompiledHeaders::names);
         let of_conditions = self.conditions.iter().flat_map(UpstreamConditions::names);
-        Dependence::from_names(self.url_names().chain(of_headers).chain(of_conditions))
+        self.url_names().chain(of_headers).chain(of_conditions)
     }
 
     fn targets(&self) -> impl Iterator<Item = &NewTarget> {
@@ -179,7 +183,7 @@ impl RareParts {
     }
 
     /// Returns the variables that the expressions in paths and queries read.
-    fn url_names(&self) -> impl Iterator<Item = &expression::Name> {
+    fn url_names(&self) -> impl Iterator<Item = &Name> {
         let of_queries = self.targets().flat_map(|target| target.query.names());
         self.texts().flat_map(NewPathTemplate::names).chain(of_queries)
     }

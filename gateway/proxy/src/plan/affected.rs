@@ -1,0 +1,70 @@
+//! Finds the routes on which a change can alter how policies work together.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use model::{Entry, Kind, Name, Op, PolicyCatalog, Route};
+use policy::host::{Compiler, GroupedPolicy};
+
+use crate::plan::{Plan, route::PolicyKinds};
+
+/// The routes that a change affects, and access to their compiled policies.
+pub(super) struct Affected<'c> {
+    /// Has the config with the change applied.
+    pub(super) kinds: PolicyKinds<'c>,
+    /// The routes that the change puts, and the routes whose policies it changes.
+    pub(super) routes: Vec<(&'c Name, &'c Entry<Route>)>,
+    /// Each policy is compiled at most once.
+    compiled: RefCell<BTreeMap<Name, Option<Arc<GroupedPolicy>>>>,
+}
+
+impl<'c> Affected<'c> {
+    /// Takes the policies that `ops` don't change from `plan`, if there is one.
+    pub(super) fn new(kinds: PolicyKinds<'c>, ops: &[Op], plan: Option<&Plan>) -> Self {
+        let config = kinds.config;
+        let of_kind =
+            |kind: Kind| ops.iter().map(Op::target).filter(move |one| one.0 == kind).map(|one| one.1);
+        let mut policies: BTreeSet<&Name> = of_kind(Kind::Policy).collect();
+        let has_policy = !policies.is_empty();
+        for (name, entry) in config.policies.iter().take_while(|_| has_policy) {
+            let members = kinds.catalog.references(&entry.spec).unwrap_or_default();
+            if members.iter().any(|one| one.kind == Kind::Policy && policies.contains(&one.name)) {
+                policies.insert(name);
+            }
+        }
+        let groups = of_kind(Kind::Group).filter_map(|name| config.groups.get(name));
+        policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
+        let put: BTreeSet<&Name> = of_kind(Kind::Route).collect();
+        let has_requirement = of_kind(Kind::Requirement).next().is_some();
+        let has_changed_policy = |route: &Route| {
+            let steps = route.compose.iter().flat_map(|compose| compose.steps.values());
+            let mut names = steps.flat_map(|step| &step.policies).chain(config.policies_of(route).names());
+            names.any(|name| policies.contains(name))
+        };
+        let routes = if has_requirement || !policies.is_empty() {
+            let all = config.routes.iter();
+            all.filter(|(name, entry)| {
+                has_requirement || put.contains(name) || has_changed_policy(&entry.spec)
+            })
+            .collect()
+        } else {
+            put.iter().filter_map(|name| config.routes.get_key_value(*name)).collect()
+        };
+        let kept = plan.iter().flat_map(|plan| &plan.policies).filter(|(name, _)| !policies.contains(name));
+        let compiled = kept.map(|(name, policy)| (name.clone(), Some(policy.clone()))).collect();
+        Self { kinds, routes, compiled: RefCell::new(compiled) }
+    }
+
+    /// Returns a policy, or `None` if it is missing or not valid. That is reported elsewhere.
+    pub(super) fn policy(&self, name: &Name) -> Option<Arc<GroupedPolicy>> {
+        let PolicyKinds { catalog, config } = self.kinds;
+        let compile = || {
+            let spec = &config.policies.get(name)?.spec;
+            GroupedPolicy::build(name, spec, None, Compiler::check(catalog, config)).ok().map(Arc::new)
+        };
+        self.compiled.borrow_mut().entry(name.clone()).or_insert_with(compile).clone()
+    }
+}
