@@ -19,7 +19,9 @@ config:
         - {groups: [support], when: "body.params.name in ['search', 'read_ticket']"}
     trial: {type: authorize, shadow: true, deny: [{when: "body.a == 1"}]}
     either: {type: authorize, allow: [{when: "body.a == 1 || true"}, {methods: [POST]}]}
+    raw: {type: authorize, allow: [{when: "raw_body.size() == 7"}]}
   routes:
+    raw: {match: [{path: {exact: /raw}}], policies: [raw], upstream: blue}
     mcp: {match: [{path: {exact: /mcp}}], policies: [keys, tools], upstream: blue}
     small: {match: [{path: {exact: /small}}], policies: [keys, tools, small], upstream: blue}
     trial: {match: [{path: {exact: /trial}}], policies: [keys, trial], upstream: blue}
@@ -215,7 +217,7 @@ steps:
   - send: POST /mcp
     headers: {x-api-key: <key.support>}
     body: 'method=tools/call&params[name]=drop'
-    expect: {status: 400, seen: []}
+    expect: {status: 415, seen: []}
   - send: POST /mcp
     headers: {x-api-key: <key.support>, content-type: "application/json; charset=utf-7"}
     body: '{"method":"+AHQ-ools/call","params":{"name":"drop"}}'
@@ -224,6 +226,32 @@ steps:
     headers: {x-api-key: <key.support>, content-encoding: gzip}
     body: '{"method":"tools/call","params":{"name":"search"}}'
     expect: {status: 415, seen: []}
+  # A target could parse these bytes in another format.
+  - send: POST /mcp
+    headers: {x-api-key: <key.guest>, content-type: application/x-www-form-urlencoded}
+    body: '{"id":"&method=tools/call&"}'
+    expect: {status: 415, problem: invalid, seen: []}
+  - send: POST /mcp
+    headers: {x-api-key: <key.guest>, content-type: [application/json, application/x-www-form-urlencoded]}
+    body: '{"id":"&method=tools/call&"}'
+    expect: {status: 415, seen: []}
+  - send: POST /mcp
+    headers: {x-api-key: <key.guest>}
+    body: '{"id":"&method=tools/call&"}'
+    expect: {status: 415, seen: []}
+  - send: POST /mcp
+    headers: {x-api-key: <key.guest>, content-type: application/json, connection: content-type}
+    body: '{"id":"&method=tools/call&"}'
+    expect: {status: 200, seen: [{origin: blue, headers: {content-type: application/json}}]}
+  - send: POST /mcp
+    headers: {x-api-key: <key.guest>, content-type: application/json}
+    body: '{"id":"&method=tools/call&"}'
+    expect: {status: 200, seen: [{origin: blue}]}
+  # `raw_body` has the bytes of any type.
+  - send: POST /raw
+    headers: {content-type: application/x-www-form-urlencoded}
+    body: 'a=1&b=2'
+    expect: {status: 200, seen: [{origin: blue, body: 'a=1&b=2'}]}
   # A later rule does not allow an ambiguous body.
   - send: POST /either
     headers: {x-api-key: <key.support>}

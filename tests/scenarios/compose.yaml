@@ -268,6 +268,7 @@ steps:
         - {origin: users, target: /orders, body: '{"items":[1.0],"note":"x","reservation":"pen"}'}
   - {send: POST /checkout, headers: {content-type: application/json}, body: "{", expect: {status: 400, problem: invalid, seen: []}}
   - {send: POST /checkout, headers: {content-type: text/plain}, body: "{}", expect: {status: 415, problem: invalid, seen: []}}
+  - {send: POST /checkout, headers: {content-type: [application/x-www-form-urlencoded, application/json]}, body: "{}", expect: {status: 415, seen: []}}
   - send: POST /checkout
     headers: {content-type: application/json}
     body: "{}"

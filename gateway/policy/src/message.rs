@@ -92,7 +92,7 @@ pub mod query_edit {
 /// Requests that servers read in different ways.
 pub mod reading {
     pub use gateway_core::message::reading::{
-        Ambiguous, Reading, header, is_method_override, methods, parameter,
+        Ambiguous, Reading, has_one_format, header, is_json_only, is_method_override, methods, parameter,
     };
 }
 

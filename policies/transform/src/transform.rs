@@ -257,10 +257,7 @@ fn refusal(error: MappingError) -> Refusal {
         MappingError::Larger(bytes_max) => Refusal::body_too_large(bytes_max as u64),
         MappingError::Ambiguous(why) => why.refusal(),
         MappingError::NoMemory => Refusal::no_memory("to transform the request"),
-        MappingError::Type => {
-            let text = "This request needs a body in JSON, with Content-Type: application/json.";
-            invalid(text).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
-        }
+        MappingError::Type => Refusal { reason: Reason::TransformFailed, ..Refusal::not_json() },
         MappingError::Incomplete => invalid("The body is incomplete."),
         MappingError::Encoding => {
             invalid("The body can't be decoded: its Content-Encoding or charset is wrong or not supported.")

@@ -15,7 +15,7 @@ use policy::{
     message::{
         decoding::{BodyEncoding, DecodeError},
         headers,
-        reading::{Ambiguous, Reading},
+        reading::{self, Ambiguous, Reading},
     },
     stats::PolicyStats,
 };
@@ -255,11 +255,16 @@ impl Validate {
             }
             Content::Whole(body) => body,
         };
+        let is_clear =
+            if operation.is_always_json() { reading::is_json_only } else { reading::has_one_format };
+        let is_read_alike = body.is_empty() || is_clear(exchange.headers, &body);
         let encoding = BodyEncoding::from_headers(exchange.headers);
         let (content_type, bytes_max) = (content_type(exchange.headers).map(str::to_owned), self.bytes_max);
         let (checked, is_long) = (operation.clone(), encoding.is_long(body.len()));
         let check = move |budget: &Budget<'_>| match decode(&encoding, &body, bytes_max, budget) {
-            Ok(body) => reject_if_violated(&checked.check_body(content_type.as_deref(), &body, budget)),
+            // A violation comes first, because it names the allowed types.
+            Ok(body) => reject_if_violated(&checked.check_body(content_type.as_deref(), &body, budget))
+                .and_then(|()| is_read_alike.then_some(()).ok_or_else(Refusal::not_json)),
             Err(DecodeError::Larger) => Err(Refusal::body_too_large(bytes_max as u64)),
             Err(DecodeError::Invalid) => Err(Refusal::new(
                 Code::Invalid,

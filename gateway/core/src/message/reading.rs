@@ -5,6 +5,7 @@
 //! its decision as long as [`Reading::advance`] finds another reading. Only the parts that the
 //! decision accessed vary, so most requests have one reading. See ADR 0081.
 
+mod body;
 mod values;
 
 use std::{
@@ -16,7 +17,10 @@ use http::{HeaderMap, HeaderName};
 use model::Code;
 
 use self::values::Values;
-pub use self::values::{header, is_method_override, methods, parameter};
+pub use self::{
+    body::{has_one_format, is_json_only},
+    values::{header, is_method_override, methods, parameter},
+};
 use super::{reason::Reason, refusal::Refusal};
 
 /// The maximum number of readings of a request. Each one repeats a decision.

@@ -73,6 +73,12 @@ impl Refusal {
         }
     }
 
+    /// The 415 for a body whose `Content-Type` is not JSON, or is ambiguous.
+    pub fn not_json() -> Self {
+        let text = "Send the body as JSON, with exactly one header `Content-Type: application/json`.";
+        Self::new(Code::Invalid, Reason::Invalid, text).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
+    }
+
     /// The 503 for an exhausted memory budget. `purpose` continues "no memory left".
     pub fn no_memory(purpose: &str) -> Self {
         let detail = format!("The gateway has no memory left {purpose}. Try again later.");

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use expression::{InvalidJson, Value};
 use gateway_core::{
     client::upload::Content,
-    message::{reason::Reason, refusal::Refusal},
+    message::{reading, reason::Reason, refusal::Refusal},
     support::helper,
 };
 use http::{HeaderMap, StatusCode, header};
@@ -70,8 +70,9 @@ impl Exchange<'_> {
     ///
     /// # Errors
     /// 413 if the body exceeds the route's limit (at most 16 MiB), or 1 MiB without one. For JSON
-    /// also 415 for a `Content-Encoding`, 400 for anything but one JSON value in UTF-8, and 503 if
-    /// the memory budget is exhausted. The body can still be forwarded after an error.
+    /// also 415 for a `Content-Encoding` or a type that a target may parse in another format, 400 for
+    /// anything but one JSON value in UTF-8, and 503 if the memory budget is exhausted. The body can
+    /// still be forwarded after an error.
     pub fn load_body(&mut self, form: BodyUse) -> Result<Option<Verdict>, Refusal> {
         if form == BodyUse::None {
             return Ok(None);
@@ -153,13 +154,17 @@ fn parse_on_helper(bytes: Bytes, memory: Permit, bytes_max: usize) -> Verdict {
     })
 }
 
-/// Refuses a body that a target would decode into another text. In UTF-7, `+AGE-` is `a`.
+/// Refuses a body that a target would parse in another format, or decode into another text. In
+/// UTF-7, `+AGE-` is `a`.
 fn check_encoding(headers: &HeaderMap, body: &[u8]) -> Result<(), Refusal> {
     if headers.contains_key(header::CONTENT_ENCODING) {
         let refusal = invalid("Send the body without a Content-Encoding.".to_owned());
         return Err(refusal.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
     }
-    for value in headers.get_all(header::CONTENT_TYPE) {
+    if !reading::is_json_only(headers, body) {
+        return Err(Refusal::not_json());
+    }
+    if let Some(value) = headers.get(header::CONTENT_TYPE) {
         let value = String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase();
         let is_harmless = |rest: &str| {
             let name = rest.split(';').next().unwrap_or_default().trim_matches(['=', '"', ' ', '\t']);

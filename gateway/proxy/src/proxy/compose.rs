@@ -34,7 +34,7 @@ use gateway_core::{
         decoding::{BodyEncoding, DecodeError},
         error::ErrorResponse,
         header_map::{self, AppendLine},
-        headers,
+        headers, reading,
         reason::Reason,
         refusal::{Form, Refusal},
     },
@@ -248,11 +248,8 @@ async fn read_json(
     bytes_max: usize,
     budget: &Budget,
 ) -> Result<Value, Rejection> {
-    if ContentKind::from_headers(headers) != ContentKind::Json {
-        let text = "This request needs a body in JSON, with Content-Type: application/json.";
-        let form = Form { status: Some(StatusCode::UNSUPPORTED_MEDIA_TYPE), ..Form::default() };
-        let refusal = Refusal::new(Code::Invalid, Reason::Invalid, text);
-        return Err(Rejection::Refusal(Refusal { form: Some(Box::new(form)), ..refusal }));
+    if ContentKind::from_headers(headers) != ContentKind::Json || !reading::is_json_only(headers, body) {
+        return Err(Rejection::Refusal(Refusal::not_json()));
     }
     let encoding = BodyEncoding::from_headers(headers);
     let document = Document { body: body.clone(), encoding, ..Document::default() };

@@ -256,6 +256,27 @@ async fn no_content_type_hides_members_from_the_policy() {
 }
 
 #[tokio::test]
+async fn no_target_reads_the_json_of_a_mapping_as_a_form() {
+    let origin = Origin::with_response(|_| json_response("{}", "")).await;
+    let edit = json!({"remove": ["role"]});
+    for (request, status) in [
+        (json!({"edit": edit}), 200),
+        (json!({"edit": edit, "when": "has(body.role)"}), 415),
+        (json!({"headers": {"set": {"x-note": "{body.note}"}}}), 415),
+    ] {
+        let gateway =
+            with_route(&origin, &[("p", json!({"type": "transform", "request": request}))], json!({}));
+        for kind in ["", "Content-Type: application/json; a=application/x-www-form-urlencoded\r\n"] {
+            let mut client = gateway.client().await;
+            let smuggler = post(r#"{"note":"&role=admin&"}"#);
+            client.write(smuggler.replace("Content-Type: application/json\r\n", kind)).await;
+            assert_eq!(client.response().await.status, status, "{request} {kind}");
+            assert_eq!(header(&origin.last().head, "content-type"), Some("application/json"));
+        }
+    }
+}
+
+#[tokio::test]
 async fn unchanged_files_of_the_route_can_be_validated_and_personal_responses_are_private() {
     let origin = Origin::with_response(|got| match header(&got.head, "if-none-match") {
         Some("\"1\"") => "HTTP/1.1 304 Not Modified\r\nETag: \"1\"\r\n\r\n".to_owned(),

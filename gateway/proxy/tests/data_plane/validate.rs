@@ -1,4 +1,4 @@
-//! The policy `validate` with responses that the protocol causes.
+//! The policy `validate` with responses that the protocol causes, and with ambiguous types.
 
 use model::Kind;
 use serde_json::json;
@@ -55,4 +55,33 @@ async fn a_condition_gets_304_and_a_range_gets_the_whole_checked_body() {
     assert_eq!(status(&get(&gateway, "if-none-match: \"1\"\r\n").await), "304");
     let response = get(&gateway, "range: bytes=0-0\r\n").await;
     assert!(status(&response) == "200" && response.ends_with("{}"), "{response}");
+}
+
+#[tokio::test]
+async fn a_body_passes_only_if_the_target_reads_it_in_the_checked_format() {
+    const FORM: &str = "application/x-www-form-urlencoded";
+    let schema = json!({"type": "object", "properties": {"role": {"enum": ["user"]}}});
+    let content = json!({"application/json": {"schema": schema}, FORM: {"schema": schema}});
+    let open_api =
+        json!({"openapi": "3.1.0", "paths": {"/": {"post": {"requestBody": {"content": content}}}}});
+    let smuggler = r#"{"note":"&role=admin&"}"#;
+    for (document, kind, body, wanted) in [
+        (&schema, "application/json", smuggler, "200"),
+        (&schema, FORM, smuggler, "415"),
+        (&open_api, FORM, "role=user", "200"),
+        (&open_api, "application/json; a=application/x-www-form-urlencoded", smuggler, "415"),
+        (&open_api, "application/json; charset=utf-8; charset=utf-7", r#"{"+AHI-ole":"admin"}"#, "415"),
+        (&open_api, "multipart/form-data; boundary=b", smuggler, "400"),
+    ] {
+        let files = gateway::pack(&[("api.json".to_owned(), document.to_string())].into()).unwrap();
+        let objects = [
+            (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
+            (Kind::Policy, "validate", json!({"type": "validate", "schema": "api"})),
+            (Kind::Route, "r", json!({"policies": ["validate"], "respond": {"status": 200}})),
+        ];
+        let head = format!("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Type: {kind}");
+        let gateway = start(settings(), &objects);
+        let response = gateway.send(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())).await;
+        assert_eq!(status(&response), wanted, "{kind}: {response}");
+    }
 }

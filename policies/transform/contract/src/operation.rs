@@ -131,6 +131,11 @@ impl Operation {
         self.rules.body.as_ref().is_some_and(|body| body.needs_content(content_type))
     }
 
+    /// True if a request body is checked as JSON, regardless of its `Content-Type`.
+    pub fn is_always_json(&self) -> bool {
+        self.rules.body.as_ref().is_some_and(|body| body.is_always_json)
+    }
+
     /// Validates a request body, which must be uncompressed and in UTF-8.
     pub fn check_body(&self, content_type: Option<&str>, body: &[u8], budget: &dyn Budget) -> Vec<Violation> {
         match &self.rules.body {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, Problem, Program, Reason, Scope, Value};
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, StatusCode};
 use policy::{
     DIAGNOSTIC, Dependence, FieldNames, Memory, Violations,
     facts::{Decision, FactSet, MessageFacts},
@@ -14,6 +14,7 @@ use policy::{
         changed_body::ContentKind,
         changes::{CompiledHeaders, RenderedHeaders},
         decoding::BodyEncoding,
+        reading,
     },
     stats::PolicyStats,
     support::Budget,
@@ -130,9 +131,7 @@ impl InputBody {
         body: Option<Bytes>,
     ) -> Self {
         let is_assumed_json = ContentKind::from_headers(headers) == ContentKind::Unknown;
-        let mut types = headers.get_all(header::CONTENT_TYPE).iter();
-        let is_type_ambiguous =
-            types.next().is_none_or(|kind| kind.as_bytes().contains(&b',')) || types.next().is_some();
+        let is_type_ambiguous = body.as_ref().is_some_and(|body| !reading::has_one_format(headers, body));
         let format = format.unwrap_or(Format::Json);
         Self {
             encoding: BodyEncoding::from_headers(headers),
@@ -326,6 +325,13 @@ impl Mapping {
             Err(error) => return Err(error),
         };
         let value = body.as_ref().map(|body| &body.value);
+        let is_request = facts.response.is_none();
+        // If the body can stay as it is, the target must read it as the expressions do.
+        let is_converted = input.to.is_some_and(|to| to != input.format);
+        let may_stay = self.when.is_some() || (matches!(self.body, BodyChange::None) && !is_converted);
+        if is_request && may_stay && value.is_some() && input.is_type_ambiguous {
+            return Err(MappingError::Type);
+        }
         let facts = MessageFacts { body: value, ..facts };
         if let Some(when) = &self.when {
             let agreed = Decision::new(&when.program, facts.request).condition(&facts, cost_max);
@@ -340,7 +346,6 @@ impl Mapping {
                 }
             }
         }
-        let is_request = facts.response.is_none();
         // An envelope is sent even if the request has no body.
         let is_new = input.to == Some(Format::Soap);
         let changed = match (&self.body, value) {
@@ -361,7 +366,8 @@ impl Mapping {
         let write = |json| self.formats.write(to, json, body.as_ref(), self.bytes_max, facts.budget);
         let body = changed.map(write).transpose()?;
         // A JSON string can smuggle form fields.
-        let format = format.or((is_request && input.is_type_ambiguous).then_some(input.format));
+        let needs_type = is_request && (input.is_type_ambiguous || input.is_assumed_json);
+        let format = format.or(needs_type.then_some(input.format));
         let status = self.status.as_ref().map(|status| run_status(status, &facts, cost_max));
         let (headers, query) = (self.headers.render(&facts, cost_max), self.query.render(&facts, cost_max));
         let mut failures = [&*headers.failures, &*query.failures].concat();
