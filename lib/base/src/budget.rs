@@ -13,6 +13,8 @@ use crate::address;
 
 /// The number of counters for client networks. Networks with the same hash share a counter.
 const COUNTERS: u64 = 1 << 12;
+/// The maximum amount of a small permit. See [`Budget::unauthenticated_permit`].
+const SMALL_AMOUNT_MAX: usize = 64 * 1024;
 
 /// Limits a resource in total and for each client [network](address::network). Threads can share it
 /// without a lock.
@@ -22,6 +24,7 @@ pub struct Budget {
     max_per_network: usize,
     used: AtomicUsize,
     used_by_network: Box<[AtomicUsize]>,
+    used_unauthenticated: AtomicUsize,
     hasher: RandomState,
 }
 
@@ -32,6 +35,7 @@ pub struct Permit {
     amount: usize,
     /// The index of the counter for the client's network.
     network: Option<usize>,
+    is_unauthenticated: bool,
 }
 
 impl Budget {
@@ -42,6 +46,7 @@ impl Budget {
             max_per_network,
             used: AtomicUsize::new(0),
             used_by_network: (0..COUNTERS).map(|_| AtomicUsize::new(0)).collect(),
+            used_unauthenticated: AtomicUsize::new(0),
             hasher: RandomState::new(),
         })
     }
@@ -55,7 +60,15 @@ impl Budget {
     /// suits a trusted proxy that many clients share.
     pub fn empty_permit(self: &Arc<Self>, client: Option<IpAddr>) -> Permit {
         let index = |client| usize::try_from(self.hasher.hash_one(address::network(client)) % COUNTERS).ok();
-        Permit { budget: self.clone(), amount: 0, network: client.and_then(index) }
+        Permit { budget: self.clone(), amount: 0, network: client.and_then(index), is_unauthenticated: false }
+    }
+
+    /// Returns an empty permit for an unauthenticated client. Such permits together get at most half
+    /// of the budget. An eighth of that half is kept for small permits, which large ones can't starve.
+    pub fn unauthenticated_permit(self: &Arc<Self>, client: Option<IpAddr>) -> Permit {
+        let mut permit = self.empty_permit(client);
+        permit.is_unauthenticated = true;
+        permit
     }
 
     /// Returns a permit for `amount` units, or `None` if that would exceed a limit.
@@ -77,27 +90,30 @@ impl Permit {
             let add = |used: usize| used.checked_add(amount).filter(|sum| *sum <= max);
             used.fetch_update(Relaxed, Relaxed, add).is_ok()
         };
-        if self.used_by_network().is_some_and(|used| !try_add(used, self.budget.max_per_network)) {
+        let counters = || self.counters(self.amount.saturating_add(amount));
+        if let Some(full) = counters().position(|(used, max)| !try_add(used, max)) {
+            for (used, _) in counters().take(full) {
+                used.fetch_sub(amount, Relaxed);
+            }
             return false;
         }
-        let has_grown = try_add(&self.budget.used, self.budget.max);
-        if has_grown {
-            self.amount += amount;
-        } else if let Some(used) = self.used_by_network() {
-            used.fetch_sub(amount, Relaxed);
-        }
-        has_grown
+        self.amount += amount;
+        true
     }
 
-    fn used_by_network(&self) -> Option<&AtomicUsize> {
-        self.budget.used_by_network.get(self.network?)
+    /// Returns the counters that include this permit, and their limits for a permit of `amount` units.
+    fn counters(&self, amount: usize) -> impl Iterator<Item = (&AtomicUsize, usize)> {
+        let Budget { max, max_per_network, used, used_by_network, used_unauthenticated, .. } = &*self.budget;
+        let network = self.network.and_then(|at| Some((used_by_network.get(at)?, *max_per_network)));
+        let kept = if amount > SMALL_AMOUNT_MAX { max / 16 } else { 0 };
+        let unauthenticated = self.is_unauthenticated.then_some((used_unauthenticated, max / 2 - kept));
+        network.into_iter().chain(unauthenticated).chain([(used, *max)])
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.amount, Relaxed);
-        if let Some(used) = self.used_by_network() {
+        for (used, _) in self.counters(self.amount) {
             used.fetch_sub(self.amount, Relaxed);
         }
     }
@@ -125,5 +141,20 @@ mod tests {
         drop(all);
         let first = budget.try_acquire(client, 1);
         assert!(first.is_some() && budget.try_acquire(client, 1).is_none());
+    }
+
+    #[test]
+    fn unauthenticated_clients_get_half_and_large_permits_leave_room_for_small_ones() {
+        let budget = Budget::new(16 * SMALL_AMOUNT_MAX, 1);
+        let (mut large, mut small) =
+            (budget.unauthenticated_permit(None), budget.unauthenticated_permit(None));
+        assert!(large.grow(7 * SMALL_AMOUNT_MAX) && !large.grow(1));
+        assert!(small.grow(SMALL_AMOUNT_MAX) && !budget.unauthenticated_permit(None).grow(1));
+        assert!(budget.try_acquire(None, 8 * SMALL_AMOUNT_MAX).is_some());
+        drop((large, small));
+        let all = budget.try_acquire(None, 16 * SMALL_AMOUNT_MAX);
+        assert!(all.is_some() && !budget.unauthenticated_permit(None).grow(1));
+        drop(all);
+        assert!(budget.unauthenticated_permit(None).grow(7 * SMALL_AMOUNT_MAX));
     }
 }

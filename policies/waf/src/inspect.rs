@@ -167,7 +167,7 @@ impl Waf {
         add_log_fields(exchange, score, &findings);
         let (policy, record) = (Arc::new(self.clone()), self.record(exchange, WafOutcome::Passed, 0));
         let (headers, memory) = (exchange.headers.clone(), exchange.memory.clone());
-        let reserved = memory.reserve(exchange.client.single());
+        let reserved = memory.reserve_for(exchange.client.single(), exchange.caller.is_some());
         let copy = StreamCopy::new(need, reserved, move |bytes, is_whole| async move {
             let part = inspection.body_part(&policy, &headers, (bytes, is_whole), memory);
             let Some((inspection, took)) = inspection.complete(policy.clone(), Some(part)).await else {

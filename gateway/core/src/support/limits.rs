@@ -57,7 +57,8 @@ model::declare_settings! {
         /// `transform` and by [compositions](compose.md), and for the values that are built from
         /// them, for all workers together. Large heads of HTTP/2 requests count too. Responses that
         /// policies read have a second budget of this size. The clients of one network (an IPv4
-        /// address, or an IPv6 /64) get at most a quarter. If none is left, requests get 503
+        /// address, or an IPv6 /64) get at most a quarter. Requests without a known caller together
+        /// get at most half. If none is left, requests get 503
         pub body_memory: usize = setting(Memory, size(), "256MiB"),
         /// Memory for responses that [`cache`](policies/cache.md) policies store, for all workers
         /// together. `0` stores none

@@ -90,7 +90,7 @@ impl Exchange<'_> {
         }
         check_encoding(self.headers, &bytes)?;
         if self.parsed(&bytes).is_none() {
-            let memory = self.memory.reserve(self.client.single());
+            let memory = self.memory.reserve_for(self.client.single(), self.caller.is_some());
             if bytes.len() > helper::DOCUMENT_BYTES_MAX {
                 return Ok(Some(parse_on_helper(bytes, memory, bytes_max)));
             }

@@ -241,7 +241,7 @@ async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), 
     let Some(body) = exchange.body else { return Ok(()) };
     if !matches!(body.content(bytes_max), Content::Whole(_)) {
         // Unauthenticated clients may send their bodies slowly.
-        let memory = exchange.memory.reserve(exchange.client.single());
+        let memory = exchange.memory.reserve_for(exchange.client.single(), exchange.caller.is_some());
         let read = body.read(bytes_max, memory).await;
         read.map_err(|missing| unreadable(missing, body.progress().exceeded()))?;
     }

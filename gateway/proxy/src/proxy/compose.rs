@@ -85,7 +85,7 @@ impl Flow<'_> {
     ) -> Result<Response<ResponseBody>, Rejection> {
         let ComposedRequest { matched, target, query, client, caller } = request;
         let Matched { route, index, .. } = matched;
-        let memory = || self.services.body_memory.reserve(client.single());
+        let memory = || self.services.body_memory.reserve_for(client.single(), caller.is_some());
         let budget = Budget::reserve(memory(), composition.bytes_max)
             .ok_or_else(|| Rejection::Refusal(no_memory()))?;
         let client_body = self.client_body(composition, &budget, memory()).await?;

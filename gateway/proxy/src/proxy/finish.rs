@@ -39,9 +39,9 @@ impl Flow<'_> {
                 is_failure,
                 ..self.services.facts(self.id, problem)
             };
-            let name = hook.type_name();
+            let (name, client) = (hook.type_name(), (self.client, self.caller.is_some()));
             let caught = {
-                let changing = pin!(self.services.change_response(hook, &mut response, &facts, self.client));
+                let changing = pin!(self.services.change_response(hook, &mut response, &facts, client));
                 panics::catch_future(changing).await
             };
             let changed =

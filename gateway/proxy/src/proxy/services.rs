@@ -219,11 +219,11 @@ impl Services {
         mut hook: Box<dyn ResponseHook>,
         response: &mut Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
-        client: Option<IpAddr>,
+        (client, has_caller): (Option<IpAddr>, bool),
     ) -> Result<(), ErrorResponse> {
         if let Some(bytes_max) = hook.reads_body(response) {
             let body = std::mem::replace(response.body_mut(), ResponseBody::empty());
-            let memory = self.response_memory.reserve(client);
+            let memory = self.response_memory.reserve_for(client, has_caller);
             *response.body_mut() = Box::pin(body.read(bytes_max, memory)).await;
         }
         if let Some(work) = hook.prepare(response, facts) {

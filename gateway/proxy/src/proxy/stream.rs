@@ -53,7 +53,7 @@ impl OpenStream {
             return Ok(());
         }
         let client = (!self.connection.trusted).then(|| self.connection.peer.ip().to_canonical());
-        let memory = self.head_memory.insert(Box::new(self.services.body_memory.reserve(client)));
+        let memory = self.head_memory.insert(Box::new(self.services.body_memory.reserve_for(client, false)));
         if memory.grow(bytes) { Ok(()) } else { Err(ErrorResponse::NO_HEAD_MEMORY) }
     }
 }

@@ -1,11 +1,15 @@
 //! Request bodies above the limit, and requests that are delayed, with real sockets on both sides.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
-use crate::support::{
-    Origin, TestGateway, header, settings, start, start_with_upstream, status, wait_until, with_timeout,
+use crate::{
+    any_of::{PEPPER, issued_key, key_of},
+    support::{
+        Origin, TestGateway, header, settings, start, start_config, start_with_upstream, status, wait_until,
+        with, with_timeout,
+    },
 };
-use model::Kind;
+use model::{Config, Kind, config::Secrets};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -168,6 +172,49 @@ async fn slow_uploads_of_one_network_leave_memory_for_others() {
     assert!(others.iter().any(|status| status == "200"), "{others:?}");
     slow.write("\"").await;
     assert!(slow.rest().await.starts_with("HTTP/1.1 200"));
+}
+
+#[tokio::test]
+async fn unauthenticated_uploads_leave_memory_for_known_callers_and_for_small_bodies() {
+    const BYTES: usize = 100_000;
+    let rule = json!({"type": "authorize", "allow": [{"when": "raw_body.size() > 0"}]});
+    let route = |path: &str, policies: &[&str]| json!({"match": [{"path": {"exact": path}}], "policies": policies, "respond": {"status": 200}});
+    let objects = [
+        (Kind::Consumer, "acme", json!({})),
+        (Kind::Key, "k1", key_of("acme", &issued_key(1))),
+        (Kind::Policy, "keys", json!({"type": "api-key"})),
+        (Kind::Policy, "rule", rule),
+        (Kind::Route, "public", route("/public", &["rule"])),
+        (Kind::Route, "private", route("/private", &["keys", "rule"])),
+    ];
+    let mut config = with(&Config::default(), &objects);
+    config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
+    let mut settings = settings();
+    settings.limits.body_memory = 16 * BYTES;
+    settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let gateway = start_config(settings, config);
+    let upload = |path: &str, network: usize, bytes: usize| {
+        format!(
+            "POST {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX-Api-Key: {}\r\n\
+             X-Forwarded-For: 203.0.113.{network}\r\nContent-Length: {bytes}\r\n\r\n{}",
+            issued_key(1),
+            "x".repeat(bytes)
+        )
+    };
+    let mut slow = Vec::new();
+    for network in 1..=7 {
+        let mut client = gateway.client().await;
+        client.write(upload("/public", network, BYTES).strip_suffix('x').unwrap()).await;
+        slow.push(client);
+    }
+    let used = || gateway.metric(r#"phalanx_body_memory_bytes{budget="requests"}"#);
+    wait_until(|| used() == Some(7.0 * 99_999.0)).await;
+    for (path, bytes, wanted) in [("/public", BYTES, 503), ("/public", 2_000, 200), ("/private", BYTES, 200)]
+    {
+        let mut client = gateway.client().await;
+        client.write(upload(path, 8, bytes)).await;
+        assert_eq!(client.response().await.status, wanted, "{path} {bytes}");
+    }
 }
 
 #[tokio::test]

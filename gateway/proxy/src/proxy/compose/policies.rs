@@ -180,7 +180,8 @@ impl Upstreams<'_> {
         while let Some(hook) = hooks.next(&mut response) {
             let is_failure = matches!(failure, Some(StepFailure { cause: Cause::Gateway(_), .. }));
             let facts = ResponseFacts { is_from_policy, is_failure, ..self.services.facts(self.id, problem) };
-            match self.services.change_response(hook, &mut response, &facts, self.client.single()).await {
+            let client = (self.client.single(), self.caller.is_some());
+            match self.services.change_response(hook, &mut response, &facts, client).await {
                 Ok(()) if facts.has_recovered.get() => {
                     (failure, problem, is_from_policy) = (None, None, true)
                 }
