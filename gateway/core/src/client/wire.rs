@@ -26,7 +26,7 @@ use crate::{
             request::{Head, Reader},
         },
     },
-    support::limits::Limits,
+    support::{limits::Limits, socket::Socket},
 };
 
 /// How many bytes of pipelined requests are read ahead while a client waits for a response.
@@ -81,6 +81,8 @@ struct Incoming {
     body_bytes_read: u64,
     /// True if the owner of the request body has dropped it.
     is_body_dropped: bool,
+    /// True if the owner of the request body waits for data from the client.
+    is_body_awaited: bool,
     /// The task that waits until the request body was read.
     waiting: Option<Waker>,
 }
@@ -206,17 +208,26 @@ impl Wire {
         Poll::Ready(Ok(()))
     }
 
+    /// True if the request has a body that nobody reads at the moment.
+    pub fn is_body_stalled(&self) -> bool {
+        !self.is_body_read() && !self.incoming.borrow().is_body_awaited
+    }
+
     /// Waits until the client disconnects before the response. A half-close does not count as a
-    /// disconnect.
+    /// disconnect. While the body [is stalled](Self::is_body_stalled), a disconnect wakes no task, so the
+    /// caller must poll again from time to time.
     pub fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.incoming.borrow().half_closed.is_none() {
-            let has_ended = ready!(self.poll_end(cx));
+            let is_closed = || half_closed::socket(&self.io.borrow()).is_some_and(Socket::is_closed_by_peer);
+            let has_ended = (self.is_body_stalled() && is_closed()) || ready!(self.poll_end(cx));
             let incoming = &mut *self.incoming.borrow_mut();
             if !has_ended || half_closed::socket(&self.io.borrow()).is_none() {
                 return Poll::Ready(());
             }
             incoming.half_closed = Some(HalfClosed::new());
             self.watch.record_half_close();
+            // The client can send nothing more, so it needs no `100 Continue`.
+            incoming.unsent_100.take_if(|left| left.len() == CONTINUE.len());
             if incoming.unsent_100.is_none() {
                 incoming.interims.get_or_insert_default().extend_from_slice(STATUS_LINE_PREFIX);
                 incoming.has_begun_response = true;
@@ -374,7 +385,9 @@ impl Wire {
                 incoming.unsent_100 = None;
             }
             let room = incoming.decoder.read_room();
-            match self.poll_fill(incoming, room, cx) {
+            let read = self.poll_fill(incoming, room, cx);
+            incoming.is_body_awaited = read.is_pending();
+            match read {
                 Poll::Ready(Ok(0)) => incoming.is_closed = true,
                 Poll::Ready(Ok(_)) => {}
                 Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error.into()))),

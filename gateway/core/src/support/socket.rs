@@ -232,6 +232,13 @@ impl Socket {
             .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
+    /// True if the peer has closed its sending side, even if data before the end is unread. Needs no
+    /// system call.
+    pub(crate) fn is_closed_by_peer(&self) -> bool {
+        // Urgent data is not watched, so only the end of the stream satisfies this interest.
+        self.shared.stream.borrow().try_io(Interest::PRIORITY, || Ok(())).is_ok()
+    }
+
     /// True if the connection has failed, for example by a reset.
     pub(crate) fn has_failed(&self) -> bool {
         matches!(*self.shared.last_write.borrow(), LastWrite::Failed(_))

@@ -25,7 +25,7 @@ use gateway_core::{
         },
         reason::Reason,
     },
-    support::task,
+    support::{task, timer::TICK},
 };
 use http::{Method, Response, StatusCode, Version, header};
 use http_body::Body;
@@ -139,6 +139,7 @@ async fn exchange(
     let body = wire.begin(decoder, expects).map_or(Incoming::Empty, Incoming::H1);
     let response = {
         let mut handling = pin!(proxy::handle(services, connection, parts, body, None));
+        let mut next_check = None;
         std::future::poll_fn(|cx| {
             if connection.must_end() {
                 return Poll::Ready(None);
@@ -148,6 +149,10 @@ async fn exchange(
             }
             connection.wake_on_end(cx.waker());
             wire.queue_interims(&connection.interims.take());
+            if wire.is_body_stalled() {
+                let check = next_check.insert(services.deadlines.within(TICK, std::future::pending::<()>()));
+                let _ = Pin::new(check).poll(cx);
+            }
             let has_left =
                 matches!(wire.poll_write_interims(cx), Poll::Ready(Err(_))) || wire.poll_left(cx).is_ready();
             if has_left { Poll::Ready(None) } else { Poll::Pending }

@@ -103,9 +103,13 @@ async fn a_write_starts_only_if_the_client_is_still_there() {
     ];
     let gateway = start(settings(), &objects);
     let value = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: 1\r\n\r\n1";
-    for has_left in [true, false] {
+    let long = format!("Content-Length: 20000\r\n\r\n{}", "x".repeat(20_000));
+    // No step reads these bodies.
+    let endings = ["Content-Length: 0\r\n\r\n", "Content-Length: 2\r\n\r\n{}", long.as_str()];
+    let (mut left, mut written) = (0.0, 0);
+    for (ending, has_left) in endings.into_iter().flat_map(|ending| [(ending, true), (ending, false)]) {
         let mut client = gateway.client().await;
-        client.write("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 0\r\n\r\n").await;
+        client.write(format!("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{ending}")).await;
         let (mut read, _) = with_timeout(reader.accept()).await.unwrap();
         assert!(with_timeout(read.read(&mut [0; 4096])).await.unwrap() > 0);
         client.0.get_mut().shutdown().await.unwrap();
@@ -113,11 +117,13 @@ async fn a_write_starts_only_if_the_client_is_still_there() {
         read.write_all(value).await.unwrap();
         if let Some(mut client) = client {
             assert_eq!(status(&client.rest().await), "200");
+            written += 1;
         } else {
+            left += 1.0;
             let gone = "phalanx_refusals_total{reason=\"client_gone\",code=\"client_gone\"}";
-            wait_until(|| gateway.metric(gone) == Some(1.0)).await;
+            wait_until(|| gateway.metric(gone) == Some(left)).await;
         }
-        assert_eq!(writer.count(), usize::from(!has_left));
+        assert_eq!(writer.count(), written);
     }
 }
 

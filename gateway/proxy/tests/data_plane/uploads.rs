@@ -120,6 +120,42 @@ async fn a_delayed_request_delays_no_other() {
 }
 
 #[tokio::test]
+async fn a_waiting_request_with_an_unread_body_ends_when_its_client_leaves() {
+    let origin = Origin::with_body("hello").await;
+    let gateway = with_policy(origin.address, json!({"type": "fault", "delay": {"duration": "5m"}}));
+    let long = format!("Content-Length: 20000\r\n\r\n{}", "x".repeat(20_000));
+    let mut count = 0.0;
+    for ending in [
+        "Content-Length: 2\r\n\r\n{}",
+        "Content-Length: 9\r\n\r\n{}",
+        "Content-Length: 2\r\nExpect: 100-continue\r\n\r\n",
+        "Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n",
+        long.as_str(),
+    ] {
+        let mut client = gateway.client().await;
+        client.write(format!("POST / HTTP/1.1\r\nHost: a\r\n{ending}")).await;
+        count += 1.0;
+        wait_until(|| gateway.metric("phalanx_fault_delays_total") == Some(count)).await;
+        drop(client);
+        wait_until(|| gateway.metric("phalanx_connections") == Some(0.0)).await;
+    }
+    assert_eq!(origin.count(), 0);
+}
+
+#[tokio::test]
+async fn the_unread_body_of_a_half_closed_client_is_forwarded_after_a_wait() {
+    let origin = Origin::with_body("hello").await;
+    let gateway = with_policy(origin.address, json!({"type": "fault", "delay": {"duration": "200ms"}}));
+    let (mut client, body) = (gateway.client().await, "x".repeat(20_000));
+    let head = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 20000";
+    client.write(format!("{head}\r\n\r\n{body}")).await;
+    client.0.get_mut().shutdown().await.unwrap();
+    let response = client.rest().await;
+    assert!(response.contains("HTTP/1.1 200 OK\r\n") && response.ends_with("hello"), "{response}");
+    assert_eq!(origin.last().body, body);
+}
+
+#[tokio::test]
 async fn a_delayed_request_is_forwarded_afterwards() {
     let origin = Origin::with_body("hello").await;
     let delay =

@@ -52,6 +52,17 @@ async fn the_stream_is_cancelled_if_an_http2_client_resets_its_request() {
 }
 
 #[tokio::test]
+async fn the_stream_is_cancelled_if_an_http2_client_leaves_with_an_unread_body() {
+    let mut rig = Rig::start(json!({})).await;
+    let mut client = connect(&rig).await;
+    let response = client.send_request(post("text/plain"));
+    let mut call = rig.processor.call().await;
+    call.expect(REQUEST_HEADERS).await;
+    drop(response);
+    assert_eq!(call.reset_code().await, Some(h2::Reason::CANCEL));
+}
+
+#[tokio::test]
 async fn a_grpc_client_gets_an_immediate_response_as_a_status() {
     // `grpc_status: NOT_FOUND`, without an HTTP status.
     let not_found = field(7, [field(3, "100%"), field(4, [8_u8, 5])].concat());
