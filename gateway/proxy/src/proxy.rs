@@ -31,7 +31,7 @@ use gateway_core::{
     message::{
         authority::RequestHost,
         body::ResponseBody,
-        changed_body::NotShared,
+        changed_body::{NotShared, has_byte_range},
         error::ErrorResponse,
         grpc::Call,
         headers::{self},
@@ -345,7 +345,7 @@ impl<'a> Flow<'a> {
         }
         let (scheme, upstream) = (self.connection.arrival().scheme(&head.headers), &upstream);
         let to = Forwarding { matched, upstream, split, new_path, client, scheme, found, is_repeat: false };
-        if self.hooks.needs_whole_body(None) && head.headers.contains_key(header::RANGE) {
+        if self.hooks.needs_whole_body(None) && has_byte_range(&head.headers) {
             return Box::pin(self.forward_range(head, target, query.as_deref(), to)).await;
         }
         self.forward(head, target, query.as_deref(), to).await

@@ -36,6 +36,10 @@ const ORIGINAL_URL_HEADERS: [&str; 20] = [
     "x-url-scheme",
 ];
 
+/// Headers that choose the form of a response, but that targets often omit from `Vary`: preferences
+/// (RFC 7240), deltas (RFC 3229), and the paging and the schema of PostgREST.
+const SHAPING_HEADERS: [&str; 4] = ["a-im", "accept-profile", "prefer", "range-unit"];
+
 /// The caller or header for which a response is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Owner {
@@ -67,7 +71,8 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     // An empty query differs from no query.
     key.push(u8::from(exchange.query.is_some()));
     write(exchange.query.as_deref().unwrap_or_default().as_bytes(), &mut key);
-    write_headers(headers, |name| is_original_url_header(name.as_str()), &mut key);
+    let is_keyed = |name: &str| is_original_url_header(name) || SHAPING_HEADERS.contains(&name);
+    write_headers(headers, |name| is_keyed(name.as_str()), &mut key);
     write_forwarded(headers, &mut key);
     for name in exchange.remaining.chosen_headers() {
         write_headers(headers, |sent| is_same_for_some(sent, name), &mut key);

@@ -11,7 +11,7 @@ use http_body::Body;
 use model::Code;
 use policy::{
     BodyError, BodyFilter, ErrorResponse, Exchange, Missing, Reason, Refusal, ResponseBody, ResponseFacts,
-    ResponseHook,
+    ResponseHook, message::changed_body::remove_byte_range,
 };
 
 use crate::{
@@ -43,6 +43,11 @@ struct ProcessResponse {
 pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
     let (is_head, is_upgrade) =
         (*exchange.method == Method::HEAD, exchange.headers.contains_key(header::UPGRADE));
+    if matches!(session.mode(Direction::Response), Mode::Buffered | Mode::Streamed) {
+        // A client must not hide the body from the processor. A later cache would serve a range too.
+        exchange.headers.remove(header::ACCEPT_ENCODING);
+        remove_byte_range(exchange.headers);
+    }
     // Hooks run in reverse order.
     for phase in [Phase::Body, Phase::Headers] {
         let session = session.clone();

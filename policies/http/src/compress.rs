@@ -18,7 +18,7 @@ use policy::{
     BuildContext, BuildResult, Error, Exchange, Policy, PolicyType, Refusal, ResponseBody, ResponseFacts,
     ResponseHook, Shadow, Stage, StartContext, Verdict, Violations,
     message::{
-        changed_body::{DIGEST_HEADERS, has_whole_body, map_tags},
+        changed_body::{DIGEST_HEADERS, counts_bytes, has_whole_body, map_tags},
         encoded::Form,
         vary,
     },
@@ -236,9 +236,9 @@ impl Settings {
     fn should_compress(&self, response: &Response<ResponseBody>, is_head: bool) -> bool {
         let headers = response.headers();
         // The response to HEAD gets the same headers as the response to GET.
-        has_whole_body(&Method::GET, response.status())
+        has_whole_body(&Method::GET, response)
             && !headers.contains_key(header::CONTENT_ENCODING)
-            && !headers.contains_key(header::CONTENT_RANGE)
+            && !headers.get(header::CONTENT_RANGE).is_some_and(counts_bytes)
             && headers.get(header::CONTENT_TYPE).is_some_and(|kind| self.types.matches(kind))
             && length(response, is_head).is_none_or(|length| length >= self.min_size)
             && !forbids_transformation(headers)

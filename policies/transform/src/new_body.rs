@@ -29,6 +29,8 @@ impl ChangeVersion {
     /// compression, and restores the target's original ETags.
     pub(crate) fn prepare_request(self, headers: &mut HeaderMap) {
         headers.insert(header::ACCEPT_ENCODING, IDENTITY);
+        // A delta (RFC 3229) does not have the members of the document at their paths.
+        headers.remove("a-im");
         headers.remove(header::IF_MODIFIED_SINCE);
         // ETags of other versions must not validate a stored copy, and must make a precondition fail.
         map_tags(headers, &header::IF_NONE_MATCH, |tag| self.original_tag(tag));

@@ -198,12 +198,6 @@ fn headers_as_sent<'e>(exchange: &'e Exchange<'_>, operation: &Operation) -> Cow
     headers
 }
 
-/// True if a request has a `Range` in bytes. APIs use other units for pagination.
-fn has_byte_range(headers: &HeaderMap) -> bool {
-    let mut units = headers.get_all(header::RANGE).iter().filter_map(|range| range.as_bytes().get(..5));
-    units.any(|unit| unit.eq_ignore_ascii_case(b"bytes"))
-}
-
 impl Validate {
     /// Checks that no target can mistake the request for another operation. A method override must
     /// not lead to an unknown operation either.
@@ -291,14 +285,7 @@ impl Validate {
     ) -> Result<Verdict, Refusal> {
         let is_passing = outcome.is_ok() || self.is_shadow;
         if let Some(operation) = operation.filter(|_| self.checks_responses && is_passing) {
-            let needs_whole_body =
-                !self.is_shadow && has_byte_range(exchange.headers) && operation.needs_whole_response();
-            exchange.hooks.on_response(CheckResponse::new(
-                self,
-                operation,
-                exchange.method,
-                needs_whole_body,
-            ));
+            exchange.hooks.on_response(CheckResponse::new(self, operation, exchange.method));
         }
         outcome.map(|()| Verdict::Pass)
     }

@@ -227,8 +227,7 @@ impl Waf {
     /// Arranges the inspection of the response.
     fn prepare_response(&self, exchange: &mut Exchange<'_>) {
         if let (true, Engine::Rules(program)) = (self.inspects_responses, &self.engine) {
-            // Another charset could hide a leak from the rules.
-            exchange.headers.remove(header::ACCEPT_CHARSET);
+            response::ask_for_readable_text(exchange.headers);
             exchange.hooks.on_response(InspectResponse::new(self, program, exchange));
         }
     }

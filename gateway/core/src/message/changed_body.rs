@@ -56,24 +56,42 @@ impl ContentKind {
     }
 }
 
-/// True if the response has a complete body that may be changed. False for HEAD, partial content,
-/// and statuses without a body.
-pub fn has_whole_body(method: &Method, status: StatusCode) -> bool {
-    *method != Method::HEAD
-        && !status.is_informational()
-        && !matches!(
-            status,
-            StatusCode::NO_CONTENT
-                | StatusCode::RESET_CONTENT
-                | StatusCode::PARTIAL_CONTENT
-                | StatusCode::NOT_MODIFIED
-        )
+/// True if a value of `Range` or `Content-Range` counts bytes. APIs page lists with other units, or
+/// with none. Each page is a whole document.
+pub fn counts_bytes(range: &HeaderValue) -> bool {
+    range.as_bytes().get(..5).is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"))
 }
 
-/// Makes a request ask for the whole body (RFC 9110, section 14.2).
-pub fn remove_range(request: &mut HeaderMap) {
-    request.remove(header::RANGE);
-    request.remove(header::IF_RANGE);
+/// True if a request asks for a range of bytes.
+pub fn has_byte_range(request: &HeaderMap) -> bool {
+    request.get_all(header::RANGE).iter().any(counts_bytes)
+}
+
+/// True if a response has ranges of bytes in place of a whole body (RFC 9110, section 15.3.7).
+pub fn is_byte_range(status: StatusCode, headers: &HeaderMap) -> bool {
+    let is_multipart = |kind: &HeaderValue| {
+        media_type::essence(kind.as_bytes()).eq_ignore_ascii_case(b"multipart/byteranges")
+    };
+    // With another status, `Content-Range` says nothing about the body. Upload APIs echo it.
+    status == StatusCode::PARTIAL_CONTENT
+        && (headers.get_all(header::CONTENT_RANGE).iter().any(counts_bytes)
+            || headers.get(header::CONTENT_TYPE).is_some_and(is_multipart))
+}
+
+/// True if the response has a complete body that may be changed. False for HEAD, ranges of bytes,
+/// and statuses without a body.
+pub fn has_whole_body<B>(method: &Method, response: &Response<B>) -> bool {
+    *method != Method::HEAD
+        && !matches!(response.status().as_u16(), 100..=199 | 204 | 205 | 304)
+        && !is_byte_range(response.status(), response.headers())
+}
+
+/// Makes a request for a range of bytes ask for the whole body (RFC 9110, section 14.2).
+pub fn remove_byte_range(request: &mut HeaderMap) {
+    if has_byte_range(request) {
+        request.remove(header::RANGE);
+        request.remove(header::IF_RANGE);
+    }
 }
 
 /// Marks a response that must not be served to other requests, regardless of its headers.
@@ -180,6 +198,26 @@ mod tests {
     fn a_second_content_type_hides_no_json() {
         let both = headers(&[("content-type", "text/plain"), ("content-type", "application/json")]);
         assert_eq!(ContentKind::from_headers(&both), ContentKind::Json);
+    }
+
+    #[test]
+    fn only_a_range_of_bytes_is_a_part() {
+        for (status, lines, is_part) in [
+            (206, &[("content-range", "bytes 0-1/9")][..], true),
+            (206, &[("content-range", "BYTES 0-1/*")], true),
+            (206, &[("content-range", "items 0-1/9"), ("content-range", "bytes 0-1/9")], true),
+            (206, &[("content-type", "Multipart/Byteranges; boundary=a")], true),
+            (206, &[("content-range", "0-1/9")], false),
+            (206, &[("content-range", "items 0-1/9")], false),
+            (206, &[], false),
+            (200, &[("content-range", "bytes 2-3/9")], false),
+            (416, &[("content-range", "bytes */9")], false),
+        ] {
+            let status = StatusCode::from_u16(status).unwrap();
+            assert_eq!(is_byte_range(status, &headers(lines)), is_part, "{status} {lines:?}");
+        }
+        assert!(has_byte_range(&headers(&[("range", "items=0-1"), ("range", "Bytes=0-1")])));
+        assert!(!has_byte_range(&headers(&[("range", "0-1")])));
     }
 
     #[test]

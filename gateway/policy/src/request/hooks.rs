@@ -66,8 +66,9 @@ pub trait ResponseHook: std::fmt::Debug {
         None
     }
 
-    /// True if the hook can't do its work on a part of the body. `partial` has the headers of a 206, or is
-    /// `None` while the type of the body is unknown. The proxy then asks the target for the whole body.
+    /// True if the hook can't do its work on a part of the body. `partial` has the headers of a range of
+    /// bytes, or is `None` if the type of the body is unknown. The proxy then asks the target for the whole
+    /// body. If the response is a part all the same, the client gets 502.
     fn needs_whole_body(&self, _partial: Option<&HeaderMap>) -> bool {
         false
     }
@@ -146,7 +147,7 @@ impl Hooks {
     }
 
     /// Registers a hook that reads the response as the target has sent it, before other hooks change
-    /// or replace it. The target gets no `Accept-Encoding` and no `Range`.
+    /// or replace it. The target gets no `Accept-Encoding` and no `Range` of bytes.
     ///
     /// The hook also runs for responses of policies and of the gateway, and is dropped if the client
     /// leaves. `hook` creates it from the handle that says whether a target has got the request.

@@ -123,7 +123,7 @@ impl Flow<'_> {
         if self.hooks.delivery().is_some() {
             // A hook reads the response. This comes last, so that no policy or route can undo it.
             head.headers.remove(header::ACCEPT_ENCODING);
-            changed_body::remove_range(&mut head.headers);
+            changed_body::remove_byte_range(&mut head.headers);
         }
         self.describe_client(&mut head.headers, overrides, target, version)?;
         if let Some(host) = to.new_host() {
@@ -190,7 +190,7 @@ impl Flow<'_> {
         Ok(())
     }
 
-    /// Forwards a range request for which a policy may need the whole body. That depends on the type of the
+    /// Forwards a request for bytes of a body that a policy may need whole. That depends on the type of the
     /// body, so the target first gets the range: a video must not be fetched from its start.
     pub(super) async fn forward_range(
         &mut self,
@@ -200,14 +200,16 @@ impl Flow<'_> {
         mut to: Forwarding<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
         let mut whole = head.clone();
-        changed_body::remove_range(&mut whole.headers);
+        changed_body::remove_byte_range(&mut whole.headers);
         if head.method == Method::GET && self.upload.is_none() {
             let caller = self.caller.clone();
             let response = self.forward(head, target, query, to.clone()).await?;
             // Several ranges have the type `multipart/byteranges`, and no `Content-Range`.
             let partial =
                 Some(response.headers()).filter(|headers| headers.contains_key(header::CONTENT_RANGE));
-            if response.status() != StatusCode::PARTIAL_CONTENT || !self.hooks.needs_whole_body(partial) {
+            let is_part = response.status() == StatusCode::PARTIAL_CONTENT
+                || (response.status().is_success() && partial.is_some());
+            if !is_part || !self.hooks.needs_whole_body(partial) {
                 return Ok(response);
             }
             (self.caller, to.is_repeat) = (caller, true);

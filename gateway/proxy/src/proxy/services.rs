@@ -12,7 +12,9 @@ use arc_swap::{ArcSwap, Cache};
 use base::{clock, log_writer::LogWriter};
 use gateway_core::{
     client::connection::Connection,
-    message::{body::ResponseBody, error::ErrorResponse, forwarded::RequestIds},
+    message::{
+        body::ResponseBody, changed_body, error::ErrorResponse, forwarded::RequestIds, reason::Reason,
+    },
     observe::{
         access,
         failures::{FailureRecorder, Failures},
@@ -28,7 +30,7 @@ use gateway_core::{
         timer::{self, Deadlines},
     },
 };
-use http::{HeaderValue, Response};
+use http::{HeaderValue, Response, header};
 use policy::{ResponseFacts, ResponseHook, host::Environment};
 use upstream::{self, client::metrics::ClientCounts, compiled::CompiledUpstream};
 
@@ -221,6 +223,13 @@ impl Services {
         facts: &ResponseFacts<'_>,
         (client, has_caller): (Option<IpAddr>, bool),
     ) -> Result<(), ErrorResponse> {
+        let headers = response.headers();
+        // Several ranges have no `Content-Range`, and don't show the type of the body.
+        if changed_body::is_byte_range(response.status(), headers)
+            && hook.needs_whole_body(headers.contains_key(header::CONTENT_RANGE).then_some(headers))
+        {
+            return Err(ErrorResponse::from_target(Reason::InvalidResponse));
+        }
         if let Some(bytes_max) = hook.reads_body(response) {
             let body = std::mem::replace(response.body_mut(), ResponseBody::empty());
             let memory = self.response_memory.reserve_for(client, has_caller);

@@ -18,6 +18,9 @@ async fn gateway(policies: &[&str]) -> (TestGateway, Origin) {
         match (header(&request.head, "if-none-match"), header(&request.head, "range")) {
             (Some(_), _) => format!("HTTP/1.1 304 Not Modified\r\n{fields}\r\n"),
             (_, Some(_)) => format!("HTTP/1.1 206 Partial Content\r\n{fields}content-length: 1\r\n\r\n{{"),
+            _ if request.head.contains("count=exact") => {
+                format!("HTTP/1.1 206 Partial Content\r\n{fields}content-length: 2\r\n\r\n{{}}")
+            }
             _ => format!("HTTP/1.1 200 OK\r\n{fields}content-length: 2\r\n\r\n{{}}"),
         }
     })
@@ -84,4 +87,11 @@ async fn a_body_passes_only_if_the_target_reads_it_in_the_checked_format() {
         let response = gateway.send(format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())).await;
         assert_eq!(status(&response), wanted, "{kind}: {response}");
     }
+}
+
+#[tokio::test]
+async fn a_page_with_206_is_checked_like_200() {
+    let (gateway, _origin) = gateway(&["validate"]).await;
+    assert_eq!(status(&get(&gateway, "prefer: count=exact\r\n").await), "206");
+    assert_eq!(status(&get(&gateway, "range: items=0-0\r\n").await), "502");
 }

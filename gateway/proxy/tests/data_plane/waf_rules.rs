@@ -189,6 +189,10 @@ async fn responses_with_leaks_do_not_reach_the_client() {
     );
     let head = origin.last().head;
     assert_eq!((header(&head, "range"), header(&head, "accept-charset")), (None, None), "{head}");
+    for (codings, is_kept) in [("gzip, br;q=0.5", true), ("gzip, compress", false), ("*", false)] {
+        get(&mut client, "/", &format!("{CLIENT}Accept-Encoding: {codings}\r\n")).await;
+        assert_eq!(header(&origin.last().head, "accept-encoding").is_some(), is_kept, "{codings}");
+    }
     client.write("GET /leak HTTP/1.1\r\nHost: a\r\nX-Client: a\r\n\r\n").await;
     let answer = client.response().await;
     assert_eq!(answer.status, 502);

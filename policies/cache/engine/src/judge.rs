@@ -90,7 +90,7 @@ reasons! {
     /// An expression made a part of the request or response depend on the caller.
     Personal => "personal", "the route or a policy reads request headers or the client's address, or reads `caller` while `by` names no caller";
     /// The cache does not handle requests of this kind.
-    Request => "request", "the request has a body, Upgrade, If-Match, If-Unmodified-Since or a method override";
+    Request => "request", "the request has a body, Upgrade, If-Match, If-Unmodified-Since, a Range that is not in bytes, or a method override";
     /// The cache is partitioned by caller, and the caller is unknown.
     UnknownCaller => "unknown-caller", "no policy has found the consumer, group or subject that `by` names";
     /// The response is a stream of events.

@@ -21,7 +21,10 @@ impl StoreResponse {
         response: &mut Response<ResponseBody>,
         now_ms: u64,
     ) -> Result<(), Unstorable> {
-        if response.status() != StatusCode::PARTIAL_CONTENT {
+        // Some targets answer a range with 200.
+        let has_range = self.repeat.is_some() && response.headers().contains_key(header::CONTENT_RANGE);
+        if response.status() != StatusCode::PARTIAL_CONTENT && !(has_range && response.status().is_success())
+        {
             return Ok(());
         }
         let (repeat, (part, length)) =

@@ -6,7 +6,7 @@ use cache::{Unstorable, condition, variant};
 use http::{HeaderValue, header};
 use policy::{
     Dependence, Exchange,
-    message::{headers, reading},
+    message::{changed_body::counts_bytes, headers, reading},
     notes::{HadCredentials, MayBeCompressed},
     remaining_chain::Effect,
 };
@@ -64,6 +64,7 @@ impl Cache {
         if exchange.body.is_some()
             || exchange.new_path.is_some()
             || exchange.headers.contains_key(header::UPGRADE)
+            || !exchange.headers.get_all(header::RANGE).iter().all(counts_bytes)
             || overrides_method(exchange)
             || condition::has_write_precondition(exchange.headers)
         {

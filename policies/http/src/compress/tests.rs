@@ -195,7 +195,6 @@ fn unsuitable_responses_are_not_compressed() {
         ("an image", with(header::CONTENT_TYPE, "image/png")),
         ("of unknown type", Response::new(ResponseBody::full(Bytes::from(vec![b'a'; 5000])))),
         ("small", with(header::CONTENT_LENGTH, "1023")),
-        ("a part by its status", of_status(206)),
         ("a tunnel", of_status(101)),
         ("known to be small", {
             let mut response = small();

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use http::{Response, StatusCode, header};
 use policy::{
     BodyEnd, BodyError, BodyFilter, CostReport, Delivery, Exchange, ResponseBody, ResponseFacts,
-    ResponseHook, facts::RequestCopy, message::changed_body::ContentKind,
+    ResponseHook,
+    facts::RequestCopy,
+    message::changed_body::{ContentKind, is_byte_range},
 };
 
 use super::{body_cost::BodyCost, reservation::Reservation};
@@ -112,7 +114,7 @@ fn readable_format(response: &Response<ResponseBody>) -> Option<Format> {
     let headers = response.headers();
     let mut codings = headers.get_all(header::CONTENT_ENCODING).iter();
     let is_encoded = codings.any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"));
-    if is_encoded || matches!(response.status().as_u16(), 101 | 206) {
+    if is_encoded || response.status().is_informational() || is_byte_range(response.status(), headers) {
         return None;
     }
     let kind = headers.get(header::CONTENT_TYPE).map(|kind| media_type::essence(kind.as_bytes()));

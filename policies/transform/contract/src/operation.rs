@@ -148,14 +148,13 @@ impl Operation {
 
     /// True if [`check_response`](Self::check_response) needs the body of a response.
     pub fn reads_response(&self, status: u16, content_type: Option<&str>) -> bool {
-        let rules = self.rules.responses.as_ref().and_then(|responses| responses.find(status));
-        rules.and_then(|rules| rules.body.as_ref()).is_some_and(|body| body.needs_content(content_type))
+        let body = self.rules.responses.as_ref().and_then(|responses| responses.body(status));
+        body.is_some_and(|body| body.needs_content(content_type))
     }
 
     /// True if the target must not answer with a byte range, because only a whole body can be checked.
     pub fn needs_whole_response(&self) -> bool {
-        let responses = self.rules.responses.as_ref().filter(|responses| responses.find(PARTIAL).is_none());
-        let body = responses.and_then(|responses| responses.find(200)?.body.as_ref());
+        let body = self.rules.responses.as_ref().and_then(|responses| responses.body(PARTIAL));
         body.is_some_and(Body::checks_any_content)
     }
 
@@ -170,14 +169,14 @@ impl Operation {
     ) -> Vec<Violation> {
         let Some(responses) = &self.rules.responses else { return Vec::new() };
         let Some(rules) = responses.find(status) else {
-            if PROTOCOL_STATUSES.contains(&status) || status == PARTIAL && !self.needs_whole_response() {
+            if PROTOCOL_STATUSES.contains(&status) {
                 return Vec::new();
             }
             return vec![Violation::new("status", "must be one that the document has")];
         };
         let head = Head::new(&[], "", headers);
         let mut violations = check_parameters(&rules.headers, &head, &responses.validators, budget);
-        if let (Some(rules), Some(body)) = (&rules.body, body) {
+        if let (Some(rules), Some(body)) = (responses.body(status), body) {
             let content_type = headers.get(http::header::CONTENT_TYPE).and_then(|own| own.to_str().ok());
             violations.extend(check_metered("body", body.len(), budget, |meter| {
                 rules.check(content_type, body, &responses.validators, false, meter)
@@ -191,11 +190,21 @@ impl Operation {
 impl Responses {
     fn find(&self, status: u16) -> Option<&Response> {
         let exact = self.statuses.get(&status.to_string());
-        if status == PARTIAL || PROTOCOL_STATUSES.contains(&status) {
+        if status == PARTIAL {
+            return exact.or_else(|| self.find(200));
+        }
+        if PROTOCOL_STATUSES.contains(&status) {
             return exact;
         }
         let class = || self.statuses.get(&format!("{}XX", status / 100));
         exact.or_else(class).or_else(|| self.statuses.get("default"))
+    }
+
+    /// Returns the rules for the body of a status. Documents often list 206 without repeating the
+    /// body of 200.
+    fn body(&self, status: u16) -> Option<&Body> {
+        let own = self.find(status)?.body.as_ref();
+        if status == PARTIAL { own.or_else(|| self.body(200)) } else { own }
     }
 }
 

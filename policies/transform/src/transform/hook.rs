@@ -67,7 +67,7 @@ impl TransformResponse {
     /// True if the response has a body that the mapping reads.
     fn reads(&self, response: &Response<ResponseBody>) -> bool {
         self.mapping.reads_body
-            && changed_body::has_whole_body(&self.method, response.status())
+            && changed_body::has_whole_body(&self.method, response)
             && self.mapping.formats.readable(response.headers()).is_some()
             && self.may_apply(response)
     }
@@ -84,7 +84,7 @@ impl TransformResponse {
             Some(Err(Missing::Broken)) => return Err(MappingError::Incomplete),
         };
         let format = self.mapping.formats.readable(response.headers());
-        let has_body = changed_body::has_whole_body(&self.method, response.status());
+        let has_body = changed_body::has_whole_body(&self.method, response);
         if has_body && !response.body().is_end_stream() && self.mapping.refuses(format) {
             return Err(MappingError::Type);
         }
@@ -198,7 +198,7 @@ impl ResponseHook for TransformResponse {
         changes.headers.apply(response.headers_mut());
         if let Some(status) = changes.status {
             *response.status_mut() = status;
-            if !changed_body::has_whole_body(&Method::GET, status) {
+            if matches!(status.as_u16(), 204 | 205 | 304) {
                 // Such a response has no body (RFC 9110, sections 15.3.5, 15.3.6 and 15.4.5).
                 *response.body_mut() = ResponseBody::empty();
                 response.headers_mut().remove(header::CONTENT_LENGTH);

@@ -22,23 +22,17 @@ pub(super) struct CheckResponse {
     policy: Validate,
     operation: Operation,
     method: Method,
-    needs_whole_body: bool,
     /// Why the response is invalid.
     problem: Option<String>,
 }
 
 impl CheckResponse {
-    pub(super) fn new(
-        policy: &Validate,
-        operation: Operation,
-        method: &Method,
-        needs_whole_body: bool,
-    ) -> Self {
-        Self { policy: policy.clone(), operation, method: method.clone(), needs_whole_body, problem: None }
+    pub(super) fn new(policy: &Validate, operation: Operation, method: &Method) -> Self {
+        Self { policy: policy.clone(), operation, method: method.clone(), problem: None }
     }
 
     fn reads(&self, response: &Response<ResponseBody>) -> bool {
-        changed_body::has_whole_body(&self.method, response.status())
+        changed_body::has_whole_body(&self.method, response)
             && self.operation.reads_response(response.status().as_u16(), content_type(response.headers()))
     }
 }
@@ -52,8 +46,9 @@ impl ResponseHook for CheckResponse {
         self.reads(response).then_some(self.policy.bytes_max)
     }
 
-    fn needs_whole_body(&self, _: Option<&HeaderMap>) -> bool {
-        self.needs_whole_body
+    fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
+        let is_read = |headers| self.operation.reads_response(206, content_type(headers));
+        !self.policy.is_shadow && self.operation.needs_whole_response() && partial.is_none_or(is_read)
     }
 
     fn prepare<'h>(

@@ -86,7 +86,7 @@ impl InspectResponse {
 
     /// True if the response has a body that is inspected.
     fn has_text(&self, response: &Response<ResponseBody>) -> bool {
-        changed_body::has_whole_body(&self.method, response.status()) && is_text(response.headers())
+        changed_body::has_whole_body(&self.method, response) && is_text(response.headers())
     }
 
     /// True if the gateway must not wait for the body.
@@ -200,6 +200,17 @@ impl Job {
     }
 }
 
+/// Removes the request headers by which a client could get a text that the rules can't read.
+pub(super) fn ask_for_readable_text(request: &mut HeaderMap) {
+    const READABLE: [&[u8]; 5] = [b"gzip", b"deflate", b"br", b"zstd", b"identity"];
+    let lines = request.get_all(header::ACCEPT_ENCODING).iter();
+    let mut codings = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    if codings.any(|coding| !READABLE.contains(&media_type::essence(coding))) {
+        request.remove(header::ACCEPT_ENCODING);
+    }
+    request.remove(header::ACCEPT_CHARSET);
+}
+
 /// True for text content types, which can be inspected for leaks. Event streams can't be buffered.
 fn is_text(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
@@ -228,7 +239,7 @@ impl ResponseHook for InspectResponse {
     }
 
     fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
-        partial.is_none_or(is_text)
+        !self.policy.is_shadow && partial.is_none_or(is_text)
     }
 
     fn prepare<'h>(

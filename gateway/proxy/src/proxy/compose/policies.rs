@@ -155,7 +155,7 @@ impl Upstreams<'_> {
         let changed_query = changed_query(exchange.query.take(), head.uri.query());
         let (new_method, new_path) = (exchange.new_method.take(), exchange.new_path.take());
         if start.hooks.needs_whole_body(None) {
-            changed_body::remove_range(&mut head.headers);
+            changed_body::remove_byte_range(&mut head.headers);
         }
         if let Some(method) = new_method {
             head.extensions.insert(ClientMethod(std::mem::replace(&mut head.method, method)));

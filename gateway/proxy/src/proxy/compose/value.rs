@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use expression::Value;
 use gateway_core::message::{
-    changed_body::ContentKind,
+    changed_body::{ContentKind, is_byte_range},
     decoding::{BodyEncoding, DecodeError},
 };
 use http::{HeaderMap, Method, Response, StatusCode};
@@ -48,6 +48,9 @@ impl StepValue {
             let kind = ContentKind::from_headers(&head.headers);
             if kind == ContentKind::Other {
                 return Err(Cause::Response("the response is neither JSON nor text".into()).into());
+            }
+            if kind != ContentKind::Text && is_byte_range(head.status, &head.headers) {
+                return Err(Cause::Response("the response is only a part of a JSON document".into()).into());
             }
             let document = Document {
                 body,

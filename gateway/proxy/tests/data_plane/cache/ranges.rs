@@ -55,3 +55,85 @@ async fn only_a_type_that_a_policy_reads_loses_its_range() {
     let json = get(&mut client, "/application/json", "Range: bytes=2-7\r\n").await;
     assert_eq!((json.status, &*json.body), (200, "{}"));
 }
+
+/// A target that pages a list as PostgREST does. It takes any `Range` for the second row.
+async fn with_pages() -> Origin {
+    Origin::with_response(|request| {
+        let row = u8::from(header(&request.head, "range").is_some());
+        let status = if header(&request.head, "prefer").is_some() { "206 Partial Content" } else { "200 OK" };
+        format!(
+            "HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Range: {row}-{row}/*\r\n\
+             Cache-Control: max-age=60\r\nContent-Length: 20\r\n\r\n[{{\"n\":{row},\"secret\":1}}]"
+        )
+    })
+    .await
+}
+
+/// Starts a gateway whose only policy removes secrets.
+fn without_secrets(origin: &Origin) -> TestGateway {
+    let policy = json!({"type": "transform", "response": {"edit": {"remove": ["[].secret"]}}});
+    let route = json!({"upstream": "u", "policies": ["edit"]});
+    cached_with(origin, json!({}), &[(Kind::Policy, "edit", policy), (Kind::Route, "r", route)])
+}
+
+#[tokio::test]
+async fn a_page_of_a_list_is_a_whole_document() {
+    let origin = with_pages().await;
+    let gateway = without_secrets(&origin);
+    let mut client = gateway.client().await;
+    for (headers, body, count) in [("", r#"[{"n":0}]"#, 1), ("Range: 1-1\r\n", r#"[{"n":1}]"#, 2)] {
+        let page = get(&mut client, "/", &format!("Prefer: count=exact\r\n{headers}")).await;
+        assert_eq!((page.status, &*page.body, origin.count()), (206, body, count));
+    }
+}
+
+#[tokio::test]
+async fn a_part_that_a_policy_must_read_does_not_reach_the_client() {
+    for head in [
+        "206 Partial Content\r\nContent-Type: application/json\r\nContent-Range: Bytes 1-12/14",
+        "206 Partial Content\r\nContent-Type: multipart/byteranges; boundary=a",
+    ] {
+        let origin =
+            Origin::with_response(move |_| format!("HTTP/1.1 {head}\r\nContent-Length: 12\r\n\r\n{BODY}"))
+                .await;
+        let gateway = without_secrets(&origin);
+        let mut client = gateway.client().await;
+        for headers in ["", "Range: bytes=1-12\r\n", "Range: items=1-12\r\n"] {
+            assert_eq!(get(&mut client, "/", headers).await.status, 502, "{head} {headers}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_page_of_a_list_is_not_stored_for_other_clients() {
+    let origin = with_pages().await;
+    let gateway = cached(&origin, json!({}));
+    let mut client = gateway.client().await;
+    for (headers, row, count) in [
+        ("Range: 1-1\r\n", 1, 1),
+        ("Range: bytes=1-1\r\n", 1, 2),
+        ("", 0, 3),
+        ("", 0, 3),
+        ("Range: items=1-1\r\n", 1, 4),
+        ("Prefer: count=exact\r\n", 0, 5),
+        ("Range-Unit: items\r\n", 0, 6),
+    ] {
+        let page = get(&mut client, "/", headers).await;
+        let want = format!(r#"[{{"n":{row},"secret":1}}]"#);
+        assert_eq!((page.body, origin.count()), (want, count), "{headers}");
+    }
+}
+
+#[tokio::test]
+async fn a_part_with_the_status_200_is_fetched_again() {
+    let origin = Origin::with_response(|request| {
+        let (range, body) = match header(&request.head, "range") {
+            Some(_) => ("Content-Range: bytes 1-12/14\r\n", BODY.to_owned()),
+            None => ("", format!("[{BODY}]")),
+        };
+        format!("HTTP/1.1 200 OK\r\n{range}Content-Length: {}\r\n\r\n{body}", body.len())
+    })
+    .await;
+    let gateway = without_secrets(&origin);
+    assert_eq!(get(&mut gateway.client().await, "/", "Range: bytes=1-12\r\n").await.body, "[{}]");
+}

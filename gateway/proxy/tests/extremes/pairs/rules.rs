@@ -56,6 +56,7 @@ impl Received {
                 serde_json::from_slice::<serde_json::Value>(&content).is_ok()
             }
             "content-digest" => value == sum,
+            "content-range" if value.starts_with("items") => true,
             "content-range" => !is_whole && value.starts_with(&format!("bytes 0-{}/", self.body.len() - 1)),
             "trailer" => self.trailers.contains_key(value),
             _ => true,
@@ -92,6 +93,7 @@ impl Visitor<'_> {
         if get.status.is_success() && !put.status.is_success() {
             self.broken.push(format!("a PUT with the ETag of the GET fails: {put:?}"));
         }
+        self.visit_pages().await;
         // The PUT has invalidated the stored response.
         self.send(0, "GET /a", &[("range", "bytes=0-4")], "").await;
         for shape in ["trailers", "stream", "empty"] {
@@ -106,6 +108,17 @@ impl Visitor<'_> {
             self.broken.push(format!("a gRPC call is refused without a gRPC status: {call:?}"));
         }
         get.status.is_success()
+    }
+
+    /// Asks for pages of a list, which are whole documents.
+    async fn visit_pages(&mut self) {
+        self.send(0, "GET /a?list", &[("range", "items=1-1")], "").await;
+        let list = self.send(0, "GET /a?list", &[], "").await;
+        let page = self.send(0, "GET /a?list", &[("range", "items=0-0")], "").await;
+        // The target sends the same document for the list and for its first page.
+        if list.status.is_success() && list.body != page.body {
+            self.broken.push(format!("a page is not treated like its list: {page:?}, and {list:?}"));
+        }
     }
 
     /// Sends a request of a person, and checks the rules for every response.

@@ -75,6 +75,8 @@ fn respond(head: &Parts) -> Response<Body> {
         (.., "bytes=0-4", _) => {
             with(("content-range", &format!("bytes 0-4/{}", page.len())), 206, &page[..5], None)
         }
+        (.., "items=1-1", _) => with(("content-range", "items 1-1/*"), 200, r#"{"row":"second"}"#, None),
+        (.., "items=0-0", _) => with(("content-range", "items 0-0/2"), 206, &page, None),
         (.., "trailers") => with(("trailer", "x-done"), 200, &page, Some("x-done")),
         (.., "empty") => build(429, &[("retry-after", "1")], "", None),
         _ => with(("accept-ranges", "bytes"), 200, &page, None),

@@ -163,6 +163,8 @@ fn statuses_of_the_protocol_need_not_be_listed() {
         "
   /json: {get: {responses: {default: {content: {application/json: {schema: {type: object}}}}}}}
   /video: {get: {responses: {'200': {content: {video/mp4: {schema: {type: string}}}}}}}
+  /page: {get: {responses: {'200': {content: {text/html: {}}}}}}
+  /rows: {get: {responses: {'200': {content: {application/json: {}}}, '206': {description: A page}}}}
   /listed: {get: {responses: {'429': {headers: {retry-after: {required: true}}}}}}",
     );
     for (path, status, is_valid) in [
@@ -171,7 +173,9 @@ fn statuses_of_the_protocol_need_not_be_listed() {
         ("/json", 503, true),
         ("/json", 500, false),
         ("/json", 206, false),
-        ("/video", 206, true),
+        ("/video", 206, false),
+        ("/page", 206, true),
+        ("/rows", 206, false),
         ("/video", 429, true),
         ("/video", 404, false),
         ("/listed", 429, false),
