@@ -363,3 +363,33 @@ async fn a_body_that_has_grown_must_fit_into_the_memory_for_bodies() {
         assert_eq!(client.response().await.status, status);
     }
 }
+
+#[tokio::test]
+async fn a_client_can_not_choose_a_format_that_escapes_an_edit() {
+    let origin = Origin::with_response(|got| {
+        let kind = header(&got.head, "accept").unwrap();
+        format!("HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nContent-Length: 6\r\n\r\nsecret")
+    })
+    .await;
+    let data =
+        ["application/xml", "text/csv", "application/x-ndjson", "application/yaml", "application/cbor"];
+    let others = ["text/html; charset=utf-8", "image/svg+xml", "video/mp4", "text/event-stream"];
+    let edit = json!({"remove": ["secret"]});
+    for (response, of_data, of_others) in [
+        (json!({"edit": edit}), 502, 200),
+        (json!({"body": "body.id"}), 502, 200),
+        (json!({"edit": edit, "other": "pass"}), 200, 200),
+        (json!({"edit": edit, "other": "refuse"}), 502, 502),
+        (json!({"status": "body.code"}), 200, 200),
+    ] {
+        let policy = json!({"type": "transform", "response": response});
+        let gateway = with_route(&origin, &[("p", policy)], json!({}));
+        let mut client = gateway.client().await;
+        for (kinds, status) in [(&data[..], of_data), (&others[..], of_others)] {
+            for kind in kinds {
+                client.write(format!("GET / HTTP/1.1\r\nHost: a\r\nAccept: {kind}\r\n\r\n")).await;
+                assert_eq!(client.response().await.status, status, "{response} {kind}");
+            }
+        }
+    }
+}

@@ -143,6 +143,22 @@ impl Format {
     }
 }
 
+/// True if a body may be another format of a JSON document. That is any type except those of media, web
+/// pages, downloads and events.
+pub(super) fn is_data(headers: &HeaderMap) -> bool {
+    const TEXTS: [&str; 7] = ["css", "event-stream", "html", "javascript", "markdown", "plain", "vtt"];
+    const FILES: [&str; 6] = ["javascript", "octet-stream", "pdf", "wasm", "xhtml+xml", "zip"];
+    const STREAMS: [&str; 3] = ["dash+xml", "mpegurl", "ogg"];
+    let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+    match media_type::lowercase_essence(kind.unwrap_or_default()).split_once('/') {
+        Some(("audio" | "font" | "image" | "video", _)) => false,
+        Some(("text", name)) => !TEXTS.contains(&name),
+        Some(("application", name)) if name.starts_with("grpc") => false,
+        Some(("application", name)) => !FILES.iter().chain(&STREAMS).any(|known| name.ends_with(known)),
+        _ => true,
+    }
+}
+
 impl Converter {
     pub(super) fn compile(
         xml: Option<XmlSpec>,

@@ -85,7 +85,7 @@ impl TransformResponse {
         };
         let format = self.mapping.formats.readable(response.headers());
         let has_body = changed_body::has_whole_body(&self.method, response);
-        if has_body && !response.body().is_end_stream() && self.mapping.refuses(format) {
+        if has_body && !response.body().is_end_stream() && self.mapping.refuses_response(response.headers()) {
             return Err(MappingError::Type);
         }
         Ok(InputBody::new(response.headers(), format, self.to, body))
@@ -103,9 +103,10 @@ impl ResponseHook for TransformResponse {
     }
 
     fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
-        let format = partial.map(|headers| self.mapping.formats.readable(headers));
-        self.mapping.reads_body
-            && format.is_none_or(|format| format.is_some() || self.mapping.refuses(format))
+        let mapping = &self.mapping;
+        let is_needed =
+            |headers| mapping.formats.readable(headers).is_some() || mapping.refuses_response(headers);
+        mapping.reads_body && partial.is_none_or(is_needed)
     }
 
     fn prepare<'h>(

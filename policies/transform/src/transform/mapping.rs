@@ -22,7 +22,7 @@ use policy::{
 
 use super::{
     error::MappingError,
-    format::{Converter, Format, ReadBody},
+    format::{Converter, Format, ReadBody, is_data},
     metrics::MappingCounts,
     spec::{EditSpec, MappingSpec, Otherwise},
 };
@@ -57,7 +57,7 @@ pub(super) struct Mapping {
     pub(super) passes_larger: bool,
     /// True if bodies that don't match their `Content-Type` pass unchanged.
     passes_invalid: bool,
-    passes_other: bool,
+    other: Option<Otherwise>,
     counts: Arc<MappingCounts>,
 }
 
@@ -215,7 +215,7 @@ impl Mapping {
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             passes_larger: spec.larger == Otherwise::Pass,
             passes_invalid: spec.invalid == Otherwise::Pass,
-            passes_other: spec.other == Otherwise::Pass,
+            other: spec.other,
             counts: stats.extension(),
         })
     }
@@ -238,8 +238,16 @@ impl Mapping {
     /// True if the mapping refuses a body because it can't change it. `format` is `None` for types that
     /// can't be read.
     pub(super) fn refuses(&self, format: Option<Format>) -> bool {
-        let passes = self.passes_other && !self.formats.reads_envelopes();
+        let passes = self.other != Some(Otherwise::Refuse) && !self.formats.reads_envelopes();
         !passes && self.changes_body() && format.is_none()
+    }
+
+    /// Like [`refuses`](Self::refuses), for a response. By default, data in another format is refused,
+    /// because a client can choose it by `Accept` to get the members that the mapping hides.
+    pub(super) fn refuses_response(&self, headers: &HeaderMap) -> bool {
+        let format = self.formats.readable(headers);
+        let refuses_data = self.other.is_none() && !matches!(self.body, BodyChange::None);
+        self.refuses(format) || (refuses_data && format.is_none() && is_data(headers))
     }
 
     /// True if the mapping has a condition of its own.

@@ -121,9 +121,9 @@ pub(crate) struct MappingSpec {
     #[serde(default)]
     pub(super) invalid: Otherwise,
     /// What happens to bodies that have another type than JSON, if `edit` or `body` would change
-    /// them: `refuse` them with 502, or let them `pass`. The default is `pass`.
-    #[serde(default = "Otherwise::pass")]
-    pub(super) other: Otherwise,
+    /// them: `refuse` them with 502, or let them `pass`. The default is `pass` for media, web pages and
+    /// events, and `refuse` for data such as XML or CSV.
+    pub(super) other: Option<Otherwise>,
 }
 
 /// The formats that a client can choose.
@@ -170,7 +170,7 @@ pub(super) struct EditSpec {
 }
 
 /// What to do with a message whose body can't be changed.
-#[derive(Deserialize, JsonSchema, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Deserialize, JsonSchema, Default, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
 pub(super) enum Otherwise {
@@ -179,12 +179,6 @@ pub(super) enum Otherwise {
     Refuse,
     /// The whole message passes unchanged.
     Pass,
-}
-
-impl Otherwise {
-    fn pass() -> Self {
-        Self::Pass
-    }
 }
 
 impl RequestSpec {
@@ -233,7 +227,7 @@ impl From<RequestSpec> for MappingSpec {
             max: spec.max,
             larger: spec.larger,
             invalid: spec.invalid,
-            other: spec.other.unwrap_or(if changes_body { Otherwise::Refuse } else { Otherwise::Pass }),
+            other: spec.other.or(changes_body.then_some(Otherwise::Refuse)),
         }
     }
 }
