@@ -90,6 +90,11 @@ impl ProcessResponse {
             }
         }
         let is_body_next = self.phase == Phase::Headers && !changes.is_final && self.has_body(response);
+        if self.is_head && !changes.is_final && self.needs_whole_body(None) {
+            // The processor may change the body of GET, so its length is unknown.
+            forget_old_body(response.headers_mut());
+            *response.body_mut() = ResponseBody::omitted();
+        }
         changes.apply_to_headers(response.headers_mut());
         match self.session.choose_body_mode(Direction::Response, response.body().size_hint().exact()) {
             Mode::Buffered if is_body_next => {}

@@ -393,3 +393,16 @@ async fn a_client_can_not_choose_a_format_that_escapes_an_edit() {
         }
     }
 }
+
+#[tokio::test]
+async fn head_does_not_get_the_length_of_an_unchanged_composition() {
+    let origin = Origin::with_response(|_| json_response(r#"{"secret":1}"#, "")).await;
+    let objects = [
+        (Kind::Policy, "p", json!({"type": "transform", "response": {"edit": {"remove": ["one.secret"]}}})),
+        (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+        (Kind::Route, "r", json!({"policies": ["p"], "compose": {"steps": {"one": {"upstream": "u"}}}})),
+    ];
+    let gateway = start(settings(), &objects);
+    let head = gateway.send("HEAD / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    assert!(head.starts_with("HTTP/1.1 200") && !head.contains("content-length"), "{head}");
+}

@@ -182,6 +182,8 @@ impl ResponseHook for TransformResponse {
                 }
                 None if self.method == Method::HEAD && is_readable && is_taken => {
                     version.correct_response(response.headers_mut(), None);
+                    // The server would announce the length of a body that the gateway has made.
+                    *response.body_mut() = ResponseBody::omitted();
                     if let Some(format) = self.to {
                         response.headers_mut().insert(header::CONTENT_TYPE, format.content_type());
                     }
