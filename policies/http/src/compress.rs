@@ -12,7 +12,7 @@ mod types;
 
 use std::{mem, sync::Arc};
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use policy::{
     BuildContext, BuildResult, Error, Exchange, Policy, PolicyType, Refusal, ResponseBody, ResponseFacts,
@@ -114,12 +114,11 @@ impl PolicyType for Compress {
 
 impl Policy for Compress {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        restore_etags(exchange.headers, &header::IF_MATCH);
         let hook = CompressResponse {
             settings: self.settings.clone(),
             accepted: accept::accepted_encodings(exchange.headers, &self.settings.encodings),
             is_head: *exchange.method == Method::HEAD,
-            has_compressed_copy: restore_etags(exchange.headers, &header::IF_NONE_MATCH),
+            has_compressed_copy: restore_etags(exchange.headers),
         };
         if !hook.accepted.is_empty() {
             exchange.hooks.notes.insert(MayBeCompressed);
@@ -129,15 +128,15 @@ impl Policy for Compress {
     }
 }
 
-/// The end of an ETag that was strong before the body was compressed.
+/// The end of an ETag that was strong before the body was compressed. The proxy removes it from `If-Match`.
 const ETAG_END: &str = ";compressed\"";
 
-/// Restores the target's ETags in a conditional header. Returns `true` if it had any of a compressed response.
-fn restore_etags(request: &mut HeaderMap, name: &HeaderName) -> bool {
+/// Restores the target's ETags in `If-None-Match`. Returns `true` if it had any of a compressed response.
+fn restore_etags(request: &mut HeaderMap) -> bool {
     let is_marked = |line: &HeaderValue| line.to_str().is_ok_and(|line| line.contains(ETAG_END));
-    let has_any = request.get_all(name).iter().any(is_marked);
+    let has_any = request.get_all(header::IF_NONE_MATCH).iter().any(is_marked);
     if has_any {
-        map_tags(request, name, |tag| {
+        map_tags(request, &header::IF_NONE_MATCH, |tag| {
             let original = tag.strip_prefix("W/").unwrap_or(tag).strip_suffix(ETAG_END);
             Some(original.map_or_else(|| tag.to_owned(), |start| format!("{start}\"")))
         });

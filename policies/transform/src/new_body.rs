@@ -32,9 +32,8 @@ impl ChangeVersion {
         // A delta (RFC 3229) does not have the members of the document at their paths.
         headers.remove("a-im");
         headers.remove(header::IF_MODIFIED_SINCE);
-        // ETags of other versions must not validate a stored copy, and must make a precondition fail.
+        // ETags of other versions must not validate a stored copy. The proxy has restored `If-Match`.
         map_tags(headers, &header::IF_NONE_MATCH, |tag| self.original_tag(tag));
-        map_tags(headers, &header::IF_MATCH, |tag| self.original_tag(tag).or_else(|| Some(tag.to_owned())));
     }
 
     /// Adjusts the headers of a response that the transformation left unchanged: range requests are
@@ -113,11 +112,9 @@ mod tests {
         let all = format!("{one}, {foreign},{two}");
         let mut request = headers(&[("accept-encoding", "gzip")]);
         request.insert(header::IF_NONE_MATCH, HeaderValue::try_from(&all).unwrap());
-        request.insert(header::IF_MATCH, HeaderValue::try_from(&all).unwrap());
         version.prepare_request(&mut request);
         let text = |name| request.get(name).map(|value: &HeaderValue| value.to_str().unwrap().to_owned());
         assert_eq!(text("if-none-match").as_deref(), Some("\"1\", W/\"2,2\""));
-        assert_eq!(text("if-match"), Some(format!("\"1\", {foreign}, W/\"2,2\"")));
         assert_eq!(text("accept-encoding").as_deref(), Some("identity"));
         let mut stale = headers(&[("if-none-match", "\"plain\""), ("if-match", "*")]);
         version.prepare_request(&mut stale);

@@ -156,6 +156,32 @@ pub fn map_tags(headers: &mut HeaderMap, name: &HeaderName, mut map: impl FnMut(
     }
 }
 
+/// Restores the target's ETags in `If-Match`. A client may have read them on another route, whose
+/// policies have changed the body.
+#[inline]
+pub fn restore_if_match(request: &mut HeaderMap) {
+    if request.get_all(header::IF_MATCH).iter().any(|line| line.as_bytes().contains(&b';')) {
+        map_tags(request, &header::IF_MATCH, |tag| original_tag(tag).or_else(|| Some(tag.to_owned())));
+    }
+}
+
+/// Removes all of the gateway's marks from an ETag. `;compressed` marks a tag that was strong. `;s` or
+/// `;w` before a [`version`] marks a tag that was strong or weak.
+fn original_tag(tag: &str) -> Option<String> {
+    let is_version = |digits: &[u8]| digits.len() == 8 && digits.iter().all(u8::is_ascii_hexdigit);
+    let (mut rest, mut prefix) = (tag.strip_prefix("W/").unwrap_or(tag).strip_suffix('"')?, None);
+    while let Some((start, mark)) = rest.rsplit_once(';') {
+        prefix = Some(match mark.as_bytes() {
+            b"compressed" => "",
+            [b's', digits @ ..] if is_version(digits) => "",
+            [b'w', digits @ ..] if is_version(digits) => "W/",
+            _ => break,
+        });
+        rest = start;
+    }
+    prefix.map(|prefix| format!("{prefix}{rest}\""))
+}
+
 /// The members of a list of ETags (RFC 9110, section 13.1.2). A tag may contain commas.
 fn tags(line: &str) -> impl Iterator<Item = &str> {
     let mut is_quoted = false;
@@ -218,6 +244,23 @@ mod tests {
         }
         assert!(has_byte_range(&headers(&[("range", "items=0-1"), ("range", "Bytes=0-1")])));
         assert!(!has_byte_range(&headers(&[("range", "0-1")])));
+    }
+
+    #[test]
+    fn if_match_loses_only_the_marks_of_the_gateway() {
+        for (sent, want) in [
+            (r#"W/"a;compressed", "b""#, r#""a", "b""#),
+            (r#""a;s0123abcd""#, r#""a""#),
+            (r#"W/"a;b;w0123abcd""#, r#"W/"a;b""#),
+            (r#"W/"a;s0123abcd;w4567abcd""#, r#""a""#),
+            (r#"W/"a;standards""#, r#"W/"a;standards""#),
+            ("*", "*"),
+            ("7", "7"),
+        ] {
+            let mut request = headers(&[("if-match", sent)]);
+            restore_if_match(&mut request);
+            assert_eq!(request[header::IF_MATCH], want);
+        }
     }
 
     #[test]

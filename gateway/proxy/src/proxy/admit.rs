@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use gateway_core::{
     message::{
         authority::{self, RequestHost},
+        changed_body,
         error::ErrorResponse,
         headers::{self, Trust},
         matcher::Head,
@@ -42,6 +43,7 @@ impl<'a> Flow<'a> {
             // RFC 9110, section 9.3.8.
             return Err(ErrorResponse::bad_request("A TRACE has no body").into());
         }
+        changed_body::restore_if_match(&mut head.headers);
         Ok((addressed, found))
     }
 

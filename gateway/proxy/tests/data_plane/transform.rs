@@ -406,3 +406,26 @@ async fn head_does_not_get_the_length_of_an_unchanged_composition() {
     let head = gateway.send("HEAD / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
     assert!(head.starts_with("HTTP/1.1 200") && !head.contains("content-length"), "{head}");
 }
+
+#[tokio::test]
+async fn a_changed_etag_matches_on_a_route_without_the_policy() {
+    let origin = Origin::with_response(|_| json_response(r#"{"secret":1}"#, "ETag: \"1\"\r\n")).await;
+    let edit = json!({"type": "transform", "response": {"edit": {"remove": ["secret"]}}});
+    for policy in [edit, json!({"type": "compress", "min_size": "1B"})] {
+        let objects = [
+            (Kind::Policy, "p", policy),
+            (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+            (Kind::Route, "read", json!({"hosts": ["read"], "policies": ["p"], "upstream": "u"})),
+            (Kind::Route, "write", json!({"hosts": ["write"], "upstream": "u"})),
+        ];
+        let gateway = start(settings(), &objects);
+        let read = "HEAD / HTTP/1.1\r\nHost: read\r\nAccept-Encoding: gzip\r\nConnection: close\r\n\r\n";
+        let head = gateway.send(read).await;
+        let tag = header(&head, "etag").unwrap();
+        assert_ne!(tag, "\"1\"");
+        gateway
+            .send(format!("DELETE / HTTP/1.1\r\nHost: write\r\nIf-Match: {tag}\r\nConnection: close\r\n\r\n"))
+            .await;
+        assert_eq!(header(&origin.last().head, "if-match"), Some("\"1\""));
+    }
+}

@@ -124,6 +124,8 @@ impl Upstreams<'_> {
             RequestBody::Full(Some(bytes)) => Some(Upload::from_bytes(bytes)),
             _ => None,
         };
+        // The ETag may come from an earlier step with a `transform`.
+        changed_body::restore_if_match(&mut head.headers);
         let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok());
         let host = host.and_then(host::canonical).map(Cow::into_owned);
         let remaining = StepChain { upstreams: self, step, path: head.uri.path() };
