@@ -7,7 +7,6 @@ pub use gateway_core::message::{
     pattern::{Address, PathPattern},
     query_changes::{ChangedQuery, CompiledQuery},
     secrets::{AddedSecrets, Secrets},
-    websocket::is_success_without_tunnel,
 };
 
 /// The headers of messages whose body a policy changes.

@@ -34,15 +34,13 @@ struct ProcessResponse {
     session: Session,
     phase: Phase,
     is_head: bool,
-    is_upgrade: bool,
     /// `None` if the processor was not asked.
     changes: Option<Changes>,
     stop: Option<Stop>,
 }
 
 pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
-    let (is_head, is_upgrade) =
-        (*exchange.method == Method::HEAD, exchange.headers.contains_key(header::UPGRADE));
+    let is_head = *exchange.method == Method::HEAD;
     if matches!(session.mode(Direction::Response), Mode::Buffered | Mode::Streamed) {
         // A client must not hide the body from the processor. A later cache would serve a range too.
         exchange.headers.remove(header::ACCEPT_ENCODING);
@@ -51,26 +49,13 @@ pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
     // Hooks run in reverse order.
     for phase in [Phase::Body, Phase::Headers] {
         let session = session.clone();
-        exchange.hooks.on_response(ProcessResponse {
-            session,
-            phase,
-            is_head,
-            is_upgrade,
-            changes: None,
-            stop: None,
-        });
+        exchange.hooks.on_response(ProcessResponse { session, phase, is_head, changes: None, stop: None });
     }
 }
 
 impl ProcessResponse {
     fn has_body(&self, response: &Response<ResponseBody>) -> bool {
         !self.is_head && allows_body(response.status()) && !response.body().is_end_stream()
-    }
-
-    /// True if the response opens a tunnel. A client with HTTP/2 gets 200 for that.
-    fn is_tunnel(&self, response: &Response<ResponseBody>) -> bool {
-        response.status().is_informational()
-            || (self.is_upgrade && response.status().is_success() && response.body().is_end_stream())
     }
 
     fn send_headers(&self, response: &Response<ResponseBody>) {
@@ -81,7 +66,8 @@ impl ProcessResponse {
     }
 
     fn apply(&self, mut changes: Changes, response: &mut Response<ResponseBody>) {
-        if !self.is_tunnel(response) {
+        // The response that opens a tunnel keeps its status.
+        if !response.status().is_informational() {
             if let Some(status) = changes.status {
                 set_status(response, status);
             }

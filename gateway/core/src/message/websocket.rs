@@ -20,10 +20,6 @@ const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
 #[derive(Debug, Clone)]
 pub struct Key(HeaderValue);
 
-/// Marks a response that opens a tunnel.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct OpensTunnel;
-
 /// Converts an extended CONNECT request to a GET request with an upgrade.
 pub(crate) fn to_http1(head: &mut Parts, protocol: &hyper::ext::Protocol) -> Result<(), ErrorResponse> {
     if !protocol.as_str().eq_ignore_ascii_case("websocket") {
@@ -94,18 +90,12 @@ pub fn to_switching_protocols(head: &mut response::Parts, accept_value: HeaderVa
     head.headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept_value);
 }
 
-/// True if the response is successful, but opens no tunnel.
-pub fn is_success_without_tunnel<B>(response: &Response<B>) -> bool {
-    response.status().is_success() && response.extensions().get::<OpensTunnel>().is_none()
-}
-
 /// Converts the response that opens a tunnel to the form of HTTP/2.
 pub fn to_http2<B>(response: &mut Response<B>) {
     *response.status_mut() = StatusCode::OK;
     for name in [header::CONNECTION, header::UPGRADE, header::SEC_WEBSOCKET_ACCEPT] {
         response.headers_mut().remove(name);
     }
-    response.extensions_mut().insert(OpensTunnel);
 }
 
 #[cfg(test)]

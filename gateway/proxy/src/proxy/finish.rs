@@ -13,7 +13,7 @@ use gateway_core::{
     },
     observe::traffic::Verdict,
 };
-use http::{HeaderValue, Response, header};
+use http::{HeaderValue, Response, StatusCode, header};
 use http_body::Body;
 use policy::ResponseFacts;
 
@@ -60,6 +60,10 @@ impl Flow<'_> {
         }
         if let Some(matched) = self.matched {
             outer_caches::describe(self.plan, matched, &mut response);
+        }
+        // Only now, so that hooks see the same handshake for all versions of HTTP.
+        if form.is_websocket && response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            websocket::to_http2(&mut response);
         }
         self.ending.reason = reason;
         response
@@ -112,7 +116,7 @@ impl Flow<'_> {
     ) -> (Response<ResponseBody>, Option<Reason>, Option<&'static str>) {
         let (error, headers) = match outcome {
             // The client would mistake a 2xx response for an established tunnel.
-            Ok(response) if form.is_websocket && websocket::is_success_without_tunnel(&response) => {
+            Ok(response) if form.is_websocket && response.status().is_success() => {
                 let error = ErrorResponse::from_target(Reason::InvalidResponse);
                 return (error.response(self.id), Some(error.reason), error.problem());
             }

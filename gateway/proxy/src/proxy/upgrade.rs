@@ -11,7 +11,7 @@ use gateway_core::{
         error::X_REQUEST_ID,
         h1::io::{Duplex, Io, WithFirstBytes},
         headers,
-        websocket::{self, Key, UPGRADE},
+        websocket::{Key, UPGRADE},
     },
     support::{guard::Guard, task},
 };
@@ -151,7 +151,7 @@ pub(super) fn open(
     let tunnel = Tunnel { id: upgrade.id, target, permit, guards, lease, owned };
     headers::clean_response(&mut head.headers, true);
     head.headers.insert(header::CONNECTION, UPGRADE);
-    let mut response = Response::from_parts(head, ResponseBody::empty());
+    let response = Response::from_parts(head, ResponseBody::empty());
     let Some(client) = upgrade.client.filter(|_| upgrade.key.is_some()) else {
         return Some((response, Some(Box::new(tunnel))));
     };
@@ -164,7 +164,6 @@ pub(super) fn open(
             Err(error) => tracing::debug!(%error, "a client closed its stream before the upgrade"),
         }
     });
-    websocket::to_http2(&mut response);
     Some((response, None))
 }
 

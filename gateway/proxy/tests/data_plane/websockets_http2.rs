@@ -15,7 +15,7 @@ use crate::support::{
     frames::{HEADERS, PREFACE, SETTINGS, frame, next, setting},
     header,
     http2::Frames,
-    settings, start_with_upstream, status, wait_until, with_timeout,
+    settings, start, start_with_upstream, status, wait_until, with_timeout,
 };
 use bytes::Bytes;
 use h2::ext::Protocol;
@@ -23,6 +23,7 @@ use http::{Method, Request, Response};
 use http_body_util::Full;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use model::Kind;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -192,7 +193,16 @@ async fn http2_clients_get_an_http2_response() {
     let target = Target::start(true).await;
     let mut settings = settings();
     settings.options.http2_plain = true;
-    let gateway = start_with_upstream(settings, target.upstream());
+    // Policies see the target's 101, not the client's 200.
+    let document = "openapi: 3.1.0\npaths:\n  /chat: {get: {responses: {'101': {description: Open}}}}";
+    let files = gateway::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
+    let objects = [
+        (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
+        (Kind::Upstream, "u", target.upstream()),
+        (Kind::Policy, "validate", json!({"type": "validate", "schema": "api", "responses": true})),
+        (Kind::Route, "r", json!({"policies": ["validate"], "upstream": "u"})),
+    ];
+    let gateway = start(settings, &objects);
     let stream = TcpStream::connect(gateway.inner.address()).await.unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);

@@ -5,10 +5,7 @@ use std::borrow::Cow;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header::SEC_WEBSOCKET_PROTOCOL};
-use policy::{
-    Hooks, ResponseBody, ResponseFacts, ResponseHook, Violations, credential_source::Subprotocol,
-    message::is_success_without_tunnel,
-};
+use policy::{Hooks, ResponseBody, ResponseFacts, ResponseHook, Violations, credential_source::Subprotocol};
 
 /// The subprotocols that a client offers, by their meaning.
 #[derive(Default)]
@@ -96,9 +93,7 @@ struct SelectSubprotocol(HeaderValue);
 
 impl ResponseHook for SelectSubprotocol {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
-        // Over HTTP/2, a WebSocket begins with 200 (RFC 8441, section 5).
-        let is_open = response.status() == StatusCode::SWITCHING_PROTOCOLS
-            || (response.status().is_success() && !is_success_without_tunnel(response));
+        let is_open = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         if is_open && !response.headers().contains_key(SEC_WEBSOCKET_PROTOCOL) {
             response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, self.0);
         }
