@@ -1,4 +1,4 @@
-//! Finds the objects that a route uses, also through other objects.
+//! Finds the objects that a route uses, also through other objects, and the routes that a change affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,16 +21,44 @@ impl<'c> Dependencies<'c> {
     /// reference, such as secrets. The upstreams of mirrors don't count. A deleted route has only
     /// itself.
     pub fn objects_of(&mut self, route: &str) -> Vec<(Kind, Name)> {
-        let Ok(name) = Name::new(route) else { return Vec::new() };
+        Name::new(route).map(|name| self.used_by(Kind::Route, &name)).unwrap_or_default()
+    }
+
+    /// Returns the objects of a kind that use a changed object, before or after the change.
+    pub fn affected(
+        kind: Kind,
+        mut changed: BTreeSet<(Kind, Name)>,
+        configs: [&Config; 2],
+        catalog: &dyn PolicyCatalog,
+    ) -> BTreeSet<Name> {
+        // A consumer acts through its groups, and a group through the policies that it overrides.
+        for acting in [Kind::Consumer, Kind::Group] {
+            for (_, name) in changed.clone().iter().filter(|(kind, _)| *kind == acting) {
+                changed
+                    .extend(configs.iter().flat_map(|one| check::references_of(one, acting, name, catalog)));
+            }
+        }
+        let mut affected = BTreeSet::new();
+        for config in configs {
+            let mut dependencies = Dependencies::new(config, catalog);
+            let is_affected =
+                |name: &Name| dependencies.used_by(kind, name).iter().any(|object| changed.contains(object));
+            affected.extend(config.names(kind).into_iter().filter(is_affected));
+        }
+        affected
+    }
+
+    /// Like [`objects_of`](Self::objects_of), for an object of any kind.
+    pub(crate) fn used_by(&mut self, kind: Kind, name: &Name) -> Vec<(Kind, Name)> {
         let (config, catalog) = (self.config, self.catalog);
-        let mut open = check::references_of(config, Kind::Route, &name, catalog);
-        if let Some(route) = config.routes.get(&name) {
+        let mut open = check::references_of(config, kind, name, catalog);
+        if let Some(route) = config.routes.get(name).filter(|_| kind == Kind::Route) {
             let is_called = |upstream: &Name| route.spec.calls().any(|(_, called)| called == upstream);
             open.retain(|(kind, name)| *kind != Kind::Upstream || is_called(name));
             let requirements = config.policies_of(&route.spec).requirements;
             open.extend(requirements.iter().map(|one| (Kind::Requirement, one.name.clone())));
         }
-        let mut found = BTreeSet::from([(Kind::Route, name)]);
+        let mut found = BTreeSet::from([(kind, name.clone())]);
         while let Some((kind, name)) = open.pop() {
             // Other kinds lead away from the route: a group references each policy that it overrides.
             let is_followed = matches!(kind, Kind::Requirement | Kind::Policy | Kind::Upstream);

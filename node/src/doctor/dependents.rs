@@ -1,43 +1,36 @@
 //! Finds the routes that depend on upstreams and policies.
 
-use std::collections::BTreeSet;
-
 use gateway::Catalog;
-use model::{Config, Kind, Name, PolicyCatalog, Route, policy::Reference};
+use model::{Config, Dependencies, Kind, Name, Route};
 
-/// The references of all policies of a config.
+/// The objects that each route of a config uses.
 pub(super) struct Dependents<'c> {
     config: &'c Config,
-    references: Vec<(&'c Name, Reference)>,
+    /// In the order of the routes.
+    objects: Vec<Vec<(Kind, Name)>>,
 }
 
 impl<'c> Dependents<'c> {
-    /// Parses all policies, so call this only if something is broken.
+    /// Parses the policies of all routes, so call this only if something is broken.
     pub(super) fn new(catalog: &Catalog, config: &'c Config) -> Self {
-        let mut references = Vec::new();
-        for (name, policy) in &config.policies {
-            let own = catalog.references(&policy.spec).unwrap_or_default();
-            references.extend(own.into_iter().map(|reference| (name, reference)));
-        }
-        Self { config, references }
+        let mut dependencies = Dependencies::new(config, catalog);
+        let objects = config.routes.keys().map(|route| dependencies.objects_of(route.as_str())).collect();
+        Self { config, objects }
     }
 
     /// Returns the HTTP routes that need any of these upstreams or policies. Mirrors don't count.
     pub(super) fn routes(&self, upstreams: &[&Name], policies: &[&Name]) -> Vec<Name> {
-        let policies = self.with_referrers(upstreams, policies);
-        let has_any = |names: &[Name]| names.iter().any(|name| policies.contains(name));
-        let requirements: Vec<_> =
-            self.config.requirements.values().filter(|entry| has_any(&entry.spec.policies)).collect();
-        let depends = |name: &Name, route: &Route| {
-            let idle = self.idle_upstream(name, route);
-            let mut steps = route.compose.iter().flat_map(|compose| compose.steps.values());
-            upstreams.iter().any(|upstream| idle != Some(*upstream) && calls(route, upstream))
-                || has_any(&route.policies)
-                || steps.any(|step| has_any(&step.policies))
-                || requirements.iter().any(|entry| entry.spec.concerns(route))
-        };
-        let routes = self.config.routes.iter().filter(|(name, route)| depends(name, &route.spec));
-        routes.map(|(name, _)| name.clone()).collect()
+        let routes = self.config.routes.iter().zip(&self.objects).filter(|((name, route), objects)| {
+            let idle = self.idle_upstream(name, &route.spec);
+            objects.iter().any(|(kind, used)| match kind {
+                Kind::Upstream => {
+                    upstreams.contains(&used) && idle != Some(used) && !has_no_weight(&route.spec, used)
+                }
+                Kind::Policy => policies.contains(&used),
+                _ => false,
+            })
+        });
+        routes.map(|((name, _), _)| name.clone()).collect()
     }
 
     /// Returns the upstream that gets no requests because the route's canary has failed or passed.
@@ -55,33 +48,15 @@ impl<'c> Dependents<'c> {
         let mut used = self.config.tcp_routes.values().flat_map(|route| route.spec.weighted_upstreams());
         used.any(|(name, weight)| name == upstream && weight > 0)
     }
-
-    /// Returns `policies`, and all policies that reference them or `upstreams`, also indirectly.
-    fn with_referrers(&self, upstreams: &[&Name], policies: &[&Name]) -> BTreeSet<Name> {
-        let mut found: BTreeSet<Name> = policies.iter().copied().cloned().collect();
-        loop {
-            let before = found.len();
-            for (policy, reference) in &self.references {
-                let is_needed = match reference.kind {
-                    Kind::Upstream => upstreams.contains(&&reference.name),
-                    Kind::Policy => found.contains(&reference.name),
-                    _ => false,
-                };
-                if is_needed {
-                    found.insert(Name::clone(policy));
-                }
-            }
-            if found.len() == before {
-                return found;
-            }
-        }
-    }
 }
 
 /// True if the route sends requests to the upstream, directly or in a step.
 pub(super) fn calls(route: &Route, upstream: &Name) -> bool {
-    let is_idle = route.upstreams.iter().any(|split| split.upstream == *upstream && split.weight == 0);
-    !is_idle && route.calls().any(|(_, called)| called == upstream)
+    !has_no_weight(route, upstream) && route.calls().any(|(_, called)| called == upstream)
+}
+
+fn has_no_weight(route: &Route, upstream: &Name) -> bool {
+    route.upstreams.iter().any(|split| split.upstream == *upstream && split.weight == 0)
 }
 
 #[cfg(test)]

@@ -2,11 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use model::{
-    Config, Consumer, Dependencies, Group, Kind, Name, PolicyCatalog, Revision, config::StoredObject,
-};
-use raft::{Difference, Past};
-use serde::de::DeserializeOwned;
+use model::{Dependencies, Kind, Name, PolicyCatalog, Revision};
+use raft::Past;
 
 /// The maximum number of rows for routes without moves. Further routes share these rows.
 const ROWS_MAX: usize = 300;
@@ -21,42 +18,9 @@ pub(super) fn find(
     let (Ok(changes), Ok(before)) = (past.changes_of(revision), past.at(Revision(revision.0 - 1))) else {
         return moves.to_vec();
     };
-    group(touched_routes(&changes, [&before, &past.config], catalog), moves)
-}
-
-/// Returns the routes that use a changed object before or after the change.
-fn touched_routes(
-    changes: &[Difference],
-    configs: [&Config; 2],
-    catalog: &dyn PolicyCatalog,
-) -> BTreeSet<String> {
-    let mut changed: BTreeSet<(Kind, Name)> =
-        changes.iter().map(|one| (one.kind, one.name.clone())).collect();
-    // A consumer acts through its groups, and a group through the policies that it overrides.
-    let mut groups: Vec<Group> = versions(changes, Kind::Group).collect();
-    for name in versions(changes, Kind::Consumer).flat_map(|consumer: Consumer| consumer.groups) {
-        groups.extend(configs[1].groups.get(&name).map(|group| Group::clone(&group.spec)));
-        changed.insert((Kind::Group, name));
-    }
-    changed.extend(
-        groups.into_iter().flat_map(|group| group.policies.into_keys()).map(|name| (Kind::Policy, name)),
-    );
-    let mut touched = BTreeSet::new();
-    for config in configs {
-        let mut dependencies = Dependencies::new(config, catalog);
-        for (route, _) in &config.routes {
-            if dependencies.objects_of(route.as_str()).iter().any(|object| changed.contains(object)) {
-                touched.insert(route.to_string());
-            }
-        }
-    }
-    touched
-}
-
-/// Returns the old and new versions of the changed objects of a kind.
-fn versions<T: DeserializeOwned>(changes: &[Difference], kind: Kind) -> impl Iterator<Item = T> {
-    let stored = changes.iter().filter(move |one| one.kind == kind).flat_map(|one| [&one.before, &one.after]);
-    stored.flatten().filter_map(|stored: &StoredObject| serde_json::from_slice(&stored.doc).ok())
+    let changed = changes.iter().map(|one| (one.kind, one.name.clone())).collect();
+    let touched = Dependencies::affected(Kind::Route, changed, [&before, &past.config], catalog);
+    group(touched.iter().map(Name::to_string).collect(), moves)
 }
 
 fn group(mut touched: BTreeSet<String>, moves: &[Vec<String>]) -> Vec<Vec<String>> {
@@ -72,7 +36,7 @@ fn group(mut touched: BTreeSet<String>, moves: &[Vec<String>]) -> Vec<Vec<String
 
 #[cfg(test)]
 mod tests {
-    use model::{Change, Op, document};
+    use model::{Change, Config, Op, document};
     use serde_json::{Value, json};
 
     use super::*;
@@ -115,11 +79,10 @@ mod tests {
             (Kind::Requirement, "all", json!({"policies": ["keys"], "for": ["d.example"]}), "c"),
         ] {
             let after = apply(&before, &[(kind, name, spec)]);
-            let name = Name::new(name).unwrap();
-            let change =
-                Difference { kind, before: before.get(kind, &name), after: after.get(kind, &name), name };
-            let touched = touched_routes(&[change], [&before, &after], &policies::standard());
-            assert_eq!(Vec::from_iter(touched), [expected], "{kind}");
+            let changed = [(kind, Name::new(name).unwrap())].into();
+            let touched =
+                Dependencies::affected(Kind::Route, changed, [&before, &after], &policies::standard());
+            assert_eq!(Vec::from_iter(touched.iter().map(Name::as_str)), [expected], "{kind}");
         }
     }
 

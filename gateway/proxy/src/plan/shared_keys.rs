@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{Config, Kind, Name, PolicyCatalog, policy::CredentialUse};
+use model::{Config, Dependencies, Kind, Name, PolicyCatalog, policy::CredentialUse};
 use policy::{Catalog, Stage};
 
 use crate::plan::route::PolicyKinds;
@@ -28,10 +28,13 @@ pub(super) fn warnings(catalog: &Catalog, after: &Config, put: &BTreeSet<(Kind, 
     let authorizes = |name: &Name| kinds.enforcing_stage(name) == Some(Stage::Authorize);
     // For each policy of a route: true if all its routes also decide which callers may pass.
     let mut is_guarded: BTreeMap<Name, bool> = BTreeMap::new();
-    let lists: BTreeSet<&[Name]> = after.routes.values().map(|route| &route.spec.policies[..]).collect();
-    for list in lists {
-        let has_rules = list.iter().any(authorizes);
-        for name in list.iter().flat_map(members).chain(list.iter().cloned()) {
+    let mut dependencies = Dependencies::new(after, catalog);
+    for (route, entry) in &after.routes {
+        let policies = after.policies_of(&entry.spec);
+        let has_rules =
+            policies.names().into_iter().any(|name| authorizes(name) && policies.always_runs(name));
+        let objects = dependencies.objects_of(route.as_str());
+        for (_, name) in objects.into_iter().filter(|(kind, _)| *kind == Kind::Policy) {
             *is_guarded.entry(name).or_insert(true) &= has_rules;
         }
     }
@@ -64,6 +67,7 @@ mod tests {
             (open, staff, r#"["keys","may"]"#, 0),
             (open, staff, r#"["keys","soon"]"#, 1),
             (named, staff, r#"["keys"]"#, 0),
+            (open, staff, r#"["keys"],"hosts":["ruled.example"]"#, 0),
             (open, r#"{"type":"basic","users":{"secret":"s"}}"#, r#"["keys"]"#, 0),
         ] {
             let route = format!(r#"{{"policies":{route},"respond":{{"status":200}}}}"#);
@@ -72,6 +76,7 @@ mod tests {
                 (Kind::Policy, "site", site),
                 (Kind::Policy, "may", r#"{"type":"authorize","allow":[{"groups":["g"]}]}"#),
                 (Kind::Policy, "soon", r#"{"type":"authorize","allow":[{"groups":["g"]}],"shadow":true}"#),
+                (Kind::Requirement, "rules", r#"{"policies":["may"],"for":["ruled.example"]}"#),
                 (Kind::Route, "api", route.as_str()),
             ];
             let ops = objects.map(|(kind, name, doc)| Op::Put {
