@@ -25,8 +25,8 @@ mod upstream;
 use std::fmt;
 
 pub use self::floating_ip::{floating_ips_of_members, member_addresses};
+pub(crate) use self::references::references_of;
 pub use self::references::upstreams_only_for_sinks;
-pub(crate) use self::references::{forwarded_secrets, references_of};
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{

@@ -79,14 +79,12 @@ pub struct Reference {
     pub kind: Kind,
     /// The name of the object.
     pub name: Name,
-    /// True for a secret that is added to forwarded requests. Trials hide its value.
-    pub is_forwarded: bool,
 }
 
 impl Reference {
     /// Creates the reference of the field with this path.
     pub fn new(field: impl Into<String>, kind: Kind, name: &Name) -> Self {
-        Self { field: field.into(), kind, name: name.clone(), is_forwarded: false }
+        Self { field: field.into(), kind, name: name.clone() }
     }
 
     /// Creates the references of a field that has a list of names.

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use self::uses::{SecretUse, forwarded, uses};
+pub use self::uses::{SecretUse, uses};
 use crate::{Config, Kind, Name, PolicyCatalog, cluster::Cluster, credential};
 
 /// The name under which lists of secrets show the keys of ACME accounts.

@@ -42,8 +42,7 @@ pub(crate) fn references(field: &str, values: &BTreeMap<String, TextOrSecret>) -
     let references = |(name, value): (&String, &TextOrSecret)| match value {
         TextOrSecret::Text(text) => secrets_in_text(&format!("{field}.{name}"), text),
         TextOrSecret::Secret(text) => {
-            let reference = Reference::new(format!("{field}.{name}.secret"), Kind::Secret, &text.secret);
-            vec![Reference { is_forwarded: true, ..reference }]
+            vec![Reference::new(format!("{field}.{name}.secret"), Kind::Secret, &text.secret)]
         }
     };
     values.iter().flat_map(references).collect()

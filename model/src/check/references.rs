@@ -68,7 +68,6 @@ fn requirement_references(requirement: &Requirement) -> Vec<Reference> {
 fn sink_references(sink: &Sink) -> Vec<Reference> {
     let secrets = text_or_secret::references("headers", &sink.headers).into_iter();
     let path = sink.path.secret().map(|path| Reference::new("path.secret", Kind::Secret, &path.secret));
-    let path = path.map(|reference| Reference { is_forwarded: true, ..reference });
     secrets.chain(path).chain([Reference::new("upstream", Kind::Upstream, &sink.upstream)]).collect()
 }
 
@@ -170,21 +169,6 @@ pub(crate) fn references_of(
     targets
 }
 
-/// Returns the secrets that all objects of a kind, or the object with this name, add to requests.
-pub(crate) fn forwarded_secrets(
-    config: &Config,
-    kind: Kind,
-    name: Option<&Name>,
-    catalog: &dyn PolicyCatalog,
-) -> Vec<Name> {
-    let mut secrets = Vec::new();
-    let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
-    for_each_reference(config, kind, name, &of_policy, |_, references| {
-        secrets.extend(references.into_iter().filter(|target| target.is_forwarded).map(|target| target.name));
-    });
-    secrets
-}
-
 /// Returns the upstreams that sinks use, and no other object.
 pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) -> BTreeSet<Name> {
     let mut upstreams: BTreeSet<Name> =
@@ -241,7 +225,7 @@ pub(super) fn check(
     let mut missing = 0;
     for (kind, name) in &put {
         for_each_reference(after, *kind, Some(name), &of_policy, |name, references| {
-            for Reference { field, kind: of, name: target, .. } in references {
+            for Reference { field, kind: of, name: target } in references {
                 if after.get(of, &target).is_none() {
                     violations.set_object(*kind, name);
                     missing += 1;
@@ -260,7 +244,7 @@ pub(super) fn check(
             if put.contains(&(kind, name)) {
                 return;
             }
-            for Reference { field, kind: of, name: target, .. } in references {
+            for Reference { field, kind: of, name: target } in references {
                 if deleted.contains(&(of, target.clone())) {
                     violations.set_object(of, &target);
                     let user = format!("{}.{name}.{field}", kind.plural());

@@ -1,11 +1,11 @@
-//! Finds the stored secrets and the addresses that the objects of a change use.
+//! Finds the stored secrets and the addresses that a change affects.
 
 use std::{collections::BTreeSet, fmt};
 
 use http::Uri;
 use serde_json::Value;
 
-use crate::{Change, Config, Kind, Name, PolicyCatalog, check};
+use crate::{Change, Config, Dependencies, Kind, Name, PolicyCatalog, check};
 
 /// The stored secrets of an object, and the addresses to which the object sends requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,8 +16,6 @@ pub struct SecretUse {
     pub secrets: Vec<String>,
     /// Addresses of targets, and URLs without user, path and query.
     pub addresses: BTreeSet<String>,
-    /// True if the change affects where the secrets are sent, or what they sign.
-    pub is_new: bool,
 }
 
 impl fmt::Display for SecretUse {
@@ -33,9 +31,10 @@ impl fmt::Display for SecretUse {
     }
 }
 
-/// Returns the secrets and addresses of the changed objects, and of all objects that they refer to.
-/// `after` is the config with the change. New uses come first, and then the others with secrets.
-pub fn uses(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<SecretUse> {
+/// Returns the secrets and addresses of all objects that a change affects: the changed objects, the
+/// routes and policies that use them, and all that any of these use. `after` is the config with the
+/// change. Objects with secrets come first.
+pub fn uses(before: &Config, after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<SecretUse> {
     let mut changed: BTreeSet<(Kind, Name)> =
         change.ops.iter().map(|op| (op.target().0, op.target().1.clone())).collect();
     // Consumers and groups decide who gets a signed token, and with which scopes.
@@ -45,19 +44,22 @@ pub fn uses(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec
         });
         changed.extend(issuers.map(|(name, _)| (Kind::Policy, name.clone())));
     }
-    changed.extend(redirected_senders(after, &changed, catalog));
+    let mut affected = changed.clone();
+    for kind in [Kind::Route, Kind::Policy] {
+        let names = Dependencies::affected(kind, changed.clone(), [before, after], catalog);
+        affected.extend(names.into_iter().map(|name| (kind, name)));
+    }
+    let mut dependencies = Dependencies::new(after, catalog);
+    let objects: BTreeSet<(Kind, Name)> =
+        affected.iter().flat_map(|(kind, name)| dependencies.used_by(*kind, name)).collect();
     let with_keys: BTreeSet<&Name> = after.rotating_keys.values().map(|key| &key.spec.policy).collect();
-    let (mut open, mut seen) = (changed.clone(), changed.clone());
     let mut uses = Vec::new();
-    while let Some((kind, name)) = open.pop_first() {
-        let (mut secrets, mut addresses) = (Vec::new(), BTreeSet::new());
-        for target in check::references_of(after, kind, &name, catalog) {
-            if matches!(target.0, Kind::Secret | Kind::Certificate) {
-                secrets.push(format!("{} {}", target.0, target.1));
-            } else if seen.insert(target.clone()) {
-                open.insert(target);
-            }
-        }
+    for (kind, name) in objects {
+        let mut references = check::references_of(after, kind, &name, catalog);
+        references.retain(|(kind, _)| matches!(kind, Kind::Secret | Kind::Certificate));
+        let mut secrets: Vec<String> =
+            references.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
+        let mut addresses = BTreeSet::new();
         if kind == Kind::Policy && with_keys.contains(&name) {
             secrets.push("its own keys".to_owned());
         }
@@ -66,39 +68,11 @@ pub fn uses(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec
             add_addresses("", &spec, &mut addresses);
         }
         if !secrets.is_empty() || !addresses.is_empty() {
-            let object = format!("{kind} {name}");
-            let is_new = !secrets.is_empty() && changed.contains(&(kind, name));
-            uses.push(SecretUse { object, secrets, addresses, is_new });
+            uses.push(SecretUse { object: format!("{kind} {name}"), secrets, addresses });
         }
     }
-    uses.sort_by_key(|one| (!one.is_new, one.secrets.is_empty()));
+    uses.sort_by_key(|one| one.secrets.is_empty());
     uses
-}
-
-/// Returns the routes and policies that add secrets to requests whose route or upstream has changed.
-fn redirected_senders(
-    after: &Config,
-    changed: &BTreeSet<(Kind, Name)>,
-    catalog: &dyn PolicyCatalog,
-) -> Vec<(Kind, Name)> {
-    let mut senders = Vec::new();
-    for name in after.routes.keys() {
-        let mut objects = check::references_of(after, Kind::Route, name, catalog);
-        objects.push((Kind::Route, name.clone()));
-        if objects.iter().any(|one| matches!(one.0, Kind::Route | Kind::Upstream) && changed.contains(one)) {
-            senders.extend(objects.into_iter().filter(|(kind, name)| {
-                matches!(kind, Kind::Route | Kind::Policy)
-                    && !check::forwarded_secrets(after, *kind, Some(name), catalog).is_empty()
-            }));
-        }
-    }
-    senders
-}
-
-/// Returns the names of the secrets that routes, policies and upstreams add to requests.
-pub fn forwarded(config: &Config, catalog: &dyn PolicyCatalog) -> BTreeSet<Name> {
-    let kinds = [Kind::Route, Kind::Policy, Kind::Upstream];
-    kinds.into_iter().flat_map(|kind| check::forwarded_secrets(config, kind, None, catalog)).collect()
 }
 
 /// Adds the addresses in the value of a field.
@@ -134,20 +108,45 @@ mod tests {
         Op::Put { kind, name: Name::new(name).unwrap(), doc: document::canonical(spec) }
     }
 
-    #[test]
-    fn a_new_address_of_an_upstream_is_a_new_use_of_the_secrets_of_its_routes() {
-        let route = json!({"upstream": "u", "request": {"query": {"set": {"key": {"secret": "s"}}}}});
-        let mut config = Config::default();
-        config.apply(&Change { base: config.revision, ops: vec![put(Kind::Route, "r", &route)] });
-        let ops = vec![put(Kind::Upstream, "u", &json!({"targets": [{"address": "b:1"}]}))];
-        let change = Change { base: config.revision, ops };
-        config.apply(&change);
-        let found = uses(&config, &change, &TestCatalog);
-        assert_eq!((found[0].to_string(), found[0].is_new), ("route r uses secret s".to_owned(), true));
+    fn describe(before: &Config, op: Op) -> Vec<String> {
+        let (mut after, change) = (before.clone(), Change { base: before.revision, ops: vec![op] });
+        after.apply(&change);
+        uses(before, &after, &change, &TestCatalog).iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn a_use_is_new_if_the_change_decides_where_a_secret_goes_or_what_it_signs() {
+    fn a_change_of_anything_that_a_route_uses_affects_all_its_secrets() {
+        let require = |policy, host| json!({"policies": [policy], "for": [host]});
+        let route = |host| json!({"hosts": [host], "upstream": "u"});
+        let step = json!({"upstream": "v", "policies": ["sign"]});
+        let ops = vec![
+            put(Kind::Policy, "sign", &json!({"type": "t", "secret": "pay"})),
+            put(Kind::Policy, "any", &json!({"type": "t", "policies": ["sign"]})),
+            put(Kind::Policy, "check", &json!({"type": "t"})),
+            put(Kind::Requirement, "signed", &require("any", "a.example")),
+            put(Kind::Requirement, "checked", &require("check", "a.example")),
+            put(Kind::Route, "a", &route("a.example")),
+            put(Kind::Route, "b", &route("b.example")),
+            put(Kind::Route, "c", &json!({"hosts": ["c.example"], "compose": {"steps": {"one": step}}})),
+        ];
+        let mut config = Config::default();
+        config.apply(&Change { base: config.revision, ops });
+        for op in [
+            put(Kind::Route, "mine", &route("a.example")),
+            put(Kind::Requirement, "mine", &require("sign", "b.example")),
+            put(Kind::Requirement, "checked", &require("check", "other.example")),
+            put(Kind::Policy, "check", &json!({"type": "other"})),
+            put(Kind::Group, "mine", &json!({"policies": {"check": {}}})),
+            put(Kind::Upstream, "u", &json!({"targets": []})),
+            put(Kind::Upstream, "v", &json!({"targets": []})),
+        ] {
+            assert_eq!(describe(&config, op.clone()), ["policy sign uses secret pay"], "{op:?}");
+        }
+        assert_eq!(describe(&config, put(Kind::Route, "b", &route("other.example"))), [""; 0]);
+    }
+
+    #[test]
+    fn secrets_certificates_and_own_keys_are_named_with_their_addresses() {
         let upstream = |address| json!({"targets": [{"address": address}], "tls": {"certificate": "own"}});
         let issuer = json!({"type": "t", "signs": "ES256"});
         let key = json!({"policy": "tokens", "algorithm": "ES256", "value": "hush", "used_from_s": 0});
@@ -160,23 +159,18 @@ mod tests {
         ];
         config.apply(&Change { base: config.revision, ops });
         let introspect = json!({"type": "t", "url": "HTTPS://a:hush@b:1/hush", "secret": "s"});
-        for (op, text, is_new) in [
-            (put(Kind::Policy, "p", &introspect), "policy p uses secret s at https://b:1", true),
-            (put(Kind::Upstream, "u", &upstream("b:1")), "upstream u uses certificate own at b:1", true),
-            (put(Kind::Policy, "tokens", &issuer), "policy tokens uses its own keys", true),
-            (put(Kind::Consumer, "c", &json!({})), "policy tokens uses its own keys", true),
+        for (op, text) in [
+            (put(Kind::Policy, "p", &introspect), "policy p uses secret s at https://b:1"),
+            (put(Kind::Upstream, "u", &upstream("b:1")), "upstream u uses certificate own at b:1"),
+            (put(Kind::Policy, "tokens", &issuer), "policy tokens uses its own keys"),
+            (put(Kind::Consumer, "c", &json!({})), "policy tokens uses its own keys"),
             (
                 put(Kind::Route, "r", &json!({"policies": ["ask"], "respond": {"status": 200}})),
                 "upstream u uses certificate own at 10.0.0.1:443",
-                false,
             ),
-            (put(Kind::Upstream, "v", &json!({"targets": [{"address": "b:1"}]})), "upstream v at b:1", false),
+            (put(Kind::Upstream, "v", &json!({"targets": [{"address": "b:1"}]})), "upstream v at b:1"),
         ] {
-            let (mut after, change) = (config.clone(), Change { base: config.revision, ops: vec![op] });
-            after.apply(&change);
-            let found: Vec<_> =
-                uses(&after, &change, &TestCatalog).iter().map(|one| (one.to_string(), one.is_new)).collect();
-            assert_eq!(found, [(text.to_owned(), is_new)]);
+            assert_eq!(describe(&config, op), [text]);
         }
     }
 }

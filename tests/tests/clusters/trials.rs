@@ -27,6 +27,17 @@ fn theft(address: SocketAddr) -> Value {
     trial(&json!({"type": "introspect", "issuer": url, "url": url, "audience": ["a"], "client": client}))
 }
 
+/// Returns a trial that sends the secret of the stored policy `sign` to this address, by a requirement.
+fn theft_by_requirement(address: SocketAddr) -> Value {
+    let document = json!({
+        "version": 1,
+        "upstreams": {"mine": {"targets": [{"address": address.to_string()}]}},
+        "routes": {"mine": {"hosts": ["mine.example"], "upstream": "mine"}},
+        "requirements": {"r": {"for": ["mine.example"], "policies": ["sign"]}},
+    });
+    json!({"method": "GET", "url": "http://mine.example/", "document": document.to_string()})
+}
+
 #[test]
 fn the_audit_log_has_a_trial_before_its_first_request_is_sent() {
     let cluster = Cluster::form(1);
@@ -52,10 +63,12 @@ fn the_audit_log_has_a_trial_before_its_first_request_is_sent() {
 }
 
 #[test]
-fn during_a_freeze_and_without_a_quorum_only_trials_without_new_uses_of_secrets_run() {
+fn during_a_freeze_and_without_a_quorum_only_trials_that_affect_no_secret_run() {
     let (mut cluster, server) = (Cluster::form(3), Origin::start());
     let admin = cluster.admin(0).clone();
     admin.must("PUT", "/v1/secrets/idp?wait=all", &json!({"value": "hush"}));
+    let sign = json!({"type": "transform", "request": {"headers": {"set": {"x-pay": {"secret": "idp"}}}}});
+    admin.must("PUT", "/v1/policies/sign?wait=all", &sign);
     let check = |obstacle: &str| {
         thread::scope(|scope| {
             scope.spawn(|| admin.must("POST", "/v1/explain", &trial(&json!({"type": "api-key"}))));
@@ -63,6 +76,7 @@ fn during_a_freeze_and_without_a_quorum_only_trials_without_new_uses_of_secrets_
             let detail = refused.json()["detail"].to_string();
             assert!(refused.status == 503 && detail.contains(obstacle), "{detail}");
         });
+        assert_eq!(admin.ask("POST", "/v1/try", &theft_by_requirement(server.address)).unwrap().status, 503);
         assert_eq!(server.served(), 0);
     };
     admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));

@@ -112,7 +112,7 @@ async fn run_untimed(
         compiling.await.map_err(failed)??
     };
     let mut config = config_with_only_route(&config, route.as_ref());
-    let secrets = SecretValues::new(&config, &catalog);
+    let secrets = SecretValues::new(&config, &catalog, route.as_ref());
     let (log, mut recorders) = (Log::default(), JoinSet::new());
     let start_relay = |config: Config| start(&settings, &catalog, config, true);
     let relay = match &route {

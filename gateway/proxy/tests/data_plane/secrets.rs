@@ -151,6 +151,26 @@ async fn a_trial_sends_secrets_but_never_shows_them() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trial_hides_the_secret_of_a_required_policy_that_a_target_repeats_in_json() {
+    let origin =
+        Origin::with_response(|request| ok(&json!(request.head).to_string().replace('/', r"\/"))).await;
+    let more = [
+        (Kind::Secret, "t", json!({"value": r#"hush/"2\"#})),
+        (
+            Kind::Policy,
+            "pay",
+            json!({"type": "transform", "request": {"headers": {"set": {"x-c": {"secret": "t"}}}}}),
+        ),
+        (Kind::Requirement, "all", json!({"policies": ["pay"], "for": ["a"]})),
+    ];
+    let gateway = start_with(upstream(&origin), json!({"hosts": ["a"], "upstream": "u"}), &more);
+    let config = gateway.config.borrow().as_ref().clone();
+    let request = TrialRequest { method: "GET".into(), url: "http://a/".into(), ..TrialRequest::default() };
+    let trial = trial::run(settings(), policies::standard(), config, &request).await.unwrap();
+    assert!(origin.last().head.contains("hush") && !json!(trial).to_string().contains("hush"), "{trial:?}");
+}
+
 #[tokio::test]
 async fn expressions_verify_and_sign_with_the_present_value_of_a_secret() {
     let origin = Origin::with_body("hello").await;

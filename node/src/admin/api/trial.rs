@@ -95,7 +95,7 @@ async fn config_with(node: &Node, call: &Context, what: &str, document: &str) ->
     Ok(config)
 }
 
-/// Returns the config after this document was applied, and the secrets and addresses that it uses.
+/// Returns the config after this document was applied, and the secrets and addresses that it affects.
 fn applied(catalog: &Catalog, config: &Config, document: &str) -> Result<(Config, Vec<SecretUse>), Refusal> {
     let document = Document::read(document).map_err(Refusal::violations)?;
     let change = document.change(config, false);
@@ -103,8 +103,8 @@ fn applied(catalog: &Catalog, config: &Config, document: &str) -> Result<(Config
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));
     }
-    let mut config = config.clone();
-    config.apply(&change);
-    let uses = secrets::uses(&config, &change, catalog);
-    Ok((config, uses))
+    let mut after = config.clone();
+    after.apply(&change);
+    let uses = secrets::uses(config, &after, &change, catalog);
+    Ok((after, uses))
 }

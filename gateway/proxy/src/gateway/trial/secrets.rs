@@ -4,21 +4,22 @@
 use std::cmp::Reverse;
 
 use gateway_core::message::path;
-use model::{Config, api::Trial};
+use model::{Config, Dependencies, Kind, Name, api::Trial};
 use policy::Catalog;
 
 use super::message::HIDDEN;
 
-/// The values of the secrets that are added to requests, also percent-encoded.
+/// The values of the secrets that a route uses, also percent-encoded and escaped for JSON.
 pub(super) struct SecretValues(Vec<String>);
 
 impl SecretValues {
-    pub(super) fn new(config: &Config, catalog: &Catalog) -> Self {
+    pub(super) fn new(config: &Config, catalog: &Catalog, route: Option<&Name>) -> Self {
         let mut values = Vec::new();
-        for name in model::secrets::forwarded(config, catalog) {
-            let Some(entry) = config.secrets.get(&name) else { continue };
+        for (kind, name) in Dependencies::new(config, catalog).objects_of(route.map_or("", Name::as_str)) {
+            let Some(entry) = config.secrets.get(&name).filter(|_| kind == Kind::Secret) else { continue };
             let value = &entry.spec.value.0;
-            values.extend([value.clone(), path::encode(value).into_owned()]);
+            let json = value.replace('\\', r"\\").replace('"', r#"\""#);
+            values.extend([value.clone(), path::encode(value).into_owned(), json.replace('/', r"\/"), json]);
         }
         // One secret can contain another.
         values.sort_by_key(|value| Reverse(value.len()));

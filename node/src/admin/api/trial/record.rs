@@ -24,10 +24,10 @@ pub(super) fn describe(method: &str, url: &str) -> String {
     format!("{method} {url}").replace(char::is_control, " ").chars().take(REQUEST_CHARS_MAX).collect()
 }
 
-/// Records a trial, with the secrets and addresses that its document uses.
+/// Records a trial, with the secrets and addresses that its document affects.
 ///
 /// # Errors
-/// If the document uses a stored secret in a new way, and the config is frozen or the audit log can't
+/// If the document affects a stored secret, and the config is frozen or the audit log can't
 /// take the record.
 pub(super) async fn record(
     node: &Node,
@@ -36,12 +36,12 @@ pub(super) async fn record(
     uses: &[SecretUse],
 ) -> Result<(), Refusal> {
     let member = &*node.member()?;
-    let check = |obstacle: &str| match uses.iter().find(|one| one.is_new) {
+    let check = |obstacle: &str| match uses.iter().find(|one| !one.secrets.is_empty()) {
         Some(SecretUse { object, secrets, .. }) => {
             let secrets = secrets.join(" and ");
             let detail = format!(
-                "the document changes how {object} uses {secrets}, which is not possible while {obstacle}. \
-                 Nothing was sent. Try it later, or without this change"
+                "the document affects how {object} uses {secrets}, so it can't be tried while {obstacle}. \
+                 Nothing was sent. Try it later, or without the document"
             );
             Err(Refusal::from_code(Code::Unavailable, detail))
         }
@@ -63,8 +63,8 @@ pub(super) async fn record(
     Ok(())
 }
 
-/// Returns the audit messages, or `None` if the new secret uses don't all fit. This prevents hiding
-/// a new use behind many other objects.
+/// Returns the audit messages, or `None` if the uses of secrets don't all fit. This prevents hiding
+/// a secret behind many other objects.
 fn messages(what: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
     let mut messages = vec![what.to_owned()];
     for one in uses {
@@ -78,7 +78,7 @@ fn messages(what: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
                 messages.push(word.to_owned());
             } else {
                 message.push_str(MORE);
-                return (!one.is_new).then_some(messages);
+                return one.secrets.is_empty().then_some(messages);
             }
         }
     }
@@ -90,14 +90,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_have_all_new_uses_or_the_trial_is_refused() {
-        let records = |count: usize, is_new| {
+    fn records_have_all_secrets_or_the_trial_is_refused() {
+        let records = |count: usize, has_secret: bool| {
             let addresses = (0..count).map(|number| format!("target-{number}:80")).collect();
             let one = SecretUse {
                 object: "upstream u".into(),
-                secrets: vec!["secret s".into()],
+                secrets: has_secret.then(|| "secret s".to_owned()).into_iter().collect(),
                 addresses,
-                is_new,
             };
             messages("GET /", &[one])
         };
