@@ -239,7 +239,9 @@ impl Transcode {
         encoding: BodyEncoding,
         body: Bytes,
     ) -> impl Fn(Option<&Waiter>) -> Converted + Send + 'static {
-        let query = exchange.query.as_deref().unwrap_or_default().to_owned();
+        // In the message, a secret would reach mirrors and expressions.
+        let query = exchange.query.as_deref().unwrap_or_default();
+        let query = exchange.hooks.secrets.visible_query(query).into_owned();
         let content_type = exchange.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         let content_type = content_type.unwrap_or_default().to_owned();
         let (options, bytes_max) = (self.options, self.bytes_max);

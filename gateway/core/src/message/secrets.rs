@@ -3,6 +3,8 @@
 //! Errors name the secret, but never contain its value. A missing secret gives no value and no
 //! error, because `model` reports dangling references.
 
+use std::borrow::Cow;
+
 use expression::Scope;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, header};
 use model::{NamedSecret, Objects, SecretText, TextOrSecret};
@@ -98,15 +100,18 @@ pub fn refuse_trace<B>(request: &Request<B>) -> Result<(), ErrorResponse> {
 }
 
 /// Where a route or its policies have added secrets to a request.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct AddedSecrets {
     /// The names of the headers with secrets.
-    headers: Vec<HeaderName>,
+    pub headers: Vec<HeaderName>,
     /// The names of the query parameters with secrets.
-    parameters: Vec<String>,
+    pub parameters: Vec<String>,
 }
 
 impl AddedSecrets {
+    /// For a request without secrets.
+    pub const NONE: &'static Self = &Self { headers: Vec::new(), parameters: Vec::new() };
+
     /// Records the secrets in these changes.
     pub fn record(&mut self, headers: &CompiledHeaders, query: &CompiledQuery) {
         self.headers.extend(headers.secret_names().cloned());
@@ -116,6 +121,24 @@ impl AddedSecrets {
     /// True if there are no secrets.
     pub fn is_empty(&self) -> bool {
         self.headers.is_empty() && self.parameters.is_empty()
+    }
+
+    /// Returns the headers of the request without those that have secrets.
+    pub fn visible_headers<'h>(&self, headers: &'h HeaderMap) -> Cow<'h, HeaderMap> {
+        let mut visible = Cow::Borrowed(headers);
+        for name in &self.headers {
+            visible.to_mut().remove(name);
+        }
+        visible
+    }
+
+    /// Returns the query of the request without the parameters that have secrets.
+    pub fn visible_query<'q>(&self, query: &'q str) -> Cow<'q, str> {
+        if self.parameters.is_empty() {
+            return query.into();
+        }
+        let is_secret = |name: &str| self.parameters.iter().any(|secret| secret == name);
+        query_edit::without(query, is_secret).join("&").into()
     }
 
     /// Removes the headers and parameters with secrets from a copy of the request.
@@ -152,8 +175,7 @@ impl AddedSecrets {
     fn without_parameters(&self, text: &str) -> String {
         let Some((start, rest)) = text.split_once('?') else { return text.to_owned() };
         let (query, end) = rest.split_at(rest.trim_end_matches(['>', '#']).len());
-        let is_secret = |name: &str| self.parameters.iter().any(|secret| secret == name);
-        let kept = query_edit::without(query, is_secret).join("&");
+        let kept = self.visible_query(query);
         let mark = if kept.is_empty() { "" } else { "?" };
         format!("{start}{mark}{kept}{end}")
     }

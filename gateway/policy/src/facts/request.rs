@@ -1,9 +1,9 @@
 //! The view of a request that expressions get, and owned copies of it.
 
-use std::{net::IpAddr, str};
+use std::{borrow::Cow, net::IpAddr, str};
 
 use expression::{Failure, Name, Value};
-use gateway_core::message::{pattern::PathPattern, reading::Reading};
+use gateway_core::message::{pattern::PathPattern, reading::Reading, secrets::AddedSecrets};
 use http::{
     HeaderMap, HeaderValue, Method,
     header::{COOKIE, HOST},
@@ -27,6 +27,8 @@ pub struct RequestView<'r> {
     pub query: Option<&'r str>,
     /// The request headers.
     pub headers: &'r HeaderMap,
+    /// The headers and parameters that have stored secrets. For expressions, they are missing.
+    pub secrets: &'r AddedSecrets,
     /// The variables of the path template.
     pub params: Params<'r>,
     /// The client's address. `None` if a trusted proxy reports something that is not an address.
@@ -58,7 +60,7 @@ impl RequestView<'_> {
             Fact::Port => Some(i64::from(self.port()).into()),
             Fact::Authority => Some(self.authority().to_ascii_lowercase().into()),
             Fact::Path => Some(self.path.into()),
-            Fact::QueryString => Some(self.query.unwrap_or_default().into()),
+            Fact::QueryString => Some(self.secrets.visible_query(self.query.unwrap_or_default()).into()),
             Fact::Address => Some(self.address?.to_string().into()),
             Fact::Id => Some(self.id?.to_str().ok()?.into()),
             Fact::Caller(fact) => self.caller?.fact(fact),
@@ -98,13 +100,18 @@ impl RequestView<'_> {
         fact: Fact,
         key: &str,
     ) -> Result<Option<Value>, Failure> {
+        let query = self.query.filter(|_| fact == Fact::Query).map(|query| self.secrets.visible_query(query));
+        let headers = match fact {
+            Fact::Headers | Fact::Cookies => self.secrets.visible_headers(self.headers),
+            _ => Cow::Borrowed(self.headers),
+        };
         let bytes = match fact {
-            Fact::Query => reading.parameter(self.query, key),
+            Fact::Query => reading.parameter(query.as_deref(), key),
             Fact::Headers if key.bytes().any(|byte| byte.is_ascii_uppercase()) => {
-                reading.header(self.headers, &key.to_ascii_lowercase())
+                reading.header(&headers, &key.to_ascii_lowercase())
             }
-            Fact::Headers => reading.header(self.headers, key),
-            Fact::Cookies => reading.cookie(self.headers, key),
+            Fact::Headers => reading.header(&headers, key),
+            Fact::Cookies => reading.cookie(&headers, key),
             Fact::Params => self.variable(key).and_then(|encoded| reading.variable(key, encoded)),
             _ => None,
         };
@@ -194,7 +201,7 @@ pub struct RequestCopy {
 }
 
 impl RequestCopy {
-    /// Copies these facts about a request, and its method.
+    /// Copies these facts about a request, and its method. The copy has no stored secrets.
     pub fn new(request: &RequestView<'_>, facts: FactSet) -> Self {
         let text = |is_read, text: &str| if is_read { text.into() } else { Box::default() };
         let params = match request.params {
@@ -207,7 +214,7 @@ impl RequestCopy {
             Params::Values(values) => values.to_vec(),
         };
         let headers = if facts.headers {
-            request.headers.clone()
+            request.secrets.visible_headers(request.headers).into_owned()
         } else if facts.authority {
             request.headers.get(HOST).map(|host| (HOST, host.clone())).into_iter().collect()
         } else {
@@ -218,7 +225,10 @@ impl RequestCopy {
             scheme: request.scheme,
             host: text(facts.host, request.host),
             path: text(facts.path, request.path),
-            query: request.query.filter(|_| facts.query).map(Box::from),
+            query: request
+                .query
+                .filter(|_| facts.query)
+                .map(|query| request.secrets.visible_query(query).into()),
             headers,
             params,
             address: request.address,
@@ -241,6 +251,7 @@ impl RequestCopy {
             path: &self.path,
             query: self.query.as_deref(),
             headers: &self.headers,
+            secrets: AddedSecrets::NONE,
             params: Params::Values(&self.params),
             address: self.address,
             id: self.id.as_ref(),
@@ -260,6 +271,7 @@ impl Exchange<'_> {
             path: self.path,
             query: self.query.as_deref(),
             headers: self.headers,
+            secrets: &self.hooks.secrets,
             params: Params::Pattern(self.pattern),
             address: self.client.exact(),
             id: Some(self.id),
@@ -297,6 +309,7 @@ mod tests {
             path: "/a/7",
             query: Some("q=1"),
             headers: &headers,
+            secrets: AddedSecrets::NONE,
             params: Params::Pattern(&pattern),
             address: Some([192, 0, 2, 1].into()),
             id: Some(&id),
@@ -342,6 +355,7 @@ mod tests {
                 path: "/",
                 query: Some(query),
                 headers: &HeaderMap::new(),
+                secrets: AddedSecrets::NONE,
                 params: Params::Values(&[]),
                 address: None,
                 id: None,

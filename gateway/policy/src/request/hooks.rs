@@ -41,8 +41,8 @@ pub struct Hooks {
     pub notes: Extensions,
     /// The forwarding headers that policies have set or removed.
     pub overrides: Overrides,
-    /// The stored secrets that policies have added to the request. Mirrors don't get them, and TRACE
-    /// is refused.
+    /// The stored secrets that policies have added to the request. Expressions and mirrors don't get
+    /// them, and TRACE is refused.
     pub secrets: AddedSecrets,
     guards: Vec<Box<dyn Guard>>,
     cost: Option<CostReport>,

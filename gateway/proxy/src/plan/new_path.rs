@@ -122,6 +122,7 @@ mod tests {
             path,
             query: None,
             headers: &HeaderMap::new(),
+            secrets: policy::message::AddedSecrets::NONE,
             params: Params::Pattern(&pattern),
             address: None,
             id: None,

@@ -99,6 +99,60 @@ async fn routes_splits_policies_and_steps_send_the_current_value_of_a_secret() {
     }
 }
 
+/// A template that reads all places in which the tests put a secret, and the harmless parameter `c`.
+const READ_ALL: &str = "{request.query_string} {request.query[?'b'].orValue('-')} \
+    {request.headers[?'x-b'].orValue('-')} {request.headers[?'X-B'].orValue('-')} {request.cookies[?'k'].orValue('-')}";
+
+#[tokio::test]
+async fn no_expression_reads_a_secret_that_was_added_to_the_request() {
+    let origin = Origin::with_body("{}").await;
+    let set = json!({"headers": {"set": {"x-read": READ_ALL}}});
+    let cookie = json!({"headers": {"set": {"cookie": {"secret": "s", "prefix": "k="}}}});
+    let more = [
+        (Kind::Policy, "cookie", json!({"type": "transform", "request": cookie})),
+        (Kind::Policy, "copy", json!({"type": "transform", "request": set})),
+        (Kind::Policy, "show", json!({"type": "transform", "response": set})),
+    ];
+    let compose = |mut step: Value, shown: &str| {
+        (step["upstream"], step["query"]["c"]) = (json!("u"), json!("1"));
+        json!({"steps": {"one": step}, "respond": {"headers": {"x-read": shown}, "body": "one"}})
+    };
+    let of_step = |step: Value| compose(step, "{steps.one.headers['x-read']}");
+    for route in [
+        json!({"upstream": "u", "policies": ["add", "cookie"], "response": set}),
+        json!({"upstream": "u", "policies": ["add", "cookie"], "request": set}),
+        json!({"upstream": "u", "policies": ["add", "cookie", "copy"]}),
+        json!({"upstream": "u", "policies": ["add", "cookie", "show"]}),
+        json!({"compose": compose(json!({"send": ["x-b"]}), READ_ALL), "policies": ["add", "cookie"]}),
+        json!({"compose": of_step(json!({"send": ["x-b"], "policies": ["show"]})), "policies": ["add"]}),
+        json!({"compose": of_step(json!({"headers": {"x-b": {"secret": "s"}}, "policies": ["show"]}))}),
+        json!({"compose": of_step(json!({"policies": ["add", "show"]}))}),
+    ] {
+        let gateway = start_with(upstream(&origin), route.clone(), &more);
+        let (response, sent) = (send(&gateway, "GET /?c=1", "").await, origin.last().head);
+        assert_eq!(header(&sent, "x-b"), Some("hush/1"), "{route}");
+        assert_eq!(header(&response, "x-read").or(header(&sent, "x-read")), Some("c=1 - - - -"), "{route}");
+    }
+}
+
+#[tokio::test]
+async fn links_in_the_response_of_a_step_lose_their_secrets() {
+    let origin = Origin::with_response(|request| {
+        let target = request.head.split(' ').nth(1).unwrap();
+        format!("HTTP/1.1 200 OK\r\nLink: <{target}>\r\nContent-Length: 2\r\n\r\n{{}}")
+    })
+    .await;
+    for step in [
+        json!({"upstream": "u", "query": {"a": {"secret": "s"}}}),
+        json!({"upstream": "u", "query": {"a": {"secret": "s"}}, "policies": ["add"]}),
+    ] {
+        let respond = json!({"headers": {"link": "{steps.one.headers['link']}"}, "body": "one"});
+        let route = json!({"compose": {"steps": {"one": step}, "respond": respond}});
+        let response = send(&start_with(upstream(&origin), route, &[]), "GET /", "").await;
+        assert_eq!(header(&response, "link"), Some("</>"), "{response}");
+    }
+}
+
 #[tokio::test]
 async fn trace_is_refused_wherever_a_secret_is_added() {
     let origin = Origin::with_body("hello").await;

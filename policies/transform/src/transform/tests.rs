@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use policy::{
     Violations,
     facts::{MessageFacts, Params, RequestView, request_scope},
-    message::PathPattern,
+    message::{AddedSecrets, PathPattern},
 };
 use serde_json::{Value, json};
 
@@ -41,6 +41,7 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
         path: "/",
         query: Some("q=1&q=2"),
         headers: &headers,
+        secrets: AddedSecrets::NONE,
         params: Params::Pattern(&PathPattern::ANY),
         address: None,
         id: None,

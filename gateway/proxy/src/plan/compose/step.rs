@@ -1,9 +1,9 @@
 //! The parts of a step that are known when the config is applied.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use expression::{Program, Template, Value};
-use gateway_core::message::{changes::HeaderText, path};
+use gateway_core::message::{changes::HeaderText, path, secrets::AddedSecrets};
 use http::{HeaderName, Method, Uri};
 use model::{Name, TextOrSecret, cluster::Secret, compose::Step, template};
 use siphasher::sip::SipHasher13;
@@ -20,6 +20,8 @@ pub(crate) struct PlannedStep {
     /// The encoded parameters with secrets. They are added after the policies, so that no cache key
     /// contains them.
     pub(crate) secret_query: Option<Secret<String>>,
+    /// The step's own headers and parameters with secrets.
+    pub(crate) secrets: AddedSecrets,
     pub(crate) headers: Box<[(HeaderName, HeaderText)]>,
     pub(crate) body: RequestBody,
     /// The client's request headers that are forwarded to the target.
@@ -134,6 +136,10 @@ impl PlannedStep {
             method: Method::from_bytes(spec.method.as_bytes()).ok()?,
             target: target?,
             secret_query,
+            secrets: AddedSecrets {
+                headers: names_of_secrets(&spec.headers).filter_map(|name| name.parse().ok()).collect(),
+                parameters: names_of_secrets(&spec.query).cloned().collect(),
+            },
             headers,
             body,
             send,
@@ -154,6 +160,10 @@ impl PlannedStep {
 
 fn version(name: &str, spec: &Step) -> u64 {
     SipHasher13::new().hash(&serde_json::to_vec(&(name, spec)).unwrap_or_default())
+}
+
+fn names_of_secrets(values: &BTreeMap<String, TextOrSecret>) -> impl Iterator<Item = &String> {
+    values.iter().filter(|(_, value)| value.secret().is_some()).map(|(name, _)| name)
 }
 
 fn compile_secret_query(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Secret<String>> {

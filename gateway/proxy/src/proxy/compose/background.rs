@@ -67,6 +67,7 @@ impl RemainingChain for StepChain<'_> {
             plan: self.upstreams.plan.clone(),
             route: self.upstreams.route.clone(),
             client: self.upstreams.client,
+            secret_headers: self.upstreams.secret_headers.into(),
             step: self.step,
             path: self.path.into(),
         };
@@ -82,13 +83,14 @@ struct Detached {
     plan: Rc<PinnedPlan>,
     route: Arc<CompiledRoute>,
     client: ClientAddress,
+    secret_headers: Box<[HeaderName]>,
     step: usize,
     path: Box<str>,
 }
 
 impl Detached {
     async fn run(self, request: BackgroundRequest) {
-        let Self { services, connection, plan, route, client, step, path } = self;
+        let Self { services, connection, plan, route, client, secret_headers, step, path } = self;
         let BackgroundRequest { after, mut headers, query, caller, hook } = request;
         let Action::Compose(composition) = &route.action else { return };
         let Ok(uri) = origin_form(&path, query.as_deref()) else { return };
@@ -115,6 +117,7 @@ impl Detached {
             headers: HeaderMap::new(),
             route_label: Default::default(),
             client_headers: &no_headers,
+            secret_headers: &secret_headers,
             client_body: None,
             budget,
             record: &record,

@@ -62,13 +62,18 @@ impl Upstreams<'_> {
         sending: &mut StepRequestState,
     ) -> Result<Response<Bytes>, StepFailure> {
         let end_ms = sending.end_ms;
+        start.hooks.secrets = self.composition.steps[sending.step].secrets.clone();
+        start.hooks.secrets.headers.extend_from_slice(self.secret_headers);
         // A cache can wait for another request's response, which has a different deadline.
         let passed = self.with_deadline(end_ms, self.run_policies(sending.step, request, &mut start)).await;
         let is_from_policy = matches!(passed, Ok(PolicyOutcome::Response(_)));
         let (outcome, received) = match passed {
             Ok(PolicyOutcome::Response(response)) => (Ok(*response), 0),
             Ok(PolicyOutcome::Request(request)) => {
-                let response = self.receive(upstream, request, sending).await;
+                let mut response = self.receive(upstream, request, sending).await;
+                if let Ok(response) = &mut response {
+                    start.hooks.secrets.remove_from_urls(response.headers_mut());
+                }
                 let received = response.as_ref().map_or(0, |response| response.body().len());
                 (response.map(|response| response.map(ResponseBody::full)), received)
             }

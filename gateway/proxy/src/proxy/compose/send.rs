@@ -9,7 +9,7 @@ use gateway_core::{
     observe::{record::ExchangeRecord, traffic::RouteLabel},
     support::{delivery::Delivery, memory::Memory, timer},
 };
-use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, header};
 use http_body::Body;
 use model::route::RouteTimeout;
 use upstream::{
@@ -56,6 +56,8 @@ pub(super) struct Upstreams<'f> {
     pub(super) headers: HeaderMap,
     /// The headers of the client's request.
     pub(super) client_headers: &'f HeaderMap,
+    /// The client's headers in which the route's policies have put secrets. `send` can forward them.
+    pub(super) secret_headers: &'f [HeaderName],
     /// The client's body, if a step forwards it.
     pub(super) client_body: Option<Bytes>,
     pub(super) budget: Budget,
@@ -121,7 +123,8 @@ impl Upstreams<'_> {
         if !step.policies.is_empty() {
             return Box::pin(self.pass_policies(&upstream, request, Start::default(), sending)).await;
         }
-        let (head, body) = self.forward(&upstream, request, sending).await?.into_parts();
+        let (mut head, body) = self.forward(&upstream, request, sending).await?.into_parts();
+        step.secrets.remove_from_urls(&mut head.headers);
         if head.status.is_success() || step.pass_errors {
             return Ok(Response::from_parts(head, self.budget.read(body).await?));
         }

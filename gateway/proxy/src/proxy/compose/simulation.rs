@@ -221,6 +221,7 @@ proptest! {
             path: "/",
             query: None,
             headers: &HeaderMap::new(),
+            secrets: policy::message::AddedSecrets::NONE,
             params: Params::Pattern(&PathPattern::ANY),
             address: None,
             id: None,
