@@ -134,7 +134,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         None => Default::default(),
     };
     let _memory = memory::for_list().await?;
-    let (names, total) = search.page(&config, &used, after, limit + 1);
+    let (names, total) = search.page(&config, &node.catalog, &used, after, limit + 1);
     // Lists don't show the contents of files.
     let bytes = |name: &Name| {
         config.get(kind, name).filter(|_| !kind.has_files()).map_or(0, |stored| stored.doc.len())

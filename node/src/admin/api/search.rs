@@ -4,7 +4,7 @@
 use std::{cmp::Ordering, collections::HashMap};
 
 use model::{
-    Config, Kind, Name,
+    Config, Dependencies, Kind, Name, PolicyCatalog,
     api::{ListObjects, TrafficRow},
     route::PathMatch,
 };
@@ -17,8 +17,14 @@ const TERMS_MAX: usize = 16;
 /// The traffic of routes or consumers, by their names.
 pub(super) type Traffic = HashMap<String, TrafficRow>;
 
-/// Returns the searchable strings of an object, with their field names.
-fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'static str, &'c str)>> {
+/// Returns the searchable strings of an object, with their field names. `used` are the objects that a
+/// route uses.
+fn texts<'c>(
+    config: &'c Config,
+    kind: Kind,
+    name: &'c Name,
+    used: &'c [(Kind, Name)],
+) -> Option<Vec<(&'static str, &'c str)>> {
     let mut texts = vec![("name", name.as_str())];
     match kind {
         Kind::Route => {
@@ -31,9 +37,10 @@ fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'st
                 | PathMatch::Template(text)) = path;
                 ("path", text.as_str())
             }));
-            texts.extend(route.forwards_to().map(|upstream| ("upstream", upstream.as_str())));
-            let policies = config.policies_of(route).names();
-            texts.extend(policies.into_iter().map(|policy| ("policy", policy.as_str())));
+            for (field, wanted) in [("upstream", Kind::Upstream), ("policy", Kind::Policy)] {
+                let objects = used.iter().filter(|(kind, _)| *kind == wanted);
+                texts.extend(objects.map(|(_, name)| (field, name.as_str())));
+            }
             texts.extend(route.labels.values().filter_map(|value| label(value)));
         }
         Kind::Consumer => {
@@ -122,6 +129,7 @@ impl<'q> Search<'q> {
     pub(super) fn page(
         &self,
         config: &Config,
+        catalog: &dyn PolicyCatalog,
         traffic: &Traffic,
         after: &str,
         limit: usize,
@@ -129,21 +137,23 @@ impl<'q> Search<'q> {
         if self.conditions.is_empty() && self.order.is_none() {
             return (config.names_after(self.kind, after).take(limit).collect(), config.count(self.kind));
         }
-        let names = self.run(config, traffic);
+        let names = self.run(config, catalog, traffic);
         let total = names.len();
         (names.into_iter().skip_while(|name| name.as_str() <= after).take(limit).collect(), total)
     }
 
     /// Returns the names of the matching objects, in the requested order.
-    fn run(&self, config: &Config, traffic: &Traffic) -> Vec<Name> {
+    fn run(&self, config: &Config, catalog: &dyn PolicyCatalog, traffic: &Traffic) -> Vec<Name> {
         let names = config.names(self.kind);
         let number = |name: &Name, field: &str| match field {
             "changed" => config.get(self.kind, name).map_or(0.0, |stored| stored.changed.0 as f64),
             _ => traffic.get(name.as_str()).and_then(|row| traffic_statistic(row, field)).unwrap_or_default(),
         };
-        let mut found = Vec::new();
+        let (mut found, mut dependencies) = (Vec::new(), Dependencies::new(config, catalog));
         for name in &names {
-            let texts = texts(config, self.kind, name).unwrap_or_default();
+            let used =
+                if self.kind == Kind::Route { dependencies.objects_of(name.as_str()) } else { Vec::new() };
+            let texts = texts(config, self.kind, name, &used).unwrap_or_default();
             let fits = |condition: &Condition<'_>| match *condition {
                 Condition::Contains(field, part) => {
                     let is_searched = |has: &str| field.is_none_or(|field| field == has);
@@ -159,7 +169,7 @@ impl<'q> Search<'q> {
             };
             if self.conditions.iter().all(fits) {
                 let field = self.order.map_or("", |(field, _)| field);
-                let text = texts.iter().find(|(has, _)| *has == field).map(|(_, text)| *text);
+                let text = texts.iter().find(|(has, _)| *has == field).map(|(_, text)| (*text).to_owned());
                 found.push((number(name, field), text, name));
             }
         }
@@ -255,14 +265,21 @@ mod tests {
                 "b",
                 r#"{"hosts":["api.example"],"match":[{"path":{"template":"/users/{id}"}}],"upstream":"orders-v2","policies":["keys"]}"#,
             ),
-            ("c", r#"{"upstream":"shop","request":{"headers":{"set":{"authorization":"hush"}}}}"#),
+            (
+                "c",
+                r#"{"upstream":"shop","compose":{"steps":{"one":{"upstream":"stock","policies":["stored"]}}},"request":{"headers":{"set":{"authorization":"hush"}}}}"#,
+            ),
         ];
         let mut config = Config::default();
         config.apply(&Change { base: config.revision, ops: routes.map(put).into() });
         assert_eq!(config.routes.len(), 3);
         let row = |requests, errors| TrafficRow { requests, errors: Some(errors), ..TrafficRow::default() };
         let traffic = Traffic::from([("a".to_owned(), row(1_000, 20)), ("c".to_owned(), row(10, 5))]);
-        let names = Search::read(Kind::Route, filter, sort, true).unwrap().run(&config, &traffic);
+        let names = Search::read(Kind::Route, filter, sort, true).unwrap().run(
+            &config,
+            &policies::standard(),
+            &traffic,
+        );
         names.iter().map(Name::as_str).collect()
     }
 
@@ -277,7 +294,8 @@ mod tests {
             ("api.example path:/users/7", "b"),
             ("/users/7/cart", ""),
             ("host:shop", "a"),
-            ("policy:", "b"),
+            ("policy:", "bc"),
+            ("policy=stored upstream=stock", "c"),
             ("upstream=orders,shop", "ac"),
             ("errors>2", "c"),
             ("requests<1", "b"),
