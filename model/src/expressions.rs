@@ -1,11 +1,14 @@
 //! Finds the references of `secret('NAME')` in expressions and templates, without compiling them.
 //!
-//! The search misses no reference, because the compiler accepts only this spelling. A second lexer
-//! could miss one, and a missed reference would escape the rules for trials and freezes.
+//! The search misses no reference: the compiler accepts only this spelling, and all texts of a policy
+//! are searched. A missed reference would escape the rules for trials and freezes.
 
 use serde_json::Value;
 
-use crate::{Kind, Name, ObjectSchema, object_schema::TextKind, policy::Reference};
+use crate::{Kind, Name, ObjectSchema, policy::Reference};
+
+/// Every expression that uses a secret contains this text.
+pub(crate) const SECRET_CALL: &str = "secret(";
 
 /// Returns the references of `secret('NAME')` in an expression or template. The compiler accepts no
 /// other spelling, except for double quotes.
@@ -17,17 +20,17 @@ pub(crate) fn secrets_in_text(field: &str, text: &str) -> Vec<Reference> {
         let (name, _) = rest.strip_prefix(['\'', '"'])?.split_once(['\'', '"'])?;
         Some(Reference::new(field, Kind::Secret, &Name::new(name).ok()?))
     };
-    let mut references: Vec<Reference> = text.split("secret(").skip(1).filter_map(reference).collect();
+    let mut references: Vec<Reference> = text.split(SECRET_CALL).skip(1).filter_map(reference).collect();
     references.dedup();
     references
 }
 
-/// Returns the references of `secret('NAME')` in the fields that the schema marks as expressions or
-/// templates.
+/// Returns the references of `secret('NAME')` in all texts of an object. The marks in the schema don't
+/// matter, because the compiler does not know them.
 pub fn secret_references(schema: &ObjectSchema, object: &Value) -> Vec<Reference> {
     let mut references = Vec::new();
-    schema.root(object).walk(&mut String::new(), object, &mut |path, field, value| {
-        if let (Value::String(text), TextKind::Expression | TextKind::Template) = (value, field.text_kind()) {
+    schema.root(object).walk(&mut String::new(), object, &mut |path, _, value| {
+        if let Value::String(text) = value {
             references.extend(secrets_in_text(path, text));
         }
     });
@@ -42,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_found_in_marked_fields_with_their_paths() {
+    fn secrets_are_found_in_all_texts_with_their_paths() {
         let schema = ObjectSchema::new(|_| {
             json_schema!({"properties": {
                 "allow": {"items": {"properties": {"when": {"x-text": "expression"}}}},
@@ -57,6 +60,9 @@ mod tests {
         });
         let found = secret_references(&schema, &policy);
         let found: Vec<_> = found.iter().map(|one| (one.field.as_str(), one.name.as_str())).collect();
-        assert_eq!(found, [("allow[1].when", "a"), ("allow[1].when", "b"), ("headers.x", "d")]);
+        assert_eq!(
+            found,
+            [("allow[1].when", "a"), ("allow[1].when", "b"), ("headers.x", "d"), ("text", "f")]
+        );
     }
 }

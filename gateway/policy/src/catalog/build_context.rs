@@ -61,8 +61,7 @@ impl BuildContext<'_> {
     }
 
     /// Returns the scope in which the policy's expressions may also use `secret('NAME')`. Use it only
-    /// for fields whose `x-text` is `expression` or `template`, and that groups can't override. In
-    /// other fields, the references to secrets are not found.
+    /// for fields that groups can't override. In a group, the references to secrets are not found.
     pub fn scope_with_secrets(self, scope: &Scope) -> Scope {
         let stored = self.config.map(|config| config.secrets.clone()).unwrap_or_default();
         secrets::extend_scope(scope, &stored)

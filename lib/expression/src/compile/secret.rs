@@ -12,7 +12,8 @@ use crate::{
     syntax::{Form, Tree},
 };
 
-/// True if the argument at this position may be a secret.
+/// True if the argument at this position may be a secret. `model::expressions` searches only texts
+/// with these names of functions.
 fn accepts_secret(function: &str, position: usize) -> bool {
     function == "secureEquals" || (function.starts_with("hmac.") && position == 0)
 }
@@ -119,7 +120,17 @@ mod tests {
 
     #[test]
     fn a_secret_needs_a_plain_name_a_value_and_a_field_with_secrets() {
-        for call in ["secret(request.path)", "secret( 's')", r"secret('\x73')", "secret()"] {
+        for call in [
+            "secret(request.path)",
+            "secret( 's')",
+            r"secret('\x73')",
+            "secret()",
+            "secret ('s')",
+            "secret(r's')",
+            "secret('''s''')",
+            "secret(('s'))",
+            "secret//\n('s')",
+        ] {
             assert!(problem(&format!("secureEquals({call}, 'a')")).starts_with("write secret("), "{call}");
         }
         assert!(problem("secureEquals(secret('t'), 'a')").starts_with("there is no secret t"));
