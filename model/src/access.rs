@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{Config, Consumer, Kind, Op, Policy};
+use crate::{Config, Consumer, Kind, Op, Policy, expressions::SECRET_CALL};
 
 impl Config {
     /// True if this operation is part of revoking access, and can't grant any. `now_s` is the
@@ -41,14 +41,16 @@ impl Config {
 }
 
 /// True if the only change is additional entries in `deny`, which is a deny list in every policy
-/// type. A policy in shadow mode denies nothing.
+/// type. A policy in shadow mode denies nothing. A new entry may not use a secret: its refusals
+/// would show the signature of any text, digit by digit.
 fn only_denies_more(mut old: Policy, mut new: Policy) -> bool {
     let take = |policy: &mut Policy| match policy.body.remove("deny") {
-        Some(Value::Array(entries)) => entries.iter().map(Value::to_string).collect(),
+        Some(Value::Array(entries)) => entries.iter().map(Value::to_string).collect::<Vec<_>>(),
         _ => Vec::new(),
     };
     let (before, after) = (take(&mut old), take(&mut new));
-    old == new && !new.is_shadow() && !after.is_empty() && is_subset(&before, &after)
+    let adds_secret = after.iter().any(|entry| entry.contains(SECRET_CALL) && !before.contains(entry));
+    old == new && !new.is_shadow() && !after.is_empty() && !adds_secret && is_subset(&before, &after)
 }
 
 fn is_subset<T: Ord>(part: &[T], whole: &[T]) -> bool {
@@ -105,6 +107,24 @@ mod tests {
             assert!(!config.only_revokes_access(&op, 99), "{op:?}");
         }
         assert!(config.only_revokes_access(&delete(Kind::Revocation, "a"), 100));
+    }
+
+    #[test]
+    fn a_new_deny_entry_with_a_secret_revokes_nothing() {
+        let policy = |conditions: &[&str]| {
+            let deny: Vec<Value> = conditions.iter().map(|when| serde_json::json!({"when": when})).collect();
+            serde_json::from_value(serde_json::json!({"type": "authorize", "deny": deny})).unwrap()
+        };
+        let old = "!secureEquals(secret('a'), request.headers.token)";
+        for (new, is_revocation) in [
+            ("request.path.startsWith('/secret')", true),
+            ("hex.encode(hmac.sha256(secret('a'), request.path)).startsWith('0')", false),
+            (r#"secureEquals(secret("a"), request.path)"#, false),
+            // The compiler accepts another spelling only next to the plain one.
+            ("secureEquals(secret ( r'a' ), request.path) // secret('a')", false),
+        ] {
+            assert_eq!(only_denies_more(policy(&[old]), policy(&[old, new])), is_revocation, "{new}");
+        }
     }
 
     #[test]
