@@ -227,6 +227,14 @@ impl Config {
         }
     }
 
+    /// True if this policy is a rate limit or quota of `tokens`. All limits of a policy have one unit.
+    pub fn counts_tokens(&self, policy: &str) -> bool {
+        let field = |name: &str| self.policies.get(policy)?.spec.body.get(name);
+        let limit = field("limit").filter(|limit| limit.is_object());
+        let limit = limit.or_else(|| field("limits")?.as_object()?.values().next());
+        limit.is_some_and(|limit| !limit["tokens"].is_null())
+    }
+
     /// Returns the effective policies of a route. Use this instead of [`Route::policies`], which
     /// lacks the required policies.
     pub fn policies_of<'c>(&'c self, route: &'c Route) -> RoutePolicies<'c> {

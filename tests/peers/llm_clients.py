@@ -45,22 +45,27 @@ def call(url, key, name, model, is_stream):
     api = client.chat.completions if name == "chat" else client.responses
     if not is_stream:
         return api.create(**request).usage.total_tokens
-    # The client does not ask for the usage of a chat stream. The policy `ask-usage` must do that.
-    *_, last = api.create(**request, stream=True)
+    options = {"stream_options": {"include_usage": True}} if name == "chat" else {}
+    *_, last = api.create(**request, **options, stream=True)
     return (last if name == "chat" else last.response).usage.total_tokens
 
 
-def start_replay(model, asks_usage=False):
-    """Starts a server that replays the files for this model only, and returns its address."""
+def stream_without_usage(url, key):
+    """Reads a chat stream as a client that expects a choice in each event."""
+    client = openai.OpenAI(base_url=f"{url}/v1", api_key=key, max_retries=0, http_client=HTTP)
+    chunks = client.chat.completions.create(model="small", **FORMATS["chat"][1], stream=True)
+    assert "".join(chunk.choices[0].delta.content or "" for chunk in chunks)
+
+
+def start_replay():
+    """Starts a server that replays the files, and returns its address."""
     def respond(path, _headers, body):
         request = json.loads(body)
-        if request["model"] != model:
-            return 404, "text/plain", [b"this server has another model"]
         name = next(name for name in FORMATS if FORMATS[name][0] == path)
         if not request.get("stream"):
             return 200, "application/json", [(RESPONSES / f"{name}.json").read_bytes()]
         lines = (RESPONSES / f"{name}.sse").read_bytes().splitlines(keepends=True)
-        if name == "chat" and not asks_usage and request.get("stream_options") != {"include_usage": True}:
+        if name == "chat" and request.get("stream_options") != {"include_usage": True}:
             lines = [line for line in lines if b'"usage"' not in line]
         return 200, "text/event-stream", lines
 
@@ -68,7 +73,7 @@ def start_replay(model, asks_usage=False):
 
 
 def record():
-    url, costs = f"http://{start_replay('small', asks_usage=True)}", {}
+    url, costs = f"http://{start_replay()}", {}
     for name, (path, request) in FORMATS.items():
         for file, is_stream in [(f"{name}.json", False), (f"{name}.sse", True)]:
             options = {"stream_options": {"include_usage": True}} if file == "chat.sse" else {}
@@ -89,24 +94,26 @@ def read_costs(node):
 
 
 def check(nodes):
-    config = read_recipe("llm.md", address=None, index=1)
+    config = read_recipe("llm.md", urllib.parse.urlsplit(LLAMA_SERVER).netloc if LLAMA_SERVER else start_replay())
     config["consumers"] = {name: {} for name in FORMATS}
     # Choose a time zone in which the day of the quota does not end during the test.
     config["policies"]["tokens"]["limit"]["time_zone"] = "UTC" if 0 < time.gmtime().tm_hour < 23 else "Asia/Tokyo"
-    for upstream, model in [("large", "large"), ("small", "small-2")]:
-        address = urllib.parse.urlsplit(LLAMA_SERVER).netloc if LLAMA_SERVER else start_replay(model)
-        config["upstreams"][upstream] = {"targets": [{"address": address}]}
     nodes[0].apply(config)
 
     # Each format has its own consumer, so that a failure names the format.
     reported = {}
     for name in FORMATS:
         key = nodes[0].create_key(name)
-        reported[name] = sum(
-            call(f"http://{node.proxy}", key, name, model, is_stream)
-            for node, model in zip(nodes, ["large", "small-2", "large"]) for is_stream in (False, True))
+        costs = [call(f"http://{node.proxy}", key, name, "small", is_stream)
+                 for node in nodes for is_stream in (False, True)]
+        if name == "chat":
+            # The same request gets the same answer, so it must cost the same.
+            stream_without_usage(f"http://{nodes[0].proxy}", key)
+            costs.append(costs[-1])
+        reported[name] = sum(costs)
     start = time.monotonic()
     wait_for("`used` on the nodes", lambda: [read_used(node) for node in nodes], [reported] * len(nodes))
+    assert all(item["counts_tokens"] for item in nodes[0].gwctl("usage")["items"])
     print(f"`used` was {reported} on all nodes {time.monotonic() - start:.1f} s after the last response")
     for node in nodes:
         wait_for("`cost` of the traffic", lambda: read_costs(node), (reported, sum(reported.values())))

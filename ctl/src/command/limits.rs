@@ -86,7 +86,8 @@ fn rate_table(items: &[LimitReportItem], names: &NodeNames) -> String {
             (policy, _) => policy_or_key(policy.as_ref(), &item.key),
         })
         .column("LIMIT", |item| {
-            format!("{} in {}{}", item.requests, duration::format(item.per), scope(item.each_node))
+            let amount = format_amount(item.requests.into(), item.counts_tokens);
+            format!("{amount} in {}{}", duration::format(item.per), scope(item.each_node))
         })
         .column("BY", |item| &item.by)
         .column("ADMITTED", |item| item.admitted)
@@ -95,6 +96,11 @@ fn rate_table(items: &[LimitReportItem], names: &NodeNames) -> String {
         .column("BY NODE", |item| format_nodes(&item.nodes, names))
         .with_optional(&["BY NODE", "ADMITTED"])
         .text()
+}
+
+/// Formats the size of a limit. Requests need no unit.
+pub(super) fn format_amount(amount: u64, counts_tokens: bool) -> String {
+    format!("{amount}{}", if counts_tokens { " tokens" } else { "" })
 }
 
 fn concurrency_table(items: &[ConcurrencyReportItem]) -> String {
@@ -135,6 +141,7 @@ mod tests {
             limit: Some(Name::new("day").unwrap()),
             by: "consumer acme".into(),
             requests: 100,
+            counts_tokens: false,
             per: std::time::Duration::from_secs(86_400),
             each_node: false,
             admitted: 70,

@@ -11,7 +11,11 @@ use model::{
 use self::month::Month;
 use crate::{
     client::{Call, NodeNames},
-    command::{limits::format_nodes, reset, token::format_expiry},
+    command::{
+        limits::{format_amount, format_nodes},
+        reset,
+        token::format_expiry,
+    },
     failure::Failure,
     global::Global,
     output::{
@@ -88,7 +92,8 @@ impl Usage {
 }
 
 fn format_csv(used: &QuotaReport) -> String {
-    let head = ["policy", "limit", "by", "used", "requests", "previous", "ends_at_s"].map(str::to_owned);
+    let head =
+        ["policy", "limit", "by", "used", "requests", "previous", "ends_at_s", "unit"].map(str::to_owned);
     let rows = used.items.iter().map(|item| {
         vec![
             item.policy.clone(),
@@ -98,6 +103,7 @@ fn format_csv(used: &QuotaReport) -> String {
             item.requests.to_string(),
             optional(item.previous),
             item.ends_at_s.to_string(),
+            if item.counts_tokens { "tokens" } else { "requests" }.to_owned(),
         ]
     });
     csv::text([head.to_vec()].into_iter().chain(rows))
@@ -112,7 +118,7 @@ fn format_usage(used: &QuotaReport, names: &NodeNames) -> String {
         .column("POLICY", |item| reset::format_policy(&item.policy, &item.limit))
         .column("BY", |item| &item.by)
         .column("USED", |item| item.used)
-        .column("OF", |item| item.requests)
+        .column("OF", |item| format_amount(item.requests, item.counts_tokens))
         .column("PREVIOUS", |item| item.previous.unwrap_or_default())
         .column("REPLICATED", |item| item.replicated)
         .column("PERIOD ENDS", period_end)
@@ -135,6 +141,7 @@ mod tests {
             limit: String::new(),
             by: "consumer acme".into(),
             requests: 1_000,
+            counts_tokens: false,
             used: 70,
             replicated: 60,
             ends_at_s: 1,
@@ -142,6 +149,10 @@ mod tests {
             previous: Some(900),
             nodes: vec![NodeCount { node_id: NodeId(1), admitted: 60 }],
         };
+        let tokens =
+            QuotaReport { keys: 1, items: vec![QuotaReportItem { counts_tokens: true, ..item.clone() }] };
+        assert!(format_usage(&tokens, &NodeNames::default()).contains("1000 tokens"));
+        assert!(format_csv(&tokens).trim_end().ends_with(",tokens"));
         let text = format_usage(&QuotaReport { keys: 5, items: vec![item] }, &NodeNames::default());
         assert!(
             text.contains("monthly  consumer acme  70    1000  900       60          ended        1: 60\n"),

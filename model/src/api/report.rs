@@ -150,6 +150,9 @@ pub struct QuotaReportItem {
     pub by: String,
     /// The number of requests that are allowed in the period.
     pub requests: u64,
+    /// True if the numbers are tokens of an LLM, and not requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counts_tokens: bool,
     /// The number of requests in the period, as far as the responding node knows.
     pub used: u64,
     /// The part of `used` that is replicated, so that it survives a restart of all nodes.
@@ -225,6 +228,9 @@ pub struct LimitReportItem {
     pub by: String,
     /// The number of requests that are allowed in a time window.
     pub requests: u32,
+    /// True if the limit and its usage are tokens of an LLM, and not requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counts_tokens: bool,
     /// The length of the time window.
     #[serde(with = "crate::duration::Text")]
     pub per: std::time::Duration,

@@ -63,7 +63,7 @@ export async function load() {
           cell: (limit) => named("policy", limit.policy),
         },
         {
-          name: "Requests",
+          name: "Usage",
           cell: ({ used, allowed, period }) => `${count(used)} of ${count(allowed)} ${period}`,
         },
         { name: "Used", field: "used", style: "number", value: (limit) => limit.share, cell: usage },

@@ -26,12 +26,12 @@ export async function loadLimits(only) {
       period: PERIODS[item.per] ?? `in ${item.per}`,
     })),
     ...quotas.items.filter((item) => !item.over).map((item) => ({ ...item, period: "in this period" })),
-  ].map(({ policy, by, used, requests, period }) => ({
+  ].map(({ policy, by, used, requests, counts_tokens, period }) => ({
     policy: policy ?? "",
     by,
     used,
     allowed: requests,
-    period,
+    period: counts_tokens ? `tokens ${period}` : period,
     share: used / Math.max(requests, 1),
   }));
   const byCaller = Map.groupBy(all.sort((one, other) => other.share - one.share), (limit) => limit.by);

@@ -1,4 +1,4 @@
-//! Policies `rate-limit` and `quota`: limit the number of requests in a time window or a calendar
+//! Policies `rate-limit` and `quota`: limit the requests or LLM tokens in a time window or a calendar
 //! period. All nodes count together. Further requests are refused with 429.
 //!
 //! The crate `limits` has the counters. This module selects the counters and limits of a request,
@@ -13,6 +13,7 @@ mod per;
 mod reservation;
 mod reserving;
 mod spec;
+mod tokens;
 
 use std::{borrow::Cow, cell::Cell, num::NonZeroU64, sync::Arc};
 
@@ -75,6 +76,7 @@ struct Limit {
     /// The name in response headers.
     label: String,
     span: Span,
+    counts_tokens: bool,
 }
 
 #[derive(Debug)]
@@ -95,17 +97,19 @@ struct CurrentLimit {
 
 impl Limit {
     fn at(&self, partition: &Partition, now_us: u64) -> CurrentLimit {
+        // After a change of the unit, counting starts again. No kind of counter has this bit.
+        let unit = u32::from(self.counts_tokens) << 30;
         match &self.span {
             Span::Window(rule) => CurrentLimit {
                 rule: *rule,
-                key: partition.key(rule.window_ms()),
+                key: partition.key(rule.window_ms() | unit),
                 left_us: rule.remaining_us(now_us),
                 ends_at_s: None,
             },
             Span::Calendar(calendar) => {
                 let period = calendar.at(now_us);
                 let key = period_key(
-                    partition.key(calendar.kind()).get(),
+                    partition.key(calendar.kind() | unit).get(),
                     period.rule.period().unwrap_or_default(),
                 );
                 CurrentLimit {
@@ -118,7 +122,7 @@ impl Limit {
         }
     }
 
-    /// Returns the permitted number of requests.
+    /// Returns the permitted number of requests or tokens.
     fn quota(&self) -> u32 {
         match &self.span {
             Span::Window(rule) => rule.limit(),
@@ -226,9 +230,10 @@ impl Policy for RateLimit {
 
 impl RateLimit {
     fn into_policy(self) -> Arc<dyn Policy> {
-        let Cost::Body(cost) = &self.cost else { return Arc::new(self) };
-        let cost = cost.clone();
-        Arc::new(ReservingLimit { policy: Arc::new(self), cost })
+        match self.cost {
+            Cost::Body(_) | Cost::Tokens => Arc::new(ReservingLimit { policy: Arc::new(self) }),
+            _ => Arc::new(self),
+        }
     }
 
     /// Returns the partition of a request, and the cost to charge now.

@@ -5,6 +5,8 @@
 //! copies and parses only the events that have one.
 
 mod events;
+mod hide;
+mod output;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,6 +14,11 @@ use bytes::Bytes;
 use expression::{Step, Value};
 use memchr::memmem::Finder;
 use policy::{Memory, Permit};
+
+pub(crate) use self::{
+    hide::HideUsage,
+    output::{BYTES_PER_TOKEN, OutputCounter},
+};
 
 /// The maximum size of a document, or of an event that spans several chunks.
 const COPY_BYTES_MAX: usize = 16 << 20;
@@ -113,6 +120,12 @@ impl Usage {
     /// Returns the names of the members.
     pub(crate) fn names(&self) -> Vec<&str> {
         self.members.keys().map(String::as_str).collect()
+    }
+
+    /// Returns a member that is a whole number of at least 0.
+    pub(crate) fn count(&self, name: &str) -> Option<u32> {
+        let number = Value::from_json(self.members.get(name)?.clone()).ok()?.as_int()?;
+        (number >= 0).then(|| u32::try_from(number).unwrap_or(u32::MAX))
     }
 
     /// Returns the value of `usage` in expressions.

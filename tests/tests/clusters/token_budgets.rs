@@ -22,36 +22,52 @@ struct Budget {
     gate: Arc<RwLock<()>>,
 }
 
-/// Answers a request for `/N` with the cost N, in a header and in the body.
+/// Answers a request for `/N/messages` with the cost N, in a header and in the body.
 fn serve(stream: TcpStream, gate: &RwLock<()>) {
     let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let Some(request) = lines.next() else { return };
-    lines.take_while(|line| !line.is_empty()).for_each(drop);
+    // The body is one line.
+    lines.take_while(|line| !line.starts_with('{')).for_each(drop);
     drop(gate.read());
-    let cost = request.split(' ').nth(1).unwrap().trim_start_matches('/');
+    let cost = request.split('/').nth(1).unwrap();
     let body = format!(r#"{{"usage":{{"total_tokens":{cost}}}}}"#);
     let head =
         format!("HTTP/1.1 200 OK\r\nconnection: close\r\nx-cost: {cost}\r\ncontent-length: {}", body.len());
     let _ = (&stream).write_all(format!("{head}\r\n\r\n{body}").as_bytes());
 }
 
+/// Returns the fields of a quota that counts this cost.
+fn by_cost(cost: &Value) -> Value {
+    json!({"limit": {"requests": REQUESTS * RESERVED, "per": "month"}, "cost": cost})
+}
+
+fn by_tokens() -> Value {
+    json!({"limit": {"tokens": REQUESTS * RESERVED, "per": "month"}})
+}
+
 fn by_body() -> Value {
-    json!({"response_body": {"reserve": RESERVED.to_string(), "from": ["usage"], "value": "usage.total_tokens"}})
+    by_cost(
+        &json!({"response_body": {"reserve": RESERVED.to_string(), "from": ["usage"], "value": "usage.total_tokens"}}),
+    )
 }
 
 fn by_header() -> Value {
-    json!({"response_header": {"name": "x-cost", "default": RESERVED, "max": 2 * RESERVED}})
+    by_cost(&json!({"response_header": {"name": "x-cost", "default": RESERVED, "max": 2 * RESERVED}}))
 }
 
 /// Sends a request with this final cost. Returns `true` if it is admitted.
 fn send(proxy: SocketAddr, tenant: &str, cost: u64) -> bool {
-    let answer = http::get(proxy, &format!("/{cost}"), &[("x-tenant", tenant)]).expect("the node responds");
+    // The body itself counts as 4 tokens.
+    let body = format!("{{\"max_tokens\":{}}}\n", RESERVED - 4);
+    let (path, headers) = (format!("/{cost}/messages"), [("x-tenant", tenant)]);
+    let answer = http::exchange(&mut http::connect(proxy).unwrap(), "POST", &path, &headers, body.as_bytes());
+    let answer = answer.expect("the node responds");
     assert!(matches!(answer.status, 200 | 429), "{answer:?}");
     answer.status == 200
 }
 
 impl Budget {
-    fn start(cost: &Value) -> Self {
+    fn start(fields: &Value) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (address, gate) = (listener.local_addr().unwrap(), Arc::new(RwLock::new(())));
         let shared = gate.clone();
@@ -62,14 +78,11 @@ impl Budget {
             }
         });
         let cluster = Cluster::form(3);
+        let mut policy = fields.clone();
+        (policy["type"], policy["by"]) = (json!("quota"), json!({"header": "x-tenant"}));
         let document = json!({
             "version": 1,
-            "policies": {"tokens": {
-                "type": "quota",
-                "by": {"header": "x-tenant"},
-                "limit": {"requests": REQUESTS * RESERVED, "per": "month"},
-                "cost": cost,
-            }},
+            "policies": {"tokens": policy},
             "upstreams": {"llm": {"targets": [{"address": address.to_string()}]}},
             "routes": {"all": {"policies": ["tokens"], "upstream": "llm"}},
         });
@@ -116,7 +129,7 @@ impl Budget {
 
 #[test]
 fn a_burst_on_all_nodes_keeps_to_the_budget() {
-    let budget = Budget::start(&by_body());
+    let budget = Budget::start(&by_tokens());
     for round in 0..5 {
         let (tenant, start) = (&format!("t{round}"), &Barrier::new(90));
         let at_once: u64 = thread::scope(|scope| {
@@ -139,8 +152,8 @@ fn a_burst_on_all_nodes_keeps_to_the_budget() {
     }
 }
 
-fn refunds_reach_all_nodes_and_survive_a_restart(cost: &Value) {
-    let mut budget = Budget::start(cost);
+fn refunds_reach_all_nodes_and_survive_a_restart(fields: &Value) {
+    let mut budget = Budget::start(fields);
     (0..3).for_each(|turn| assert!(send(budget.proxy(turn), "a", 10)));
     budget.wait_for_usage("a", 30);
 
@@ -160,6 +173,11 @@ fn refunds_reach_all_nodes_and_survive_a_restart(cost: &Value) {
     budget.wait_until_connected();
     assert!(send(budget.proxy(0), "a", 1));
     budget.wait_for_usage("a", RESERVED + 136);
+}
+
+#[test]
+fn tokens_reach_all_nodes_and_survive_a_restart() {
+    refunds_reach_all_nodes_and_survive_a_restart(&by_tokens());
 }
 
 #[test]

@@ -121,7 +121,7 @@ impl Exchange<'_> {
     }
 
     /// Returns the body as JSON, which is null without a body. `None` if it is not loaded.
-    pub(crate) fn json_body(&self) -> Option<Value> {
+    pub fn json_body(&self) -> Option<Value> {
         let bytes = self.raw_body()?;
         if bytes.is_empty() { Some(Value::null()) } else { self.parsed(&bytes)?.as_ref().ok().cloned() }
     }

@@ -128,6 +128,8 @@ examples:
     - {type: rate-limit, limit: {requests: 2, per: 1s}, refusal: {body: a1, content_type: text/plain}}
     - {type: rate-limit, limit: {requests: 2, per: 1s}}
     - {type: rate-limit, limits: {a1: {requests: 2, per: 1s}}}
+    - {type: rate-limit, limit: {tokens: 1000, per: 1s}}
+    - {type: rate-limit, limits: {a1: {tokens: 1000, per: 1s}}}
     - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {expression: {value: "1", max: 9}}}
     - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {request_header: {name: a1, max: 9}}}
     - {type: rate-limit, limit: {requests: 1000, per: 1s}, cost: {response_header: {name: a1, max: 9}}}
@@ -135,6 +137,8 @@ examples:
     - {type: quota, limit: {requests: 2, per: day}, refusal: {body: a1, content_type: text/plain}}
     - {type: quota, limit: {requests: 2, per: day}}
     - {type: quota, limits: {a1: {requests: 2, per: day}}}
+    - {type: quota, limit: {tokens: 1000, per: day}}
+    - {type: quota, limits: {a1: {tokens: 1000, per: day}}}
     - {type: quota, limit: {requests: 1000, per: day}, cost: {expression: {value: "1", max: 9}}}
     - {type: quota, limit: {requests: 1000, per: day}, cost: {request_header: {name: a1, max: 9}}}
     - {type: quota, limit: {requests: 1000, per: day}, cost: {response_header: {name: a1, max: 9}}}

@@ -5,7 +5,7 @@ use std::{collections::HashMap, num::NonZeroU64, sync::Arc, time::Duration};
 use gateway::KeyName;
 use limits::{GaugeUsage, Scope};
 use model::{
-    Kind, Name,
+    Config, Kind, Name,
     api::{ConcurrencyReportItem, GetLimits, KeySelection, LimitReport, LimitReportItem, NodeCount},
     usage::QuotaUsage,
 };
@@ -34,7 +34,8 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let view = &member.limits;
     let (used, keys) = view.most_used(top, &selection, &find_names(member, &selection).await);
     let (nodes, cut_off) = view.reached();
-    let mut items: Vec<_> = used.into_iter().map(to_limit_item).collect();
+    let config = member.consensus.config().borrow().clone();
+    let mut items: Vec<_> = used.into_iter().map(|used| to_limit_item(used, &config)).collect();
     let in_flight = view.in_flight(top, &selection);
     let mut in_flight: Vec<_> = in_flight.into_iter().map(to_concurrency_item).collect();
     if items.is_empty() && in_flight.is_empty() {
@@ -92,12 +93,13 @@ fn to_concurrency_item((usage, name): (GaugeUsage, Option<KeyName>)) -> Concurre
     }
 }
 
-fn to_limit_item(used: NamedKeyUsage) -> LimitReportItem {
+fn to_limit_item(used: NamedKeyUsage, config: &Config) -> LimitReportItem {
     let NamedKeyUsage { usage, name, by_node } = used;
     let (policy, limit, by) =
         name.map_or((None, None, String::new()), |name| (Some(name.policy), name.limit, name.by));
     LimitReportItem {
         key: format!("{:016x}", usage.key),
+        counts_tokens: policy.as_ref().is_some_and(|policy| config.counts_tokens(policy.as_str())),
         policy,
         limit,
         by,

@@ -7,7 +7,7 @@ use std::{
 
 use base::clock;
 use model::{
-    NodeId, Usage,
+    Config, NodeId, Usage,
     api::{GetQuotas, KeySelection, NodeCount, QuotaReport, QuotaReportItem},
     usage::{QuotaUsage, period_key},
 };
@@ -28,12 +28,12 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let member = &*node.member()?;
     let agreed = member.consensus.usage().borrow().clone();
     let here = member.limits.period_usage();
-    let now_s = clock::unix_s();
+    let (now_s, config) = (clock::unix_s(), member.consensus.config().borrow().clone());
     let items = latest_periods(&agreed, &selection, now_s).into_iter().map(|(used, previous)| {
         // The limiter also has the counts and refunds of the last seconds, but only of current periods.
         let known =
             here.get(&used.key).filter(|(resets, _)| *resets == used.resets && used.ends_at_s > now_s);
-        to_quota_item(used, known.map(|(_, sum)| *sum), previous, now_s)
+        to_quota_item(used, known.map(|(_, sum)| *sum), previous, now_s, &config)
     });
     let mut items: Vec<QuotaReportItem> = items.collect();
     let part = |item: &QuotaReportItem| item.used as f64 / item.requests.max(1) as f64;
@@ -77,6 +77,7 @@ fn to_quota_item(
     known: Option<u64>,
     previous: Option<u64>,
     now_s: u64,
+    config: &Config,
 ) -> QuotaReportItem {
     let mut nodes = BTreeMap::<NodeId, u64>::new();
     for (start, count) in &used.counts {
@@ -89,6 +90,7 @@ fn to_quota_item(
         limit: used.limit_name.clone(),
         by: used.by.clone(),
         requests: used.limit,
+        counts_tokens: config.counts_tokens(&used.policy),
         used: known.unwrap_or(replicated),
         replicated,
         ends_at_s: used.ends_at_s,

@@ -50,6 +50,9 @@ impl PolicyHeader {
         for limit in limits {
             begin_item(&mut text, limit);
             text.extend(format!(";q={}", limit.quota()).bytes());
+            if limit.counts_tokens {
+                text.extend(br#";qu="tokens""#);
+            }
             if let Some(window_s) = limit.window_s() {
                 text.extend(format!(";w={window_s}").bytes());
             }

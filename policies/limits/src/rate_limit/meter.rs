@@ -12,20 +12,27 @@ use policy::{
     message::changed_body::{ContentKind, is_byte_range},
 };
 
-use super::{body_cost::BodyCost, reservation::Reservation};
-use crate::usage::{Format, LastEvent, Usage, UsageReader};
+use super::{
+    body_cost::BodyCost,
+    reservation::Reservation,
+    spec::Cost,
+    tokens::{self, Estimate},
+};
+use crate::usage::{Format, HideUsage, LastEvent, OutputCounter, Usage, UsageReader};
 
 /// The open reservations of a request. Dropping the meter settles them.
 #[derive(Debug)]
 pub(super) struct Meter {
-    cost: Arc<BodyCost>,
+    /// The cost `response_body`, and the request for its expression. `None` for a limit of tokens.
+    expressions: Option<(Arc<BodyCost>, RequestCopy)>,
     /// One for each limit. Empty if a policy with `shadow` would have refused the request.
     reservations: Vec<Reservation>,
-    /// The amount of each reservation.
-    reserved: u32,
+    /// Has the amount of each reservation.
+    estimate: Estimate,
+    /// The output that has passed. Only a limit of tokens counts it.
+    output: OutputCounter,
     /// The final cost, once the response has shown it.
     measured: Option<u32>,
-    request: RequestCopy,
     /// The client's address for the memory budget. `None` if many clients share it.
     client: Option<IpAddr>,
     delivery: Delivery,
@@ -35,19 +42,22 @@ pub(super) struct Meter {
 impl Meter {
     /// Begins to measure the cost of a request that passes.
     pub(super) fn start(
-        cost: Arc<BodyCost>,
-        reserved: u32,
+        cost: &Cost,
+        estimate: Estimate,
         reservations: Vec<Reservation>,
         exchange: &mut Exchange<'_>,
     ) {
-        let (request, client) = (cost.copy_request(exchange), exchange.client.single());
-        let report = exchange.hooks.claim_cost();
+        let expressions = match cost {
+            Cost::Body(cost) => Some((cost.clone(), cost.copy_request(exchange))),
+            _ => None,
+        };
+        let (client, report) = (exchange.client.single(), exchange.hooks.claim_cost());
         exchange.hooks.on_target_response(|delivery| Self {
-            cost,
+            expressions,
             reservations,
-            reserved,
+            estimate,
+            output: OutputCounter::default(),
             measured: None,
-            request,
             client,
             delivery,
             report,
@@ -65,8 +75,12 @@ impl Meter {
             LastEvent::Error => false,
             LastEvent::Other => end == BodyEnd::Complete,
         };
-        let floor = if has_ended && !usage.is_partial { 0 } else { self.reserved };
-        self.measured = self.cost.of_usage(usage, &self.request).map(|cost| cost.max(floor));
+        let is_final = has_ended && !usage.is_partial;
+        let floor = if is_final { 0 } else { self.estimate.amount };
+        self.measured = match &self.expressions {
+            Some((cost, request)) => cost.of_usage(usage, request).map(|cost| cost.max(floor)),
+            None => Some(self.estimate.settle(usage, &self.output, is_final)),
+        };
     }
 
     fn report(&self, cost: u32) {
@@ -78,7 +92,7 @@ impl Meter {
 
 impl Drop for Meter {
     fn drop(&mut self) {
-        let unmeasured = if self.delivery.has_reached_target() { self.reserved } else { 0 };
+        let unmeasured = if self.delivery.has_reached_target() { self.estimate.amount } else { 0 };
         let (cost, now_us) = (self.measured.unwrap_or(unmeasured), clock::unix_us());
         self.reservations.drain(..).for_each(|reservation| reservation.settle(cost, now_us));
         self.report(cost);
@@ -86,26 +100,29 @@ impl Drop for Meter {
 }
 
 impl ResponseHook for Meter {
-    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         // The gateway's own errors have no usage, and a stored response has the usage of an earlier request.
         if !self.delivery.has_reached_target() || facts.is_failure || facts.problem.is_some() {
             return;
         }
-        let status = response.status();
-        let Some(format) = readable_format(response) else {
-            self.measure(status, &Usage::unknown(), BodyEnd::Complete);
-            return;
-        };
-        let (sources, permit) = (self.cost.sources.clone(), facts.memory.reserve(self.client));
-        let mut reader = UsageReader::new(sources, format, permit, facts.memory.clone());
-        if let Ok(content) = response.body().content() {
-            reader.read(content);
-            self.measure(status, &reader.finish(), BodyEnd::Complete);
-            return;
-        }
+        let (status, format) = (response.status(), readable_format(response));
+        let hides_usage = self.estimate.hides_usage && format == Some(Format::Events);
+        let sources = self.expressions.as_ref().map_or(&*tokens::SOURCES, |(cost, _)| &cost.sources).clone();
+        let permit = facts.memory.reserve(self.client);
+        let reader = format.map(|format| UsageReader::new(sources, format, permit, facts.memory.clone()));
         // A cache may go on reading the body after this exchange was logged.
-        self.report(self.reserved);
-        response.body_mut().filter(UsageFilter { open: Some((self, reader)), status });
+        self.report(self.estimate.amount);
+        let mut filter = UsageFilter { open: Some((self, reader)), status };
+        if let Ok(content) = response.body().content() {
+            filter.read(content);
+            filter.end(BodyEnd::Complete);
+        } else if status != StatusCode::SWITCHING_PROTOCOLS {
+            response.body_mut().filter(filter);
+        }
+        if hides_usage {
+            response.headers_mut().remove(header::CONTENT_LENGTH);
+            response.body_mut().filter(HideUsage::default());
+        }
     }
 }
 
@@ -127,22 +144,32 @@ fn readable_format(response: &Response<ResponseBody>) -> Option<Format> {
 /// Reads the usage while the body passes unchanged.
 #[derive(Debug)]
 struct UsageFilter {
-    /// `None` after the end of the body.
-    open: Option<(Box<Meter>, UsageReader)>,
+    /// `None` after the end of the body. Has no reader if the usage can't be read.
+    open: Option<(Box<Meter>, Option<UsageReader>)>,
     status: StatusCode,
+}
+
+impl UsageFilter {
+    fn read(&mut self, data: &[u8]) {
+        let Some((meter, reader)) = &mut self.open else { return };
+        if meter.expressions.is_none() {
+            meter.output.read(data);
+        }
+        if let Some(reader) = reader {
+            reader.read(data);
+        }
+    }
 }
 
 impl BodyFilter for UsageFilter {
     fn data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
-        if let Some((_, reader)) = &mut self.open {
-            reader.read(&data);
-        }
+        self.read(&data);
         Ok(data)
     }
 
     fn end(&mut self, end: BodyEnd) {
         if let Some((mut meter, reader)) = self.open.take() {
-            meter.measure(self.status, &reader.finish(), end);
+            meter.measure(self.status, &reader.map_or_else(Usage::unknown, UsageReader::finish), end);
         }
     }
 }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use futures::future::join_all;
 use http::{HeaderValue, header::RETRY_AFTER};
 use limits::Decision;
-use policy::{Declaration, Exchange, Policy, Refusal, Verdict};
+use policy::{BodyUse, Declaration, Exchange, Policy, Refusal, Verdict};
 
 use super::{
-    RateLimit,
-    body_cost::BodyCost,
+    Limit, RateLimit,
     meter::Meter,
     reservation::{Reserved, Reserving, reserve},
+    spec::Cost,
+    tokens::{Endpoint, Estimate},
 };
 use crate::partition::Partition;
 
@@ -19,18 +20,17 @@ use crate::partition::Partition;
 /// even a delay of hours.
 const RETRY_AFTER_S_MAX: u64 = 60;
 
-/// A rate limit or quota with the cost `response_body`.
+/// A rate limit or quota of `tokens`, or with the cost `response_body`.
 #[derive(Debug, Clone)]
 pub(super) struct ReservingLimit {
     pub(super) policy: Arc<RateLimit>,
-    pub(super) cost: Arc<BodyCost>,
 }
 
 /// What a request wants to reserve in each limit.
 #[derive(Debug, Clone, Copy)]
 struct Claim {
     partition: Partition,
-    amount: u32,
+    estimate: Estimate,
 }
 
 impl Policy for ReservingLimit {
@@ -40,34 +40,50 @@ impl Policy for ReservingLimit {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let policy = &*self.policy;
-        if let Err(refusal) = policy.on_partition.check(exchange) {
-            return self.refuse(exchange, 0, refusal);
-        }
-        match exchange.load_body(policy.body) {
+        let endpoint = matches!(policy.cost, Cost::Tokens).then(|| Endpoint::from_path(exchange.path));
+        let body = policy.body.max(endpoint.map_or(BodyUse::None, Endpoint::body_use));
+        match policy.on_partition.check(exchange).and_then(|()| exchange.load_body(body)) {
             Ok(None) => {}
             Ok(Some(wait)) => return Ok(wait),
-            Err(refusal) => return self.refuse(exchange, 0, refusal),
+            Err(refusal) => return self.refuse(exchange, Estimate::default(), refusal),
         }
-        match policy.measure(exchange) {
-            Ok((partition, amount)) => self.reserve(Claim { partition, amount }, exchange),
-            Err(refusal) => self.refuse(exchange, 0, refusal),
+        match self.claim(endpoint, exchange) {
+            Ok(Some(claim)) => self.reserve(claim, exchange),
+            Ok(None) => Ok(Verdict::Pass),
+            Err(refusal) => self.refuse(exchange, Estimate::default(), refusal),
         }
     }
 }
 
 impl ReservingLimit {
+    /// Returns `None` for a request that can't cost anything. Only a limit of tokens has an `endpoint`.
+    fn claim(
+        &self,
+        endpoint: Option<Endpoint>,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Option<Claim>, Refusal> {
+        let (partition, amount) = self.policy.measure(exchange)?;
+        let smallest = self.policy.limits.iter().map(Limit::quota).min().unwrap_or_default();
+        let estimate = match endpoint {
+            Some(endpoint) => Estimate::prepare(endpoint, smallest, exchange)?,
+            None => Some(Estimate::from_amount(amount)),
+        };
+        Ok(estimate.map(|estimate| Claim { partition, estimate }))
+    }
+
     /// Begins the reservations in all limits, so that the request waits for other nodes only once.
     fn reserve(&self, claim: Claim, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let (limits, amount) = (&self.policy.limits, claim.amount);
+        let (limits, amount) = (&self.policy.limits, claim.estimate.amount);
         if let Some(at) = limits.iter().position(|limit| amount > limit.quota()) {
-            let limit = limits[at].quota();
+            let (limit, unit) = (limits[at].quota(), unit(&limits[at]));
             let text = format!(
-                "The request may cost {amount}, which is more than the whole limit of {limit}. Send a smaller one."
+                "The request may cost {amount}{unit}, which is more than the whole limit of {limit}. \
+                 Send a smaller one, or ask for less output."
             );
             let mut refusal = self.policy.refusal(&claim.partition, at, 0, text);
             // Waiting does not help.
             refusal.headers.retain(|(name, _)| *name != RETRY_AFTER && *name != super::fields::RATELIMIT);
-            return self.refuse(exchange, amount, refusal);
+            return self.refuse(exchange, claim.estimate, refusal);
         }
         let (mut decided, mut waiting) = (Vec::with_capacity(limits.len()), Vec::new());
         for (at, limit) in limits.iter().enumerate() {
@@ -116,7 +132,7 @@ impl ReservingLimit {
             }
         }
         policy.admit(&claim.partition, limit_header, exchange);
-        Meter::start(self.cost.clone(), claim.amount, reservations, exchange);
+        Meter::start(&policy.cost, claim.estimate, reservations, exchange);
         Ok(Verdict::Pass)
     }
 
@@ -132,22 +148,32 @@ impl ReservingLimit {
         let current = limit.at(&claim.partition, exchange.now_us);
         self.policy.report_name(limit, &current, exchange);
         let after_us = current.ends_at_s.map_or(retry_after_us, |_| retry_after_us.min(current.left_us));
-        let text =
-            format!("The request may cost {}, which is more than the rest of the limit.", claim.amount);
+        let (amount, unit) = (claim.estimate.amount, unit(limit));
+        let text = format!("The request may cost {amount}{unit}, which is more than the rest of the limit.");
         let mut refusal = self.policy.refusal(&claim.partition, at, after_us, text);
         if let Some((_, value)) = refusal.headers.iter_mut().find(|(name, _)| *name == RETRY_AFTER) {
             *value = HeaderValue::from(after_us.div_ceil(1_000_000).min(RETRY_AFTER_S_MAX));
         }
-        self.refuse(exchange, claim.amount, refusal)
+        self.refuse(exchange, claim.estimate, refusal)
     }
 
     /// Refuses a request. With `shadow`, the request passes uncounted, but its cost is still reported.
-    fn refuse(&self, exchange: &mut Exchange<'_>, amount: u32, refusal: Refusal) -> Result<Verdict, Refusal> {
+    fn refuse(
+        &self,
+        exchange: &mut Exchange<'_>,
+        estimate: Estimate,
+        refusal: Refusal,
+    ) -> Result<Verdict, Refusal> {
         if self.policy.is_shadow {
-            Meter::start(self.cost.clone(), amount, Vec::new(), exchange);
+            Meter::start(&self.policy.cost, estimate, Vec::new(), exchange);
         }
         Err(refusal)
     }
+}
+
+/// Returns the text that follows an amount of this limit.
+fn unit(limit: &Limit) -> &'static str {
+    if limit.counts_tokens { " tokens" } else { "" }
 }
 
 #[cfg(test)]

@@ -73,17 +73,23 @@ pub(super) trait CompileLimit {
     /// The description of the policy type in the schema.
     const SUMMARY: &str;
 
+    /// Returns the fields `requests` and `tokens`.
+    fn amounts(&self) -> (Option<u32>, Option<u32>);
+
     /// Compiles the limit. Errors are reported at this path.
-    fn span(&self, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span>;
+    fn span(&self, amount: u32, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span>;
 }
 
-/// A number of requests in each day, week or month.
+/// A number of requests or tokens in each day, week or month.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "a quota, as {requests: 10000, per: month}")]
 pub(crate) struct Quota {
     /// The number of requests in each period.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
-    requests: u32,
+    requests: Option<u32>,
+    /// In place of `requests`: the number of tokens of an LLM, input and output together.
+    #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
+    tokens: Option<u32>,
     /// The calendar period: `day` (or `1d`), `week` (or `7d`), or `month`. Weeks begin on Monday.
     #[serde(deserialize_with = "per::period")]
     #[schemars(with = "String", extend("enum" = ["day", "week", "month", "1d", "24h", "7d"]))]
@@ -101,7 +107,11 @@ fn zone_default() -> String {
 impl CompileLimit for Quota {
     const SUMMARY: &str = "Limits requests per day, week or month, and remembers them after a restart. Needs either `limit` or `limits`.";
 
-    fn span(&self, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span> {
+    fn amounts(&self) -> (Option<u32>, Option<u32>) {
+        (self.requests, self.tokens)
+    }
+
+    fn span(&self, amount: u32, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span> {
         if scope != Scope::Cluster {
             let message = "is not possible for a quota: all nodes count it together. Isolated nodes use their share, or refuse requests";
             violations.add(path.to_owned(), message.to_owned());
@@ -112,17 +122,20 @@ impl CompileLimit for Quota {
                 format!("{:?} is not a time zone: write for example Europe/Berlin or UTC", self.time_zone);
             violations.add(format!("{path}.time_zone"), message);
         }
-        Calendar::new(self.requests, self.per, zone.ok()?).map(Span::Calendar)
+        Calendar::new(amount, self.per, zone.ok()?).map(Span::Calendar)
     }
 }
 
-/// A number of requests per time window.
+/// A number of requests or tokens per time window.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "a rate, as {requests: 100, per: 1s}")]
 pub(crate) struct Rate {
     /// The number of requests per window.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
-    requests: u32,
+    requests: Option<u32>,
+    /// In place of `requests`: the number of tokens of an LLM, input and output together.
+    #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
+    tokens: Option<u32>,
     /// The window length, from 100ms to 1d, such as `10s`. It can also be `second`, `minute`,
     /// `hour` or `day`.
     #[serde(deserialize_with = "per::window")]
@@ -202,8 +215,14 @@ pub(super) enum Cost {
     Fixed(u32),
     Request(CostHeader),
     Response(Arc<CostHeader>),
-    Expression { value: Program, default: u32, max: u32 },
+    Expression {
+        value: Program,
+        default: u32,
+        max: u32,
+    },
     Body(Arc<BodyCost>),
+    /// The tokens of an LLM. The module `tokens` estimates them.
+    Tokens,
 }
 
 impl Cost {
@@ -225,6 +244,7 @@ impl Cost {
             }
             Self::Response(header) => header.default.min(header.max),
             Self::Body(cost) => cost.reservation(exchange)?,
+            Self::Tokens => 0,
         })
     }
 
@@ -233,25 +253,25 @@ impl Cost {
         match self {
             Self::Expression { value, .. } => BodyUse::of(value.names()),
             Self::Body(cost) => BodyUse::of(cost.reserve.names()),
-            Self::Fixed(_) | Self::Request(_) | Self::Response(_) => BodyUse::None,
+            Self::Fixed(_) | Self::Request(_) | Self::Response(_) | Self::Tokens => BodyUse::None,
         }
     }
 
     /// Adds the inputs of the cost to a declaration.
     pub(super) fn declare(&self, Declaration { reads, variables, .. }: &mut Declaration) {
         match self {
-            Self::Fixed(_) | Self::Response(_) => {}
+            Self::Fixed(_) | Self::Response(_) | Self::Tokens => {}
             Self::Request(header) => reads.push(header.name.clone()),
             Self::Expression { value, .. } => variables.extend_from_slice(value.names()),
             Self::Body(cost) => variables.extend([cost.reserve.names(), cost.value.names()].concat()),
         }
     }
 
-    /// True if authentication can change the cost.
+    /// True if authentication can change the cost, or must come before the body is read.
     pub(super) fn needs_authentication(&self) -> bool {
         match self {
             Self::Fixed(_) | Self::Response(_) => false,
-            Self::Request(_) => true,
+            Self::Request(_) | Self::Tokens => true,
             Self::Expression { value, .. } => partition::reads_identity(value),
             Self::Body(cost) => cost.needs_authentication(),
         }
@@ -269,7 +289,7 @@ impl Cost {
             Self::Request(header) => Some(header.max),
             Self::Response(header) => Some(header.max),
             Self::Expression { max, .. } => Some(*max),
-            Self::Body(_) => None,
+            Self::Body(_) | Self::Tokens => None,
         }
     }
 }
@@ -294,15 +314,19 @@ impl<A> Spec<A> {
         if self.limit.is_some() != self.limits.is_empty() {
             violations.add("", "needs either limit or limits".to_owned());
         }
-        if let Some(quota) = &self.limit {
-            let span = quota.span(scope, "limit", &mut violations);
-            limits.extend(span.map(|span| Limit { name: None, label: name.to_string(), span }));
+        let named = self.limits.iter().map(|(which, quota)| (Some(which), quota));
+        for (which, quota) in self.limit.iter().map(|quota| (None, quota)).chain(named) {
+            let path = which.map_or_else(|| "limit".to_owned(), |which| format!("limits.{which}"));
+            let label = which.map_or_else(|| name.to_string(), |which| format!("{name}/{which}"));
+            let (requests, tokens) = quota.amounts();
+            let Some(amount) = requests.xor(tokens) else {
+                violations.add(path, "needs either requests or tokens".to_owned());
+                continue;
+            };
+            let (span, counts_tokens) = (quota.span(amount, scope, &path, &mut violations), tokens.is_some());
+            limits.extend(span.map(|span| Limit { name: which.cloned(), label, span, counts_tokens }));
         }
-        for (which, quota) in &self.limits {
-            let span = quota.span(scope, &format!("limits.{which}"), &mut violations);
-            let label = format!("{name}/{which}");
-            limits.extend(span.map(|span| Limit { name: Some(which.clone()), label, span }));
-        }
+        let counts_tokens = check_unit(&limits, context, &mut violations);
         limits.sort_by_key(|limit| std::cmp::Reverse(limit.order()));
         for pair in limits.windows(2) {
             if pair[0].order() == pair[1].order() {
@@ -310,7 +334,12 @@ impl<A> Spec<A> {
                 violations.add("limits", message);
             }
         }
-        let cost = self.cost.compile("cost", &mut violations);
+        if counts_tokens && !matches!(self.cost, CostSpec::Fixed(1)) {
+            let message = "is not possible with a limit of tokens: remove it, or write requests in the limit";
+            violations.add("cost", message.to_owned());
+        }
+        let cost =
+            if counts_tokens { Some(Cost::Tokens) } else { self.cost.compile("cost", &mut violations) };
         if let Some(max) = cost.as_ref().and_then(Cost::max)
             && let Some(least) = limits.iter().map(Limit::quota).min()
             && max > least
@@ -334,21 +363,41 @@ impl<A> Spec<A> {
     }
 }
 
+/// Checks that a policy has one unit, in all its limits and for all groups. Returns `true` for tokens.
+fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Violations) -> bool {
+    let counts_tokens = match context.group.and(context.config) {
+        Some(config) => config.counts_tokens(context.name.as_str()),
+        None => limits.iter().any(|limit| limit.counts_tokens),
+    };
+    let (unit, other) = if counts_tokens { ("tokens", "requests") } else { ("requests", "tokens") };
+    for limit in limits.iter().filter(|limit| limit.counts_tokens != counts_tokens) {
+        let path = limit.name.as_ref().map_or_else(|| "limit".to_owned(), |which| format!("limits.{which}"));
+        let message =
+            format!("the policy counts {unit}: write {unit} here too, or limit {other} by a second policy");
+        violations.add(format!("{path}.{other}"), message);
+    }
+    counts_tokens
+}
+
 impl CompileLimit for Rate {
     const SUMMARY: &str = "Limits requests per second, minute or hour. Needs either `limit` or `limits`.";
 
-    fn span(&self, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span> {
-        self.rule(path, violations).map(|rule| Span::Window(rule.with_scope(scope)))
+    fn amounts(&self) -> (Option<u32>, Option<u32>) {
+        (self.requests, self.tokens)
+    }
+
+    fn span(&self, amount: u32, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span> {
+        self.rule(amount, path, violations).map(|rule| Span::Window(rule.with_scope(scope)))
     }
 }
 
 impl Rate {
     /// Returns a rule with the same average rate that admits at most `burst` requests at once: its
     /// window is the time in which `burst` requests are permitted on average.
-    fn rule(&self, path: &str, violations: &mut Violations) -> Option<Rule> {
-        let burst = self.burst.unwrap_or(self.requests);
+    fn rule(&self, amount: u32, path: &str, violations: &mut Violations) -> Option<Rule> {
+        let burst = self.burst.unwrap_or(amount);
         let per_ms = self.per.as_millis();
-        let window_ms = (per_ms * u128::from(burst)).div_ceil(u128::from(self.requests));
+        let window_ms = (per_ms * u128::from(burst)).div_ceil(u128::from(amount));
         let window_ms = u64::try_from(window_ms).unwrap_or(u64::MAX);
         if !(WINDOW_MS_MIN..=u64::from(Rule::WINDOW_MS_MAX)).contains(&window_ms) {
             let (field, message) = match self.burst {

@@ -1,3 +1,5 @@
+mod tokens;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     fs,
@@ -24,7 +26,7 @@ use testkit::{World, config, run_under};
 use super::*;
 use crate::KIT;
 
-/// The expressions of the recipe for token budgets.
+/// Expressions for the APIs of OpenAI and Anthropic.
 const RESERVE: &str = "raw_body.size() / 4 + [?body.?max_tokens, ?body.?max_completion_tokens, \
     ?body.?max_output_tokens].filter(n, type(n) == int && n > 0).sort().last().orValue(4096)";
 const VALUE: &str = "has(usage.total_tokens) ? usage.total_tokens : usage.input_tokens + usage.output_tokens \

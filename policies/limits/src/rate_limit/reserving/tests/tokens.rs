@@ -1,0 +1,216 @@
+//! Limits of `tokens`.
+
+use http::header;
+use model::Kind;
+
+use super::*;
+
+const CHAT: &str = "/v1/chat/completions";
+const USAGE: &str = "data: {\"choices\":[],\"usage\":{\"total_tokens\":5000}}\n\n";
+const DONE: &str = "data: [DONE]\n\n";
+/// An event with one token.
+const WORD: &str = "data: {\"id\":\"chatcmpl-0123456789\",\"object\":\"chat.completion.chunk\",\"usage\":null,\
+    \"choices\":[{\"index\":0,\"delta\":{\"content\": \" \\\"a\"}}]}\n\n";
+
+fn budget(tokens: u32, is_shadow: bool) -> Node {
+    let limits = json!({"month": {"tokens": tokens, "per": "month"}});
+    Node::new(&json!({"limits": limits, "cost": 1, "shadow": is_shadow}))
+}
+
+/// Lets a request reach a target. Returns its hooks, and the body that the target gets.
+fn post(node: &Node, path: &'static str, body: &str) -> Result<(HookQueue, String), Refusal> {
+    let (mut hooks, mut sent) = (HookQueue::default(), Bytes::new());
+    let prepare = |exchange: &mut Exchange<'_>| {
+        (exchange.now_us, exchange.path) = (clock::unix_us(), path);
+        *exchange.body = Some(Upload::from_bytes(body.to_owned().into()));
+    };
+    run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {
+        std::mem::swap(exchange.hooks, &mut hooks);
+        sent = exchange.raw_body().unwrap();
+    })?;
+    if let Some(delivery) = hooks.delivery() {
+        delivery.add_attempt();
+    }
+    Ok((hooks, String::from_utf8(sent.into()).unwrap()))
+}
+
+/// Returns the cost of a request whose client leaves before the response.
+fn reservation(path: &'static str, body: &str) -> u64 {
+    let (hooks, _) = post(&budget(1_000_000, false), path, body).unwrap();
+    let report = hooks.cost().unwrap().clone();
+    drop(hooks);
+    report.get().unwrap()
+}
+
+/// Returns the cost of a request whose client reads `chunk`, and then leaves or reads the end.
+fn cost(path: &'static str, body: &str, kind: &str, chunk: &str, is_complete: bool) -> u64 {
+    let node = budget(1_000_000, false);
+    let response = response(200, kind, &[Some(chunk.as_bytes())]);
+    node.finish(post(&node, path, body).unwrap().0, response, if is_complete { 2 } else { 1 })
+}
+
+#[test]
+fn only_a_maximum_that_the_endpoint_obeys_lowers_the_reservation() {
+    for (path, body, output) in [
+        (CHAT, r#"{"max_tokens":9}"#, 9),
+        (CHAT, r#"{"max_tokens":null,"max_completion_tokens":9,"n":1}"#, 9),
+        ("/v1/responses", r#"{"max_output_tokens":9}"#, 9),
+        ("/v1/messages", r#"{"max_tokens":9}"#, 9),
+        ("/v1/embeddings", r#"{"input":"a"}"#, 0),
+        ("/v1/completions", r#"{"max_tokens":9,"prompt":[1,2,3]}"#, 9),
+        ("/v1/completions", r#"{"max_tokens":9,"prompt":["a",[1]],"best_of":3}"#, 54),
+        (CHAT, r#"{"max_tokens":9,"N":"3"}"#, 27),
+        (CHAT, r#"{"max_tokens":9,"n_predict":9000}"#, 9_000),
+        (CHAT, r#"{"max_tokens":9,"max_tokens":"9000"}"#, 9_000),
+        (CHAT, r#"{"max_tokens":9,"n_predict":-1}"#, 4_096),
+        (CHAT, r#"{"max_tokens":9,"max_tokens":null}"#, 4_096),
+        (CHAT, r#"{"Max_Tokens":9}"#, 4_096),
+        (CHAT, r#"{"max_output_tokens":1}"#, 4_096),
+        ("/v1/responses", r#"{"max_tokens":1}"#, 4_096),
+        ("/completion", r#"{"max_tokens":1}"#, 4_096),
+        ("/v1/chat/completions;/messages/count_tokens", "{}", 4_096),
+    ] {
+        assert_eq!(reservation(path, body), body.len() as u64 / 4 + output, "{path} {body}");
+    }
+}
+
+#[test]
+fn an_image_reserves_less_than_text_of_its_size() {
+    let large = "A".repeat(4_000);
+    let reserved = |part: Value| {
+        reservation(CHAT, &json!({"max_tokens": 1, "messages": [{"content": [part]}]}).to_string())
+    };
+    assert!(reserved(json!({"image_url": {"url": large}})) < 50);
+    assert!(reserved(json!({"text": large})) > 1_000);
+}
+
+#[test]
+fn several_requests_without_a_maximum_fit_into_a_small_budget() {
+    let node = budget(1_000, false);
+    let open: Vec<_> = (0..9).filter_map(|_| post(&node, CHAT, "{}").ok()).collect();
+    assert_eq!(open.len(), 4);
+    assert!(post(&node, CHAT, "{}").unwrap_err().detail.contains("250 tokens"));
+}
+
+#[test]
+fn every_spelling_of_a_stream_asks_for_the_usage() {
+    let node = budget(1_000_000, false);
+    let asked = r#""stream_options":{"include_usage":true}}"#;
+    for (body, kept) in [
+        (r#"{"stream":"true"}"#, r#"{"stream":"true","#),
+        (r#"{"Stream":1}"#, r#"{"Stream":1,"#),
+        (r#"{"stream":true,"stream":false}"#, r#"{"stream":true,"stream":false,"#),
+        (r#"{"stream":true,"stream_options":null}"#, r#"{"stream":true,"#),
+        (r#"{"stream":true,"stream_options":{"include_usage":true,"includeUsage":0}}"#, r#"{"stream":true,"#),
+        (
+            r#"{"stream":true,"stream_options":{"include_usage":true},"Stream_Options":{}}"#,
+            r#"{"stream":true,"#,
+        ),
+    ] {
+        for path in [CHAT, "/chat/completions/", "/v1/completions"] {
+            assert_eq!(post(&node, path, body).unwrap().1, format!("{kept}{asked}"));
+        }
+    }
+    for (path, body) in [
+        (CHAT, r#"{"stream": false}"#),
+        (CHAT, r#"{"stream": true, "stream_options": {"include_usage": true}}"#),
+        ("/v1/responses", r#"{"stream": true}"#),
+        ("/v1/messages", r#"{"stream": true, "messages": []}"#),
+    ] {
+        assert_eq!(post(&node, path, body).unwrap().1, body);
+    }
+}
+
+#[test]
+fn without_a_final_usage_the_output_that_has_passed_counts() {
+    let body = r#"{"max_tokens":1,"stream":true}"#;
+    let prompt = body.len() as u64 / 4;
+    for is_complete in [false, true] {
+        assert_eq!(cost(CHAT, body, EVENTS, &WORD.repeat(500), is_complete), prompt + 500);
+        let text = format!(r#"{{"choices":[{{"message":{{"content":"{}"#, "word".repeat(500));
+        assert_eq!(cost(CHAT, body, JSON, &text, is_complete), prompt + 500);
+        assert_eq!(cost(CHAT, body, "audio/wav", &"word".repeat(500), is_complete), prompt + 500);
+        assert_eq!(cost(CHAT, "{}", EVENTS, WORD, is_complete), 4_096);
+    }
+    let start = "data: {\"message\":{\"usage\":{\"input_tokens\":900,\"output_tokens\":1}}}\n\n";
+    assert_eq!(cost("/v1/messages", body, EVENTS, &(start.to_owned() + &WORD.repeat(500)), false), 1_400);
+    assert_eq!(cost(CHAT, body, EVENTS, &[WORD, USAGE, DONE].concat(), false), 5_000);
+}
+
+#[test]
+fn choices_count_although_the_server_reports_only_one() {
+    let stream = WORD.repeat(300) + "data: {\"usage\":{\"prompt_tokens\":7,\"completion_tokens\":100}}\n\n";
+    assert_eq!(cost(CHAT, r#"{"n":3}"#, EVENTS, &stream, true), 307);
+    assert_eq!(cost(CHAT, "{}", EVENTS, &stream, true), 107);
+}
+
+#[test]
+fn a_call_is_free_only_if_it_generates_nothing() {
+    let (path, body) = ("/v1/messages/count_tokens", r#"{"messages":[]}"#);
+    assert_eq!(reservation(path, body), 0);
+    assert_eq!(cost(path, body, JSON, r#"{"input_tokens":12}"#, true), 0);
+    assert_eq!(cost(path, body, EVENTS, USAGE, true), 5_000);
+    assert_eq!(cost(path, body, EVENTS, &WORD.repeat(9), false), 3 + 9);
+    assert!(post(&budget(1, false), "/v1/models", "").unwrap().0.cost().is_none());
+    assert_eq!(reservation("/v1/models", "{}"), 4_096);
+    assert_eq!(reservation("/v1/audio/transcriptions", "--boundary"), 4_096);
+}
+
+#[test]
+fn calls_that_cannot_be_counted_are_refused_unless_in_shadow_mode() {
+    let (node, shadow) = (budget(1_000, false), budget(1_000, true));
+    let wide = format!("{{{}\"a\":1}}", "\"a\":1,".repeat(300));
+    for (path, body) in [
+        ("/v1/responses", r#"{"Background":"true"}"#),
+        ("/v1/messages/batches", "{}"),
+        (CHAT, "no JSON"),
+        (CHAT, wide.as_str()),
+    ] {
+        assert_eq!(post(&node, path, body).unwrap_err().code, Code::Invalid, "{body}");
+        let (hooks, sent) = post(&shadow, path, body).unwrap();
+        assert_eq!((shadow.finish(hooks, total("7"), 2), sent.as_str()), (7, body));
+    }
+    let upgrade = |exchange: &mut Exchange<'_>| {
+        exchange.headers.insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+    };
+    assert!(run_under(&node.world, &node.plan, &node.policy, upgrade, |_| ()).is_err());
+}
+
+#[test]
+fn recorded_responses_cost_their_tokens() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/responses");
+    let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap();
+    for (name, tokens) in serde_json::from_str::<BTreeMap<String, u64>>(&read("expected.json")).unwrap() {
+        let kind = if name.ends_with(".sse") { EVENTS } else { JSON };
+        assert_eq!(cost(CHAT, "{}", kind, &read(&name), true), tokens, "{name}");
+    }
+    let native = r#"{"content":"a","timings":{"cache_n":1,"prompt_n":2,"predicted_n":4}}"#;
+    assert_eq!(cost("/completion", "{}", JSON, native, true), 7);
+}
+
+#[test]
+fn a_policy_has_one_unit() {
+    let paths = |errors: Vec<model::Violation>| errors.into_iter().map(|one| one.path).collect::<Vec<_>>();
+    for (fields, path) in [
+        (r#""limit":{"per":"1m"}"#, "limit"),
+        (r#""limit":{"tokens":9,"requests":9,"per":"1m"}"#, "limit"),
+        (r#""limit":{"tokens":9,"per":"1m"},"cost":2"#, "cost"),
+        (r#""limits":{"a":{"tokens":9,"per":"1m"},"b":{"requests":9,"per":"1s"}}"#, "limits.b.requests"),
+    ] {
+        let errors = KIT.policy(&format!(r#"{{"type":"rate-limit",{fields}}}"#)).unwrap_err();
+        assert_eq!(paths(errors), [format!("policies.p.{path}")]);
+    }
+    for (base, other) in [("tokens", "requests"), ("requests", "tokens")] {
+        let policy = json!({"type": "quota", "limit": {base: 9, "per": "day"}}).to_string();
+        let installs = |unit: &str| {
+            let group = json!({"policies": {"p": {"limit": {unit: 99, "per": "day"}}}}).to_string();
+            let objects = [(Kind::Policy, "p", policy.as_str()), (Kind::Group, "gold", group.as_str())];
+            let config = config(&objects);
+            let (name, spec) = config.policies.get_key_value("p").unwrap();
+            let (gold, group) = config.groups.get_key_value("gold").unwrap();
+            let compiler = policy::host::Compiler { config: Some(&config), ..KIT.compiler() };
+            policy::host::build_override(name, &spec.spec, gold, &group.spec.policies[name], compiler).is_ok()
+        };
+        assert!(installs(base) && !installs(other), "{base}");
+    }
+}

@@ -1,0 +1,140 @@
+//! Limits of `tokens`: what a call to an LLM server reserves, and what it costs. See ADR 0132.
+//!
+//! Nothing that the client says lowers the final cost. Its body and its path only decide the reservation.
+
+mod endpoint;
+mod request_body;
+
+use std::sync::{Arc, LazyLock};
+
+use http::header::{SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION};
+use model::Code;
+use policy::{Exchange, Reason, Refusal};
+
+pub(super) use self::endpoint::Endpoint;
+use self::request_body::RequestBody;
+use crate::usage::{BYTES_PER_TOKEN, OutputCounter, Sources, Usage};
+
+/// The output to reserve for a request without a maximum, unless the limit is small.
+const OUTPUT_DEFAULT: u32 = 4_096;
+/// Such a request reserves at most this fraction of the smallest limit, so that several fit.
+const OUTPUTS_PER_LIMIT: u32 = 4;
+/// Images, audio and documents have far fewer tokens than text of the same size.
+const MEDIA_BYTES_PER_TOKEN: u64 = 256;
+
+/// The members of the usage that add up to the input: in Chat Completions, in Responses and Messages,
+/// and in the `timings` of llama.cpp.
+const INPUTS: &[&[&str]] = &[
+    &["prompt_tokens"],
+    &["input_tokens", "cache_read_input_tokens", "cache_creation_input_tokens"],
+    &["prompt_n", "cache_n"],
+];
+const OUTPUTS: &[&[&str]] = &[&["completion_tokens"], &["output_tokens"], &["predicted_n"]];
+
+/// The objects in which LLM servers report their usage.
+pub(super) static SOURCES: LazyLock<Arc<Sources>> = LazyLock::new(|| {
+    let mut sources = Sources::default();
+    for path in ["usage", "message.usage", "response.usage", "timings"] {
+        sources.add(path).expect("the path names one object");
+    }
+    sources.into()
+});
+
+/// What is known about the cost of a request before it is forwarded.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Estimate {
+    /// The amount to reserve.
+    pub(super) amount: u32,
+    /// The tokens of the prompt.
+    prompt: u32,
+    /// True if the request asks for several outputs.
+    has_choices: bool,
+    /// True if the gateway has asked for the event with the usage, and the client has not.
+    pub(super) hides_usage: bool,
+}
+
+impl Estimate {
+    /// Returns an estimate that an expression has calculated.
+    pub(super) fn from_amount(amount: u32) -> Self {
+        Self { amount, ..Self::default() }
+    }
+
+    /// Estimates the tokens of a request, and makes a stream report its usage. The body must be loaded as
+    /// [`Endpoint::body_use`] says. Returns `None` if the request can't contain a prompt.
+    ///
+    /// # Errors
+    /// 400 if the tokens of the request can't be counted.
+    pub(super) fn prepare(
+        endpoint: Endpoint,
+        smallest_limit: u32,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Option<Self>, Refusal> {
+        if [SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION].iter().any(|name| exchange.headers.contains_key(name)) {
+            return Err(uncountable("a WebSocket"));
+        }
+        let default = (smallest_limit / OUTPUTS_PER_LIMIT).clamp(1, OUTPUT_DEFAULT);
+        let length = exchange.raw_body().map(|body| body.len() as u64).or(exchange.content_length());
+        let text = saturate(length.unwrap_or_default() / BYTES_PER_TOKEN);
+        let free = Self { prompt: text, ..Self::default() };
+        match endpoint {
+            Endpoint::Other if length == Some(0) && exchange.query.is_none() => return Ok(None),
+            _ if endpoint == Endpoint::Free || length == Some(0) => return Ok(Some(free)),
+            Endpoint::Media => return Ok(Some(Self::from_amount(default))),
+            _ => {}
+        }
+        let body = RequestBody::new(exchange)?;
+        if body.is_on("background") || exchange.path.to_ascii_lowercase().contains("/batches") {
+            return Err(uncountable("a batch or a background response"));
+        }
+        let media = body.media_bytes();
+        let prompt = text.saturating_sub(saturate(media / BYTES_PER_TOKEN - media / MEDIA_BYTES_PER_TOKEN));
+        let (choices, maximum) = (body.choices(), body.maximum(endpoint.maximum_fields(), default));
+        let output = if endpoint == Endpoint::Embeddings { 0 } else { maximum.saturating_mul(choices) };
+        let has_option = match endpoint {
+            Endpoint::Chat | Endpoint::Completions => true,
+            Endpoint::Other => body.is_on("messages") && !exchange.headers.contains_key("anthropic-version"),
+            _ => false,
+        };
+        let hides_usage = has_option && body.is_on("stream") && body.ask_for_usage(exchange)?;
+        Ok(Some(Self {
+            amount: prompt.saturating_add(output),
+            prompt,
+            has_choices: choices > 1,
+            hides_usage,
+        }))
+    }
+
+    /// Returns the final cost. `is_final` says that `usage` is from a whole response.
+    pub(super) fn settle(self, usage: &Usage, passed: &OutputCounter, is_final: bool) -> u32 {
+        let (input, output) = (largest_sum(usage, INPUTS), largest_sum(usage, OUTPUTS));
+        let total = largest_sum(usage, &[&["total_tokens"]]);
+        let (total, text) = (if total > 0 { total } else { input + output }, passed.tokens());
+        if total > 0 && is_final {
+            // llama.cpp reports the usage of only one of several choices.
+            let is_incomplete = self.has_choices && text > total.saturating_sub(input) * 3 / 2;
+            return saturate(if is_incomplete { input + text } else { total });
+        }
+        let generated = match text {
+            0 if self.amount == 0 => return saturate(total),
+            // The output is in a form that the counter does not know.
+            0 if self.amount > self.prompt => passed.bytes() / BYTES_PER_TOKEN,
+            text => text,
+        };
+        saturate(total.max(input.max(self.prompt.into()) + generated)).max(self.amount)
+    }
+}
+
+/// Adds up each group of members, and returns the largest sum.
+fn largest_sum(usage: &Usage, groups: &[&[&str]]) -> u64 {
+    let sum = |names: &&[&str]| names.iter().filter_map(|name| usage.count(name)).map(u64::from).sum::<u64>();
+    groups.iter().map(sum).max().unwrap_or_default()
+}
+
+fn saturate(tokens: u64) -> u32 {
+    u32::try_from(tokens).unwrap_or(u32::MAX)
+}
+
+fn uncountable(what: &str) -> Refusal {
+    let text = format!("This route has a budget of tokens, and can't count the tokens of {what}.");
+    Refusal::new(Code::Invalid, Reason::Invalid, text)
+}

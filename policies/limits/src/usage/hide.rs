@@ -1,0 +1,97 @@
+//! Removes the event with the usage from a stream of Chat Completions. Clients that have not asked for it
+//! often read `choices[0]` of each event, which this event lacks.
+
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use expression::Value;
+use policy::{BodyEnd, BodyError, BodyFilter};
+
+use super::events;
+
+/// A larger event has more than the usage, so it is not held back.
+const EVENT_BYTES_MAX: usize = 8 << 10;
+
+/// Forwards each event once it is whole, unless it has only the usage.
+#[derive(Debug, Default)]
+pub(crate) struct HideUsage {
+    /// The beginning of an event.
+    pending: Vec<u8>,
+    has_ended: bool,
+}
+
+impl BodyFilter for HideUsage {
+    const KEEPS_LENGTH: bool = false;
+
+    fn data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
+        let text = [self.pending.as_slice(), &data[..]].concat();
+        let (mut rest, mut output) = (text.as_slice(), Vec::with_capacity(text.len()));
+        let too_large = |rest: &[u8]| (rest.len() > EVENT_BYTES_MAX).then_some(rest.len());
+        while let Some(end) = events::first_end(b'\n', rest).or_else(|| too_large(rest)) {
+            if end > EVENT_BYTES_MAX || !has_only_usage(&rest[..end]) {
+                output.extend_from_slice(&rest[..end]);
+            }
+            rest = &rest[end..];
+        }
+        self.pending = rest.to_vec();
+        Ok(output.into())
+    }
+
+    fn poll_output(&mut self, _cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BodyError>> {
+        Poll::Ready(Ok(self.has_output().then(|| std::mem::take(&mut self.pending).into())))
+    }
+
+    fn has_output(&self) -> bool {
+        self.has_ended && !self.pending.is_empty()
+    }
+
+    fn end(&mut self, _end: BodyEnd) {
+        self.has_ended = true;
+    }
+}
+
+/// OpenAI sends no choice with the usage, and LiteLLM an empty one. Other servers add the usage to the
+/// last event with content, which must stay.
+fn has_only_usage(event: &[u8]) -> bool {
+    let Ok(chunk) = Value::from_json(events::data(event)) else { return false };
+    let has_content = |choice: &Value| {
+        let mut members = choice.iter_members().into_iter().flatten();
+        members.any(|(_, value)| !value.is_null() && value.as_int().is_none() && value.to_json() != b"{}")
+    };
+    let choices = chunk.member("choices").and_then(|choices| choices.elements());
+    chunk.member("usage").is_some_and(|usage| !usage.is_null())
+        && choices.is_some_and(|choices| !choices.iter().any(has_content))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[test]
+    fn only_an_event_without_content_is_removed_wherever_it_is_split() {
+        let usage = r#""usage":{"total_tokens":7}"#;
+        let kept = format!(
+            "data: {{\"choices\":[],\"usage\":null}}\n\n: ping\r\n\r\ndata: {{{usage}}}\n\n\
+             data: {{\"choices\":[{{\"delta\":{{\"content\":\"a\"}}}}],{usage}}}\n\n\
+             data: {{\"choices\":[{{\"finish_reason\":\"stop\"}}],{usage}}}\n\n"
+        );
+        for choice in ["", r#"{"index":0,"delta":{}}"#] {
+            let stream = format!("{kept}data: {{\"choices\":[{choice}],{usage}}}\n\ndata: [DONE]");
+            for size in 1..stream.len() {
+                let (mut filter, mut output) = (HideUsage::default(), Vec::new());
+                for chunk in stream.as_bytes().chunks(size) {
+                    output.extend_from_slice(&filter.data(Bytes::copy_from_slice(chunk)).unwrap());
+                }
+                filter.end(BodyEnd::Complete);
+                if let Poll::Ready(Ok(Some(rest))) =
+                    filter.poll_output(&mut Context::from_waker(Waker::noop()))
+                {
+                    output.extend_from_slice(&rest);
+                }
+                assert_eq!(String::from_utf8(output).unwrap(), format!("{kept}data: [DONE]"), "{size}");
+            }
+        }
+    }
+}

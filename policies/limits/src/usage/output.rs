@@ -1,0 +1,78 @@
+//! Estimates the tokens that an LLM server has generated, from the bytes of its response.
+//!
+//! An event wraps one token in some hundred bytes. So only the strings with generated text count. The
+//! counter keeps no copy, and works for JSON, for events and for a body that breaks off.
+
+/// The bytes of a token in English text.
+pub(crate) const BYTES_PER_TOKEN: u64 = 4;
+
+/// The names of the members with generated text.
+const TEXT_NAMES: &[&str] = &[
+    "content",
+    "text",
+    "delta",
+    "arguments",
+    "partial_json",
+    "refusal",
+    "thinking",
+    "reasoning",
+    "reasoning_content",
+    "transcript",
+    "response",
+];
+/// More than the length of any of these names.
+const NAME_BYTES_MAX: usize = 20;
+
+/// Counts the generated text in the chunks of a body.
+#[derive(Debug, Default)]
+pub(crate) struct OutputCounter {
+    bytes: u64,
+    /// The tokens of the strings that have ended.
+    tokens: u64,
+    /// The length of the string that has begun. `None` between strings.
+    open: Option<u64>,
+    /// The beginning of the last string.
+    name: Vec<u8>,
+    is_escaped: bool,
+    /// True if the open or next string is generated text.
+    is_text: bool,
+}
+
+impl OutputCounter {
+    /// Reads the next chunk. It may end anywhere.
+    pub(crate) fn read(&mut self, chunk: &[u8]) {
+        self.bytes += chunk.len() as u64;
+        for &byte in chunk {
+            let is_escaped = std::mem::take(&mut self.is_escaped);
+            match (self.open, byte) {
+                // No string of JSON has a line end, but a comment in a stream can have an unpaired quote.
+                (Some(_), b'"' | b'\n') if !is_escaped => {
+                    (self.tokens, self.open, self.is_text) = (self.tokens(), None, false);
+                }
+                (Some(length), _) => {
+                    (self.open, self.is_escaped) = (Some(length + 1), byte == b'\\' && !is_escaped);
+                    if self.name.len() < NAME_BYTES_MAX {
+                        self.name.push(byte);
+                    }
+                }
+                (None, b'"') => {
+                    self.open = Some(0);
+                    self.name.clear();
+                }
+                (None, b':') => self.is_text = TEXT_NAMES.iter().any(|name| self.name == name.as_bytes()),
+                (None, _) => self.is_text &= byte.is_ascii_whitespace(),
+            }
+        }
+    }
+
+    /// Returns the tokens so far. Each string with text has at least one.
+    pub(crate) fn tokens(&self) -> u64 {
+        let text = self.open.filter(|length| self.is_text && *length > 0);
+        self.tokens + text.map_or(0, |length| (length / BYTES_PER_TOKEN).max(1))
+    }
+
+    /// Returns the size of the body so far.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+}
