@@ -8,7 +8,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::share::Share;
+pub use self::share::Share;
 use self::share::{Case, Region};
 use crate::{Name, Objects, Route, pattern, policy::POLICIES_MAX};
 
@@ -23,12 +23,12 @@ pub struct Requirement {
     /// Names of policies. They run in the usual order, and only once if the route names them too.
     #[schemars(length(min = 1, max = POLICIES_MAX))]
     pub policies: Vec<Name>,
-    /// The requests that need the policies, as `HOST` or `HOST/PREFIX`: `*.corp.example`,
-    /// `api.example/admin`. The default is all requests.
+    /// The requests that need the policies, as `HOST`, `HOST/PREFIX`, or `/PREFIX` for all hosts:
+    /// `*.corp.example`, `api.example/admin`, `/admin`. The default is all requests.
     #[serde(default, rename = "for", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)), extend("x-text" = "plain"))]
     pub shares: Vec<String>,
-    /// The requests that are exempt, as `HOST` or `HOST/PREFIX`.
+    /// The requests that are exempt, as `HOST`, `HOST/PREFIX` or `/PREFIX`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = SHARES_MAX), inner(pattern(pattern::SHARE)), extend("x-text" = "plain"))]
     pub except: Vec<String>,
@@ -83,9 +83,9 @@ impl Requirement {
         found
     }
 
-    /// Returns the host of each share in `for` and `except`.
-    pub fn hosts(&self) -> impl Iterator<Item = &str> {
-        self.shares.iter().chain(&self.except).map(|text| Share::parse(text).host)
+    /// Returns the shares in `for` and `except`.
+    pub fn listed_shares(&self) -> impl Iterator<Item = Share<'_>> {
+        self.shares.iter().chain(&self.except).map(|text| Share::parse(text))
     }
 
     /// True if both requirements may hold for a request whose path has only one reading.

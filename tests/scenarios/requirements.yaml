@@ -18,6 +18,7 @@ config:
       for: ["*.corp.example", api.example/admin]
       except: [status.corp.example, api.example/admin/health]
       policies: [keys]
+    everywhere: {for: [/billing, "*/reports"], except: [/billing/prices], policies: [keys]}
   routes:
     all: {raw_path: true, upstream: blue}
     secret: {match: [{path: {prefix: /secret}}], policies: [keys], upstream: blue}
@@ -34,6 +35,9 @@ steps:
   # The route names the policy too. A second run would not find the key, which the first one removes.
   - {send: GET /secret, host: wiki.corp.example, headers: {x-api-key: <key.acme>}, expect: {status: 200}}
 
+  - {send: GET /billing/prices, host: x, expect: {status: 200}}
+  - {send: GET /billing, host: x, expect: {status: 401, seen: []}}
+  - {send: GET /reports/1, host: www.example, expect: {status: 401, seen: []}}
   - {send: GET /admin, host: "API.Example.:8080", expect: {status: 401, seen: []}}
   - {send: GET /ADMIN/, host: api.example, expect: {status: 401, seen: []}}
   - {send: GET //admin, host: api.example, expect: {status: 401, seen: []}}

@@ -12,11 +12,11 @@ pub(crate) struct RequirementSpec {
     /// Policy that the requests need. Repeat it for several.
     #[arg(long)]
     policy: Vec<String>,
-    /// Requests that need the policies, as HOST or HOST/PREFIX. Repeat it for several. By default,
-    /// all requests need them.
+    /// Requests that need the policies, as HOST, HOST/PREFIX, or /PREFIX for all hosts. Repeat it
+    /// for several. By default, all requests need them.
     #[arg(long = "for", value_name = "SHARE")]
     shares: Vec<String>,
-    /// Requests that are exempt, as HOST or HOST/PREFIX. Repeat it for several.
+    /// Requests that are exempt, as HOST, HOST/PREFIX or /PREFIX. Repeat it for several.
     #[arg(long, value_name = "SHARE")]
     except: Vec<String>,
 }
@@ -26,7 +26,7 @@ impl Spec for RequirementSpec {
     const ADD: &'static str = "\
 Examples:
   gwctl requirement add baseline --policy shield
-  gwctl requirement add internal --policy staff --for '*.corp.example' --for api.example/admin";
+  gwctl requirement add internal --policy staff --for '*.corp.example' --for /admin";
     const SET: &'static str = "\
 Examples:
   gwctl requirement set internal --except status.corp.example

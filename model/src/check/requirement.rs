@@ -11,21 +11,23 @@ pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
     for (field, shares) in [("for", &requirement.shares), ("except", &requirement.except)] {
         for (at, share) in shares.iter().enumerate().take(SHARES_MAX) {
             violations.report(format!("{field}[{at}]"), check_share(share));
-            if shares[..at].contains(share) {
+            if shares[..at].iter().any(|other| Share::parse(other) == Share::parse(share)) {
                 violations.add(format!("{field}[{at}]"), format!("{share:?} occurs twice"));
             }
         }
     }
 }
 
-/// Accepts `HOST` or `HOST/PREFIX`. The prefix must have its plainest spelling, because only this
-/// spelling is among the readings of all others.
+/// Accepts `HOST`, `HOST/PREFIX` or `/PREFIX`. The prefix must have its plainest spelling, because
+/// only this spelling is among the readings of all others.
 fn check_share(share: &str) -> Result<(), String> {
     let Share { host, prefix } = Share::parse(share);
-    if host.is_empty() || host == "*" || share.contains("://") {
-        return Err(format!("{share:?} must be HOST or HOST/PREFIX, as api.example/admin"));
+    if share.is_empty() || share.contains("://") {
+        return Err(format!("{share:?} must be HOST, HOST/PREFIX or /PREFIX, as api.example/admin"));
     }
-    text::check_host_pattern(host)?;
+    if !host.is_empty() {
+        text::check_host_pattern(host)?;
+    }
     if prefix.contains(['*', '{', '}', ';']) || share.contains("//") {
         return Err(format!(
             "{share:?} must have a plain prefix, without wildcards, `;` and `//`: it includes all paths \
@@ -51,12 +53,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_path_on_all_hosts_is_one_share_in_both_spellings() {
+        let spec = serde_json::json!({"policies": ["p"], "for": ["/admin", "*/admin/"]});
+        let mut violations = Violations { list: Vec::new(), object: String::new() };
+        check(&serde_json::from_value(spec).unwrap(), &mut violations);
+        assert!(violations.list[0].message.contains("occurs twice"));
+    }
+
+    #[test]
     fn shares_that_would_miss_requests_are_refused() {
         let pattern = regex::Regex::new(crate::pattern::SHARE).unwrap();
-        for share in ["a.example", "*.example/", "[::1]/a", "a/Admin/@b/", "a/caf%C3%A9%20b"] {
+        for share in
+            ["/admin", "*/admin", "/", "a.example", "*.example/", "[::1]/a", "a/Admin/@b/", "a/caf%C3%A9%20b"]
+        {
             assert!(check_share(share).is_ok() && pattern.is_match(share), "{share}");
         }
-        let bad = "/admin * */admin A.example a:443/b https://a/b a. a/b/* a/{id} a/b;c a//b a// a/b/.. \
+        let bad = "//admin **/a */a/* A.example a:443/b https://a/b a. a/b/* a/{id} a/b;c a//b a// a/b/.. \
                    a/%61 a/b%2Fc a/%c3%a9 a/% a/b?c a/\u{e9}";
         for share in bad.split(' ').chain([""]) {
             assert!(check_share(share).is_err(), "{share}");

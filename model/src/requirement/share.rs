@@ -1,14 +1,14 @@
-//! Shares (`HOST` or `HOST/PREFIX`), and how they relate to routes and requests.
+//! Shares (`HOST`, `HOST/PREFIX` or `/PREFIX`), and how they relate to routes and requests.
 
 use crate::{Route, route::PathMatch};
 
 /// The requests for a host pattern whose path begins with some segments.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Share<'t> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Share<'t> {
     /// An exact name or a wildcard. Empty stands for all hosts.
-    pub(crate) host: &'t str,
+    pub host: &'t str,
     /// The prefix, without a trailing slash.
-    pub(crate) prefix: &'t str,
+    pub prefix: &'t str,
 }
 
 /// A set of requests that is compared with shares.
@@ -33,10 +33,10 @@ impl<'t> Share<'t> {
     /// The share with all requests.
     pub(super) const ALL: Self = Self { host: "", prefix: "" };
 
-    /// Splits the text of a share. It does not validate the parts.
+    /// Splits the text of a share. `*/admin` is the same as `/admin`. It does not validate the parts.
     pub(crate) fn parse(text: &'t str) -> Self {
         let (host, prefix) = text.split_at(text.find('/').unwrap_or(text.len()));
-        Self { host, prefix: prefix.strip_suffix('/').unwrap_or(prefix) }
+        Self { host: if host == "*" { "" } else { host }, prefix: prefix.strip_suffix('/').unwrap_or(prefix) }
     }
 
     pub(super) fn region(self) -> Region<'t> {

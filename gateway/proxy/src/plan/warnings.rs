@@ -174,7 +174,8 @@ impl Plan {
 fn hosts_to_examine<'c>(config: &'c Config, route: &'c Route) -> BTreeSet<&'c str> {
     let own = route.hosts.iter().map(String::as_str).chain(route.hosts.is_empty().then_some(""));
     let partial = config.policies_of(route).requirements.into_iter().filter(|one| one.is_partial);
-    let required: BTreeSet<&str> = partial.flat_map(|one| one.spec.hosts()).collect();
+    let required: BTreeSet<&str> =
+        partial.flat_map(|one| one.spec.listed_shares()).map(|share| share.host).collect();
     own.take(HOSTS_MAX).chain(required.into_iter().take(HOSTS_MAX)).collect()
 }
 

@@ -110,7 +110,7 @@ fn path(segments: &'static [&'static str]) -> impl Strategy<Value = String> {
 }
 
 fn shares() -> impl Strategy<Value = Vec<String>> {
-    let share = (select(vec!["a.x", "*.x", "*.a.x"]), path(&["a", "b", "A"]));
+    let share = (select(vec!["a.x", "*.x", "*.a.x", "*"]), path(&["a", "b", "A"]));
     prop::collection::vec(share.prop_map(|(host, path)| format!("{host}{path}")), 0..3)
 }
 

@@ -14,6 +14,7 @@ use gateway_core::{
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use model::{
     Config, Name, Route,
+    requirement::Share,
     route::{Listener, Match, PathMatch, Scheme, ValueMatch},
 };
 
@@ -37,13 +38,12 @@ pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&R
         let requirements =
             [before, after].into_iter().flat_map(move |config| config.policies_of(route).requirements);
         let partial = requirements.filter(|one| one.is_partial).map(|one| one.spec);
-        let shares: BTreeSet<&String> =
-            partial.flat_map(|spec| spec.shares.iter().chain(&spec.except)).collect();
+        let shares: BTreeSet<Share<'_>> = partial.flat_map(|spec| spec.listed_shares()).collect();
         shares.into_iter().map(move |share| (route, share))
     });
-    for (route, share) in shares.take(SHARES_MAX) {
-        let (host, prefix) = share.split_at(share.find('/').unwrap_or(share.len()));
-        for (host, prefix) in [(Some(host), Some(prefix)), (Some(host), None), (None, Some(prefix))] {
+    for (route, Share { host, prefix }) in shares.take(SHARES_MAX) {
+        let host = (!host.is_empty()).then_some(host);
+        for (host, prefix) in [(host, Some(prefix)), (host, None), (None, Some(prefix))] {
             visit_route(route, host, prefix, &mut visit);
         }
     }

@@ -100,4 +100,6 @@ fn requirements_count_for_each_request() {
     assert_eq!(unprotected(&required, &open), ["all all keys GET a/admin"]);
     assert_eq!(unprotected(&required, &excepted), ["all all keys GET a/admin/health"]);
     assert!(unprotected(&open, &required).is_empty());
+    required["requirements"]["admin"]["for"] = json!(["*/admin"]);
+    assert_eq!(unprotected(&required, &open), ["all all keys GET any.invalid/admin"]);
 }
