@@ -68,6 +68,9 @@ pub struct Object {
     /// route.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub required_policies: Vec<Name>,
+    /// Those of `required_policies` that may run for only some requests of this route.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partly_required: Vec<Name>,
 }
 
 /// A page of objects, ordered by name unless the parameter `sort` names another field.

@@ -172,7 +172,9 @@ fn row<S: Spec>(item: &api::Object) -> Vec<String> {
     let mut spec = Cow::Borrowed(&item.spec);
     if !item.required_policies.is_empty() {
         let own = item.spec["policies"].as_array().into_iter().flatten().cloned();
-        let required = item.required_policies.iter().map(|name| Value::from(format!("{name} (required)")));
+        let note = |name| if item.partly_required.contains(name) { "partly required" } else { "required" };
+        let required =
+            item.required_policies.iter().map(|name| Value::from(format!("{name} ({})", note(name))));
         field::put(spec.to_mut(), &["policies"], Value::Array(own.chain(required).collect()));
     }
     std::iter::once(item.name.to_string()).chain(S::cells(&spec)).collect()

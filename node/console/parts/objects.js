@@ -39,9 +39,10 @@ export function paths(route) {
 }
 
 /** The policies of a route, with those that requirements add. @param {Api.Item<Api.Route>} route */
-export function policiesOf({ spec, required_policies: required = [] }) {
+export function policiesOf({ spec, required_policies: required = [], partly_required: partly = [] }) {
   const own = (spec.policies ?? []).filter((name) => !required.includes(name));
-  return [...required, ...own].map((name) => ({ name, note: required.includes(name) ? " (required)" : "" }));
+  const kind = (/** @type {string} */ name) => partly.includes(name) ? " (partly required)" : " (required)";
+  return [...required, ...own].map((name) => ({ name, note: required.includes(name) ? kind(name) : "" }));
 }
 
 /** What a route does with requests. @param {Api.Route} route */

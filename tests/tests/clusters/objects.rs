@@ -55,6 +55,9 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
     gwctl.must("policy add staff --type body-limit --set max=1MiB");
     gwctl.must("requirement add internal --policy staff --policy keys --for json.example/orders/admin");
     let list = gwctl.must("route list --filter policy=staff");
+    assert!(list.contains("  keys, staff (partly required)  "), "{list}");
+    gwctl.must("requirement set internal --for /orders");
+    let list = gwctl.must("route list --filter policy=staff");
     assert!(list.contains("  keys, staff (required)  "), "{list}");
 }
 

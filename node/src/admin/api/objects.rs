@@ -66,7 +66,8 @@ impl<'a> View<'a> {
         self.hide_credentials(kind, &mut spec);
         hide_secrets(kind, &mut spec);
         let (name, created, changed) = (name.clone(), stored.created, stored.changed);
-        Object { kind, name, created, changed, spec, traffic: None, required_policies: Vec::new() }
+        let (required_policies, partly_required) = (Vec::new(), Vec::new());
+        Object { kind, name, created, changed, spec, traffic: None, required_policies, partly_required }
     }
 
     /// Hides the texts that the caller may not see. Of files, responses have only names and sizes.
@@ -77,11 +78,15 @@ impl<'a> View<'a> {
     }
 }
 
-/// Returns the policies that only requirements add to an object. Only routes have any.
-fn required_policies(config: &Config, kind: Kind, name: &Name) -> Vec<Name> {
-    let Some(route) = config.routes.get(name).filter(|_| kind == Kind::Route) else { return Vec::new() };
-    let names = config.policies_of(&route.spec).names();
-    names.into_iter().filter(|policy| !route.spec.policies.contains(policy)).cloned().collect()
+/// Lists in an object the policies that only requirements add to it. Only routes have any.
+fn with_required_policies(config: &Config, object: Object) -> Object {
+    let Some(route) = config.routes.get(&object.name).filter(|_| object.kind == Kind::Route) else {
+        return object;
+    };
+    let policies = config.policies_of(&route.spec);
+    let required = policies.names().into_iter().filter(|name| !route.spec.policies.contains(name)).cloned();
+    let partly_required = required.clone().filter(|name| !policies.always_runs(name)).collect();
+    Object { required_policies: required.collect(), partly_required, ..object }
 }
 
 /// Returns this node's config, or the latest committed one with `consistency=linearizable`.
@@ -142,8 +147,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let count = memory::count_fitting(names.iter().take(limit).map(bytes));
     let object = |name: &Name| {
         let object = View::new(&node, &call.caller, &config).show(kind, name, &config.get(kind, name)?);
-        let required_policies = required_policies(&config, kind, name);
-        Some(Object { traffic: used.remove(name.as_str()), required_policies, ..object })
+        Some(Object { traffic: used.remove(name.as_str()), ..with_required_policies(&config, object) })
     };
     let mut items: Vec<Object> = names.iter().take(count).filter_map(object).collect();
     let has_next = names.len() > count && !search.is_sorted();
