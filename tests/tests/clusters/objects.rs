@@ -59,6 +59,18 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
     gwctl.must("requirement set internal --for /orders");
     let list = gwctl.must("route list --filter policy=staff");
     assert!(list.contains("  keys, staff (required)  "), "{list}");
+
+    // Each command that opens a way around a requirement warns of it.
+    gwctl.must("route add shop --to http://10.0.1.11:8080");
+    for (command, request) in [
+        ("requirement add admin --policy keys --for api.example/admin", "GET any.invalid/admin (route shop"),
+        ("route add www --host www.example --to http://10.0.1.11:8080", "GET www.example/admin (route www"),
+    ] {
+        let warnings = gwctl.run(command).err;
+        assert!(warnings.contains(request), "{command}: {warnings}");
+    }
+    let closed = gwctl.run("requirement set admin --for */admin");
+    assert!(closed.code == 0 && !closed.err.contains("reaches"), "{}", closed.err);
 }
 
 #[test]

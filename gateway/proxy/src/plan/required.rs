@@ -4,6 +4,9 @@
 //! partly inside a requirement, routing tests the request, and [`Matched::policies`] leaves out the
 //! policies from which the request is exempt.
 
+pub(super) mod bypasses;
+mod ways;
+
 use std::sync::Arc;
 
 use gateway_core::{

@@ -1,7 +1,7 @@
 //! Finds the requests that would match a different route after a config change, or that would no
 //! longer need a credential.
 
-mod invented;
+pub(super) mod invented;
 
 use std::collections::{BTreeMap, BTreeSet};
 

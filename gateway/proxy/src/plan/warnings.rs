@@ -11,12 +11,15 @@ use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{Config, Kind, Name, Op, PolicyCatalog, Route};
 use policy::{Operations, Stage, host::Compiler};
 
-use crate::plan::{Matched, Plan, affected::Affected, idle_caches, needs, route::PolicyKinds, shared_keys};
+use crate::plan::{
+    Matched, Plan, affected::Affected, idle_caches, needs, required::bypasses, route::PolicyKinds,
+    shared_keys,
+};
 
 /// At most this many routes are examined for each policy.
 const ROUTES_MAX: usize = 100;
-/// At most this many hosts of a route are examined, and as many of its requirements.
-const HOSTS_MAX: usize = 16;
+/// The operations of a route are examined on at most this many hosts.
+const HOSTS_MAX: usize = 32;
 
 impl Plan {
     /// Returns warning messages for a valid change. `after` is the config with the change applied.
@@ -37,9 +40,11 @@ impl Plan {
             Compiler { compiled, ..Compiler::check(&self.catalog, after) }.policy(name)
         };
         let is_put = |name: &Name| put.contains(&(Kind::Policy, name));
-        let kinds = PolicyKinds { catalog: &self.catalog, config: after };
         // Only a policy that changes messages can offer operations.
-        let transforms = |name: &Name| kinds.get(name).is_some_and(|kind| kind.stage == Stage::Transform);
+        let transforms =
+            |name: &Name| affected.kinds.get(name).is_some_and(|kind| kind.stage == Stage::Transform);
+        let shares = || after.requirements.values().flat_map(|entry| entry.spec.listed_shares());
+        let required_hosts: BTreeSet<&str> = shares().map(|share| share.host).take(HOSTS_MAX).collect();
         let policies = after.policies.iter().take_while(|_| !put.is_empty());
         for (name, entry) in policies.filter(|(name, _)| transforms(name)) {
             let references = self.catalog.references(&entry.spec).unwrap_or_default();
@@ -58,8 +63,16 @@ impl Plan {
                         .and_then(|own| operations.describe_bypass(other, own.declaration()));
                     warnings.extend(found.map(|sentence| format!("route {route}: {sentence}")));
                 }
-                for host in hosts_to_examine(after, &entry.spec) {
-                    warnings.extend(routed.find_guarded_grpc_call(name, operations, host, route, &is_new));
+                let hosts = Vec::from_iter(hosts_to_examine(after, &entry.spec).into_iter().take(HOSTS_MAX));
+                let mut pairs = hosts.iter().flat_map(|&host| {
+                    std::iter::once(host)
+                        .chain(required_hosts.iter().copied())
+                        .map(move |called| [host, called])
+                });
+                warnings.extend(pairs.find_map(|hosts| {
+                    routed.find_guarded_grpc_call(name, operations, hosts, route, &is_new)
+                }));
+                for &host in &hosts {
                     for (operation, addresses) in
                         operations.addresses().iter().filter(|(_, all)| all.len() > 1)
                     {
@@ -69,13 +82,22 @@ impl Plan {
                 }
             }
         }
-        // These come last, because callers show only the first warnings.
         let mut warnings = Vec::from_iter(warnings);
-        for (name, entry) in &after.requirements {
-            if put.contains(&(Kind::Requirement, name)) {
-                let unused = entry.spec.unused_shares(&after.routes);
-                warnings.extend(unused.iter().map(|sentence| format!("requirement {name}: {sentence}")));
-            }
+        // Only TCP routes get around a requirement for all requests.
+        if shares().next().is_some() || !(after.requirements.is_empty() || after.tcp_routes.is_empty()) {
+            let changed: BTreeSet<(Kind, &Name)> = ops.iter().map(Op::target).collect();
+            // A deleted route or requirement may have closed any way.
+            let is_all_new =
+                ops.iter().any(|op| matches!(op, Op::Delete { kind: Kind::Route | Kind::Requirement, .. }));
+            let is_new = |kind: Kind, name: &Name| is_all_new || changed.contains(&(kind, name));
+            warnings.extend(bypasses::warnings(&routed, &is_new));
+        }
+        // These come last, because callers show only the first warnings.
+        for (name, entry) in
+            after.requirements.iter().filter(|(name, _)| put.contains(&(Kind::Requirement, name)))
+        {
+            let unused = entry.spec.unused_shares(&after.routes);
+            warnings.extend(unused.iter().map(|sentence| format!("requirement {name}: {sentence}")));
         }
         warnings
     }
@@ -108,7 +130,8 @@ impl Plan {
             let (weak, strong) = (weak.route, strong.route);
             (is_new(&weak.name) || is_new(&strong.name)).then(|| {
                 format!(
-                    "has policy {missing} at {} (route {}), but not at {} (route {}): clients can choose the path",
+                    "has policy {missing} at {} (route {}), but not at {} (route {}): clients can choose the path. \
+                     Give both paths the policy",
                     strong_at.paths, strong.name, weak_at.paths, weak.name
                 )
             })
@@ -116,13 +139,13 @@ impl Plan {
     }
 
     /// Describes a method whose gRPC calls have access control that its JSON requests on the route
-    /// `name` lack, although both reach the same upstream. `is_new` selects the routes that are
-    /// worth a warning.
+    /// `name` lack, although both reach the same upstream. The hosts are those of the JSON request
+    /// and of the call. `is_new` selects the routes that are worth a warning.
     fn find_guarded_grpc_call(
         &self,
         policy: &Name,
         operations: &dyn Operations,
-        host: &str,
+        [host, called_host]: [&str; 2],
         name: &Name,
         is_new: &dyn Fn(&Name) -> bool,
     ) -> Option<String> {
@@ -130,14 +153,14 @@ impl Plan {
         let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))]);
         operations.addresses().iter().find_map(|(operation, addresses)| {
-            let called = self.route_for(host, &Method::POST, operation, &headers)?;
+            let called = self.route_for(called_host, &Method::POST, operation, &headers)?;
             let other = &called.route.name;
             let grpc = &self.config.routes.get(other)?.spec;
             let has_same_upstream = grpc.calls().any(|call| json.calls().any(|own| own == call));
             if !(has_same_upstream && (is_new(name) || is_new(other))) {
                 return None;
             }
-            let required_at = |own: &Name, path: &str| self.required_by(called, own, host, path);
+            let required_at = |own: &Name, path: &str| self.required_by(called, own, called_host, path);
             // A catch-all route for JSON requests also gets the gRPC path. Then only a requirement
             // for that path shows that the operator wants to protect the method.
             let is_meant = |own: &Name| {
@@ -153,11 +176,14 @@ impl Plan {
                 (asked.route.name == *name && runs(asked, policy)).then_some((missing, &address.paths))
             })?;
             let cause = required_at(missing, operation)
-                .map(|requirement| format!(", because requirement {requirement} does not cover {paths}"))
+                .map(|requirement| {
+                    format!(", because requirement {requirement} does not cover {host}{paths}")
+                })
                 .unwrap_or_default();
             Some(format!(
                 "{operation} has policy {missing} for gRPC calls (route {other}), but not for JSON \
-                 requests (route {name}){cause}: clients can choose the protocol"
+                 requests (route {name}){cause}: clients can choose the protocol. Require the \
+                 policy for {host}{paths} too"
             ))
         })
     }
@@ -171,15 +197,13 @@ impl Plan {
 
 /// Returns the hosts on which the requests of a route may get different policies. A wildcard matches
 /// itself, and the empty name stands for all other hosts.
-fn hosts_to_examine<'c>(config: &'c Config, route: &'c Route) -> BTreeSet<&'c str> {
+pub(super) fn hosts_to_examine<'c>(config: &'c Config, route: &'c Route) -> BTreeSet<&'c str> {
     let own = route.hosts.iter().map(String::as_str).chain(route.hosts.is_empty().then_some(""));
     let partial = config.policies_of(route).requirements.into_iter().filter(|one| one.is_partial);
-    let required: BTreeSet<&str> =
-        partial.flat_map(|one| one.spec.listed_shares()).map(|share| share.host).collect();
-    own.take(HOSTS_MAX).chain(required.into_iter().take(HOSTS_MAX)).collect()
+    own.chain(partial.flat_map(|one| one.spec.listed_shares()).map(|share| share.host)).collect()
 }
 
 /// True if the policy runs for the request.
-fn runs(matched: Matched<'_>, policy: &Name) -> bool {
+pub(super) fn runs(matched: Matched<'_>, policy: &Name) -> bool {
     matched.policies().any(|name| name == policy)
 }

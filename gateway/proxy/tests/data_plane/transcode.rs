@@ -341,10 +341,10 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
         assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
     }
     for (shares, except, expected) in [
-        (vec!["a/shop.Shop/Get"], vec![], Some("because requirement k does not cover /items/")),
-        (vec!["a/shop.Shop/Get", "a/items"], vec![], None),
-        (vec!["a"], vec!["a/items"], None),
-        (vec!["a/admin"], vec![], Some("/shop.Shop/Wipe has policy gold at /admin/wipe")),
+        (vec!["/shop.Shop/Get"], vec![], Some("because requirement k does not cover /items/")),
+        (vec!["/shop.Shop/Get", "/items"], vec![], None),
+        (vec![], vec!["/items"], None),
+        (vec!["/admin"], vec![], Some("/shop.Shop/Wipe has policy gold at /admin/wipe")),
     ] {
         let spec = json!({"for": shares, "except": except, "policies": ["gold"]});
         let (kind, doc) = (Kind::Requirement, model::document::canonical(&spec));
@@ -353,6 +353,17 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
         assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
     }
+    // The gRPC calls have their own host.
+    let spec = json!({"for": ["grpc"], "policies": ["gold"]});
+    let (kind, doc) = (Kind::Requirement, model::document::canonical(&spec));
+    let op = Op::Put { kind, name: Name::new("k").unwrap(), doc };
+    let objects = [
+        (kind, "k", spec),
+        (Kind::Route, "r", json!({"hosts": ["rest"], "policies": ["json"], "upstream": "u"})),
+        (Kind::Route, "calls", json!({"hosts": ["grpc"], "upstream": "u"})),
+    ];
+    let warnings = plan.warnings(&with(&config, &objects), &[op]).concat();
+    assert!(warnings.contains("because requirement k does not cover rest/"), "{warnings}");
 }
 
 #[tokio::test]

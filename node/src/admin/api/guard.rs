@@ -241,8 +241,7 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked,
     let mut checked = Checked { process, moves, warnings: Vec::new() };
     if checked.moves.is_ok() {
         let config = node.config.borrow().clone();
-        let warning = panics::spawn_blocking(move || warnings::bypasses(&node, &config, routing_ops));
-        checked.warnings = warning.await.unwrap_or_default();
+        checked.warnings = warnings::bypasses(&node, &config, routing_ops).await;
     }
     Ok(checked)
 }

@@ -12,15 +12,14 @@ const WARNINGS_MAX: usize = 10;
 /// Returns the operations of a change that can cause warnings about routes, or that their policies
 /// need to compile.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
-    use Kind::{Group, Policy, Requirement, Route, Schema, Secret, Upstream};
-    let is_routing =
-        |op: &&Op| matches!(op.target().0, Route | Policy | Schema | Requirement | Upstream | Group | Secret);
-    ops.iter().filter(is_routing).cloned().collect()
+    use Kind::{Group, Policy, Requirement, Route, Schema, Secret, TcpRoute, Upstream};
+    let kinds = [Route, TcpRoute, Upstream, Policy, Schema, Requirement, Group, Secret];
+    ops.iter().filter(|op| kinds.contains(&op.target().0)).cloned().collect()
 }
 
 /// Returns a warning for each rule that clients can bypass, and for each policy that can't work, after
 /// these valid operations.
-pub(super) fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
+pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
     let plan = node.with_gateway(Gateway::plan).ok();
     // Only the first node may compile a change that this node holds back.
     let Some(plan) = plan.filter(|plan| !ops.is_empty() && plan.config().held_back.is_none()) else {
@@ -28,7 +27,8 @@ pub(super) fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String
     };
     let (mut after, change) = (config.clone(), Change { base: config.revision, ops });
     after.apply(&change);
-    let mut warnings = plan.warnings(&after, &change.ops);
+    let finding = panics::spawn_blocking(move || plan.warnings(&after, &change.ops));
+    let mut warnings = finding.await.unwrap_or_default();
     warnings.truncate(WARNINGS_MAX);
     warnings
 }

@@ -222,7 +222,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
         warnings.extend(warnings::stopped_members(&member.consensus.cluster().borrow()));
     }
     let config = member.consensus.config().borrow().clone();
-    warnings.extend(warnings::bypasses(node, &config, routing_ops));
+    warnings.extend(warnings::bypasses(node, &config, routing_ops).await);
     Ok(WriteResult {
         revision,
         changed,

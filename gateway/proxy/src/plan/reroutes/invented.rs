@@ -23,7 +23,7 @@ use crate::plan::required;
 /// The host of requests for routes without hosts (RFC 6761, section 6.4).
 const ANY_HOST: &str = "any.invalid";
 /// The value of path variables, and of headers and parameters that only need to be present.
-const ANY_VALUE: &str = "1";
+pub(in crate::plan) const ANY_VALUE: &str = "1";
 /// The maximum number of (route, share of a requirement) pairs that get requests.
 const SHARES_MAX: usize = 10_000;
 
@@ -79,13 +79,10 @@ fn visit_route(
     prefix: Option<&str>,
     visit: &mut impl FnMut(&RecentRequest),
 ) {
-    let patterns: Vec<&str> = match host {
-        Some(host) => vec![host],
-        None if route.hosts.is_empty() => vec![ANY_HOST],
-        None => route.hosts.iter().map(String::as_str).collect(),
+    let hosts: Vec<String> = match host {
+        None if !route.hosts.is_empty() => route.hosts.iter().map(|host| example_host(host)).collect(),
+        _ => vec![example_host(host.unwrap_or_default())],
     };
-    let hosts: Vec<String> =
-        patterns.iter().map(|host| host.replace('*', "any").to_ascii_lowercase()).collect();
     for matcher in route.matches_or_any() {
         let Some((headers, query, arrival)) = meet_conditions(matcher) else { continue };
         let paths = prefix.map_or_else(|| matching_paths(matcher.path.as_ref()), paths_with_prefix);
@@ -98,6 +95,11 @@ fn visit_route(
             }
         }
     }
+}
+
+/// Returns a host that fits an exact name, a wildcard, or the empty pattern for all hosts.
+pub(in crate::plan) fn example_host(pattern: &str) -> String {
+    if pattern.is_empty() { ANY_HOST.to_owned() } else { pattern.replace('*', "any").to_ascii_lowercase() }
 }
 
 /// Returns paths that meet a condition. There are none for a regular expression.
@@ -118,14 +120,14 @@ fn matching_paths(condition: Option<&PathMatch>) -> Vec<String> {
 }
 
 /// Returns the prefix and a path below it, because an exact route may take the prefix itself.
-fn paths_with_prefix(prefix: &str) -> Vec<String> {
+pub(in crate::plan) fn paths_with_prefix(prefix: &str) -> Vec<String> {
     let prefix = prefix.trim_end_matches('/');
     vec![if prefix.is_empty() { "/" } else { prefix }.to_owned(), format!("{prefix}/{ANY_VALUE}")]
 }
 
 /// Returns headers, a query and a connection that meet the conditions of a match, or `None` if a
 /// condition is a regular expression.
-fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, String, Arrival)> {
+pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, String, Arrival)> {
     let mut headers = HeaderMap::new();
     for (name, condition) in &matcher.headers {
         if let Some(value) = matching_value(condition)? {
