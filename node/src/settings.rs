@@ -68,8 +68,8 @@ model::declare_settings! {
         pub(crate) admin_certificate: Option<Name> = optional(Node, values::object_name()),
         /// Serve the web console, and accept its cookie: `on` or `off`
         pub(crate) console: bool = setting(Node, switch(), "on"),
-        /// Keys that rate limits count at the same time, 1,000 to 16,777,216. Each key needs 80
-        /// bytes, and the first rate limit 19 MB. Limits of up to 16 requests need up to 170 bytes
+        /// Keys that rate limits count at the same time, 1,000 to 16,777,216. Each key needs 100
+        /// bytes, and the first rate limit 24 MB. Limits of up to 16 requests need up to 170 bytes
         /// more for each key. Concurrency limits need 80 bytes more for each of at most 131,072
         /// keys
         pub(crate) rate_limit_keys: usize = setting(Memory, number_in(1_000..=16_777_216), "262144"),

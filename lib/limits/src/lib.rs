@@ -13,7 +13,8 @@
 //! network.
 //!
 //! Small limits are exact: a log has the time of each request that still counts. See
-//! [`Rule::is_small`].
+//! [`Rule::is_small`]. Larger limits have a timeline, which says in which thirtieth of a window the
+//! requests were admitted.
 //!
 //! Requests whose cost can be a large part of the limit use [`Limiter::reserve`], which may wait for the
 //! peers.
@@ -35,6 +36,7 @@ mod slot;
 mod sync_block;
 mod table;
 mod time;
+mod timeline;
 mod usage;
 pub mod wire;
 

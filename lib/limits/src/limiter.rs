@@ -12,7 +12,7 @@ use std::{
         Arc, OnceLock,
         atomic::{
             AtomicU32, AtomicU64,
-            Ordering::{AcqRel, Relaxed},
+            Ordering::{AcqRel, Acquire, Relaxed, Release},
         },
     },
 };
@@ -21,15 +21,17 @@ use base::random::mix_bits;
 use crossbeam_queue::ArrayQueue;
 use parking_lot::Mutex;
 
+use self::escrow::whole;
 use crate::{
     EPOCH_MAX_US, Pusher,
     rule::{Rule, Scope},
     share::{KeyState, PUSH_DIVISOR, Share},
     sketch::Sketch,
-    slot::{CLOCK_LAG_US_MAX, EPOCH_STALE, PUSH_PENDING, Slot, UNSHARED},
+    slot::{CLOCK_LAG_US_MAX, EPOCH_STALE, PUSH_PENDING, Slot, UNSHARED, step_number},
     sync_block::SyncBlocks,
     table::Table,
     time::Tick,
+    timeline::{STEPS, unexpired},
 };
 
 /// The shortest time for which a ceiling applies. A record from a peer cannot end an epoch earlier.
@@ -55,7 +57,8 @@ pub enum Decision {
     Admit {
         /// How much more this node can admit right now.
         remaining: u32,
-        /// For a small limit: the time in microseconds until `remaining` grows again.
+        /// The time in microseconds until `remaining` grows again. Known for a small limit, and for
+        /// a time window of which nothing remains.
         refill_us: Option<u64>,
         /// True for the first request that this node admits in the window.
         is_first: bool,
@@ -221,22 +224,40 @@ impl Limiter {
             return self.acquire_small(index, rule, cost, now_us, wake_pusher);
         }
         let slot = table.slot(index);
-        let ceiling = slot.ceiling(now);
+        let ceiling = slot.ceiling.load(Relaxed);
         let Some(before) = slot.reserve(cost, ceiling) else {
             slot.refused.fetch_add(cost, Relaxed);
-            let admitted = slot.count().admitted;
-            *wake_pusher |= self.queue_push_if_due(index, slot, admitted);
-            let missing = f64::from(admitted) + f64::from(cost) - ceiling;
-            return Decision::Refuse { retry_after_us: retry_after_us(slot, rule, cost, missing, now_us) };
+            slot.refused_step.store(slot.step.load(Relaxed), Relaxed);
+            *wake_pusher |= self.queue_push_if_due(index, slot, slot.count().admitted);
+            return Decision::Refuse { retry_after_us: self.wait_us(index, rule, cost, now_us) };
         };
         let admitted = before.admitted + cost;
         if before.admitted == slot.pushed.load(Relaxed) {
             slot.admitted_at.store(now.0, Relaxed);
         }
         *wake_pusher |= self.queue_push_if_due(index, slot, admitted);
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
-        let remaining = (ceiling - f64::from(admitted)).max(0.0) as u32;
-        Decision::Admit { remaining, refill_us: None, is_first: before.admitted == 0 }
+        let remaining = ceiling - admitted;
+        let is_used_up = remaining == 0 && rule.period().is_none();
+        let refill_us = is_used_up.then(|| self.wait_us(index, rule, 1, now_us));
+        Decision::Admit { remaining, refill_us, is_first: before.admitted == 0 }
+    }
+
+    /// Returns the time until `cost` fits into the limit if no other request comes first, in
+    /// microseconds. All requests have expired after one window.
+    fn wait_us(&self, index: u32, rule: Rule, cost: u32, now_us: u64) -> u64 {
+        let slot = self.counters().table.slot(index);
+        if rule.period().is_some() || slot.has_flag(UNSHARED) {
+            return rule.remaining_us(now_us);
+        }
+        let starts_us: [u64; STEPS as usize] =
+            std::array::from_fn(|steps| rule.step_start_us(now_us, steps as u64));
+        let steps = starts_us.partition_point(|at_us| {
+            let (window, step) = rule.window(*at_us);
+            let share =
+                self.compute_share(index, rule, (window, step), slot.counts(window).0, Tick::at(now_us));
+            share.reported_remaining < f64::from(cost)
+        });
+        rule.step_start_us(now_us, steps as u64).saturating_sub(now_us).max(1)
     }
 
     /// Returns the slot of a key, ready for a request. `None` if the table has no room for the key.
@@ -285,9 +306,9 @@ impl Limiter {
                 self.start_log(index, rule, now_us);
             }
             slot.set_rule(rule);
-            self.begin_epoch(slot, rule, now_us);
+            self.begin_epoch(index, rule, now_us);
         } else if is_epoch_over(slot, rule, Tick::at(now_us), now_us) {
-            self.begin_epoch(slot, rule, now_us);
+            self.begin_epoch(index, rule, now_us);
         }
     }
 
@@ -307,62 +328,81 @@ impl Limiter {
     }
 
     /// Starts a new epoch: computes again how much this node may admit for the key.
-    pub(crate) fn begin_epoch(&self, slot: &Slot, rule: Rule, now_us: u64) {
+    pub(crate) fn begin_epoch(&self, index: u32, rule: Rule, now_us: u64) {
+        let (slot, timelines) = (self.counters().table.slot(index), self.counters().table.timelines(index));
         let epoch_start = slot.epoch_start.load(Relaxed);
         // This thread may have been suspended after it read the clock. Use the later time of the
         // thread that started the current epoch.
         let behind_us = Tick(epoch_start).since_us(Tick::at(now_us));
         let now_us = if behind_us < CLOCK_LAG_US_MAX { now_us + behind_us } else { now_us };
         let now = Tick::at(now_us);
-        let (current_window, elapsed) = rule.window(now_us);
-        let window = slot.advance_window(rule, now_us);
-        // If another thread has already started the next window, that window has only just begun.
-        let elapsed = if window == current_window { elapsed } else { 0.0 };
-        // One thread computes the new ceiling. The others use the old ceiling until then.
-        if slot.epoch_start.compare_exchange(epoch_start, now.0, AcqRel, Relaxed).is_err() {
+        // Read this first, so that it is never from a later window than `window`.
+        let number_before = slot.step.load(Acquire);
+        let (window, step) = slot.advance_step(rule, now_us);
+        let number = step_number((window, step));
+        // Within a step, one thread computes the new ceiling, and the others use the old one until then.
+        let is_first = slot.epoch_start.compare_exchange(epoch_start, now.0, AcqRel, Relaxed).is_ok();
+        if !is_first && !is_new_step(number, number_before) {
             return;
         }
         slot.clear_flag(EPOCH_STALE);
         let admitted = slot.count().admitted;
-        if slot.has_flag(UNSHARED) {
-            let base = rule.period().map_or(0.0, |_| f64::from(slot.previous.load(Relaxed)));
-            slot.set_ceiling(self.equal_share(rule) - base / f64::from(self.nodes()), 0.0);
-            slot.push_threshold.store(u32::MAX, Relaxed);
-            return;
+        // Each step starts an epoch before its first request, so all requests so far are from earlier steps.
+        let is_same_window = number_before.wrapping_sub(step_number((window, 0))) < STEPS;
+        if is_same_window {
+            timelines.advance(window, step, admitted);
+        } else {
+            timelines.begin(window, step);
         }
-        let share = self.compute_share(slot, rule, elapsed, window, admitted, now);
-        let rounding =
-            if share.weight < 1.0 && share.remaining >= 1.0 { self.random_rounding(slot, now) } else { 0.0 };
-        slot.set_ceiling(f64::from(admitted) + share.budget + rounding, share.slope);
-        let is_shared = rule.scope() != Scope::Node;
-        slot.push_threshold.store(
-            if is_shared { self.push_threshold(slot, share.remaining, admitted) } else { u32::MAX },
-            Relaxed,
-        );
+        let (ceiling, push_threshold) = if slot.has_flag(UNSHARED) {
+            let base = rule.period().map_or(0.0, |_| f64::from(slot.previous.load(Relaxed)));
+            (self.equal_share(rule) - base / f64::from(self.nodes()), u32::MAX)
+        } else {
+            let share = self.compute_share(index, rule, (window, step), admitted, now);
+            let budget = self.budget(slot, rule, share, number, now);
+            (f64::from(admitted) + budget, self.push_threshold(slot, rule, share.remaining, admitted))
+        };
+        slot.ceiling.store(whole(ceiling), Relaxed);
+        slot.push_threshold.store(push_threshold, Relaxed);
+        slot.step.store(number, Release);
     }
 
+    /// Returns how many more requests this node may admit in the epoch of the step `number`.
+    ///
+    /// Shares rest on estimates, which could refuse the end of a batch that is within the limit. So
+    /// for a time window, they apply only within two windows of a refusal.
+    fn budget(&self, slot: &Slot, rule: Rule, share: Share, number: u32, now: Tick) -> f64 {
+        if rule.period().is_none() && number.wrapping_sub(slot.refused_step.load(Relaxed)) > 2 * STEPS {
+            return share.reported_remaining;
+        }
+        let is_split = share.weight < 1.0 && share.remaining >= 1.0;
+        share.budget + if is_split { self.random_rounding(slot, now) } else { 0.0 }
+    }
+
+    /// Computes this node's share in a step of a window, in which it has admitted `admitted`.
     fn compute_share(
         &self,
-        slot: &Slot,
+        index: u32,
         rule: Rule,
-        elapsed: f64,
-        window: u32,
+        (window, step): (u32, u32),
         admitted: u32,
         now: Tick,
     ) -> Share {
+        let slot = self.counters().table.slot(index);
         let blocks = &self.counters().blocks;
         let block = blocks.owned_by(slot.key.load(Relaxed), slot.block.load(Relaxed));
         // Limits of a single node ignore the peers.
         let block = if rule.scope() == Scope::Node { 0 } else { block };
         // Periods do not slide, so `previous` holds usage that no running node reports (see
         // `Slot::previous`).
-        let (base, previous) = match rule.period() {
-            Some(_) => (f64::from(slot.previous.load(Relaxed)), 0.0),
-            None => (0.0, f64::from(slot.previous.load(Relaxed))),
+        let earlier = match rule.period() {
+            Some(_) => f64::from(slot.previous.load(Relaxed)),
+            None => self.own_unexpired(index, window, step),
         };
         // An isolated group of nodes gets its fraction of the quota that the other nodes have not
         // used.
-        let others = || base + blocks.peer_reports(block, window, now).map(|peer| peer.current).sum::<f64>();
+        let others =
+            || earlier + blocks.peer_reports(block, window, now).map(|peer| peer.current).sum::<f64>();
         let limit = match rule.period() {
             Some(_) if self.is_isolated() => {
                 let others = others();
@@ -372,21 +412,26 @@ impl Limiter {
         };
         let state = KeyState {
             limit,
-            window_us: rule.window_us() as f64,
-            elapsed,
-            current: f64::from(admitted) + base,
-            previous,
+            step,
+            used: f64::from(admitted) + earlier,
             admitted_rate: f64::from(blocks.local(block).admitted_rate()) / 1e6,
             nodes: self.nodes().into(),
         };
         state.compute_share(blocks.peer_reports(block, window, now))
     }
 
+    /// Returns how many of this node's requests of the previous window still count in this step.
+    pub(crate) fn own_unexpired(&self, index: u32, window: u32, step: u32) -> f64 {
+        let table = &self.counters().table;
+        let timeline = table.timelines(index).of_window(window.wrapping_sub(1)).load(Relaxed);
+        unexpired(timeline, table.slot(index).counts(window).1.into(), step)
+    }
+
     /// Returns the count at which the peers must be informed: when the requests admitted since the
     /// last push reach this node's part of the remainder, divided by [`PUSH_DIVISOR`].
-    fn push_threshold(&self, slot: &Slot, remaining: f64, admitted: u32) -> u32 {
+    fn push_threshold(&self, slot: &Slot, rule: Rule, remaining: f64, admitted: u32) -> u32 {
         let nodes = f64::from(self.nodes());
-        if nodes < 2.0 {
+        if nodes < 2.0 || rule.scope() == Scope::Node {
             return u32::MAX;
         }
         let pushed = f64::from(slot.pushed.load(Relaxed));
@@ -394,9 +439,7 @@ impl Limiter {
         // This is the count at which both sides are equal.
         let parts = PUSH_DIVISOR * nodes;
         let threshold = (pushed + (remaining.max(0.0) + f64::from(admitted)) / parts) / (1.0 + 1.0 / parts);
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
-        let threshold = threshold.ceil().max(pushed + 1.0) as u32;
-        threshold
+        whole(threshold.ceil().max(pushed + 1.0))
     }
 
     /// Returns a number from 0 to 1 that differs in each epoch. It rounds fractions of requests up
@@ -407,32 +450,22 @@ impl Limiter {
     }
 }
 
-/// True if the epoch is too old, a peer has reported since, a window has ended, or the clock was
-/// set back.
+/// True unless the step `number` is the step of the epoch, or the clock of this thread lags behind it.
+fn is_new_step(number: u32, epoch_number: u32) -> bool {
+    epoch_number.wrapping_sub(number) > STEPS
+}
+
+/// True if a step has ended, the epoch is too old, a peer has reported since, or the clock was set
+/// back.
 fn is_epoch_over(slot: &Slot, rule: Rule, now: Tick, now_us: u64) -> bool {
+    if is_new_step(step_number(rule.window(now_us)), slot.step.load(Acquire)) {
+        return true;
+    }
     let age_us = now.after_us(Tick(slot.epoch_start.load(Relaxed)));
     if age_us < 0 && age_us.unsigned_abs() < CLOCK_LAG_US_MAX {
         // Another thread has started a newer epoch in the meantime.
         return false;
     }
-    let is_old = age_us.unsigned_abs() >= EPOCH_MAX_US
-        || slot.has_flag(EPOCH_STALE) && age_us.unsigned_abs() >= EPOCH_MIN_US;
-    let ahead = slot.count().window.wrapping_sub(rule.window(now_us).0);
-    is_old || ahead > 1 && rule.period().is_none()
-}
-
-/// Returns the time until a refused request could pass if no other request comes first, in
-/// microseconds. `missing` is the amount by which the request exceeds the ceiling.
-fn retry_after_us(slot: &Slot, rule: Rule, cost: u32, missing: f64, now_us: u64) -> u64 {
-    let window_us = rule.window_us();
-    let remaining_us = window_us - now_us % window_us;
-    let slope = f64::from(slot.slope());
-    let wait_us = if slope > 0.0 { missing.max(0.0) / slope } else { f64::INFINITY };
-    // In the next window, the weight of this window's requests decreases steadily.
-    let next_us =
-        remaining_us as f64 + window_us as f64 * f64::from(cost.min(rule.limit())) / f64::from(rule.limit());
-    let wait_us = if wait_us < remaining_us as f64 { wait_us } else { next_us };
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
-    let wait_us = wait_us.ceil() as u64;
-    wait_us.max(1)
+    age_us.unsigned_abs() >= EPOCH_MAX_US
+        || slot.has_flag(EPOCH_STALE) && age_us.unsigned_abs() >= EPOCH_MIN_US
 }

@@ -15,6 +15,9 @@ pub struct Record {
     pub current: u32,
     /// The number of requests that the sender admitted in the previous window.
     pub previous: u32,
+    /// When the sender admitted the requests of both windows: first for the window with the even
+    /// number, then for the other. 0 if unknown. The module `timeline` explains the bits.
+    pub timelines: [u64; 2],
     /// Requests that the sender admits per second.
     pub admitted_rate: f32,
     /// Requests that the sender receives per second.
@@ -46,6 +49,7 @@ impl Record {
             window,
             current,
             previous: 0,
+            timelines: [0; 2],
             admitted_rate: 0.0,
             request_rate: 0.0,
             last_at: 0,

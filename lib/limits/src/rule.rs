@@ -1,6 +1,8 @@
 //! The definition of a limit: the number of requests, the window or calendar period, and which
 //! nodes share it.
 
+use crate::timeline::STEPS;
+
 /// Which nodes share a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Scope {
@@ -101,8 +103,8 @@ impl Rule {
     }
 
     /// True for a time window with a limit of at most [`Self::SMALL_LIMIT_MAX`]. Each request then
-    /// counts for exactly one window from its own time. Larger limits estimate how many requests of
-    /// the previous window still count.
+    /// counts for exactly one window from its own time. With larger limits, it counts from the
+    /// start of its thirtieth of the window.
     pub fn is_small(self) -> bool {
         self.limit <= Self::SMALL_LIMIT_MAX && self.period().is_none()
     }
@@ -135,17 +137,23 @@ impl Rule {
         }
     }
 
-    /// Returns the number of the window at this time, and its elapsed fraction from 0 to 1.
-    pub(crate) fn window(self, now_us: u64) -> (u32, f64) {
+    /// Returns the number of the window at this time, and the step within it, which is below [`STEPS`].
+    pub(crate) fn window(self, now_us: u64) -> (u32, u32) {
         if let Span::Period(number) = self.span {
-            return (number, 0.0);
+            return (number, 0);
         }
         let length = self.window_us();
         // With windows of 1 ms, the number wraps around after 49 days. This is harmless, because a
         // window is only compared with its neighbours.
         #[expect(clippy::cast_possible_truncation, reason = "the number may wrap around")]
-        let number = (now_us / length) as u32;
-        (number, (now_us % length) as f64 / length as f64)
+        let (number, step) = ((now_us / length) as u32, (now_us % length * u64::from(STEPS) / length) as u32);
+        (number, step)
+    }
+
+    /// Returns the start of the step that comes `steps` after the step of `now_us`.
+    pub(crate) fn step_start_us(self, now_us: u64, steps: u64) -> u64 {
+        let (length, step) = (self.window_us(), u64::from(self.window(now_us).1) + steps);
+        now_us - now_us % length + (step * length).div_ceil(STEPS.into())
     }
 
     /// Packs the rule into two words. The upper four bits of the second word are left free for

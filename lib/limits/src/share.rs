@@ -1,7 +1,7 @@
 //! The arithmetic of countdown push, on plain numbers: how much of a limit this node may admit
 //! right now, given its own counter and the last reports of its peers.
 
-use crate::PUSH_INTERVAL_US;
+use crate::{PUSH_INTERVAL_US, timeline::unexpired};
 
 /// A node pushes once it has admitted `1 / PUSH_DIVISOR` of its equal share of the remainder.
 pub(crate) const PUSH_DIVISOR: f64 = 8.0;
@@ -18,6 +18,8 @@ pub(crate) struct PeerReport {
     pub(crate) current: f64,
     /// The number of requests that the peer admitted in the previous window.
     pub(crate) previous: f64,
+    /// The timeline of the previous window.
+    pub(crate) timeline: u64,
     /// Admitted requests per microsecond; 0 if the report is too old.
     pub(crate) admitted_rate: f64,
     /// Received requests per microsecond; 0 if the report is too old.
@@ -61,14 +63,10 @@ impl PeerReport {
 pub(crate) struct KeyState {
     /// The number of requests that may be admitted in a window.
     pub(crate) limit: f64,
-    /// The length of the window in microseconds.
-    pub(crate) window_us: f64,
-    /// The elapsed fraction of the window, from 0 to 1.
-    pub(crate) elapsed: f64,
-    /// The number of requests that this node admitted in this window.
-    pub(crate) current: f64,
-    /// The number of requests that this node admitted in the previous window.
-    pub(crate) previous: f64,
+    /// The current step of the window.
+    pub(crate) step: u32,
+    /// The number of this node's requests that still count.
+    pub(crate) used: f64,
     /// Requests that this node admits per microsecond.
     pub(crate) admitted_rate: f64,
     /// The number of nodes that share the limit, including this node.
@@ -80,8 +78,6 @@ pub(crate) struct KeyState {
 pub(crate) struct Share {
     /// The number of requests that this node may admit immediately.
     pub(crate) budget: f64,
-    /// Additional requests per microsecond, as the previous window loses weight.
-    pub(crate) slope: f64,
     /// The remaining limit for all nodes together.
     pub(crate) remaining: f64,
     /// The same without estimates for requests that peers have not reported.
@@ -93,14 +89,8 @@ pub(crate) struct Share {
 impl KeyState {
     /// Computes how many requests this node may admit.
     pub(crate) fn compute_share(&self, peers: impl Iterator<Item = PeerReport> + Clone) -> Share {
-        let (mut current, mut previous) = (self.current, self.previous);
-        for peer in peers.clone() {
-            current += peer.current;
-            previous += peer.previous;
-        }
-        // A sliding window: the previous window counts with the fraction that still overlaps.
-        let reported_remaining = self.limit - current - previous * (1.0 - self.elapsed);
-        let refill = previous / self.window_us;
+        let used = |peer: PeerReport| peer.current + unexpired(peer.timeline, peer.previous, self.step);
+        let reported_remaining = self.limit - self.used - peers.clone().map(used).sum::<f64>();
         // The maximum number of requests that a node admits without a push.
         let unpushed_max = reported_remaining.max(0.0) / (PUSH_DIVISOR * self.nodes);
         let peers = peers.map(|peer| peer.bounded_by_silence(unpushed_max));
@@ -115,7 +105,7 @@ impl KeyState {
         let estimate_unreported = |peer: PeerReport| {
             let share = if total_rate > 0.0 { peer.admitted_rate / total_rate } else { 0.0 };
             let received = peer.request_rate * peer.age_us;
-            let share_of_remaining = share * (reported_remaining.max(0.0) + refill * peer.age_us);
+            let share_of_remaining = share * reported_remaining.max(0.0);
             received.min(share_of_remaining).min(peer.unreported_max() + unpushed_max)
         };
         let remaining = reported_remaining - peers.map(estimate_unreported).sum::<f64>();
@@ -133,7 +123,7 @@ impl KeyState {
             true => (weight * whole_requests).max(remaining - upcoming),
             false => weight * remaining,
         };
-        Share { budget, slope: weight * refill, remaining, reported_remaining, weight }
+        Share { budget, remaining, reported_remaining, weight }
     }
 }
 
@@ -141,17 +131,15 @@ impl KeyState {
 mod tests {
     use super::*;
 
-    const STATE: KeyState = KeyState {
-        limit: 100.0,
-        window_us: 1e6,
-        elapsed: 0.5,
-        current: 10.0,
-        previous: 40.0,
+    const STATE: KeyState = KeyState { limit: 100.0, step: 14, used: 30.0, admitted_rate: 1e-4, nodes: 3.0 };
+    const PEER: PeerReport = PeerReport {
+        current: 5.0,
+        previous: 20.0,
+        timeline: 0,
         admitted_rate: 1e-4,
-        nodes: 3.0,
+        request_rate: 1e-4,
+        age_us: 0.0,
     };
-    const PEER: PeerReport =
-        PeerReport { current: 5.0, previous: 20.0, admitted_rate: 1e-4, request_rate: 1e-4, age_us: 0.0 };
 
     fn share(state: KeyState, peers: &[PeerReport]) -> Share {
         state.compute_share(peers.iter().copied())
@@ -161,13 +149,12 @@ mod tests {
     fn a_single_node_gets_the_whole_remainder() {
         let share = share(STATE, &[]);
         assert_eq!((share.remaining, share.weight, share.budget), (70.0, 1.0, 70.0));
-        assert!((share.slope - 4e-5).abs() < 1e-12);
     }
 
     #[test]
     fn equally_busy_nodes_get_equal_shares_and_borrow_what_the_others_cannot_use() {
         let share = share(STATE, &[PEER, PEER]);
-        // 100 - 20 - 80 / 2. The weight of the previous window decreases by 80 requests per second.
+        // Each peer has 5 requests in this window, and 10 that still count from the previous one.
         assert_eq!(share.remaining, 40.0);
         assert!((share.weight - 1.0 / 3.0).abs() < 0.01, "{share:?}");
         // The peers admit 5.2 requests in the 26 ms until they know this node's counter.

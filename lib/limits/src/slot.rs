@@ -13,7 +13,7 @@ use std::{
     },
 };
 
-use crate::{rule::Rule, time::Tick};
+use crate::{rule::Rule, time::Tick, timeline::STEPS};
 
 /// Flag: no sync block was free, so peers cannot learn about this key. For the rest of the window,
 /// this node uses its equal share of the limit.
@@ -44,10 +44,13 @@ pub(crate) struct Slot {
     pub(crate) key: AtomicU64,
     /// The window number in the upper half, the number of admitted requests in the lower half.
     state: AtomicU64,
-    /// The count up to which requests are admitted in this epoch, as the bits of an `f64`.
-    ceiling: AtomicU64,
-    /// The ceiling's increase per microsecond, as the bits of an `f32`.
-    slope: AtomicU32,
+    /// The count up to which requests are admitted in this epoch.
+    pub(crate) ceiling: AtomicU32,
+    /// The [`step_number`] of the epoch. It is set after the ceiling, so no request meets the
+    /// ceiling of an earlier step.
+    pub(crate) step: AtomicU32,
+    /// The [`step_number`] of the last refusal.
+    pub(crate) refused_step: AtomicU32,
     /// When the epoch started.
     pub(crate) epoch_start: AtomicU32,
     /// For a time window: the requests that were admitted in the previous window. For a calendar
@@ -87,6 +90,11 @@ impl Count {
     }
 }
 
+/// Combines a window and a step within it into one number, which grows with time and wraps around.
+pub(crate) fn step_number((window, step): (u32, u32)) -> u32 {
+    window.wrapping_mul(STEPS).wrapping_add(step)
+}
+
 impl Slot {
     /// Returns the current count.
     pub(crate) fn count(&self) -> Count {
@@ -107,10 +115,10 @@ impl Slot {
 
     /// Adds `cost` if the result does not exceed the ceiling, and returns the previous count. A
     /// refused request is never counted, not even briefly: the window could end at that moment.
-    pub(crate) fn reserve(&self, cost: u32, ceiling: f64) -> Option<Count> {
+    pub(crate) fn reserve(&self, cost: u32, ceiling: u32) -> Option<Count> {
         let add = |state: u64| {
-            let admitted = u64::from(Count::from_state(state).admitted) + u64::from(cost);
-            (admitted as f64 <= ceiling && admitted <= u64::from(u32::MAX)).then(|| state + u64::from(cost))
+            let admitted = Count::from_state(state).admitted.checked_add(cost)?;
+            (admitted <= ceiling).then(|| state + u64::from(cost))
         };
         self.state.fetch_update(AcqRel, Relaxed, add).ok().map(Count::from_state)
     }
@@ -155,6 +163,8 @@ impl Slot {
     pub(crate) fn clear_counts(&self) {
         self.state.fetch_and(!u64::from(u32::MAX), AcqRel);
         self.previous.store(0, Relaxed);
+        // The next epoch starts a new timeline.
+        self.step.store(0, Relaxed);
         self.pushed.store(0, Relaxed);
         self.clear_flag(UNSHARED);
     }
@@ -193,23 +203,11 @@ impl Slot {
         window
     }
 
-    /// Returns the count up to which requests are admitted at this time.
-    pub(crate) fn ceiling(&self, now: Tick) -> f64 {
-        let slope = f32::from_bits(self.slope.load(Relaxed));
-        let elapsed_us = now.since_us(Tick(self.epoch_start.load(Relaxed)));
-        f64::from_bits(self.ceiling.load(Relaxed)) + f64::from(slope) * elapsed_us as f64
-    }
-
-    /// Returns the ceiling's increase per microsecond.
-    pub(crate) fn slope(&self) -> f32 {
-        f32::from_bits(self.slope.load(Relaxed))
-    }
-
-    /// Sets the ceiling and its increase per microsecond.
-    pub(crate) fn set_ceiling(&self, ceiling: f64, slope: f64) {
-        self.ceiling.store(ceiling.to_bits(), Relaxed);
-        #[expect(clippy::cast_possible_truncation, reason = "seven digits are enough")]
-        self.slope.store((slope as f32).to_bits(), Relaxed);
+    /// Like [`Self::advance_window`], and also returns the step within the window.
+    pub(crate) fn advance_step(&self, rule: Rule, now_us: u64) -> (u32, u32) {
+        let ((window, step), own_window) = (rule.window(now_us), self.advance_window(rule, now_us));
+        // If another thread has already started the next window, that window has only just begun.
+        (own_window, if own_window == window { step } else { 0 })
     }
 
     /// Returns the rule of the key, or `None` while a thread is claiming the slot.
@@ -276,8 +274,10 @@ impl Slot {
     pub(crate) fn reset(&self, now: Tick) {
         self.epoch_start.store(now.0, Relaxed);
         self.state.store(0, Relaxed);
-        self.set_ceiling(0.0, 0.0);
         let words = [
+            &self.ceiling,
+            &self.step,
+            &self.refused_step,
             &self.previous,
             &self.refused,
             &self.pushed,

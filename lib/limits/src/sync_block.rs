@@ -17,6 +17,7 @@ use crate::{
     share,
     slot::{CLOCK_LAG_US_MAX, Count},
     time::Tick,
+    timeline::Timelines,
 };
 
 /// Reports that are older than this are treated as this old. Otherwise their 32-bit timestamps
@@ -75,6 +76,8 @@ pub(crate) struct StoredReport {
     count: AtomicU64,
     /// The number of requests that the peer admitted in the previous window.
     previous: AtomicU32,
+    /// The value of [`Record::timelines`] for the count.
+    pub(crate) timelines: Timelines,
     /// Admitted and received requests per second, as the bits of an `f32`.
     admitted_rate: AtomicU32,
     request_rate: AtomicU32,
@@ -229,6 +232,7 @@ impl StoredReport {
         if !std::ptr::eq(self, other) {
             self.count.fetch_max(other.count.load(Relaxed), Relaxed);
             self.previous.store(other.previous.load(Relaxed), Relaxed);
+            self.timelines.store(other.timelines.load());
             self.received_at.store(other.received_at.load(Relaxed), Relaxed);
             self.last_at.store(other.last_at.load(Relaxed), Relaxed);
             other.clear();
@@ -288,6 +292,9 @@ impl StoredReport {
         if self.count.load(Relaxed) != before {
             self.last_at.store(record.last_at, Relaxed);
         }
+        if self.count.load(Relaxed) == count {
+            self.timelines.store(record.timelines);
+        }
         // Peers may send any bits: treat an invalid rate as 0.
         let valid = |rate: f32| if rate.is_finite() { rate.clamp(0.0, RATE_MAX) } else { 0.0 };
         self.admitted_rate.store(valid(record.admitted_rate).to_bits(), Relaxed);
@@ -325,6 +332,7 @@ impl StoredReport {
         Some(share::PeerReport {
             current: current.into(),
             previous: previous.into(),
+            timeline: self.timelines.of_window(window.wrapping_sub(1)).load(Relaxed),
             admitted_rate: rate(&self.admitted_rate),
             request_rate: rate(&self.request_rate),
             age_us: age_us as f64,

@@ -20,6 +20,7 @@ use crate::{
     log::Log,
     slot::{CLAIMED, Slot},
     time::Tick,
+    timeline::Timelines,
 };
 
 /// The number of slots in a bucket.
@@ -46,6 +47,8 @@ type BucketLogs = Box<[Log; BUCKET_SLOTS]>;
 #[derive(Debug)]
 pub(crate) struct Table {
     slots: Box<[Slot]>,
+    /// The timelines of each slot. Requests within an epoch don't touch them.
+    timelines: Box<[Timelines]>,
     /// The logs of each bucket. They are allocated when the bucket gets its first small limit.
     logs: Box<[OnceLock<BucketLogs>]>,
     /// The number of refunds of each slot. Allocated for the first refund.
@@ -58,6 +61,7 @@ impl Table {
         let buckets = (keys + keys / 4).div_ceil(BUCKET_SLOTS).max(2);
         Self {
             slots: (0..buckets * BUCKET_SLOTS).map(|_| Slot::default()).collect(),
+            timelines: (0..buckets * BUCKET_SLOTS).map(|_| Timelines::default()).collect(),
             logs: (0..buckets).map(|_| OnceLock::new()).collect(),
             refunds: OnceLock::new(),
         }
@@ -70,6 +74,10 @@ impl Table {
 
     pub(crate) fn slot(&self, index: u32) -> &Slot {
         &self.slots[index as usize]
+    }
+
+    pub(crate) fn timelines(&self, index: u32) -> &Timelines {
+        &self.timelines[index as usize]
     }
 
     /// Returns the log of the slot with this index. Only small limits use it.

@@ -2,7 +2,7 @@
 
 use std::{num::NonZeroU64, sync::atomic::Ordering::Relaxed};
 
-use crate::{Limiter, Record, Rule, slot::Slot, time::Tick};
+use crate::{Limiter, Record, Rule, slot::Slot, time::Tick, timeline::unexpired};
 
 /// The usage of a limit with a time window, as far as this node knows.
 #[derive(Debug, Clone, PartialEq)]
@@ -119,26 +119,27 @@ impl Limiter {
         let slots = self.counters_if_any().map(|counters| counters.table.slots()).unwrap_or_default();
         // Read these first, so that counts from before a reset never get the new number.
         let resets = self.resets.lock().clone();
-        slots.iter().filter_map(move |slot| {
+        (0..).zip(slots).filter_map(move |(index, slot)| {
             let (key, rule) = (slot.current_key()?, slot.rule().filter(|rule| rule.has_long_window())?);
             let (window, _) = rule.window(now_us);
             let resets = resets.get(&key).map_or(0, |resets| resets.count);
-            let record = |(current, previous): (u32, u32), last_at: u32| Record {
+            let record = |(current, previous): (u32, u32), timelines: [u64; 2], last_at: u32| Record {
                 previous,
+                timelines,
                 last_at,
                 rule: Some(rule),
                 resets,
                 ..Record::new(key, window, current)
             };
-            let blocks = &self.counters_if_any()?.blocks;
+            let (table, blocks) = (&self.counters().table, &self.counters().blocks);
             let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
             let reports = blocks.numbered_peer_reports(block, window, Tick::at(now_us));
             let peers = reports.map(|(number, _)| {
                 let report = &blocks.reports(block)[number];
-                (number, record(report.counts(window), report.last_at.load(Relaxed)))
+                (number, record(report.counts(window), report.timelines.load(), report.last_at.load(Relaxed)))
             });
             Some(LongWindow {
-                own: record(slot.counts(window), slot.last_at(rule)),
+                own: record(slot.counts(window), table.timelines(index).load(), slot.last_at(rule)),
                 peers: (block != 0).then(|| peers.collect()),
             })
         })
@@ -153,6 +154,7 @@ impl Limiter {
         let unpushed = count.admitted.saturating_sub(slot.pushed.load(Relaxed));
         Record {
             previous: if rule.period().is_some() { 0 } else { slot.previous.load(Relaxed) },
+            timelines: table.timelines(index).load(),
             last_at: slot.last_at(rule),
             last_count: if rule.is_small() { unpushed.clamp(1, Rule::SMALL_LIMIT_MAX) } else { 1 },
             rule: rule.is_in_records().then_some(rule),
@@ -179,15 +181,14 @@ impl Limiter {
             return None;
         }
         let blocks = &self.counters_if_any()?.blocks;
-        let (window, elapsed) = rule.window(now_us);
-        let (admitted, previous) = slot.counts(window);
+        let (window, step) = rule.window(now_us);
+        let (admitted, _) = slot.counts(window);
         let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
         let reports = blocks.numbered_peer_reports(block, window, Tick::at(now_us));
-        let (mut current_total, mut previous_total) = (f64::from(admitted), f64::from(previous));
+        let mut total = f64::from(admitted) + self.own_unexpired(index, window, step);
         let mut peers = Vec::new();
         for (number, report) in reports {
-            current_total += report.current;
-            previous_total += report.previous;
+            total += report.current + unexpired(report.timeline, report.previous, step);
             #[expect(clippy::cast_possible_truncation, reason = "the counts are u32")]
             let admitted = report.current as u32;
             peers.push(PeerCount { number, admitted, refunds: blocks.reports(block)[number].refunds() });
@@ -196,7 +197,7 @@ impl Limiter {
             let entries = self.counters().table.log(index).read(now_us);
             f64::from(entries.count_after(now_us.saturating_sub(rule.window_us())))
         } else {
-            current_total + previous_total * (1.0 - elapsed)
+            total
         };
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
         let remaining = (f64::from(rule.limit()) - used).max(0.0) as u32;

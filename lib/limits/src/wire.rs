@@ -1,6 +1,6 @@
 //! Encodes records as datagrams. All numbers are big-endian.
 //!
-//! The first byte is the record type. Type 1 contains counters of 24 bytes each:
+//! The first byte is the record type. Type 1 contains counters of 40 bytes each:
 //!
 //! | bytes | content |
 //! |---|---|
@@ -10,6 +10,7 @@
 //! | 4 | requests admitted in the previous window |
 //! | 2 | admitted requests per second, as the upper half of an `f32` (bfloat16) |
 //! | 2 | received requests per second, in the same format |
+//! | 16 | the two [timelines](Record::timelines) |
 //!
 //! Type 2 contains numbers of requests in flight, of 12 bytes each:
 //!
@@ -18,49 +19,48 @@
 //! | 8 | digest of the key, not 0 |
 //! | 4 | requests in flight; the highest bit is set if the node needs more |
 //!
-//! Type 3 contains counters of long windows, of small limits, or of keys that were reset. Each has
-//! the 24 bytes of type 1, and 12 more:
+//! Type 3 contains counters of long windows, of small limits, or of keys with resets or refunds.
+//! Each has the 40 bytes of type 1, and 16 more:
 //!
 //! | bytes | content |
 //! |---|---|
 //! | 8 | the packed rule, or 0 |
 //! | 4 | number of resets |
+//! | 4 | number of refunds |
 //!
 //! Small limits need no rates. In these 4 bytes, their counters have the upper 28 bits of
 //! [`Record::last_at`], and [`Record::last_count`] minus 1.
 //!
-//! A counter with refunds is followed by an extension: another entry of type 3 with the same key, with
-//! [`Record::refunds`] in the place of the count, and with all bits set in the number of resets. So
-//! counters without refunds stay small, and have the same form as in the files of earlier releases.
-//!
 //! Type 4 contains [queries](Query) of 16 bytes each: the key, the number, and the share, whose highest bit
-//! is [`Query::is_stored`]. Type 5 contains [replies](Reply) of 48 bytes each: a counter of type 3, its
-//! refunds, the number and the allowance.
+//! is [`Query::is_stored`]. Type 5 contains [replies](Reply) of 64 bytes each: a counter of type 3,
+//! the number and the allowance.
 
 use std::num::NonZeroU64;
 
 use crate::{GaugeRecord, Query, Record, Reply, Rule};
 
-/// The maximum number of counters and extensions in a datagram. With encryption and UDP headers, the datagram fits
+/// The maximum number of counters in a datagram. With encryption and UDP headers, the datagram fits
 /// into 1,280 bytes, which every IPv6 path delivers without fragmentation (RFC 8200, section 5).
-pub const RECORDS_MAX: usize = 32;
+pub const RECORDS_MAX: usize = 20;
 /// The maximum number of [`GaugeRecord`]s in a datagram.
 pub const GAUGES_MAX: usize = 96;
 /// The maximum number of queries in a datagram, and the maximum number of replies.
-pub const QUERIES_MAX: usize = 24;
+pub const QUERIES_MAX: usize = 18;
 const RECORD_TYPE: u8 = 1;
 const GAUGE_TYPE: u8 = 2;
 const FULL_RECORD_TYPE: u8 = 3;
 const QUERY_TYPE: u8 = 4;
 const REPLY_TYPE: u8 = 5;
 const QUERY_BYTES: usize = 16;
-const REPLY_BYTES: usize = 48;
-const RECORD_BYTES: usize = 24;
-const FULL_RECORD_BYTES: usize = 36;
+const REPLY_BYTES: usize = 64;
+const RECORD_BYTES: usize = 40;
+const FULL_RECORD_BYTES: usize = 56;
+/// The size of a counter in the files of earlier releases: type 3 without timelines and refunds.
+const OLD_RECORD_BYTES: usize = 36;
 const GAUGE_BYTES: usize = 12;
 const LAST_COUNT_BITS: u32 = 0xF;
-/// The number of resets that marks an extension.
-const EXTENSION: u32 = u32::MAX;
+/// The start of a list. The files of earlier releases start with a key, which is never 0.
+const LIST_HEADER: [u8; 8] = [0; 8];
 const FLAG_BIT: u32 = 1 << 31;
 
 /// The content of a datagram.
@@ -83,65 +83,39 @@ pub enum Malformed {
     Kind,
     /// The last record is incomplete, or there are too many records.
     Length,
-    /// The key of a record is 0, or an extension does not follow a record with its key.
+    /// The key of a record is 0.
     Key,
 }
 
-/// Splits counters into the lists that fit into a datagram each.
-pub fn batches(mut records: &[Record]) -> impl Iterator<Item = &[Record]> {
-    std::iter::from_fn(move || {
-        let mut entries = 0;
-        let fitting = records.iter().take_while(|record| {
-            entries += 1 + usize::from(record.refunds > 0);
-            entries <= RECORDS_MAX
-        });
-        let batch;
-        (batch, records) = records.split_at(fitting.count());
-        (!batch.is_empty()).then_some(batch)
-    })
-}
-
-/// Encodes the first of the [`batches`] of counters.
+/// Encodes counters. Omits those after the first [`RECORDS_MAX`].
 pub fn encode(records: &[Record]) -> Vec<u8> {
-    let records = batches(records).next().unwrap_or_default();
+    let records = &records[..records.len().min(RECORDS_MAX)];
     let is_full =
         records.iter().any(|record| record.rule.is_some() || record.resets > 0 || record.refunds > 0);
     let (kind, length) =
         if is_full { (FULL_RECORD_TYPE, FULL_RECORD_BYTES) } else { (RECORD_TYPE, RECORD_BYTES) };
     let mut bytes = Vec::with_capacity(1 + records.len() * length);
     bytes.push(kind);
-    for record in records {
-        write_record(record, is_full, &mut bytes);
-        if record.refunds > 0 {
-            let extension = Record { resets: EXTENSION, ..Record::new(record.key, 0, record.refunds) };
-            write_record(&extension, true, &mut bytes);
-        }
-    }
+    records.iter().for_each(|record| write_record(record, is_full, &mut bytes));
     bytes
 }
 
-/// Encodes any number of counters as in type 3, without the byte for the type and without
-/// extensions. This is for files and streams.
+/// Encodes any number of counters as in type 3, after a header. This is for files and streams.
 pub fn encode_list(records: impl IntoIterator<Item = Record>) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut bytes = LIST_HEADER.to_vec();
     records.into_iter().for_each(|record| write_record(&record, true, &mut bytes));
     bytes
 }
 
-/// Decodes the result of [`encode_list`].
+/// Decodes the result of [`encode_list`], also that of earlier releases.
 ///
 /// # Errors
 /// Returns the reason if any record is malformed.
 pub fn decode_list(bytes: &[u8]) -> Result<Vec<Record>, Malformed> {
-    let mut list = Vec::<Record>::new();
-    for entry in decode_entries(bytes, usize::MAX, decode_full_record)? {
-        if entry.resets != EXTENSION {
-            list.push(entry);
-            continue;
-        }
-        list.last_mut().filter(|last| last.key == entry.key).ok_or(Malformed::Key)?.refunds = entry.current;
+    match bytes.strip_prefix(&LIST_HEADER) {
+        Some(records) => decode_entries(records, usize::MAX, decode_full_record),
+        None => decode_entries(bytes, usize::MAX, decode_old_record),
     }
-    Ok(list)
 }
 
 fn write_record(record: &Record, is_full: bool, bytes: &mut Vec<u8>) {
@@ -159,9 +133,10 @@ fn write_record(record: &Record, is_full: bool, bytes: &mut Vec<u8>) {
             bytes.extend(&bits.to_be_bytes()[..2]);
         }
     }
+    bytes.extend(record.timelines.into_iter().flat_map(u64::to_be_bytes));
     if is_full {
         let [limit, window] = record.rule.map(Rule::pack).unwrap_or_default();
-        bytes.extend([limit, window, record.resets].into_iter().flat_map(u32::to_be_bytes));
+        bytes.extend([limit, window, record.resets, record.refunds].into_iter().flat_map(u32::to_be_bytes));
     }
 }
 
@@ -197,7 +172,7 @@ pub fn encode_replies(replies: &[Reply]) -> Vec<u8> {
     let mut bytes = vec![REPLY_TYPE];
     for Reply { number, allowance, record } in replies.iter().take(QUERIES_MAX) {
         write_record(record, true, &mut bytes);
-        bytes.extend([record.refunds, *number, *allowance].into_iter().flat_map(u32::to_be_bytes));
+        bytes.extend([*number, *allowance].into_iter().flat_map(u32::to_be_bytes));
     }
     bytes
 }
@@ -210,8 +185,7 @@ pub fn decode(bytes: &[u8]) -> Result<Body, Malformed> {
     let (kind, rest) = bytes.split_first().ok_or(Malformed::Kind)?;
     match *kind {
         RECORD_TYPE => decode_entries(rest, RECORDS_MAX, decode_record).map(Body::Records),
-        FULL_RECORD_TYPE if rest.len() > RECORDS_MAX * FULL_RECORD_BYTES => Err(Malformed::Length),
-        FULL_RECORD_TYPE => decode_list(rest).map(Body::Records),
+        FULL_RECORD_TYPE => decode_entries(rest, RECORDS_MAX, decode_full_record).map(Body::Records),
         GAUGE_TYPE => decode_entries(rest, GAUGES_MAX, decode_gauge).map(Body::Gauges),
         QUERY_TYPE => decode_entries(rest, QUERIES_MAX, decode_query).map(Body::Queries),
         REPLY_TYPE => decode_entries(rest, QUERIES_MAX, decode_reply).map(Body::Replies),
@@ -244,10 +218,9 @@ fn decode_query(bytes: &[u8; QUERY_BYTES]) -> Result<Query, Malformed> {
 }
 
 fn decode_reply(bytes: &[u8; REPLY_BYTES]) -> Result<Reply, Malformed> {
-    let [record @ .., r0, r1, r2, r3, n0, n1, n2, n3, a0, a1, a2, a3] = *bytes;
-    let [refunds, number, allowance] =
-        [[r0, r1, r2, r3], [n0, n1, n2, n3], [a0, a1, a2, a3]].map(u32::from_be_bytes);
-    Ok(Reply { number, allowance, record: Record { refunds, ..decode_full_record(&record)? } })
+    let [record @ .., n0, n1, n2, n3, a0, a1, a2, a3] = *bytes;
+    let [number, allowance] = [[n0, n1, n2, n3], [a0, a1, a2, a3]].map(u32::from_be_bytes);
+    Ok(Reply { number, allowance, record: decode_full_record(&record)? })
 }
 
 fn decode_gauge(bytes: &[u8; GAUGE_BYTES]) -> Result<GaugeRecord, Malformed> {
@@ -264,6 +237,7 @@ fn decode_record(bytes: &[u8; RECORD_BYTES]) -> Result<Record, Malformed> {
     let rate = |at: usize| f32::from_be_bytes([rest[at], rest[at + 1], 0, 0]);
     Ok(Record {
         previous: number(8),
+        timelines: [16, 24].map(|at| u64::from(number(at)) << 32 | u64::from(number(at + 4))),
         admitted_rate: rate(12),
         request_rate: rate(14),
         ..Record::new(key, number(0), number(4))
@@ -271,18 +245,18 @@ fn decode_record(bytes: &[u8; RECORD_BYTES]) -> Result<Record, Malformed> {
 }
 
 fn decode_full_record(bytes: &[u8; FULL_RECORD_BYTES]) -> Result<Record, Malformed> {
-    let [counters @ .., l0, l1, l2, l3, w0, w1, w2, w3, r0, r1, r2, r3] = *bytes;
+    let [counters @ .., l0, l1, l2, l3, w0, w1, w2, w3, r0, r1, r2, r3, f0, f1, f2, f3] = *bytes;
     let rule = Rule::unpack([[l0, l1, l2, l3], [w0, w1, w2, w3]].map(u32::from_be_bytes));
     let record = Record {
         rule: rule.filter(|rule| rule.is_in_records()),
         resets: u32::from_be_bytes([r0, r1, r2, r3]),
+        refunds: u32::from_be_bytes([f0, f1, f2, f3]),
         ..decode_record(&counters)?
     };
     if !rule.is_some_and(Rule::is_small) {
         return Ok(record);
     }
-    let [.., t0, t1, t2, t3] = counters;
-    let last = u32::from_be_bytes([t0, t1, t2, t3]);
+    let last = u32::from_be_bytes([counters[20], counters[21], counters[22], counters[23]]);
     Ok(Record {
         admitted_rate: 0.0,
         request_rate: 0.0,
@@ -290,6 +264,13 @@ fn decode_full_record(bytes: &[u8; FULL_RECORD_BYTES]) -> Result<Record, Malform
         last_count: (last & LAST_COUNT_BITS) + 1,
         ..record
     })
+}
+
+fn decode_old_record(old: &[u8; OLD_RECORD_BYTES]) -> Result<Record, Malformed> {
+    let mut bytes = [0; FULL_RECORD_BYTES];
+    bytes[..24].copy_from_slice(&old[..24]);
+    bytes[RECORD_BYTES..RECORD_BYTES + 12].copy_from_slice(&old[24..]);
+    decode_full_record(&bytes)
 }
 
 #[cfg(test)]
@@ -341,11 +322,12 @@ mod tests {
 
     #[test]
     fn rules_times_and_resets_survive_encoding() {
-        let plain = Record::new(NonZeroU64::MIN, 1, 2);
+        let plain = Record { timelines: [u64::MAX - 1, 5], ..Record::new(NonZeroU64::MIN, 1, 2) };
         let records = vec![
             plain,
             Record { rule: Rule::new(100, 60_000), ..plain },
             Record { resets: 7, ..plain },
+            Record { refunds: 7, ..plain },
             Record { rule: Rule::new(5, 1_000), last_at: 0xFFFF_FFF0, last_count: 16, ..plain },
         ];
         assert_eq!(decode(&encode(&records)), Ok(Body::Records(records.clone())));
@@ -354,12 +336,14 @@ mod tests {
     }
 
     #[test]
-    fn refunds_take_a_second_entry() {
-        let records = [Record { refunds: 7, ..Record::new(NonZeroU64::MIN, 1, 2) }; 20];
-        assert_eq!(batches(&records).map(<[Record]>::len).collect::<Vec<_>>(), [16, 4]);
-        let bytes = encode(&records);
-        assert_eq!(decode(&bytes), Ok(Body::Records(records[..16].to_vec())));
-        assert_eq!(decode_list(&bytes[1 + FULL_RECORD_BYTES..]), Err(Malformed::Key));
+    fn the_file_of_an_earlier_release_is_decoded() {
+        let words: [u32; 9] = [0, 1, 20_000, 60, 40, 0, 100, 86_400_000, 2];
+        let bytes: Vec<u8> = words.into_iter().flat_map(u32::to_be_bytes).collect();
+        let rule = Rule::new(100, 86_400_000);
+        let record = Record { previous: 40, rule, resets: 2, ..Record::new(NonZeroU64::MIN, 20_000, 60) };
+        // 14 old records are as long as 9 new ones.
+        assert_eq!(decode_list(&bytes.repeat(14)), Ok(vec![record; 14]));
+        assert_eq!(decode_list(&[]), Ok(Vec::new()));
     }
 
     #[test]
@@ -385,8 +369,11 @@ mod tests {
         assert_eq!(decode(&[]), Err(Malformed::Kind));
         assert_eq!(decode(&[6]), Err(Malformed::Kind));
         assert_eq!(decode(&bytes[..24]), Err(Malformed::Length));
-        assert_eq!(decode(&[&bytes[..1], &[0; 24]].concat()), Err(Malformed::Key));
-        assert_eq!(decode(&[&[1][..], &[7; 49 * 24]].concat()), Err(Malformed::Length));
+        assert_eq!(decode(&[&bytes[..1], &[0; RECORD_BYTES]].concat()), Err(Malformed::Key));
+        assert_eq!(
+            decode(&[&[1][..], &[7; (RECORDS_MAX + 1) * RECORD_BYTES]].concat()),
+            Err(Malformed::Length)
+        );
         let gauge = GaugeRecord { key: NonZeroU64::MAX, in_flight: 7, needs_more: true };
         let bytes = encode_gauges(&[gauge]);
         assert_eq!(decode(&bytes), Ok(Body::Gauges(vec![gauge])));

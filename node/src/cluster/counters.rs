@@ -315,7 +315,7 @@ impl Counters {
             }
         }
         let others: Vec<NodeId> = members.keys().copied().filter(|node| *node != self.view.me()).collect();
-        let records = wire::batches(&records).map(|batch| (wire::encode(batch), batch.len()));
+        let records = records.chunks(wire::RECORDS_MAX).map(|batch| (wire::encode(batch), batch.len()));
         let gauges = gauges.chunks(wire::GAUGES_MAX).map(|batch| (wire::encode_gauges(batch), batch.len()));
         records.chain(gauges).for_each(|(body, records)| self.send(&others, now, &body, records, send));
     }

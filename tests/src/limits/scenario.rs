@@ -39,7 +39,7 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    /// The scenarios for limits of any size. The others are for small limits.
+    /// The scenarios of the tables in docs/inside/rate-limits.md.
     pub const ALL: [Self; 7] =
         [Self::Uniform, Self::Zipf, Self::Moving, Self::Edges, Self::Cold, Self::Below, Self::OnOff];
 

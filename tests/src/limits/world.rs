@@ -76,32 +76,36 @@ enum Event {
     Fault(Fault),
 }
 
-/// A sliding window limiter for all requests. It shares no code with the limiter under test.
+/// A sliding log for all requests. It shares no code with the limiter under test.
 struct ReferenceLimiter {
     rule: Rule,
     window: u64,
-    current: f64,
-    previous: f64,
-    /// For a small limit: the times of the requests that still count.
+    /// The times of the requests that still count.
     times_us: VecDeque<u64>,
+    /// The times of the requests that the cluster has admitted in this window.
+    cluster_times_us: VecDeque<u64>,
 }
 
 impl ReferenceLimiter {
-    fn admits(&mut self, at_us: u64) -> bool {
+    /// Decides about a request, about which the cluster has decided too.
+    ///
+    /// A log repeats each difference in all later windows. So for a large limit, each window starts
+    /// from the requests that the cluster has admitted, and a difference counts once.
+    fn admits(&mut self, mut at_us: u64, cluster_admits: bool) -> bool {
         let window_us = u64::from(self.rule.window_ms()) * 1_000;
-        if self.rule.is_small() {
-            self.times_us.retain(|time_us| time_us + window_us > at_us);
-            let fits = self.times_us.len() < self.rule.limit() as usize;
-            self.times_us.extend(fits.then_some(at_us));
-            return fits;
+        if !self.rule.is_small() {
+            if self.window != at_us / window_us {
+                self.window = at_us / window_us;
+                self.times_us = std::mem::take(&mut self.cluster_times_us);
+            }
+            // A request counts from the start of its thirtieth of the window.
+            at_us = (at_us * 30 / window_us * window_us).div_ceil(30);
+            self.cluster_times_us.extend(cluster_admits.then_some(at_us));
         }
-        let (window, elapsed) = (at_us / window_us, (at_us % window_us) as f64 / window_us as f64);
-        if window != self.window {
-            self.previous = if window == self.window + 1 { self.current } else { 0.0 };
-            (self.window, self.current) = (window, 0.0);
-        }
-        let fits = self.current + 1.0 + self.previous * (1.0 - elapsed) <= f64::from(self.rule.limit());
-        self.current += if fits { 1.0 } else { 0.0 };
+        let expired = self.times_us.partition_point(|time_us| time_us + window_us <= at_us);
+        self.times_us.drain(..expired);
+        let fits = self.times_us.len() < self.rule.limit() as usize;
+        self.times_us.extend(fits.then_some(at_us));
         fits
     }
 }
@@ -152,8 +156,12 @@ impl World {
             }
         };
         let nodes: Vec<Node> = (0..nodes).map(node).collect();
-        let central =
-            ReferenceLimiter { rule, window: 0, current: 0.0, previous: 0.0, times_us: VecDeque::new() };
+        let central = ReferenceLimiter {
+            rule,
+            window: 0,
+            times_us: VecDeque::new(),
+            cluster_times_us: VecDeque::new(),
+        };
         Self {
             nodes,
             central,
@@ -274,11 +282,12 @@ impl World {
         let is_cold = self.last_us.is_none_or(|last_us| arrival.at_us - last_us >= window_us / 2);
         self.windows.cold[window] |= is_cold;
         self.last_us = Some(arrival.at_us);
-        self.windows.central[window] += u64::from(self.central.admits(arrival.at_us));
         let node = &self.nodes[arrival.node];
         let mut is_due = false;
         let decision = node.limiter.acquire(KEY, self.rule, 1, node.start_us + arrival.at_us, &mut is_due);
-        self.windows.cluster[window] += u64::from(matches!(decision, Decision::Admit { .. }));
+        let is_admitted = matches!(decision, Decision::Admit { .. });
+        self.windows.cluster[window] += u64::from(is_admitted);
+        self.windows.central[window] += u64::from(self.central.admits(arrival.at_us, is_admitted));
         if is_due {
             self.wake(arrival.node, arrival.at_us);
         }

@@ -6,37 +6,60 @@ use phalanx_tests::limits::{
     Deviation, Disruption, Fault, LIMITS, Net, Runs, Scenario, measure, measure_disruption, run,
 };
 
-/// Measures all scenarios at all limits except the highest, which would double the time.
-fn measure_all(nodes: usize, net: &Net) -> Runs {
+/// Measures scenarios at all limits except the highest, which is the most accurate and would double the
+/// time. Returns the sum, after checking that few requests are refused wrongly.
+fn measure_all(scenarios: &[Scenario], nodes: usize) -> Runs {
     let mut sum = Runs::default();
-    for scenario in Scenario::ALL {
+    for scenario in scenarios {
+        let mut runs = Runs::default();
         for (_, limit, window_ms) in LIMITS.into_iter().filter(|(_, limit, _)| *limit <= 1_000) {
-            sum.add(&measure(scenario, nodes, (limit, window_ms), net, 1));
+            runs.add(&measure(*scenario, nodes, (limit, window_ms), &Net::default(), 1));
         }
+        println!("{nodes} nodes, {scenario:?}: {}", summary(&runs));
+        sum.merge(&runs);
     }
+    let (percent, requests) = worst(&sum, |it| it.under_worst);
+    assert!(sum.mean(|it| it.under_mean) <= 0.5 && percent <= 10.0 && requests <= 1, "{}", summary(&sum));
     sum
+}
+
+/// Returns the worst window in percent of a large limit, and in requests of a small one.
+fn worst(runs: &Runs, of: fn(&Deviation) -> u64) -> (f64, u64) {
+    (runs.percent(of), runs.requests(of))
+}
+
+fn summary(runs: &Runs) -> String {
+    format!(
+        "over: mean {:.2}, cold {:?}, warm {:?}; under: mean {:.2}, worst {:?}; {:.0} records per second",
+        runs.mean(|it| it.over_mean),
+        worst(runs, |it| it.over_cold),
+        worst(runs, |it| it.over_warm),
+        runs.mean(|it| it.under_mean),
+        worst(runs, |it| it.under_worst),
+        runs.mean(|it| it.records),
+    )
 }
 
 #[test]
 fn a_cluster_admits_as_many_requests_as_one_limiter() {
-    // One run each, without the highest limit, which is the most accurate.
     for (nodes, over_max) in [(3, 0.4), (10, 0.5)] {
-        let sum = measure_all(nodes, &Net::default());
-        let (over, under) = (sum.mean(|it| it.over_mean), sum.mean(|it| it.under_mean));
-        assert!(over <= over_max && under <= 0.5, "{nodes} nodes: {over} % over, {under} % under");
-        let worst = |of| (sum.percent(of), sum.requests(of));
-        let (percent, requests) = worst(|it: &Deviation| it.over_cold);
-        assert!(
-            percent <= 25.0 && requests <= 6,
-            "{nodes} nodes, at the start of bursts: {percent} % over, {requests} requests"
-        );
-        let (percent, requests) = worst(|it: &Deviation| it.over_warm);
-        assert!(
-            percent <= 3.0 && requests <= 2,
-            "{nodes} nodes, otherwise: {percent} % over, {requests} requests"
-        );
-        let (percent, requests) = worst(|it: &Deviation| it.under_worst);
-        assert!(percent <= 10.0 && requests <= 1, "{nodes} nodes: {percent} % under, {requests} requests");
+        let sum = measure_all(&[Scenario::Uniform, Scenario::Zipf, Scenario::Moving, Scenario::Below], nodes);
+        assert!(sum.mean(|it| it.over_mean) <= over_max, "{}", summary(&sum));
+        let (percent, requests) = worst(&sum, |it| it.over_warm.max(it.over_cold));
+        assert!(percent <= 3.0 && requests <= 2, "{}", summary(&sum));
+    }
+}
+
+#[test]
+fn bursts_at_all_nodes_get_little_more_than_from_one_limiter() {
+    for (nodes, over_max) in [(3, 1.2), (10, 1.5)] {
+        let sum = measure_all(&[Scenario::Edges, Scenario::Cold, Scenario::OnOff], nodes);
+        assert!(sum.mean(|it| it.over_mean) <= over_max, "{}", summary(&sum));
+        let (percent, requests) = worst(&sum, |it| it.over_cold);
+        assert!(percent <= 25.0 && requests <= 6, "{}", summary(&sum));
+        // Up to a fifteenth of the previous window expires early.
+        let (percent, requests) = worst(&sum, |it| it.over_warm);
+        assert!(percent <= 7.0 && requests <= 2, "{}", summary(&sum));
     }
 }
 
@@ -50,9 +73,10 @@ fn admitted_per_second_limit(scenario: Scenario, nodes: usize, limit: u32) -> (u
 }
 
 #[test]
-fn a_client_that_keeps_to_a_small_limit_is_never_refused() {
+fn a_client_that_keeps_to_its_limit_is_never_refused() {
     for scenario in [Scenario::Steady, Scenario::Batches] {
-        for (nodes, limit) in [1, 3].into_iter().flat_map(|nodes| (1..=10).map(move |limit| (nodes, limit))) {
+        let limits = |nodes| (1..=10).chain([17, 100, 500]).map(move |limit| (nodes, limit));
+        for (nodes, limit) in [1, 3].into_iter().flat_map(limits) {
             let (cluster, central) = admitted_per_second_limit(scenario, nodes, limit);
             assert_eq!(cluster, central, "{scenario:?}, {nodes} nodes, {limit} per second");
         }
@@ -94,6 +118,7 @@ fn isolated_nodes_use_only_their_share() {
         }
         let [_, during, after] = sums;
         let max = if disruption == Disruption::One { 35.0 } else { 3.0 };
+        println!("{disruption:?}: {}\nafterwards: {}", summary(&during), summary(&after));
         let over = during.percent(|it| it.over_warm);
         assert!(over <= max, "{disruption:?}: {over} % over");
         // An isolated node has a third of the limit, although it may receive slightly fewer

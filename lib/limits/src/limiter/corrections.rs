@@ -44,9 +44,11 @@ impl Limiter {
         if rule.is_small() {
             table.log(index).remove(cost, acquired_us);
         }
-        if !slot.refund(rule.window(acquired_us).0, cost) {
+        let (window, step) = rule.window(acquired_us);
+        if !slot.refund(window, cost) {
             return;
         }
+        table.timelines(index).refund(window, step, cost, slot.counts(window).0);
         if rule.scope() == Scope::Node {
             return;
         }

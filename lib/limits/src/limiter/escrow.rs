@@ -11,7 +11,7 @@ use std::{
     sync::atomic::Ordering::Relaxed,
 };
 
-use super::{Decision, Limiter, retry_after_us};
+use super::{Decision, Limiter};
 use crate::{Query, Rule, Scope, slot::UNSHARED, time::Tick};
 
 /// At this number of accounts, those without waiting requests are dropped. That costs each of their keys
@@ -142,7 +142,7 @@ impl Limiter {
                 let since_us = now_us.saturating_sub(rule.window_us());
                 table.log(index).read(now_us).wait_us(cost, rule.limit(), since_us, rule.window_us())
             } else {
-                retry_after_us(slot, rule, cost, missing, now_us)
+                self.wait_us(index, rule, cost, now_us)
             };
             return Some(Decision::Refuse { retry_after_us });
         }
@@ -169,9 +169,8 @@ impl Limiter {
             let used = table.log(index).read(now_us).count_after(now_us.saturating_sub(rule.window_us()));
             return Some((index, self.limit(rule) - f64::from(used)));
         }
-        let ((current_window, elapsed), window) = (rule.window(now_us), slot.advance_window(rule, now_us));
-        let elapsed = if window == current_window { elapsed } else { 0.0 };
-        let share = self.compute_share(slot, rule, elapsed, window, slot.count().admitted, Tick::at(now_us));
+        let step = slot.advance_step(rule, now_us);
+        let share = self.compute_share(index, rule, step, slot.count().admitted, Tick::at(now_us));
         Some((index, share.reported_remaining))
     }
 }

@@ -146,7 +146,7 @@ impl Pusher {
             slot.set_flag(EPOCH_STALE);
             return;
         }
-        limiter.begin_epoch(slot, rule, now_us);
+        limiter.begin_epoch(index, rule, now_us);
         // Now that less remains of the limit, this node's unpushed count may be large enough for a
         // push.
         limiter.queue_push_if_due(index, slot, slot.count().admitted);
@@ -193,7 +193,7 @@ impl Pusher {
         slot.set_base(base);
         slot.clear_flag(UNSHARED);
         if let Some(rule) = slot.rule() {
-            limiter.begin_epoch(slot, rule, now_us);
+            limiter.begin_epoch(index, rule, now_us);
         }
     }
 
@@ -237,7 +237,7 @@ impl Pusher {
             slot.set_flag(UNSHARED);
             slot.clear_flag(PUSH_PENDING);
             if let Some(rule) = slot.rule() {
-                self.limiter.begin_epoch(slot, rule, now_us);
+                self.limiter.begin_epoch(index, rule, now_us);
             }
         }
     }
@@ -345,7 +345,7 @@ impl Pusher {
         let theoretical_push_us = now_us + self.push_backlog_us(slot, now) + PUSH_INTERVAL_US;
         local.theoretical_push_at.store(Tick::at(theoretical_push_us).0, Relaxed);
         send(Record { admitted_rate: local.admitted_rate(), request_rate: local.request_rate(), ..record });
-        self.limiter.begin_epoch(slot, rule, now_us);
+        self.limiter.begin_epoch(index, rule, now_us);
     }
 
     /// Measures the request rates of all tracked keys, and stops tracking unused keys.
@@ -383,10 +383,10 @@ impl Pusher {
     /// to report it.
     fn complete_window(&self, slot: &Slot, now_us: u64, totals: &mut WindowTotals) {
         let Some(rule) = slot.rule() else { return };
-        let (window, elapsed) = rule.window(now_us);
-        let report_delay_us = REPORT_DELAY_MAX_US.min(rule.window_us() / 2) as f64;
+        let (window, _) = rule.window(now_us);
+        let report_delay_us = REPORT_DELAY_MAX_US.min(rule.window_us() / 2);
         let local = self.local(slot);
-        if elapsed * (rule.window_us() as f64) < report_delay_us
+        if rule.window_us() - rule.remaining_us(now_us) < report_delay_us
             || local.last_completed_window.load(Relaxed) == window
         {
             return;

@@ -27,30 +27,27 @@ fn admitted(limiter: &Limiter, rule: Rule, now_us: u64, times: u32) -> u32 {
 }
 
 #[test]
-fn the_previous_window_counts_until_it_is_out_of_range() {
+fn requests_count_for_one_window() {
     let (limiter, _pusher) = limiter(1);
     let rule = Rule::new(100, 1_000).unwrap();
-    assert_eq!(admitted(&limiter, rule, NOW_US, 200), 100);
-    assert_eq!(admitted(&limiter, rule, NOW_US + 999_999, 200), 0);
-    // The previous window still counts with three quarters.
-    assert_eq!(admitted(&limiter, rule, NOW_US + 1_250_000, 200), 25);
-    // Two windows later, the first window no longer counts.
-    assert_eq!(admitted(&limiter, rule, NOW_US + 3_000_000, 200), 100);
+    assert_eq!(admitted(&limiter, rule, NOW_US + 200_000, 40), 40);
+    let later = [700_000, 1_199_999, 1_200_000, 1_699_999, 1_700_000, 3_000_000];
+    assert_eq!(later.map(|us| admitted(&limiter, rule, NOW_US + us, 200)), [60, 0, 40, 0, 60, 100]);
 }
 
 #[test]
 fn a_refused_request_passes_after_the_returned_delay_and_not_before() {
     let rule = Rule::new(20, 1_000).unwrap();
-    for elapsed_us in [0, 400_000, 1_000_000, 1_030_000] {
+    for elapsed_us in [500_000, 900_000, 1_000_000, 1_430_000] {
         let (limiter, _pusher) = limiter(1);
-        assert_eq!(admitted(&limiter, rule, NOW_US, 20), 20);
+        assert_eq!(admitted(&limiter, rule, NOW_US + 500_000, 20), 20);
         let now_us = NOW_US + elapsed_us;
         let Decision::Refuse { retry_after_us } = limiter.acquire(KEY, rule, 1, now_us, &mut false) else {
             panic!("the limit is used up");
         };
         let retry_at_us = now_us + retry_after_us;
-        assert!(!is_admitted(&limiter, KEY, rule, retry_at_us - 10_000), "{elapsed_us}: admitted too early");
-        assert!(is_admitted(&limiter, KEY, rule, retry_at_us + 200), "{elapsed_us}: {retry_after_us}");
+        assert!(!is_admitted(&limiter, KEY, rule, retry_at_us - 1), "{elapsed_us}: admitted too early");
+        assert!(is_admitted(&limiter, KEY, rule, retry_at_us), "{elapsed_us}: {retry_after_us}");
     }
 }
 
@@ -62,7 +59,7 @@ fn a_request_counts_with_its_cost_until_it_is_refunded() {
     assert_eq!(acquire(60), Decision::Admit { remaining: 40, refill_us: None, is_first: true });
     assert!(matches!(acquire(41), Decision::Refuse { .. }));
     limiter.refund(KEY, rule, 60, NOW_US, &mut false);
-    assert_eq!(acquire(100), Decision::Admit { remaining: 0, refill_us: None, is_first: true });
+    assert_eq!(acquire(100), Decision::Admit { remaining: 0, refill_us: Some(1_000_000), is_first: true });
 }
 
 #[test]
@@ -76,9 +73,8 @@ fn a_charge_is_counted_even_above_the_limit() {
     );
     limiter.charge(KEY, rule, 144, NOW_US, &mut false);
     assert!(!is_admitted(&limiter, KEY, rule, NOW_US));
-    // The previous window has 150 requests. A request can pass when at most 99 of them still count.
-    assert!(!is_admitted(&limiter, KEY, rule, NOW_US + 1_300_000));
-    assert!(is_admitted(&limiter, KEY, rule, NOW_US + 1_350_000));
+    assert!(!is_admitted(&limiter, KEY, rule, NOW_US + 999_999));
+    assert!(is_admitted(&limiter, KEY, rule, NOW_US + 1_000_000));
 }
 
 #[test]
@@ -294,10 +290,10 @@ fn a_thread_with_a_late_clock_does_not_reopen_the_previous_window() {
     let (limiter, _pusher) = limiter(1);
     let rule = Rule::new(100, 1_000).unwrap();
     assert_eq!(admitted(&limiter, rule, NOW_US + 900_000, 200), 100);
-    assert_eq!(admitted(&limiter, rule, NOW_US + 1_010_000, 10), 1);
+    assert_eq!(admitted(&limiter, rule, NOW_US + 1_010_000, 10), 0);
     // A thread that read its clock before the window ended.
     assert_eq!(admitted(&limiter, rule, NOW_US + 999_000, 200), 0);
-    assert_eq!(admitted(&limiter, rule, NOW_US + 1_500_000, 200), 49);
+    assert_eq!(admitted(&limiter, rule, NOW_US + 1_900_000, 200), 100);
 }
 
 #[test]
@@ -333,36 +329,11 @@ fn threads_with_different_clocks_stay_within_the_limit_between_windows() {
         clock_us.store(u64::MAX, Relaxed);
         sum
     });
-    // Seven windows, plus a few requests for the part of the last window that no longer counts.
+    // Seven windows, plus a few requests of the slower clocks in the window before them.
     assert!((6_900..=7_200).contains(&sum), "{sum}");
 }
 
 proptest! {
-    /// A node without peers never exceeds the limit of a sliding window.
-    #[test]
-    fn a_single_node_never_exceeds_the_limit(limit in Rule::SMALL_LIMIT_MAX + 1..500, window_ms in 1_u32..2_000, steps in prop::collection::vec((0_u64..300_000, 1_u32..40), 1..200)) {
-        let (limiter, _pusher) = limiter(1);
-        let (rule, mut now_us) = (Rule::new(limit, window_ms).unwrap(), NOW_US);
-        let window_us = u64::from(window_ms) * 1_000;
-        let mut admitted = std::collections::HashMap::<u64, u32>::new();
-        for (pause_us, requests) in steps {
-            now_us += pause_us;
-            let window = now_us / window_us;
-            for _ in 0..requests {
-                if is_admitted(&limiter, KEY, rule, now_us) {
-                    *admitted.entry(window).or_default() += 1;
-                    let before = admitted.get(&(window - 1)).copied().unwrap_or_default();
-                    let elapsed = (now_us % window_us) as f64 / window_us as f64;
-                    let counted = f64::from(admitted[&window]) + f64::from(before) * (1.0 - elapsed);
-                    // Timestamps have a resolution of 128 µs, so this part of the previous window
-                    // may already be ignored.
-                    let tolerance = 1e-3 + f64::from(before) * 128.0 / window_us as f64;
-                    prop_assert!(counted <= f64::from(limit) + tolerance, "{counted} of {limit}");
-                }
-            }
-        }
-    }
-
     /// Invalid records from peers can neither raise the limit of this node nor block it forever.
     #[test]
     fn invalid_records_do_no_lasting_harm(records in prop::collection::vec((1_u64..5, -2_i32..3, any::<u32>(), any::<u32>(), prop::num::f32::ANY, prop::num::f32::ANY, 0_usize..5), 1..50)) {

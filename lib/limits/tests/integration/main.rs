@@ -1,5 +1,6 @@
 //! Tests rate limits and concurrency limits through the public API of the crate.
 
+mod batches;
 mod gauges;
 mod limiter;
 mod periods;

@@ -15,7 +15,7 @@ use crate::{cluster::questions::Question, os::stored_file::StoredFile};
 
 const FILE: StoredFile = StoredFile("rate-limits");
 /// The maximum number of records in an answer. In Base64, they take 7.2 MB.
-const RECORDS_MAX: usize = 150_000;
+const RECORDS_MAX: usize = 96_000;
 
 /// Asks a member for its own counts of shared keys, for those that it has heard from this node, and
 /// for those of nodes that are silent now.
@@ -54,9 +54,9 @@ impl View {
 
     /// Saves this node's counts in the data directory `data`. Blocks on file I/O.
     pub(crate) fn save_windows(&self, data: &Path) {
-        let bytes = wire::encode_list(self.own_windows());
-        if !bytes.is_empty() || data.join(FILE.0).exists() {
-            FILE.save(data, &bytes);
+        let records = self.own_windows();
+        if !records.is_empty() || data.join(FILE.0).exists() {
+            FILE.save(data, &wire::encode_list(records));
         }
     }
 

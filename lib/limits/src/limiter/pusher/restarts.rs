@@ -41,9 +41,10 @@ impl Pusher {
             return;
         }
         slot.set_rule(rule);
-        slot.advance_window(rule, now_us);
+        // This starts the window and its timeline, which must not replace the restored one later.
+        limiter.begin_epoch(index, rule, now_us);
+        let known = slot.counts(window);
         if rule.is_small() {
-            let known = slot.counts(window);
             let restored =
                 Record { window, current: current.max(known.0), previous: previous.max(known.1), ..*record };
             log_record(limiter.counters().table.log(index), rule, &restored, known, now_us);
@@ -59,6 +60,14 @@ impl Pusher {
         } else {
             slot.previous.fetch_max(previous, Relaxed);
         }
+        let (counts, timelines) = (slot.counts(window), limiter.counters().table.timelines(index));
+        for (window, is_restored) in
+            [(window, counts.0 != known.0), (window.wrapping_sub(1), counts.1 != known.1)]
+        {
+            if is_restored {
+                timelines.of_window(window).store(record.timelines[window as usize % 2], Relaxed);
+            }
+        }
         // The peers may have restarted too. They get the counts that the former process had pushed.
         let (used, nodes) = (f64::from(current) + f64::from(previous), f64::from(limiter.nodes()));
         if rule.scope() != Scope::Node
@@ -72,7 +81,7 @@ impl Pusher {
                 slot.set_flag(UNSHARED);
             }
         }
-        limiter.begin_epoch(slot, rule, now_us);
+        limiter.begin_epoch(index, rule, now_us);
     }
 
     /// Raises this process's count of a calendar period to its replicated usage, unless that is from
@@ -87,7 +96,7 @@ impl Pusher {
             if refunds > 0 {
                 table.update_refunds(index, |known| known.max(refunds));
             }
-            self.limiter.begin_epoch(slot, rule, now_us);
+            self.limiter.begin_epoch(index, rule, now_us);
         }
     }
 
@@ -126,7 +135,7 @@ impl Pusher {
             counters.table.clear_log(index as usize);
             counters.blocks.reports(block).iter().for_each(StoredReport::clear);
             if let Some(rule) = slot.rule() {
-                self.limiter.begin_epoch(slot, rule, now_us);
+                self.limiter.begin_epoch(index, rule, now_us);
             }
         }
         self.limiter.resets.lock().insert(key, Resets { count: resets, at_us: now_us });
