@@ -119,7 +119,7 @@ impl Policy for WebhookSignature {
             credentials,
             gives: Some(Vec::new()),
             requires_credential: true,
-            ..Declaration::default()
+            ..Declaration::complete()
         }
     }
 }

@@ -11,8 +11,17 @@ use crate::caller::CallerFact;
 
 /// What a policy reads, adds and removes. Other policies and the proxy derive their behavior from
 /// this, so that none of them must know the policy's type.
+///
+/// With the default, all changes of the policy count as personal. See [`complete`](Self::complete).
 #[derive(Debug, Clone, Default)]
 pub struct Declaration {
+    /// True if the other fields cover everything by which the policy's changes differ between clients.
+    /// Otherwise the chain compares each request before and after the policy, and an earlier cache stores
+    /// nothing (docs/adr/0130).
+    pub is_complete: bool,
+    /// True if the policy's hooks call `make_private` for each response that they make personal. Without
+    /// this or `is_complete`, each response for which the policy registers a hook or header is `private`.
+    pub marks_personal_responses: bool,
     /// The request headers that the policy reads, besides credentials. `cors` allows them, and they are
     /// not dropped for an underscore in their name.
     pub reads: Vec<HeaderName>,
@@ -81,6 +90,21 @@ pub enum FieldNames {
 }
 
 impl Declaration {
+    /// Returns the declaration of a policy whose changes are the same for all clients. Set
+    /// `identity_headers`, `varies_by` or `dependence` for changes that are not.
+    pub fn complete() -> Self {
+        Self { is_complete: true, ..Self::default() }
+    }
+
+    /// Returns the dependence that an earlier cache must assume, or `None` if the policy is transparent.
+    pub fn assumed_dependence(&self) -> Option<Dependence> {
+        if self.is_complete {
+            (!self.is_transparent).then_some(self.dependence)
+        } else {
+            Some(Dependence::Request)
+        }
+    }
+
     /// True if the policy lets no anonymous request pass. `gwctl plan` reports requests that lose
     /// their last such policy.
     pub fn requires_caller(&self) -> bool {

@@ -16,6 +16,7 @@ pub use crate::{
         exchange::Resume,
         hooks::queue::HookQueue,
         parts::{Environment, RoutedRequest},
+        snapshot::Snapshot,
     },
 };
 

@@ -15,6 +15,7 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal>;
 
     /// Declares what the policy reads, adds and removes. The result must always be the same.
+    /// By default, all changes of the policy count as personal: see [`Declaration::complete`].
     fn declare(&self) -> Declaration {
         Declaration::default()
     }

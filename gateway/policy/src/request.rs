@@ -9,3 +9,4 @@ mod origin;
 pub mod outbound;
 pub(crate) mod parts;
 pub mod remaining_chain;
+pub(crate) mod snapshot;

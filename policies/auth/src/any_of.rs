@@ -9,8 +9,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, CompiledPolicy, Declaration, Exchange, Policy, PolicyType, Reason, Refusal,
-    Stage, Verdict, Violations,
+    BuildContext, BuildResult, CompiledPolicy, Declaration, Dependence, Exchange, Policy, PolicyType, Reason,
+    Refusal, Stage, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
 };
@@ -110,6 +110,7 @@ impl PolicyType for AnyOf {
                 requires_credential: spec.otherwise == Otherwise::Refuse,
                 hides_credential: declared.iter().all(|one| one.hides_credential),
                 identity_headers: headers(None),
+                is_complete: declared.iter().all(|one| one.is_complete && one.dependence == Dependence::None),
                 ..Declaration::default()
             },
             otherwise: spec.otherwise,

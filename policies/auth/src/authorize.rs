@@ -283,7 +283,7 @@ impl Policy for Authorize {
         let reads_content = field_names != FieldNames::Unused || self.reads_method || reads("request.path");
         let needs = rules().flat_map(Rule::needs).collect();
         let denies_by = self.deny.iter().flat_map(Rule::needs).collect();
-        Declaration { needs, denies_by, variables, reads_content, field_names, ..Declaration::default() }
+        Declaration { needs, denies_by, variables, reads_content, field_names, ..Declaration::complete() }
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {

@@ -153,7 +153,7 @@ impl Policy for ClientCertificatePolicy {
             gives,
             credentials: SOURCES.to_vec(),
             requires_credential: true,
-            ..Declaration::default()
+            ..Declaration::complete()
         }
     }
 

@@ -67,7 +67,7 @@ impl Identity {
             requires_credential: true,
             hides_credential: self.hides_credential,
             identity_headers: self.header_names.to_vec(),
-            ..Declaration::default()
+            ..Declaration::complete()
         }
     }
 

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Config, Consumer, Name, policy::CredentialUse, route::PathMatch};
 use policy::{
-    BuildContext, BuildResult, Content, Exchange, Policy, PolicyRoute, PolicyType, Reason, Refusal,
-    ResponseBody, Shadow, Stage, Verdict, helper,
+    BuildContext, BuildResult, Content, Declaration, Exchange, Policy, PolicyRoute, PolicyType, Reason,
+    Refusal, ResponseBody, Shadow, Stage, Verdict, helper,
 };
 use serde::Serialize;
 use serde_json::json;
@@ -141,6 +141,10 @@ enum TokenError {
 }
 
 impl Policy for TokenIssuer {
+    fn declare(&self) -> Declaration {
+        Declaration::complete()
+    }
+
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if exchange.method != Method::POST {
             let mut response = refusal(TokenError::Request("Send a POST request."));

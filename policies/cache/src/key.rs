@@ -8,6 +8,7 @@ use policy::{
     CONSUMER_HEADER, Dependence, Exchange,
     caller::CallerFact,
     message::headers::{identifies_client, is_same_for_some},
+    notes::PersonalChanges,
 };
 use smallvec::SmallVec;
 
@@ -98,9 +99,11 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     Some(key)
 }
 
-/// Returns the request headers with credentials and identities that the policies of the route declare.
-pub(crate) fn declared_headers(exchange: &Exchange<'_>) -> SmallVec<[HeaderName; 4]> {
-    let mut names = SmallVec::new();
+/// Returns the request headers with credentials and identities: those that the policies of the route
+/// declare, and those that they have changed without a declaration.
+pub(crate) fn identity_headers(exchange: &Exchange<'_>) -> SmallVec<[HeaderName; 4]> {
+    let changes = exchange.hooks.notes.get::<PersonalChanges>();
+    let mut names = changes.map_or_else(SmallVec::new, |changes| SmallVec::from(&changes.headers[..]));
     exchange.remaining.for_each_declaration(&mut |policy| {
         names.extend(policy.credential_headers().chain(policy.identity_headers.iter().cloned()));
     });
@@ -118,12 +121,12 @@ pub(crate) fn write_identity(
     let reads_caller = dependence == Dependence::Caller;
     // `by: group` states that it does not matter which member sends a request.
     let names_member = reads_caller || !owners.contains(&Owner::Group);
-    let declared = declared_headers(exchange);
+    let names = identity_headers(exchange);
     let identifies = |name: &HeaderName| match name.as_str() {
         CONSUMER_HEADER => names_member,
         // A request with cookies gets only public responses.
         "cookie" => reads_caller,
-        _ => declared.contains(name) || identifies_client(name),
+        _ => names.contains(name) || identifies_client(name),
     };
     write_headers(exchange.headers, identifies, key);
     let certificate = exchange.certificate.filter(|_| names_member);

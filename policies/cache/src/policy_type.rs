@@ -79,7 +79,7 @@ impl Policy for CachePolicy {
             varies_by,
             response_headers: settings.has_status_header.then_some(CACHE_STATUS).into_iter().collect(),
             dependence: settings.dependence(),
-            ..Declaration::default()
+            ..Declaration::complete()
         }
     }
 

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use model::{Kind, policy::Reference};
-use policy::{
-    BuildContext, BuildResult, Declaration, Dependence, Exchange, Policy, PolicyType, Refusal, Stage, Verdict,
-};
+use policy::{BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Stage, Verdict};
 
 use crate::{
     request,
@@ -38,7 +36,7 @@ impl Policy for ExtProc {
 
     fn declare(&self) -> Declaration {
         let http2_upstreams = vec![self.0.upstream.clone()];
-        // A processor may read and change anything.
-        Declaration { http2_upstreams, dependence: Dependence::Request, ..Declaration::default() }
+        // A processor may change anything, so the chain compares each request.
+        Declaration { http2_upstreams, marks_personal_responses: true, ..Declaration::default() }
     }
 }

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, header};
 use policy::{
     Content, Declaration, Exchange, Reason, Refusal, Upload, Verdict,
-    message::headers::{identifies_client, is_reserved, is_same_for_some},
-    notes::HadCredentials,
+    message::headers::{is_reserved, is_same_for_some},
 };
 
 use crate::{
@@ -27,9 +26,6 @@ pub(crate) fn begin(processor: &Arc<Processor>, exchange: &mut Exchange<'_>) -> 
         return pass(&session, exchange, false);
     }
     exchange.directory.remove_private_cookies(exchange.headers);
-    if exchange.headers.keys().any(identifies_client) {
-        exchange.hooks.notes.insert(HadCredentials);
-    }
     send_headers(&session, exchange);
     Verdict::wait(async move {
         let answer = session.answer(Direction::Request).await;

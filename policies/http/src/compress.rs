@@ -15,8 +15,8 @@ use std::{mem, sync::Arc};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use policy::{
-    BuildContext, BuildResult, Error, Exchange, Policy, PolicyType, Refusal, ResponseBody, ResponseFacts,
-    ResponseHook, Shadow, Stage, StartContext, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, Refusal, ResponseBody,
+    ResponseFacts, ResponseHook, Shadow, Stage, StartContext, Verdict, Violations,
     message::{
         changed_body::{DIGEST_HEADERS, counts_bytes, has_whole_body, map_tags},
         encoded::Form,
@@ -113,6 +113,10 @@ impl PolicyType for Compress {
 }
 
 impl Policy for Compress {
+    fn declare(&self) -> Declaration {
+        Declaration::complete()
+    }
+
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let hook = CompressResponse {
             settings: self.settings.clone(),

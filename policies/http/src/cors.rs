@@ -185,7 +185,7 @@ impl Allowed {
 
 impl Policy for Cors {
     fn declare(&self) -> Declaration {
-        Declaration { response_headers: CORS_HEADERS.to_vec(), ..Declaration::default() }
+        Declaration { response_headers: CORS_HEADERS.to_vec(), ..Declaration::complete() }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

@@ -11,8 +11,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use policy::{
-    BuildContext, BuildResult, Exchange, Policy, PolicyType, Refusal, ResponseBody, ResponseFacts,
-    ResponseHook, Shadow, Stage, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, ResponseBody,
+    ResponseFacts, ResponseHook, Shadow, Stage, Verdict, Violations,
     message::{changed_body::DIGEST_HEADERS, vary},
 };
 use schemars::JsonSchema;
@@ -102,6 +102,10 @@ impl PolicyType for ErrorPages {
 }
 
 impl Policy for ErrorPages {
+    fn declare(&self) -> Declaration {
+        Declaration::complete()
+    }
+
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let accept = exchange.headers.get_all(header::ACCEPT).iter().cloned().collect();
         exchange.hooks.on_response(ReplaceError { pages: self.pages.clone(), accept });

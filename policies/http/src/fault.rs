@@ -209,7 +209,7 @@ fn is_selected(percent: f64) -> bool {
 
 impl Policy for FaultInjection {
     fn declare(&self) -> Declaration {
-        Declaration { is_transparent: true, ..Declaration::default() }
+        Declaration { is_transparent: true, ..Declaration::complete() }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

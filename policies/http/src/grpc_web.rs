@@ -102,7 +102,7 @@ impl Policy for GrpcWeb {
         let response_headers =
             vec![GRPC_STATUS, grpc::GRPC_MESSAGE, HeaderName::from_static("grpc-status-details-bin")];
         let reads = REQUEST_HEADERS.to_vec();
-        Declaration { reads, response_headers, needs_http2: true, ..Declaration::default() }
+        Declaration { reads, response_headers, needs_http2: true, ..Declaration::complete() }
     }
 }
 

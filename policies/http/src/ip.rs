@@ -5,7 +5,8 @@ use std::sync::Arc;
 use base::cidr::Cidr;
 use model::Code;
 use policy::{
-    BuildContext, BuildResult, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
+    Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -51,6 +52,10 @@ impl PolicyType for Ip {
 }
 
 impl Policy for Ip {
+    fn declare(&self) -> Declaration {
+        Declaration::complete()
+    }
+
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Some(client) = exchange.client.exact() else {
             let text = "Access denied: the client's address could not be determined.";

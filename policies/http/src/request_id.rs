@@ -90,7 +90,7 @@ impl Policy for RequestId {
         Declaration {
             reads: header(self.accept),
             response_headers: header(self.response),
-            ..Declaration::default()
+            ..Declaration::complete()
         }
     }
 }

@@ -36,7 +36,7 @@ impl PolicyType for BodyLimit {
 
 impl Policy for BodyLimit {
     fn declare(&self) -> Declaration {
-        Declaration { body_bytes_max: Some(self.bytes_max), ..Declaration::default() }
+        Declaration { body_bytes_max: Some(self.bytes_max), ..Declaration::complete() }
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

@@ -287,7 +287,7 @@ pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> 
 
 /// Declares a limit with these properties.
 pub(super) fn declare(by: &[Property]) -> Declaration {
-    let mut declaration = Declaration { refunds_earlier_limits: true, ..Declaration::default() };
+    let mut declaration = Declaration { refunds_earlier_limits: true, ..Declaration::complete() };
     for property in by {
         match property {
             Property::Consumer => declaration.needs.push(CallerFact::Consumer),

@@ -122,7 +122,7 @@ impl Policy for Signature {
             credentials: vec![CredentialSource::Header(self.format.signature_header())],
             requires_credential: true,
             gives: Some(Vec::new()),
-            ..Declaration::default()
+            ..Declaration::complete()
         }
     }
 }

@@ -169,6 +169,10 @@ fn sources(files: &Files) -> Vec<(&str, &str)> {
 type Converted = Result<Option<Vec<u8>>, Refusal>;
 
 impl Policy for Transcode {
+    fn declare(&self) -> Declaration {
+        Declaration::complete()
+    }
+
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if grpc::Call::from_request(exchange.method, exchange.headers).is_some() {
             self.check_grpc_call(exchange)?;
@@ -203,7 +207,7 @@ impl Policy for Transcode {
     }
 
     fn declare(&self) -> Declaration {
-        Declaration { needs_http2: true, ..Declaration::default() }
+        Declaration { needs_http2: true, ..Declaration::complete() }
     }
 
     fn operations(&self) -> Option<&dyn Operations> {

@@ -166,7 +166,7 @@ impl Policy for Transform {
             field_names: self.request.as_ref().map_or(FieldNames::Unused, |mapping| mapping.field_names),
             variables: mappings.clone().flat_map(|mapping| mapping.variables.clone()).collect(),
             dependence: mappings.map(|mapping| mapping.dependence).max().unwrap_or_default(),
-            ..Declaration::default()
+            ..Declaration::complete()
         }
     }
 }

@@ -167,7 +167,7 @@ impl Policy for Validate {
             reads: reads.filter(|_| !self.is_shadow).collect(),
             reads_content: true,
             field_names: FieldNames::AnySpelling,
-            ..Declaration::default()
+            ..Declaration::complete()
         }
     }
 }

@@ -43,7 +43,7 @@ impl Policy for Waf {
     }
 
     fn declare(&self) -> Declaration {
-        Declaration { reads_content: true, ..Declaration::default() }
+        Declaration { reads_content: true, ..Declaration::complete() }
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {

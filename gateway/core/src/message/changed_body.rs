@@ -16,9 +16,13 @@ pub const DIGEST_HEADERS: [HeaderName; 6] = [
     HeaderName::from_static("signature-input"),
 ];
 
-/// The headers that replace `Cache-Control` for CDNs (RFC 9213, and the Edge Architecture Specification).
-pub const CDN_DIRECTIVES: [HeaderName; 2] =
-    [HeaderName::from_static("cdn-cache-control"), HeaderName::from_static("surrogate-control")];
+/// The headers that replace `Cache-Control` for CDNs (RFC 9213, and the Edge Architecture Specification)
+/// and for nginx.
+pub const CDN_DIRECTIVES: [HeaderName; 3] = [
+    HeaderName::from_static("cdn-cache-control"),
+    HeaderName::from_static("surrogate-control"),
+    HeaderName::from_static("x-accel-expires"),
+];
 
 /// The kind of content in a body, by its `Content-Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,8 +10,11 @@ use gateway_core::{
 use model::Name;
 
 use crate::{
-    BuildContext, CONSUMER_HEADER, Declaration, Exchange, Policy, Shadow, Stage, Verdict,
-    catalog::Registration, notes::HadCredentials, request::exchange::Counting, stats::PolicyStats,
+    BuildContext, CONSUMER_HEADER, Declaration, Dependence, Exchange, Policy, Shadow, Stage, Verdict,
+    catalog::Registration,
+    notes::PersonalChanges,
+    request::{exchange::Counting, snapshot::Snapshot},
+    stats::PolicyStats,
 };
 
 /// A [`Policy`] with its name, its counters and its shadow mode.
@@ -26,6 +29,8 @@ pub struct CompiledPolicy {
     is_counted: bool,
     /// True for a type that checks callers, whose refusals are also counted by reason.
     counts_reasons: bool,
+    /// True if caches learn only from a comparison what the policy changes in a request.
+    is_compared: bool,
 }
 
 impl CompiledPolicy {
@@ -42,9 +47,13 @@ impl CompiledPolicy {
             declaration.delegates_authentication = false;
             declaration.body_bytes_max = None;
         }
+        // A cache reads the dependence only of later policies.
+        let is_before_cache = kind.is_some_and(|kind| kind.stage < Stage::Cache);
         Self {
             name: context.name.clone(),
             inner,
+            is_compared: !declaration.is_complete
+                || (is_before_cache && declaration.dependence != Dependence::None),
             declaration,
             stats: context.stats.clone(),
             is_shadow: context.is_shadow,
@@ -85,6 +94,12 @@ impl CompiledPolicy {
     pub fn provider_outage(&self) -> Option<ProviderOutage> {
         let outage = self.inner.provider_outage()?;
         Some(ProviderOutage { fails_requests: outage.fails_requests && !self.is_shadow, ..outage })
+    }
+
+    /// Copies a request before the policy gets it, unless the declaration says all that caches need.
+    #[inline]
+    pub fn snapshot(&self, exchange: &Exchange<'_>) -> Option<Box<Snapshot>> {
+        self.is_compared.then(|| Box::new(Snapshot::take(exchange)))
     }
 
     /// Lets this policy decide in place of the running one, as `any-of` does with its members. This
@@ -145,7 +160,7 @@ impl CompiledPolicy {
         if exchange.caller.take_if(|caller| caller.found_by.as_ref() == Some(decider)).is_some() {
             exchange.headers.remove(CONSUMER_HEADER);
             // The policy may have removed the credential, but the request is not anonymous.
-            exchange.hooks.notes.insert(HadCredentials);
+            exchange.hooks.notes.get_or_insert_default::<PersonalChanges>().is_identified = true;
         }
     }
 }

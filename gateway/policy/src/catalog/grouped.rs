@@ -82,8 +82,7 @@ impl GroupedPolicy {
     /// transparent.
     pub fn effect(&self, groups: &[Name]) -> Option<Effect> {
         let version = self.variant(groups).map_or(self.version, |(_, version)| *version);
-        let Declaration { dependence, is_transparent, .. } = *self.base.declaration();
-        (!is_transparent).then_some(Effect { version, dependence })
+        Some(Effect { version, dependence: self.base.declaration().assumed_dependence()? })
     }
 
     /// Returns what the policy reads, adds and removes. Overrides of groups only add inputs.

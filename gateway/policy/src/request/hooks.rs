@@ -179,6 +179,11 @@ impl Hooks {
         self.cost.as_ref()
     }
 
+    /// Returns the number of hooks and headers that can change a response which is not `private`.
+    pub(super) fn count(&self) -> usize {
+        self.responses.len() + self.headers.len() + self.target.as_ref().map_or(0, |own| own.responses.len())
+    }
+
     /// Makes the charges so far non-refundable, because the request causes work. The proxy calls
     /// this for each policy that waits or reads the body.
     pub fn settle_charges(&mut self) {

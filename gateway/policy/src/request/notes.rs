@@ -1,7 +1,7 @@
 //! The values that built-in policies leave in [`Hooks::notes`](crate::Hooks::notes), for
 //! policies of other crates and for the proxy.
 
-use http::HeaderValue;
+use http::{HeaderName, HeaderValue};
 
 /// The CORS access that the route grants the request's origin.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,10 +19,18 @@ pub enum OriginAccess {
 #[derive(Debug, Clone, Copy)]
 pub struct MayBeCompressed;
 
-/// The request had credentials, which a policy may have removed without identifying a caller. A
-/// cache must not take the request for an anonymous one.
-#[derive(Debug, Clone, Copy)]
-pub struct HadCredentials;
+/// The changes of policies that no declaration covers, so they count as personal. The chain leaves this
+/// note for caches.
+#[derive(Debug, Clone, Default)]
+pub struct PersonalChanges {
+    /// The request headers that were set or removed. They count as identity headers.
+    pub headers: Vec<HeaderName>,
+    /// True if a cache must not take the request for an anonymous one.
+    pub is_identified: bool,
+    /// True if the target's `public` does not hold for the client's request: the target has got another
+    /// URL, method or body, or a hook may change the response.
+    pub is_private: bool,
+}
 
 /// The ids that policies have accepted from the client. `gwctl request` finds a failed request by
 /// them, and shows them to viewers.

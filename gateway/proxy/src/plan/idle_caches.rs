@@ -1,7 +1,7 @@
 //! Warns about caches that can't store any response of their route.
 
 use model::Name;
-use policy::{Dependence, Stage};
+use policy::{Declaration, Dependence, Stage};
 
 use crate::plan::{CompiledRoute, affected::Affected};
 
@@ -9,9 +9,10 @@ use crate::plan::{CompiledRoute, affected::Affected};
 pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
     let (kinds, after) = (&affected.kinds, affected.kinds.config);
     let is_cache = |policy: &Name| kinds.get(policy).is_some_and(|kind| kind.stage == Stage::Cache);
+    // The flag is true for an incomplete declaration.
     let dependence_of = |policy: &Name| {
-        let policy = affected.policy(policy).filter(|policy| !policy.declaration().is_transparent);
-        policy.map_or(Dependence::None, |policy| policy.declaration().dependence)
+        let read = |own: &Declaration| (own.assumed_dependence().unwrap_or_default(), !own.is_complete);
+        affected.policy(policy).map(|policy| read(policy.declaration())).unwrap_or_default()
     };
     let mut warnings = Vec::new();
     for &(name, entry) in &affected.routes {
@@ -22,10 +23,12 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
         let later = route.policies.iter().skip_while(|own| *own != cache).skip(1);
         let later = later.filter(|own| policies.always_runs(own)).chain(of_steps);
         let of_policies = later.map(|own| (dependence_of(own), Some(own))).max().unwrap_or_default();
-        let (dependence, cause) = of_policies.max((route.dependence(), None));
-        if dependence > dependence_of(cache) {
+        let ((dependence, is_undeclared), cause) = of_policies.max(((route.dependence(), false), None));
+        if dependence > dependence_of(cache).0 {
             let cause = cause.map_or_else(|| "the route".to_owned(), |own| format!("policy {own}"));
-            let problem = if dependence == Dependence::Caller {
+            let problem = if is_undeclared {
+                "does not declare its changes: let its type return `Declaration::complete()`"
+            } else if dependence == Dependence::Caller {
                 "depends on the caller: store a copy for each caller"
             } else {
                 "reads the headers, address or id of the request: remove that expression"

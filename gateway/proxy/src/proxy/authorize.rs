@@ -180,6 +180,7 @@ pub(crate) async fn run_policies<'p, 'e>(
         })?;
         let policy = policy.for_groups(exchange.groups());
         let name = || policy.name().as_str();
+        let snapshot = policy.snapshot(exchange);
         let mut step = |exchange: &mut Exchange<'e>, resume: Option<Resume>| {
             let decided = match resume {
                 Some(resume) => resume(exchange),
@@ -189,7 +190,7 @@ pub(crate) async fn run_policies<'p, 'e>(
             policy.conclude(decided, exchange)
         };
         let decided = match panics::with_label("policy", name, || step(exchange, None)) {
-            Ok(Verdict::Pass) => continue,
+            Ok(Verdict::Pass) => Ok(None),
             Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => Ok(Some(response)),
             Ok(wait) => {
                 let mut deciding = Box::pin(decide(deadlines, exchange, wait, step));
@@ -197,6 +198,9 @@ pub(crate) async fn run_policies<'p, 'e>(
             }
             Err(refusal) => Err(refusal),
         };
+        if let Some(snapshot) = snapshot {
+            snapshot.note_changes(policy.declaration(), exchange);
+        }
         let response = decided.map_err(|refusal| Refused { policy: Some(policy.name()), refusal })?;
         if response.is_some() {
             return Ok(response);

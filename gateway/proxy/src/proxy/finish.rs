@@ -59,7 +59,7 @@ impl Flow<'_> {
             self.hooks.log_fields.take_from(&mut facts.log_fields.borrow_mut());
         }
         if let Some(matched) = self.matched {
-            outer_caches::describe(self.plan, matched, &mut response);
+            outer_caches::describe(self.plan, matched, self.hooks.notes.get(), &mut response);
         }
         // Only now, so that hooks see the same handshake for all versions of HTTP.
         if form.is_websocket && response.status() == StatusCode::SWITCHING_PROTOCOLS {

@@ -6,7 +6,7 @@ use gateway_core::message::{
     vary,
 };
 use http::{HeaderMap, HeaderName, Response, header};
-use policy::{CONSUMER_HEADER, Dependence, credential_source::CredentialSource};
+use policy::{CONSUMER_HEADER, Dependence, credential_source::CredentialSource, notes::PersonalChanges};
 
 use crate::plan::{Matched, Plan};
 
@@ -44,31 +44,51 @@ impl Audience {
     }
 }
 
-/// Adds the headers by which policies distinguish callers to `Vary`. If the target varies by a header
-/// that the gateway has computed, no other cache can compare that header, so the response becomes `private`.
-pub(super) fn describe<B>(plan: &Plan, matched: Matched<'_>, response: &mut Response<B>) {
+/// Adds the headers by which policies distinguish callers to `Vary`. If the response depends on something
+/// that no other cache can compare, such as a header that the gateway has computed, it becomes `private`.
+pub(super) fn describe<B>(
+    plan: &Plan,
+    matched: Matched<'_>,
+    changes: Option<&PersonalChanges>,
+    response: &mut Response<B>,
+) {
     let (route, headers) = (matched.route, response.headers_mut());
     let audience = Audience::from_headers(headers);
+    let is_public = audience == Audience::Public;
+    // Also without a lifetime, because many caches have a default.
+    if route.selects_by_request() || changes.is_some_and(|changes| changes.is_private || !is_public) {
+        return make_private(response);
+    }
     if audience == Audience::Nobody || vary::is_wildcard(headers) {
         return;
     }
-    let mut is_private = vary::contains(headers, &HeaderName::from_static(CONSUMER_HEADER))
-        || (route.request.is_personal() && route.request.written().any(|name| vary::contains(headers, name)));
-    let mut is_per_caller = audience != Audience::Public || route.dependence() == Dependence::Caller;
-    for policy in plan.declarations(matched) {
-        is_private |= policy.identity_headers.iter().any(|name| vary::contains(headers, name));
-        is_per_caller |= policy.dependence == Dependence::Caller;
-        policy.varies_by.iter().for_each(|name| vary::add(headers, name));
-    }
+    let policies = || plan.declarations(matched);
+    policies().flat_map(|policy| &policy.varies_by).for_each(|name| vary::add(headers, name));
+    let of_steps = route.steps().iter().flat_map(|step| &step.policies);
+    let of_steps = of_steps.filter_map(|name| plan.policies.get(name)?.declaration().assumed_dependence());
+    let dependence = policies().map(|policy| policy.dependence).chain(of_steps).max().unwrap_or_default();
+    let is_per_caller = !is_public || dependence.max(route.dependence()) != Dependence::None;
+    let varies_by = |name: &HeaderName| vary::contains(headers, name);
+    let is_private = dependence == Dependence::Request
+        || (route.dependence() == Dependence::Request && !is_public)
+        || changes.is_some_and(|changes| is_per_caller || changes.headers.iter().any(varies_by))
+        || varies_by(&HeaderName::from_static(CONSUMER_HEADER))
+        || (route.request.is_personal() && route.request.written().any(varies_by))
+        || policies().flat_map(|policy| &policy.identity_headers).any(varies_by);
     if is_private {
         return make_private(response);
     }
-    let policies = plan.declarations(matched).filter(|_| is_per_caller);
-    for source in policies.flat_map(|policy| &policy.credentials) {
-        match source {
-            CredentialSource::Cookie(_) => vary::add(headers, &header::COOKIE),
-            CredentialSource::Subprotocol(_) => {}
-            _ => source.header().iter().for_each(|name| vary::add(headers, name)),
+    for policy in policies().filter(|_| is_per_caller) {
+        // An auth service may take any header that it gets for a credential.
+        if policy.delegates_authentication || !policy.identity_headers.is_empty() {
+            policy.reads.iter().for_each(|name| vary::add(headers, name));
+        }
+        for source in &policy.credentials {
+            match source {
+                CredentialSource::Cookie(_) => vary::add(headers, &header::COOKIE),
+                CredentialSource::Subprotocol(_) => {}
+                _ => source.header().iter().for_each(|name| vary::add(headers, name)),
+            }
         }
     }
 }

@@ -88,7 +88,7 @@ reasons! {
     /// The response is for one caller.
     Private => "private", "the target sends `Cache-Control: private`";
     /// An expression made a part of the request or response depend on the caller.
-    Personal => "personal", "the route or a policy reads request headers or the client's address, or reads `caller` while `by` names no caller";
+    Personal => "personal", "the route or a policy reads request headers or the client's address, or reads `caller` while `by` names no caller, or a later policy does not declare its changes";
     /// The cache does not handle requests of this kind.
     Request => "request", "the request has a body, Upgrade, If-Match, If-Unmodified-Since, a Range that is not in bytes, or a method override";
     /// The cache is partitioned by caller, and the caller is unknown.

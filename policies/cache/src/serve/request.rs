@@ -7,7 +7,7 @@ use http::{HeaderValue, header};
 use policy::{
     Dependence, Exchange,
     message::{changed_body::counts_bytes, headers, reading},
-    notes::{HadCredentials, MayBeCompressed},
+    notes::{MayBeCompressed, PersonalChanges},
     remaining_chain::Effect,
 };
 
@@ -60,9 +60,10 @@ impl Cache {
         if effect.dependence > self.settings.dependence() {
             return Err(Unstorable::Personal);
         }
-        // Neither the key nor a background request has a path that an earlier policy has set.
+        // Neither the key nor a background request has a path or method that an earlier policy has set.
         if exchange.body.is_some()
             || exchange.new_path.is_some()
+            || exchange.new_method.is_some()
             || exchange.headers.contains_key(header::UPGRADE)
             || !exchange.headers.get_all(header::RANGE).iter().all(counts_bytes)
             || overrides_method(exchange)
@@ -125,10 +126,14 @@ impl Cache {
             Some(caller) if is_own_copy => has(header::AUTHORIZATION) && !caller.has_checked_authorization,
             Some(_) => true,
             None => {
-                let declared = key::declared_headers(exchange);
-                let identifies = |name| headers::identifies_client(name) || declared.contains(name);
+                let names = key::identity_headers(exchange);
+                let identifies = |name| headers::identifies_client(name) || names.contains(name);
                 exchange.certificate.is_some()
-                    || exchange.hooks.notes.get::<HadCredentials>().is_some()
+                    || exchange
+                        .hooks
+                        .notes
+                        .get::<PersonalChanges>()
+                        .is_some_and(|changes| changes.is_identified)
                     || exchange.headers.keys().any(identifies)
             }
         }

@@ -39,6 +39,8 @@ pub(super) struct RareParts {
     pub(super) facts: Option<FactSet>,
     /// The dependence of all expressions, except the expressions of mirrors.
     pub(super) dependence: Dependence,
+    /// See [`CompiledRoute::selects_by_request`](super::CompiledRoute::selects_by_request).
+    pub(super) selects_by_request: bool,
     /// Whether the target's URLs are rewritten in responses.
     pub(super) public_urls: Option<bool>,
     /// The per-upstream changes of a traffic split. Empty if there are none.
@@ -130,6 +132,9 @@ impl RareParts {
         parts.conditions = UpstreamConditions::compile(spec, path, violations);
         parts.facts = parts.facts_read(headers);
         parts.dependence = Dependence::from_names(parts.variables(headers));
+        let no_changes = CompiledHeaders::default();
+        parts.selects_by_request =
+            Dependence::from_names(parts.variables([&no_changes; 2])) == Dependence::Request;
         let [request, _] = headers;
         parts.secrets.record(request, &parts.target.query);
         for split in &parts.splits {
