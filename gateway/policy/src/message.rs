@@ -1,6 +1,8 @@
 //! The gateway's own code for the parts of HTTP messages. A policy that uses it reads and changes
 //! a message by the same rules as the proxy.
 
+pub mod new_body;
+
 pub use gateway_core::message::{
     body::{BodyStream, FramePoll, Unframed},
     error::X_REQUEST_ID,

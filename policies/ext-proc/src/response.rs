@@ -6,12 +6,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Code;
 use policy::{
     BodyError, BodyFilter, ErrorResponse, Exchange, Missing, Reason, Refusal, ResponseBody, ResponseFacts,
-    ResponseHook, message::changed_body::remove_byte_range,
+    ResponseHook,
+    message::changed_body::{DIGEST_HEADERS, make_private, remove_byte_range},
 };
 
 use crate::{
@@ -23,9 +24,6 @@ use crate::{
     session::{Session, Stop},
     spec::Mode,
 };
-
-/// The headers that are wrong after a change of the body.
-const OF_OLD_BODY: [&str; 5] = ["content-length", "content-digest", "repr-digest", "digest", "content-md5"];
 
 /// Handles one phase of the response. A buffered body has its own hook, because the answer to the headers
 /// decides whether the body is read.
@@ -46,6 +44,7 @@ pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
         exchange.headers.remove(header::ACCEPT_ENCODING);
         remove_byte_range(exchange.headers);
     }
+    session.processor.version.restore_tags(exchange.headers);
     // Hooks run in reverse order.
     for phase in [Phase::Body, Phase::Headers] {
         let session = session.clone();
@@ -66,6 +65,11 @@ impl ProcessResponse {
     }
 
     fn apply(&self, mut changes: Changes, response: &mut Response<ResponseBody>) {
+        // Before the body is known, so that HEAD and 304 get the ETag of GET.
+        if self.phase == Phase::Headers && (self.needs_whole_body(None) || changes.body.is_some()) {
+            self.session.processor.version.mark_unchanged(response.headers_mut());
+        }
+        let is_personal = is_personal(&changes, self.session.mode(Direction::Response));
         // The response that opens a tunnel keeps its status.
         if !response.status().is_informational() {
             if let Some(status) = changes.status {
@@ -82,6 +86,9 @@ impl ProcessResponse {
             *response.body_mut() = ResponseBody::omitted();
         }
         changes.apply_to_headers(response.headers_mut());
+        if is_personal {
+            make_private(response);
+        }
         match self.session.choose_body_mode(Direction::Response, response.body().size_hint().exact()) {
             Mode::Buffered if is_body_next => {}
             Mode::Streamed if is_body_next => {
@@ -158,6 +165,16 @@ impl ResponseHook for ProcessResponse {
     }
 }
 
+/// True if an answer may make a response personal. With a `Cache-Control` of its own, the processor says
+/// who may store the response, but a cookie is never shared.
+fn is_personal(changes: &Changes, mode: Mode) -> bool {
+    let sets = |name: HeaderName| changes.set.iter().any(|line| line.name == name);
+    // The headers leave before a streamed body is changed.
+    let changes_body = changes.body.is_some() || mode == Mode::Streamed;
+    let is_changed = changes_body || changes.status.is_some() || !changes.set.is_empty();
+    sets(header::SET_COOKIE) || (is_changed && !sets(header::CACHE_CONTROL))
+}
+
 /// Returns the whole body, or the error for the client.
 fn buffered_body(response: &Response<ResponseBody>, bytes_max: usize) -> Result<Bytes, Stop> {
     let (reason, text) = match response.body().content() {
@@ -192,8 +209,9 @@ fn replace_body(response: &mut Response<ResponseBody>, body: Bytes) {
     }
 }
 
+/// Removes the headers that are wrong after a change of the body.
 fn forget_old_body(headers: &mut HeaderMap) {
-    for name in OF_OLD_BODY {
+    for name in DIGEST_HEADERS.into_iter().chain([header::CONTENT_LENGTH, header::LAST_MODIFIED]) {
         headers.remove(name);
     }
 }

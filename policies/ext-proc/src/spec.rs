@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use model::{Name, Violation};
-use policy::{BuildContext, stats::PolicyStats};
+use policy::{BuildContext, message::new_body::ChangeVersion, stats::PolicyStats};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -81,6 +81,8 @@ pub(crate) struct Processor {
     pub(crate) timeout: Duration,
     pub(crate) bytes_max: usize,
     pub(crate) on_failure: OnFailure,
+    /// Marks the ETags of responses whose body the processor may change.
+    pub(crate) version: ChangeVersion,
 }
 
 impl Spec {
@@ -94,6 +96,7 @@ impl Spec {
             return Err(vec![Violation { path: "response".to_owned(), message: message.to_owned() }]);
         }
         let (name, stats, is_shadow) = (context.name.clone(), context.stats.clone(), context.is_shadow);
-        Ok(Processor { name, stats, is_shadow, upstream, modes, timeout, bytes_max, on_failure })
+        let version = ChangeVersion::new(&context.fields_json());
+        Ok(Processor { name, stats, is_shadow, upstream, modes, timeout, bytes_max, on_failure, version })
     }
 }

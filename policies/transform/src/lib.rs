@@ -2,7 +2,6 @@
 
 #![warn(clippy::too_many_lines)]
 
-mod new_body;
 mod reasons;
 mod schemas;
 mod soap;

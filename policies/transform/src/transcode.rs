@@ -17,6 +17,7 @@ use policy::{
     message::{
         decoding::{BodyEncoding, DecodeError},
         grpc::{self, GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
+        new_body::correct_request,
     },
 };
 use schemars::JsonSchema;
@@ -29,7 +30,6 @@ use self::{
     reply::{Decompress, ToJson},
 };
 use crate::{
-    new_body::correct_request,
     reasons,
     schemas::{self, Files},
 };
@@ -169,10 +169,6 @@ fn sources(files: &Files) -> Vec<(&str, &str)> {
 type Converted = Result<Option<Vec<u8>>, Refusal>;
 
 impl Policy for Transcode {
-    fn declare(&self) -> Declaration {
-        Declaration::complete()
-    }
-
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if grpc::Call::from_request(exchange.method, exchange.headers).is_some() {
             self.check_grpc_call(exchange)?;

@@ -18,6 +18,7 @@ use policy::{
     PolicyType, Reason, Refusal, Stage, StartContext, Upload, Verdict, Violations,
     facts::{self, MessageFacts, RequestCopy},
     helper,
+    message::new_body::{ChangeVersion, correct_request},
     stats::PolicyStats,
 };
 
@@ -29,7 +30,6 @@ use self::{
     mapping::{Changes, InputBody, Mapping},
     soap::SoapRequest,
 };
-use crate::new_body::{ChangeVersion, correct_request};
 
 /// The `Accept` header for targets whose responses are converted to another format.
 const ACCEPT_CONVERTIBLE: HeaderValue =

@@ -10,7 +10,7 @@ use policy::{
     DIAGNOSTIC, Dependence, ErrorResponse, Missing, Reason, ResponseBody, ResponseFacts, ResponseHook,
     facts::{MessageFacts, RequestCopy},
     helper,
-    message::{changed_body, vary},
+    message::{changed_body, new_body::ChangeVersion, vary},
     stats::PolicyStats,
 };
 
@@ -21,7 +21,6 @@ use super::{
     mapping::{Changes, InputBody, Mapping},
     soap,
 };
-use crate::new_body::ChangeVersion;
 
 /// Changes the response to one request.
 #[derive(Debug)]

@@ -1,12 +1,12 @@
-//! Corrects the headers of messages whose body a policy of this crate changes.
+//! Corrects the headers of messages whose body a policy changes.
 
+use gateway_core::message::changed_body::{DIGEST_HEADERS, map_tags, remove_charset, version};
 use http::{HeaderMap, HeaderValue, header};
-use policy::message::changed_body::{DIGEST_HEADERS, map_tags, remove_charset, version};
 
 const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
 
 /// Updates the headers of a request for a new body of this length.
-pub(crate) fn correct_request(headers: &mut HeaderMap, length: usize) {
+pub fn correct_request(headers: &mut HeaderMap, length: usize) {
     remove_charset(headers);
     headers.remove(header::CONTENT_ENCODING);
     headers.remove(header::TRAILER);
@@ -17,17 +17,17 @@ pub(crate) fn correct_request(headers: &mut HeaderMap, length: usize) {
 /// Identifies a configured transformation of response bodies. It is included in the ETags that
 /// clients get, so that a config change invalidates their cached responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ChangeVersion([u8; 8]);
+pub struct ChangeVersion([u8; 8]);
 
 impl ChangeVersion {
     /// Derives the version from a description of the change, identically on all nodes.
-    pub(crate) fn new(description: &[u8]) -> Self {
+    pub fn new(description: &[u8]) -> Self {
         Self(version(description).to_le_bytes())
     }
 
     /// Prepares a request whose response will be changed: asks for the body without
     /// compression, and restores the target's original ETags.
-    pub(crate) fn prepare_request(self, headers: &mut HeaderMap) {
+    pub fn prepare_request(self, headers: &mut HeaderMap) {
         headers.insert(header::ACCEPT_ENCODING, IDENTITY);
         // A delta (RFC 3229) does not have the members of the document at their paths.
         headers.remove("a-im");
@@ -36,17 +36,22 @@ impl ChangeVersion {
         map_tags(headers, &header::IF_NONE_MATCH, |tag| self.original_tag(tag));
     }
 
+    /// Restores the target's original ETags in `If-None-Match`. Other ETags stay.
+    pub fn restore_tags(self, headers: &mut HeaderMap) {
+        map_tags(headers, &header::IF_NONE_MATCH, |tag| self.original_tag(tag).or(Some(tag.to_owned())));
+    }
+
     /// Adjusts the headers of a response that the transformation left unchanged: range requests are
     /// not offered, and the ETag gets the form that [`prepare_request`](Self::prepare_request)
     /// expects.
-    pub(crate) fn mark_unchanged(self, headers: &mut HeaderMap) {
+    pub fn mark_unchanged(self, headers: &mut HeaderMap) {
         headers.remove(header::ACCEPT_RANGES);
         self.change_tag(headers);
     }
 
     /// Updates the headers of a response for a new body of this length. A response to HEAD has no
     /// length.
-    pub(crate) fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
+    pub fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
         remove_charset(headers);
         for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::LAST_MODIFIED, header::TRAILER]
         {
@@ -60,7 +65,7 @@ impl ChangeVersion {
     }
 
     /// Gives the ETag of a response the form that [`prepare_request`](Self::prepare_request) expects.
-    pub(crate) fn change_tag(self, headers: &mut HeaderMap) {
+    pub fn change_tag(self, headers: &mut HeaderMap) {
         if let Some(tag) = headers.remove(header::ETAG)
             && let Some(changed) = tag.to_str().ok().and_then(|tag| self.changed_tag(tag))
             && let Ok(changed) = HeaderValue::try_from(changed)
