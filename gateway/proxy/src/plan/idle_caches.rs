@@ -45,9 +45,30 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use model::{Config, document::Document};
+    use policy::{BuildContext, BuildResult, Exchange, Policy, PolicyType, Refusal, Stage, Verdict};
     use serde_json::json;
 
     use crate::plan::Plan;
+
+    /// A user's type without a declaration.
+    #[derive(Debug)]
+    struct Silent;
+
+    impl PolicyType for Silent {
+        const NAME: &'static str = "silent";
+        const STAGE: Stage = Stage::Transform;
+        type Spec = serde_json::Map<String, serde_json::Value>;
+
+        fn build(_: Self::Spec, _: BuildContext<'_>) -> BuildResult {
+            Ok(std::sync::Arc::new(Self))
+        }
+    }
+
+    impl Policy for Silent {
+        fn request(&self, _: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+            Ok(Verdict::Pass)
+        }
+    }
 
     #[test]
     fn a_cache_that_never_stores_causes_a_warning() {
@@ -55,6 +76,7 @@ mod tests {
         let policies = json!({
             "keys": {"type": "api-key"},
             "all": {"type": "cache"},
+            "mine": {"type": "silent"},
             "own": {"type": "cache", "by": "consumer"},
             "edit": {"type": "transform", "request": set("{caller.consumer}")},
         });
@@ -62,6 +84,7 @@ mod tests {
             (&["all"][..], "{request.address}", "all never stores a response, because the route reads"),
             (&["own"][..], "{request.address}", "because the route reads"),
             (&["edit", "all"][..], "1", "because policy edit depends on the caller"),
+            (&["mine", "own"][..], "1", "because policy mine does not declare its changes"),
             (&["edit", "own"][..], "{caller.consumer}", ""),
             (&["all"][..], "{request.path}", ""),
             (&["edit"][..], "{request.address}", ""),
@@ -72,7 +95,8 @@ mod tests {
             let mut config = Config::default();
             let change = Document::read(&document.to_string()).unwrap().change(&config, false);
             config.apply(&change);
-            let found = Plan::new(policies::standard()).warnings(&config, &change.ops).concat();
+            let found =
+                Plan::new(policies::standard().with::<Silent>()).warnings(&config, &change.ops).concat();
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{route}: {found}");
         }
     }

@@ -22,19 +22,19 @@ enum Audience {
 
 impl Audience {
     fn from_headers(headers: &HeaderMap) -> Self {
-        if CDN_DIRECTIVES.iter().any(|name| headers.contains_key(name)) {
-            return Self::Unstated;
-        }
+        // These headers can allow what `Cache-Control` forbids.
+        let is_for_cdn = CDN_DIRECTIVES.iter().any(|name| headers.contains_key(name));
+        let fewest = if is_for_cdn { Self::Unstated } else { Self::Nobody };
         let lines = headers.get_all(header::CACHE_CONTROL).iter();
         let mut directives = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).peekable();
         // With `Last-Modified`, a cache can choose a lifetime itself (RFC 9111, section 4.2.2).
         let has_lifetime = directives.peek().is_some()
             || headers.contains_key(header::EXPIRES)
             || headers.contains_key(header::LAST_MODIFIED);
-        let mut audience = if has_lifetime { Self::Unstated } else { Self::Nobody };
+        let mut audience = if has_lifetime { Self::Unstated } else { fewest };
         for directive in directives.map(<[u8]>::trim_ascii) {
             if directive.eq_ignore_ascii_case(b"private") || directive.eq_ignore_ascii_case(b"no-store") {
-                return Self::Nobody;
+                return fewest;
             }
             if directive.eq_ignore_ascii_case(b"public") {
                 audience = Self::Public;

@@ -10,6 +10,7 @@ mod poisoning;
 mod ranges;
 mod reported;
 mod steps;
+mod undeclared;
 mod validation;
 
 use std::time::Duration;

@@ -3,8 +3,10 @@
 mod http2;
 mod processor;
 
+use std::sync::Arc;
+
 use gateway::trial;
-use model::{Config, Kind, api::TrialRequest, document::Document};
+use model::{Config, Kind, api::TrialRequest, config::Secrets, document::Document};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
@@ -12,7 +14,10 @@ use self::processor::{
     Call, Processor, REQUEST_BODY, REQUEST_HEADERS, RESPONSE_BODY, RESPONSE_HEADERS, answer, field, set_body,
     set_headers,
 };
-use crate::support::{Client, Origin, TestGateway, header, settings, start, unused_address};
+use crate::{
+    any_of::{PEPPER, issued_key, key_of},
+    support::{Client, Origin, TestGateway, header, settings, start, start_config, unused_address, with},
+};
 
 const GET: &str = "GET /a?b HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
 const POST: &str = "POST /a HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: 4\r\n\r\nping";
@@ -310,6 +315,92 @@ async fn the_cache_does_not_share_a_response_if_a_processor_has_removed_the_cred
     let personal = GET.replace("Host: h", "Host: h\r\nAuthorization: Bearer alice");
     let removal = field(2, field(2, "authorization"));
     check_cache(&[(personal.as_str(), &removal[..], 1), (GET, &[], 2)]).await;
+}
+
+#[tokio::test]
+async fn the_cache_shares_a_page_only_if_the_processor_changes_nothing() {
+    let [alice, bob] = ["alice", "bob"].map(|name| set_headers(&[("x-user", name)]));
+    check_cache(&[
+        (GET, &alice[..], 1),
+        (GET, &bob[..], 2),
+        (GET, &[], 3),
+        (GET, &[], 3),
+        (GET, &bob[..], 4),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn the_headers_of_a_processor_are_in_the_key_of_a_callers_copy() {
+    let page = "HTTP/1.1 200 OK\r\nCache-Control: max-age=600\r\nContent-Length: 1\r\n\r\na";
+    let origin = Origin::with_response(move |_| page.to_owned()).await;
+    let mut rig = Rig::start_with(json!({"response": "none"}), origin, None).await;
+    let mut config = rig.gateway.config.borrow().as_ref().clone();
+    config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
+    let objects = [
+        (Kind::Consumer, "acme", json!({})),
+        (Kind::Key, "k1", key_of("acme", &issued_key(1))),
+        (Kind::Policy, "keys", json!({"type": "api-key"})),
+        (Kind::Policy, "own", json!({"type": "cache", "by": "consumer"})),
+        (Kind::Route, "r", json!({"upstream": "u", "policies": ["keys", "p", "own"]})),
+    ];
+    rig.gateway = start_config(settings(), with(&config, &objects));
+    let request = GET.replace("Host: h", &format!("Host: h\r\nX-Api-Key: {}", issued_key(1)));
+    for (user, count) in [("alice", 1), ("bob", 2), ("alice", 2), ("bob", 2)] {
+        let (mut client, mut call) = rig.send(&request).await;
+        call.reply(REQUEST_HEADERS, &set_headers(&[("x-user", user)])).await;
+        let head = client.response().await.head;
+        assert_eq!(header(&head, "cache-control"), Some("max-age=600, private"));
+        assert_eq!(rig.origin.count(), count, "{user}");
+    }
+}
+
+const PUBLIC_PAGE: &str =
+    "HTTP/1.1 200 OK\r\nCache-Control: public, max-age=9\r\nETag: \"1\"\r\nContent-Length: 1\r\n\r\na";
+
+#[tokio::test]
+async fn a_changed_response_is_private_unless_the_processor_says_otherwise() {
+    let origin = Origin::with_response(|_| PUBLIC_PAGE.to_owned()).await;
+    let mut rig = Rig::start_with(json!({"request": "none"}), origin, None).await;
+    let own = ("cache-control", "public, max-age=5");
+    for (lines, expected) in [
+        (&[][..], "public, max-age=9"),
+        (&[("x-name", "alice")][..], "max-age=9, private"),
+        (&[("x-frame-options", "deny"), own][..], "public, max-age=5"),
+        (&[("set-cookie", "session=alice"), own][..], "max-age=5, private"),
+    ] {
+        let (mut client, mut call) = rig.send(GET).await;
+        call.reply(RESPONSE_HEADERS, &set_headers(lines)).await;
+        let head = client.response().await.head;
+        assert_eq!((header(&head, "cache-control"), header(&head, "etag")), (Some(expected), Some("\"1\"")));
+    }
+}
+
+#[tokio::test]
+async fn an_immediate_response_with_a_cookie_is_private() {
+    let mut rig = Rig::start(json!({})).await;
+    let (mut client, mut call) = rig.send(GET).await;
+    call.expect(REQUEST_HEADERS).await;
+    call.send(&field(7, set_headers(&[("set-cookie", "session=alice"), ("cache-control", "max-age=5")])));
+    assert_eq!(header(&client.response().await.head, "cache-control"), Some("max-age=5, private"));
+}
+
+#[tokio::test]
+async fn a_replaced_body_has_its_own_etag_and_the_target_gets_the_original() {
+    let origin = Origin::with_response(|_| PUBLIC_PAGE.to_owned()).await;
+    let mut rig = Rig::start_with(json!({"request": "none", "response": "buffered"}), origin, None).await;
+    let mut request = GET.to_owned();
+    for original in [None, Some("\"1\"")] {
+        let (mut client, mut call) = rig.send(&request).await;
+        call.reply(RESPONSE_HEADERS, &[]).await;
+        call.reply(RESPONSE_BODY, &set_body("b")).await;
+        let head = client.response().await.head;
+        let tag = header(&head, "etag").unwrap();
+        assert!(tag.starts_with("W/\"1;"), "{head}");
+        assert_eq!(header(&head, "cache-control"), Some("max-age=9, private"));
+        assert_eq!(header(&rig.origin.last().head, "if-match"), original);
+        request = GET.replace("Host: h", &format!("Host: h\r\nIf-Match: {tag}"));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

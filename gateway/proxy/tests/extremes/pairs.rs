@@ -13,6 +13,7 @@ use model::{
     Change, Config, Kind, Name, Op,
     document::{self, Document},
 };
+use policy::host::Compiler;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -72,6 +73,12 @@ async fn all_pairs_of_policies_keep_the_rules_of_http() {
     for (name, address) in [("target", target), ("processor", processor::start().await)] {
         let upstream = json!({"targets": [{"address": address.to_string()}], "protocol": "http2"});
         assert!(apply(&mut config, &json!({"version": 1, "upstreams": {name: upstream}})));
+    }
+    let catalog = policies::standard();
+    for name in &policies {
+        let built = Compiler::check(&catalog, &config).policy(&Name::new(name).unwrap()).unwrap();
+        // Otherwise the policy costs cache hits, and a comparison for each request.
+        assert_eq!(built.declaration().is_complete, !name.starts_with("ext-proc"), "{name}");
     }
     let mut routes: Vec<BTreeSet<&String>> = policies.iter().map(|one| BTreeSet::from([one])).collect();
     for (at, one) in policies.iter().enumerate() {

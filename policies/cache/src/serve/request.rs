@@ -128,12 +128,9 @@ impl Cache {
             None => {
                 let names = key::identity_headers(exchange);
                 let identifies = |name| headers::identifies_client(name) || names.contains(name);
+                let changes = exchange.hooks.notes.get::<PersonalChanges>();
                 exchange.certificate.is_some()
-                    || exchange
-                        .hooks
-                        .notes
-                        .get::<PersonalChanges>()
-                        .is_some_and(|changes| changes.is_identified)
+                    || changes.is_some_and(|changes| changes.is_identified)
                     || exchange.headers.keys().any(identifies)
             }
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, uri::PathAndQuery};
 use policy::{
     ResponseBody,
-    message::{grpc, headers::is_same_for_some, path},
+    message::{changed_body::make_private, grpc, headers::is_same_for_some, path},
 };
 use prost::Message;
 
@@ -191,6 +191,9 @@ impl Immediate {
         }
         let mut response = Response::new(ResponseBody::full(self.body));
         (*response.status_mut(), *response.headers_mut()) = (self.status, self.headers);
+        if response.headers().contains_key(header::SET_COOKIE) {
+            make_private(&mut response);
+        }
         response
     }
 }

@@ -1,4 +1,5 @@
-//! An external processor that answers each message without changes.
+//! An external processor that authenticates: it replaces the token of Alice or Bob by `x-user`. It changes
+//! nothing else.
 
 use std::net::SocketAddr;
 
@@ -6,6 +7,11 @@ use bytes::Bytes;
 use h2::{RecvStream, server::SendResponse};
 use http::{HeaderMap, HeaderValue, Response};
 use tokio::net::TcpListener;
+
+use crate::rig;
+
+/// The number of the field `request_headers` in `ProcessingRequest`.
+const REQUEST_HEADERS: u8 = 2;
 
 pub(super) async fn start() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -35,12 +41,31 @@ async fn answer_all(mut input: RecvStream, mut respond: SendResponse<Bytes>) -> 
             if buffer.len() < end {
                 break;
             }
-            buffer.drain(..end);
-            // An empty answer, whose field number is the message's number minus one.
-            output.send_data(Bytes::from(vec![0, 0, 0, 0, 2, key - (1 << 3), 0]), false)?;
+            let (kind, message) = (key >> 3, buffer.drain(..end).collect::<Vec<u8>>());
+            let changes = if kind == REQUEST_HEADERS { authenticate(&message) } else { Vec::new() };
+            // The field number of an answer is that of its message minus one.
+            let answer = field(kind - 1, field(1, changes));
+            let head = [0, 0, 0, 0, u8::try_from(answer.len()).unwrap()];
+            output.send_data(Bytes::from([&head[..], &answer[..]].concat()), false)?;
         }
     }
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static("0"));
     output.send_trailers(trailers)
+}
+
+/// Returns the `CommonResponse` for a message with the headers of a request.
+fn authenticate(message: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(message);
+    let Some(user) = ["alice", "bob"].into_iter().find(|user| text.contains(&rig::token(user))) else {
+        return Vec::new();
+    };
+    let set = field(1, field(1, [field(1, "x-user"), field(3, user)].concat()));
+    field(2, [set, field(2, "authorization")].concat())
+}
+
+/// Encodes a field of Protocol Buffers with less than 128 bytes.
+fn field(number: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
+    let content = content.as_ref();
+    [&[(number << 3) | 2, u8::try_from(content.len()).unwrap()][..], content].concat()
 }

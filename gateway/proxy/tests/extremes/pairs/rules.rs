@@ -85,6 +85,13 @@ impl Visitor<'_> {
         if format!("{:?} {}", other.headers, String::from_utf8_lossy(&other.body)).contains("alice") {
             self.broken.push(format!("Bob gets a response for Alice: {other:?}"));
         }
+        let has = |name: &str, word: &str| {
+            get.headers.get_all(name).iter().any(|line| line.to_str().unwrap().contains(word))
+        };
+        let is_personal = get.headers.contains_key("x-for-user");
+        if is_personal && !has("cache-control", "private") && !has("vary", "authorization") {
+            self.broken.push(format!("a cache in front may give Alice's page to Bob: {get:?}"));
+        }
         let tag = get.header("etag").unwrap_or("*");
         self.send(0, "GET /a", &[gzip, ("if-none-match", tag)], "").await;
         self.send(0, "GET /a", &[("range", "bytes=0-4")], "").await;

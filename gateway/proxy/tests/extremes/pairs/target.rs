@@ -81,6 +81,9 @@ fn respond(head: &Parts) -> Response<Body> {
         (.., "empty") => build(429, &[("retry-after", "1")], "", None),
         _ => with(("accept-ranges", "bytes"), 200, &page, None),
     };
+    if head.headers.contains_key("x-user") {
+        response.headers_mut().insert("x-for-user", HeaderValue::from_static("1"));
+    }
     if get("x-shape") == "stream" {
         response.headers_mut().remove(header::CONTENT_LENGTH);
     }
