@@ -1,6 +1,6 @@
 //! Encodes records as datagrams. All numbers are big-endian.
 //!
-//! The first byte is the record type. Type 1 contains counters of 40 bytes each:
+//! The first byte is the record type. Type 1 contains counters of 56 bytes each:
 //!
 //! | bytes | content |
 //! |---|---|
@@ -10,7 +10,13 @@
 //! | 4 | requests admitted in the previous window |
 //! | 2 | admitted requests per second, as the upper half of an `f32` (bfloat16) |
 //! | 2 | received requests per second, in the same format |
+//! | 8 | the packed rule, or 0 |
+//! | 4 | number of resets |
+//! | 4 | number of refunds |
 //! | 16 | the two [timelines](Record::timelines) |
+//!
+//! Small limits need no rates. In these 4 bytes, their counters have the upper 28 bits of
+//! [`Record::last_at`], and [`Record::last_count`] minus 1.
 //!
 //! Type 2 contains numbers of requests in flight, of 12 bytes each:
 //!
@@ -19,20 +25,8 @@
 //! | 8 | digest of the key, not 0 |
 //! | 4 | requests in flight; the highest bit is set if the node needs more |
 //!
-//! Type 3 contains counters of long windows, of small limits, or of keys with resets or refunds.
-//! Each has the 40 bytes of type 1, and 16 more:
-//!
-//! | bytes | content |
-//! |---|---|
-//! | 8 | the packed rule, or 0 |
-//! | 4 | number of resets |
-//! | 4 | number of refunds |
-//!
-//! Small limits need no rates. In these 4 bytes, their counters have the upper 28 bits of
-//! [`Record::last_at`], and [`Record::last_count`] minus 1.
-//!
 //! Type 4 contains [queries](Query) of 16 bytes each: the key, the number, and the share, whose highest bit
-//! is [`Query::is_stored`]. Type 5 contains [replies](Reply) of 64 bytes each: a counter of type 3,
+//! is [`Query::is_stored`]. Type 5 contains [replies](Reply) of 64 bytes each: a counter,
 //! the number and the allowance.
 
 use std::num::NonZeroU64;
@@ -48,14 +42,12 @@ pub const GAUGES_MAX: usize = 96;
 pub const QUERIES_MAX: usize = 18;
 const RECORD_TYPE: u8 = 1;
 const GAUGE_TYPE: u8 = 2;
-const FULL_RECORD_TYPE: u8 = 3;
 const QUERY_TYPE: u8 = 4;
 const REPLY_TYPE: u8 = 5;
 const QUERY_BYTES: usize = 16;
 const REPLY_BYTES: usize = 64;
-const RECORD_BYTES: usize = 40;
-const FULL_RECORD_BYTES: usize = 56;
-/// The size of a counter in the files of earlier releases: type 3 without timelines and refunds.
+const RECORD_BYTES: usize = 56;
+/// The size of a counter in the files of earlier releases, which ends after the resets.
 const OLD_RECORD_BYTES: usize = 36;
 const GAUGE_BYTES: usize = 12;
 const LAST_COUNT_BITS: u32 = 0xF;
@@ -90,20 +82,16 @@ pub enum Malformed {
 /// Encodes counters. Omits those after the first [`RECORDS_MAX`].
 pub fn encode(records: &[Record]) -> Vec<u8> {
     let records = &records[..records.len().min(RECORDS_MAX)];
-    let is_full =
-        records.iter().any(|record| record.rule.is_some() || record.resets > 0 || record.refunds > 0);
-    let (kind, length) =
-        if is_full { (FULL_RECORD_TYPE, FULL_RECORD_BYTES) } else { (RECORD_TYPE, RECORD_BYTES) };
-    let mut bytes = Vec::with_capacity(1 + records.len() * length);
-    bytes.push(kind);
-    records.iter().for_each(|record| write_record(record, is_full, &mut bytes));
+    let mut bytes = Vec::with_capacity(1 + records.len() * RECORD_BYTES);
+    bytes.push(RECORD_TYPE);
+    records.iter().for_each(|record| write_record(record, &mut bytes));
     bytes
 }
 
-/// Encodes any number of counters as in type 3, after a header. This is for files and streams.
+/// Encodes any number of counters, after a header. This is for files and streams.
 pub fn encode_list(records: impl IntoIterator<Item = Record>) -> Vec<u8> {
     let mut bytes = LIST_HEADER.to_vec();
-    records.into_iter().for_each(|record| write_record(&record, true, &mut bytes));
+    records.into_iter().for_each(|record| write_record(&record, &mut bytes));
     bytes
 }
 
@@ -113,12 +101,12 @@ pub fn encode_list(records: impl IntoIterator<Item = Record>) -> Vec<u8> {
 /// Returns the reason if any record is malformed.
 pub fn decode_list(bytes: &[u8]) -> Result<Vec<Record>, Malformed> {
     match bytes.strip_prefix(&LIST_HEADER) {
-        Some(records) => decode_entries(records, usize::MAX, decode_full_record),
+        Some(records) => decode_entries(records, usize::MAX, decode_record),
         None => decode_entries(bytes, usize::MAX, decode_old_record),
     }
 }
 
-fn write_record(record: &Record, is_full: bool, bytes: &mut Vec<u8>) {
+fn write_record(record: &Record, bytes: &mut Vec<u8>) {
     bytes.extend(record.key.get().to_be_bytes());
     for number in [record.window, record.current, record.previous] {
         bytes.extend(number.to_be_bytes());
@@ -133,11 +121,9 @@ fn write_record(record: &Record, is_full: bool, bytes: &mut Vec<u8>) {
             bytes.extend(&bits.to_be_bytes()[..2]);
         }
     }
+    let [limit, window] = record.rule.map(Rule::pack).unwrap_or_default();
+    bytes.extend([limit, window, record.resets, record.refunds].into_iter().flat_map(u32::to_be_bytes));
     bytes.extend(record.timelines.into_iter().flat_map(u64::to_be_bytes));
-    if is_full {
-        let [limit, window] = record.rule.map(Rule::pack).unwrap_or_default();
-        bytes.extend([limit, window, record.resets, record.refunds].into_iter().flat_map(u32::to_be_bytes));
-    }
 }
 
 /// Encodes numbers of requests in flight. Omits records after the first [`GAUGES_MAX`].
@@ -171,7 +157,7 @@ pub fn encode_queries(queries: &[Query]) -> Vec<u8> {
 pub fn encode_replies(replies: &[Reply]) -> Vec<u8> {
     let mut bytes = vec![REPLY_TYPE];
     for Reply { number, allowance, record } in replies.iter().take(QUERIES_MAX) {
-        write_record(record, true, &mut bytes);
+        write_record(record, &mut bytes);
         bytes.extend([*number, *allowance].into_iter().flat_map(u32::to_be_bytes));
     }
     bytes
@@ -185,7 +171,6 @@ pub fn decode(bytes: &[u8]) -> Result<Body, Malformed> {
     let (kind, rest) = bytes.split_first().ok_or(Malformed::Kind)?;
     match *kind {
         RECORD_TYPE => decode_entries(rest, RECORDS_MAX, decode_record).map(Body::Records),
-        FULL_RECORD_TYPE => decode_entries(rest, RECORDS_MAX, decode_full_record).map(Body::Records),
         GAUGE_TYPE => decode_entries(rest, GAUGES_MAX, decode_gauge).map(Body::Gauges),
         QUERY_TYPE => decode_entries(rest, QUERIES_MAX, decode_query).map(Body::Queries),
         REPLY_TYPE => decode_entries(rest, QUERIES_MAX, decode_reply).map(Body::Replies),
@@ -220,7 +205,7 @@ fn decode_query(bytes: &[u8; QUERY_BYTES]) -> Result<Query, Malformed> {
 fn decode_reply(bytes: &[u8; REPLY_BYTES]) -> Result<Reply, Malformed> {
     let [record @ .., n0, n1, n2, n3, a0, a1, a2, a3] = *bytes;
     let [number, allowance] = [[n0, n1, n2, n3], [a0, a1, a2, a3]].map(u32::from_be_bytes);
-    Ok(Reply { number, allowance, record: decode_full_record(&record)? })
+    Ok(Reply { number, allowance, record: decode_record(&record)? })
 }
 
 fn decode_gauge(bytes: &[u8; GAUGE_BYTES]) -> Result<GaugeRecord, Malformed> {
@@ -231,46 +216,27 @@ fn decode_gauge(bytes: &[u8; GAUGE_BYTES]) -> Result<GaugeRecord, Malformed> {
 }
 
 fn decode_record(bytes: &[u8; RECORD_BYTES]) -> Result<Record, Malformed> {
-    let [k0, k1, k2, k3, k4, k5, k6, k7, rest @ ..] = *bytes;
-    let key = NonZeroU64::new(u64::from_be_bytes([k0, k1, k2, k3, k4, k5, k6, k7])).ok_or(Malformed::Key)?;
-    let number = |at: usize| u32::from_be_bytes([rest[at], rest[at + 1], rest[at + 2], rest[at + 3]]);
-    let rate = |at: usize| f32::from_be_bytes([rest[at], rest[at + 1], 0, 0]);
-    Ok(Record {
-        previous: number(8),
-        timelines: [16, 24].map(|at| u64::from(number(at)) << 32 | u64::from(number(at + 4))),
-        admitted_rate: rate(12),
-        request_rate: rate(14),
-        ..Record::new(key, number(0), number(4))
-    })
-}
-
-fn decode_full_record(bytes: &[u8; FULL_RECORD_BYTES]) -> Result<Record, Malformed> {
-    let [counters @ .., l0, l1, l2, l3, w0, w1, w2, w3, r0, r1, r2, r3, f0, f1, f2, f3] = *bytes;
-    let rule = Rule::unpack([[l0, l1, l2, l3], [w0, w1, w2, w3]].map(u32::from_be_bytes));
+    let number = |at: usize| u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
+    let long = |at: usize| u64::from(number(at)) << 32 | u64::from(number(at + 4));
+    let key = NonZeroU64::new(long(0)).ok_or(Malformed::Key)?;
     let record = Record {
-        rule: rule.filter(|rule| rule.is_in_records()),
-        resets: u32::from_be_bytes([r0, r1, r2, r3]),
-        refunds: u32::from_be_bytes([f0, f1, f2, f3]),
-        ..decode_record(&counters)?
+        previous: number(16),
+        rule: Rule::unpack([number(24), number(28)]).filter(|rule| rule.is_in_records()),
+        resets: number(32),
+        refunds: number(36),
+        timelines: [long(40), long(48)],
+        ..Record::new(key, number(8), number(12))
     };
-    if !rule.is_some_and(Rule::is_small) {
-        return Ok(record);
+    if record.rule.is_some_and(Rule::is_small) {
+        let (last_at, last_count) = (number(20) & !LAST_COUNT_BITS, (number(20) & LAST_COUNT_BITS) + 1);
+        return Ok(Record { last_at, last_count, ..record });
     }
-    let last = u32::from_be_bytes([counters[20], counters[21], counters[22], counters[23]]);
-    Ok(Record {
-        admitted_rate: 0.0,
-        request_rate: 0.0,
-        last_at: last & !LAST_COUNT_BITS,
-        last_count: (last & LAST_COUNT_BITS) + 1,
-        ..record
-    })
+    let rate = |at: usize| f32::from_be_bytes([bytes[at], bytes[at + 1], 0, 0]);
+    Ok(Record { admitted_rate: rate(20), request_rate: rate(22), ..record })
 }
 
 fn decode_old_record(old: &[u8; OLD_RECORD_BYTES]) -> Result<Record, Malformed> {
-    let mut bytes = [0; FULL_RECORD_BYTES];
-    bytes[..24].copy_from_slice(&old[..24]);
-    bytes[RECORD_BYTES..RECORD_BYTES + 12].copy_from_slice(&old[24..]);
-    decode_full_record(&bytes)
+    decode_record(&std::array::from_fn(|at| old.get(at).copied().unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -332,7 +298,7 @@ mod tests {
         ];
         assert_eq!(decode(&encode(&records)), Ok(Body::Records(records.clone())));
         assert_eq!(decode_list(&encode_list(records.clone())), Ok(records));
-        assert_eq!(decode_list(&[1; FULL_RECORD_BYTES + 1]), Err(Malformed::Length));
+        assert_eq!(decode_list(&[1; RECORD_BYTES + 1]), Err(Malformed::Length));
     }
 
     #[test]
