@@ -186,7 +186,7 @@ impl Limiter {
     }
 
     /// Returns how much the reachable nodes may admit together.
-    fn limit(&self, rule: Rule) -> f64 {
+    pub(crate) fn limit(&self, rule: Rule) -> f64 {
         let fraction = if rule.scope() == Scope::Cluster { self.fraction() } else { 1.0 };
         f64::from(rule.limit()) * fraction
     }
@@ -251,13 +251,21 @@ impl Limiter {
         }
         let starts_us: [u64; STEPS as usize] =
             std::array::from_fn(|steps| rule.step_start_us(now_us, steps as u64));
-        let steps = starts_us.partition_point(|at_us| {
-            let (window, step) = rule.window(*at_us);
-            let share =
-                self.compute_share(index, rule, (window, step), slot.counts(window).0, Tick::at(now_us));
-            share.reported_remaining < f64::from(cost)
-        });
+        let steps =
+            starts_us.partition_point(|at_us| self.remaining_at(index, rule, *at_us) < f64::from(cost));
         rule.step_start_us(now_us, steps as u64).saturating_sub(now_us).max(1)
+    }
+
+    /// Returns how much of a limit the reported counts leave at this time. Unless the limit is small,
+    /// the time may be in the future.
+    pub(crate) fn remaining_at(&self, index: u32, rule: Rule, at_us: u64) -> f64 {
+        let (table, (window, step)) = (&self.counters().table, rule.window(at_us));
+        if rule.is_small() {
+            let used = table.log(index).read(at_us).count_after(at_us.saturating_sub(rule.window_us()));
+            return self.limit(rule) - f64::from(used);
+        }
+        let (admitted, _) = table.slot(index).counts(window);
+        self.compute_share(index, rule, (window, step), admitted, Tick::at(at_us)).reported_remaining
     }
 
     /// Returns the slot of a key, ready for a request. `None` if the table has no room for the key.
@@ -395,9 +403,10 @@ impl Limiter {
         let block = if rule.scope() == Scope::Node { 0 } else { block };
         // Periods do not slide, so `previous` holds usage that no running node reports (see
         // `Slot::previous`).
+        let timeline = self.counters().table.timelines(index).of_window(window.wrapping_sub(1)).load(Relaxed);
         let earlier = match rule.period() {
             Some(_) => f64::from(slot.previous.load(Relaxed)),
-            None => self.own_unexpired(index, window, step),
+            None => unexpired(timeline, slot.counts(window).1.into(), step),
         };
         // An isolated group of nodes gets its fraction of the quota that the other nodes have not
         // used.
@@ -418,13 +427,6 @@ impl Limiter {
             nodes: self.nodes().into(),
         };
         state.compute_share(blocks.peer_reports(block, window, now))
-    }
-
-    /// Returns how many of this node's requests of the previous window still count in this step.
-    pub(crate) fn own_unexpired(&self, index: u32, window: u32, step: u32) -> f64 {
-        let table = &self.counters().table;
-        let timeline = table.timelines(index).of_window(window.wrapping_sub(1)).load(Relaxed);
-        unexpired(timeline, table.slot(index).counts(window).1.into(), step)
     }
 
     /// Returns the count at which the peers must be informed: when the requests admitted since the

@@ -2,7 +2,7 @@
 
 use std::{num::NonZeroU64, sync::atomic::Ordering::Relaxed};
 
-use crate::{Limiter, Record, Rule, slot::Slot, time::Tick, timeline::unexpired};
+use crate::{Limiter, Record, Rule, limiter::escrow::whole, slot::Slot, time::Tick};
 
 /// The usage of a limit with a time window, as far as this node knows.
 #[derive(Debug, Clone, PartialEq)]
@@ -180,27 +180,11 @@ impl Limiter {
         if rule.period().is_some() {
             return None;
         }
-        let blocks = &self.counters_if_any()?.blocks;
-        let (window, step) = rule.window(now_us);
-        let (admitted, _) = slot.counts(window);
-        let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
-        let reports = blocks.numbered_peer_reports(block, window, Tick::at(now_us));
-        let mut total = f64::from(admitted) + self.own_unexpired(index, window, step);
-        let mut peers = Vec::new();
-        for (number, report) in reports {
-            total += report.current + unexpired(report.timeline, report.previous, step);
-            #[expect(clippy::cast_possible_truncation, reason = "the counts are u32")]
-            let admitted = report.current as u32;
-            peers.push(PeerCount { number, admitted, refunds: blocks.reports(block)[number].refunds() });
-        }
-        let used = if rule.is_small() {
-            let entries = self.counters().table.log(index).read(now_us);
-            f64::from(entries.count_after(now_us.saturating_sub(rule.window_us())))
-        } else {
-            total
-        };
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
-        let remaining = (f64::from(rule.limit()) - used).max(0.0) as u32;
+        let (window, _) = rule.window(now_us);
+        let (admitted, peers) = (slot.counts(window).0, self.peer_counts(key, slot, window));
+        // An isolated node has a fraction of the limit, but reports the rest of the whole limit.
+        let used = (self.limit(rule) - self.remaining_at(index, rule, now_us)).round();
+        let remaining = whole(f64::from(rule.limit()) - used);
         let refused = slot.refused.load(Relaxed);
         (used > 0.0 || refused > 0).then_some(Usage { key, rule, admitted, refused, remaining, peers })
     }

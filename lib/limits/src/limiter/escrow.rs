@@ -160,14 +160,13 @@ impl Limiter {
     /// Returns the slot of a key, and how much of its limit is left by the counts that this node knows.
     /// `None` if there is no room to count the key together with the peers.
     pub(super) fn rest(&self, key: NonZeroU64, rule: Rule, now_us: u64) -> Option<(u32, f64)> {
-        let (index, table) = (self.slot_index(key, rule, now_us)?, &self.counters().table);
-        let slot = table.slot(index);
+        let index = self.slot_index(key, rule, now_us)?;
+        let slot = self.counters().table.slot(index);
         if slot.has_flag(UNSHARED) {
             return None;
         }
         if rule.is_small() {
-            let used = table.log(index).read(now_us).count_after(now_us.saturating_sub(rule.window_us()));
-            return Some((index, self.limit(rule) - f64::from(used)));
+            return Some((index, self.remaining_at(index, rule, now_us)));
         }
         let step = slot.advance_step(rule, now_us);
         let share = self.compute_share(index, rule, step, slot.count().admitted, Tick::at(now_us));
@@ -177,6 +176,6 @@ impl Limiter {
 
 /// Rounds down to a cost. Negative numbers become 0.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
-pub(super) fn whole(number: f64) -> u32 {
+pub(crate) fn whole(number: f64) -> u32 {
     number as u32
 }
