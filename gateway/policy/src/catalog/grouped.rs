@@ -22,8 +22,6 @@ pub struct GroupedPolicy {
     pub(super) base: Arc<CompiledPolicy>,
     /// The variants, each with its version.
     by_group: BTreeMap<Name, (Arc<CompiledPolicy>, u64)>,
-    /// The declaration of `base`, with the inputs of the variants.
-    declaration: Declaration,
     /// A digest of the config, and of the objects that it references.
     version: u64,
     /// When the policy runs.
@@ -46,15 +44,11 @@ impl GroupedPolicy {
         let version = |overrides: Option<&Map<String, Value>>| {
             changed_body::version(&serde_json::to_vec(&(policy, &changed, overrides)).unwrap_or_default())
         };
-        let (mut by_group, mut declaration) = (BTreeMap::new(), base.declaration().clone());
+        let mut by_group = BTreeMap::new();
         for (group, entry) in compiler.config.iter().flat_map(|config| &config.groups) {
             if let Some(fields) = entry.spec.policies.get(name) {
                 let compiler = Compiler { previous_stats: Some(base.stats()), ..compiler };
                 let variant = build_override(name, policy, group, fields, compiler)?;
-                let Declaration { reads, needs, variables, .. } = variant.declaration();
-                add_new(&mut declaration.reads, reads);
-                add_new(&mut declaration.variables, variables);
-                add_new(&mut declaration.needs, needs.iter().chain(&[CallerFact::Groups]));
                 by_group.insert(group.clone(), (variant, version(Some(fields))));
             }
         }
@@ -63,7 +57,7 @@ impl GroupedPolicy {
             Some(kind) if !base.declaration().is_early_limit || !by_group.is_empty() => kind.stage,
             _ => Stage::EarlyLimit,
         };
-        Ok(Self { version: version(None), base, by_group, declaration, stage })
+        Ok(Self { version: version(None), base, by_group, stage })
     }
 
     /// Returns the variant for the first of these groups that has one.
@@ -85,25 +79,20 @@ impl GroupedPolicy {
         Some(Effect { version, dependence: self.base.declaration().assumed_dependence()? })
     }
 
-    /// Returns what the policy reads, adds and removes. Overrides of groups only add inputs.
+    /// Returns what the policy reads, adds and removes. Overrides of groups don't change this.
     pub fn declaration(&self) -> &Declaration {
-        &self.declaration
+        self.base.declaration()
+    }
+
+    /// True if a group overrides fields of the policy.
+    pub fn has_variants(&self) -> bool {
+        !self.by_group.is_empty()
     }
 
     /// True if the policy may set this fact about the caller.
     pub fn may_give(&self, fact: CallerFact) -> bool {
-        let authenticates = self.stage == Stage::Authenticate || self.declaration.requires_caller();
-        self.declaration.gives.as_ref().map_or(authenticates, |facts| facts.contains(&fact))
-    }
-}
-
-/// Appends the items that the list lacks. Requests read some of these lists, so they must not grow
-/// with the number of groups.
-fn add_new<'i, T: Clone + PartialEq + 'i>(list: &mut Vec<T>, items: impl IntoIterator<Item = &'i T>) {
-    for item in items {
-        if !list.contains(item) {
-            list.push(item.clone());
-        }
+        let authenticates = self.stage == Stage::Authenticate || self.declaration().requires_caller();
+        self.declaration().gives.as_ref().map_or(authenticates, |facts| facts.contains(&fact))
     }
 }
 

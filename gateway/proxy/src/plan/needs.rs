@@ -35,11 +35,17 @@ pub(super) fn missing_facts(affected: &Affected<'_>) -> Vec<String> {
         let Ok(route) = CompiledRoute::compile(name, entry, &config.requirements, &affected.kinds) else {
             continue;
         };
+        let authenticates = |own: &Name| affected.kinds.enforcing_stage(own) == Some(Stage::Authenticate);
         let of_steps = route.steps().iter().flat_map(|step| &step.policies).map(|own| (own, None));
         for (own, position) in route.policies.iter().map(|own| (own, Some(own))).chain(of_steps) {
             let Some(policy) = affected.policy(own) else { continue };
             let Declaration { needs, variables, .. } = policy.declaration();
-            let problem = find_missing(affected, &entry.spec, position, needs, variables);
+            let mut needs = needs.clone();
+            // A public route may share a policy whose overrides are meant for other routes.
+            if policy.has_variants() && route.policies.iter().any(authenticates) {
+                needs.push(CallerFact::Groups);
+            }
+            let problem = find_missing(affected, &entry.spec, position, &needs, variables);
             warnings.extend(problem.map(|problem| format!("route {name}: policy {own} {problem}")));
         }
         let problem =

@@ -154,6 +154,7 @@ fn a_policy_that_lacks_a_fact_causes_a_warning() {
         (&["keys", "per-subject"], "policy per-subject needs `caller.subject`"),
         (&["people", "slots"], "policy slots needs `caller.groups`"),
         (&["people", "tiers"], "policy tiers needs `caller.groups`"),
+        (&["tiers"], ""),
         (&["keys", "readers"], "policy readers needs `caller.scopes`"),
         (&["keys", "tier"], "policy tier needs `caller.claims`"),
         (&["keys", "tag"], "policy tag needs `caller.client`"),
