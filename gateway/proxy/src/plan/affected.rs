@@ -6,8 +6,11 @@ use std::{
     sync::Arc,
 };
 
-use model::{Entry, Kind, Name, Op, PolicyCatalog, Route};
-use policy::host::{Compiler, GroupedPolicy};
+use model::{Config, Entry, Kind, Name, Op, PolicyCatalog, Route};
+use policy::{
+    Catalog,
+    host::{Compiler, GroupedPolicy},
+};
 
 use crate::plan::{Plan, route::PolicyKinds};
 
@@ -27,14 +30,8 @@ impl<'c> Affected<'c> {
         let config = kinds.config;
         let of_kind =
             |kind: Kind| ops.iter().map(Op::target).filter(move |one| one.0 == kind).map(|one| one.1);
-        let mut policies: BTreeSet<&Name> = of_kind(Kind::Policy).collect();
-        let has_policy = !policies.is_empty();
-        for (name, entry) in config.policies.iter().take_while(|_| has_policy) {
-            let members = kinds.catalog.references(&entry.spec).unwrap_or_default();
-            if members.iter().any(|one| one.kind == Kind::Policy && policies.contains(&one.name)) {
-                policies.insert(name);
-            }
-        }
+        let mut policies = dependent_policies(kinds.catalog, config, ops, &[Kind::Policy]);
+        policies.extend(of_kind(Kind::Policy));
         let groups = of_kind(Kind::Group).filter_map(|name| config.groups.get(name));
         policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
         let put: BTreeSet<&Name> = of_kind(Kind::Route).collect();
@@ -67,4 +64,22 @@ impl<'c> Affected<'c> {
         };
         self.compiled.borrow_mut().entry(name.clone()).or_insert_with(compile).clone()
     }
+}
+
+/// Returns the policies that refer to a changed object of one of these kinds.
+pub(super) fn dependent_policies<'c>(
+    catalog: &Catalog,
+    after: &'c Config,
+    ops: &[Op],
+    kinds: &[Kind],
+) -> BTreeSet<&'c Name> {
+    let changed: BTreeSet<(Kind, &Name)> =
+        ops.iter().map(Op::target).filter(|(kind, _)| kinds.contains(kind)).collect();
+    if changed.is_empty() {
+        return BTreeSet::new();
+    }
+    let is_dependent = |policy: &model::Policy| {
+        catalog.references(policy).iter().flatten().any(|named| changed.contains(&(named.kind, &named.name)))
+    };
+    after.policies.iter().filter(|(_, entry)| is_dependent(&entry.spec)).map(|(name, _)| name).collect()
 }

@@ -7,7 +7,7 @@ use gateway_core::{
     support::{packed, violations::Violations},
     tls,
 };
-use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation, upstream::Protocol};
+use model::{Change, Config, Kind, Name, Op, Violation, upstream::Protocol};
 use policy::{
     Catalog,
     host::{Compiler, build_override},
@@ -18,7 +18,11 @@ use upstream::{
 };
 
 use crate::plan::{
-    affected::Affected, combinations, install, own_routes::OwnRoutes, required, route::PolicyKinds,
+    affected::{Affected, dependent_policies},
+    combinations, install,
+    own_routes::OwnRoutes,
+    required,
+    route::PolicyKinds,
     sinks::Sinks,
 };
 
@@ -31,7 +35,10 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
     // The base revision is checked elsewhere. This applies the change in any case.
     after.apply(&Change { base: after.revision, ops: change.ops.clone() });
     let mut violations = Violations::default();
-    let mut policies = dependent_policies(catalog, &after, change);
+    // A secret can be too short, a member can have a type that does not fit, and an upstream can
+    // lose HTTP/2.
+    let referenced = [Kind::Secret, Kind::Policy, Kind::Schema, Kind::RuleSet, Kind::Upstream];
+    let mut policies = dependent_policies(catalog, &after, &change.ops, &referenced);
     let mut has_changed_sinks = false;
     for op in &change.ops {
         let Op::Put { kind, name, .. } = op else { continue };
@@ -203,25 +210,6 @@ fn check_routes_of_policies(
             violations.extend(more);
         }
     }
-}
-
-/// Returns the policies that refer to changed secrets, policies, files and upstreams: a secret can be
-/// too short, a policy can have a new type that does not fit, and an upstream another protocol.
-fn dependent_policies<'c>(catalog: &Catalog, after: &'c Config, change: &Change) -> BTreeSet<&'c Name> {
-    let changed = change.ops.iter().filter_map(|op| match op {
-        Op::Put {
-            kind: Kind::Secret | Kind::Policy | Kind::Schema | Kind::RuleSet | Kind::Upstream, ..
-        } => Some(op.target()),
-        _ => None,
-    });
-    let changed: BTreeSet<(Kind, &Name)> = changed.collect();
-    if changed.is_empty() {
-        return BTreeSet::new();
-    }
-    let is_dependent = |policy: &model::Policy| {
-        catalog.references(policy).iter().flatten().any(|named| changed.contains(&(named.kind, &named.name)))
-    };
-    after.policies.iter().filter(|(_, entry)| is_dependent(&entry.spec)).map(|(name, _)| name).collect()
 }
 
 #[cfg(test)]

@@ -13,9 +13,8 @@ use model::{
     Config, Name,
     api::{Reroute, Unprotected},
 };
-use policy::host::Compiler;
 
-use crate::plan::{Matched, Plan};
+use crate::plan::{Matched, Plan, affected::Affected, route::PolicyKinds};
 
 /// The maximum number of (old route, new route) pairs in each list of a report.
 const PAIRS_MAX: usize = 100;
@@ -36,7 +35,8 @@ impl Plan {
     ) -> (Vec<Reroute>, Vec<Unprotected>) {
         let old = self.with_routes_of(before);
         let new = old.with_routes_of(after);
-        let (mut old_access, mut new_access) = (Access::new(&old), Access::new(&new));
+        let [old_policies, new_policies] = [before, after]
+            .map(|config| Affected::new(PolicyKinds { catalog: &self.catalog, config }, &[], None));
         let mut moved = BTreeMap::<(Option<Name>, Option<Name>), Tally>::new();
         let mut opened = BTreeMap::<(Name, Name), (BTreeSet<Name>, Tally)>::new();
         let mut compare = |request: &RecentRequest, is_real: bool| {
@@ -48,8 +48,8 @@ impl Plan {
                 moved.entry(names).or_default().add(request, is_real);
             }
             let Some((from, to)) = from.zip(to) else { return };
-            let lost = old_access.requiring_caller(from);
-            if !lost.is_empty() && new_access.requiring_caller(to).is_empty() {
+            let lost = requiring_caller(&old_policies, from);
+            if !lost.is_empty() && requiring_caller(&new_policies, to).is_empty() {
                 let (policies, tally) =
                     opened.entry((from.route.name.clone(), to.route.name.clone())).or_default();
                 policies.extend(lost);
@@ -91,34 +91,14 @@ fn most_frequent<T>(mut pairs: Vec<T>, share: fn(&T) -> f64) -> Vec<T> {
     pairs
 }
 
-/// Finds out which policies of a Plan's config require a caller.
-struct Access<'p> {
-    plan: &'p Plan,
-    /// Each policy is compiled at most once.
-    requires_caller: BTreeMap<Name, bool>,
-}
-
-impl<'p> Access<'p> {
-    fn new(plan: &'p Plan) -> Self {
-        Self { plan, requires_caller: BTreeMap::new() }
-    }
-
-    /// Returns the policies that require a caller for a request.
-    fn requiring_caller(&mut self, matched: Matched<'_>) -> Vec<Name> {
-        let Plan { catalog, config, .. } = self.plan;
-        let compile = |name: &Name| {
-            // A missing or invalid policy lets no request pass.
-            let Some(entry) = config.policies.get(name) else { return true };
-            if catalog.get(&entry.spec.kind).is_some_and(|kind| !kind.stage.controls_access()) {
-                return false;
-            }
-            let built = Compiler::check(catalog, config).build(name, &entry.spec);
-            built.ok().is_none_or(|policy| policy.declaration().requires_caller())
-        };
-        let mut names: Vec<Name> = matched.policies().cloned().collect();
-        names.retain(|name| *self.requires_caller.entry(name.clone()).or_insert_with(|| compile(name)));
-        names
-    }
+/// Returns the policies that require a caller for a request.
+fn requiring_caller(policies: &Affected<'_>, matched: Matched<'_>) -> Vec<Name> {
+    // A missing or invalid policy lets no request pass.
+    let requires_caller = |name: &&Name| {
+        policies.kinds.get(name).is_none_or(|kind| kind.stage.controls_access())
+            && policies.policy(name).is_none_or(|policy| policy.declaration().requires_caller())
+    };
+    matched.policies().filter(requires_caller).cloned().collect()
 }
 
 /// The requests of one pair of routes.
