@@ -9,8 +9,8 @@ use http::{HeaderValue, header};
 use limits::{Acquired, Bounds, ConcurrencyLimit};
 use model::{Code, Name};
 use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage,
-    Verdict, Violations, support::KeyName,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
+    Violations, support::KeyName,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -157,8 +157,7 @@ impl AdaptiveSpec {
 impl Policy for Concurrency {
     fn declare(&self) -> Declaration {
         let by: &[Property] = if let Limit::Fixed { by, .. } = &self.limit { by } else { &[] };
-        let is_early_limit = partition::is_by_address(by) && partition::body_use(by) == BodyUse::None;
-        Declaration { is_transparent: true, is_early_limit, ..partition::declare(by) }
+        partition::declare(by, Declaration { is_transparent: true, ..Declaration::complete() })
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {

@@ -285,9 +285,8 @@ pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> 
     group.filter(|_| !has_own_counters).cloned()
 }
 
-/// Declares a limit with these properties.
-pub(super) fn declare(by: &[Property]) -> Declaration {
-    let mut declaration = Declaration { refunds_earlier_limits: true, ..Declaration::complete() };
+/// Adds these properties to the declaration of a limit.
+pub(super) fn declare(by: &[Property], mut declaration: Declaration) -> Declaration {
     for property in by {
         match property {
             Property::Consumer => declaration.needs.push(CallerFact::Consumer),
@@ -300,7 +299,19 @@ pub(super) fn declare(by: &[Property]) -> Declaration {
             Property::Network { .. } | Property::Route => {}
         }
     }
-    declaration
+    // With a counter for each address, an unauthenticated client can use up only its own limit.
+    let is_early_limit = by.iter().any(|property| matches!(property, Property::Network { .. }))
+        && declaration.needs.is_empty()
+        && declaration.reads.is_empty()
+        && !declaration.variables.iter().any(needs_authentication);
+    Declaration { is_early_limit, refunds_earlier_limits: true, ..declaration }
+}
+
+/// True if a variable must be read after authentication, which identifies the caller, and sets and
+/// removes headers. Unauthenticated clients must not make the gateway read bodies either.
+fn needs_authentication(name: &expression::Name) -> bool {
+    name.root() == "caller"
+        || matches!(name.as_str(), "request.headers" | "request.cookies" | "body" | "raw_body")
 }
 
 /// Returns the form in which the properties need the request body.
@@ -310,18 +321,6 @@ pub(super) fn body_use(by: &[Property]) -> BodyUse {
         _ => BodyUse::None,
     });
     uses.max().unwrap_or_default()
-}
-
-/// True if each client address has its own counters, regardless of authentication. An
-/// unauthenticated client can then use up only the limit of its own address.
-pub(super) fn is_by_address(by: &[Property]) -> bool {
-    let needs_authentication = |property: &Property| match property {
-        Property::Network { .. } | Property::Route => false,
-        Property::Consumer | Property::Group | Property::Key | Property::Header(_) => true,
-        Property::Expression(computed) => reads_identity(&computed.program),
-    };
-    by.iter().any(|property| matches!(property, Property::Network { .. }))
-        && !by.iter().any(needs_authentication)
 }
 
 /// Returns a human-readable description, for example `consumer acme, route orders`.
@@ -356,12 +355,6 @@ fn quote_value(value: &str) -> String {
     let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
     let is_word = shown.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/@".contains(&byte));
     if is_word { shown } else { format!("{shown:?}") }
-}
-
-/// True if authentication can change the result. It identifies the caller, and sets and removes headers.
-pub(crate) fn reads_identity(program: &Program) -> bool {
-    let mut names = program.names().iter().map(|name| name.as_str());
-    names.any(|name| name.starts_with("caller.") || matches!(name, "request.headers" | "request.cookies"))
 }
 
 #[cfg(test)]

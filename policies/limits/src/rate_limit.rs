@@ -180,14 +180,11 @@ impl PolicyType for QuotaType {
 impl Policy for RateLimit {
     fn declare(&self) -> Declaration {
         let names = self.policy_header.iter().flat_map(|_| [fields::RATELIMIT, fields::RATELIMIT_POLICY]);
-        let mut declaration = partition::declare(&self.by);
-        self.cost.declare(&mut declaration);
+        let declaration = partition::declare(&self.by, self.cost.declare());
         Declaration {
             response_headers: names.collect(),
-            // Unauthenticated clients must not make the gateway read bodies.
-            is_early_limit: self.body == BodyUse::None
-                && partition::is_by_address(&self.by)
-                && !self.cost.needs_authentication(),
+            // Tokens are estimated from the body.
+            is_early_limit: declaration.is_early_limit && !matches!(self.cost, Cost::Tokens),
             ..declaration
         }
     }

@@ -11,10 +11,7 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{
-    partition,
-    usage::{Sources, Usage},
-};
+use crate::usage::{Sources, Usage};
 
 /// The maximum number of paths in `from`.
 const PATHS_MAX: usize = 8;
@@ -91,11 +88,6 @@ impl BodyCost {
             return Err(Refusal::new(Code::Invalid, Reason::Invalid, text));
         };
         Ok(u32::try_from(amount).unwrap_or(u32::MAX))
-    }
-
-    /// True if authentication can change the cost.
-    pub(super) fn needs_authentication(&self) -> bool {
-        [&self.reserve, &self.value].iter().any(|program| partition::reads_identity(program))
     }
 
     /// Copies the parts of the request that [`of_usage`](Self::of_usage) needs.

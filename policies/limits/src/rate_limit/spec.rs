@@ -248,33 +248,16 @@ impl Cost {
         })
     }
 
-    /// Returns the form in which the cost needs the request body.
-    fn body_use(&self) -> BodyUse {
-        match self {
-            Self::Expression { value, .. } => BodyUse::of(value.names()),
-            Self::Body(cost) => BodyUse::of(cost.reserve.names()),
-            Self::Fixed(_) | Self::Request(_) | Self::Response(_) | Self::Tokens => BodyUse::None,
-        }
-    }
-
-    /// Adds the inputs of the cost to a declaration.
-    pub(super) fn declare(&self, Declaration { reads, variables, .. }: &mut Declaration) {
+    /// Declares the inputs of the cost.
+    pub(super) fn declare(&self) -> Declaration {
+        let mut inputs = Declaration::complete();
         match self {
             Self::Fixed(_) | Self::Response(_) | Self::Tokens => {}
-            Self::Request(header) => reads.push(header.name.clone()),
-            Self::Expression { value, .. } => variables.extend_from_slice(value.names()),
-            Self::Body(cost) => variables.extend([cost.reserve.names(), cost.value.names()].concat()),
+            Self::Request(header) => inputs.reads = vec![header.name.clone()],
+            Self::Expression { value, .. } => inputs.variables = value.names().to_vec(),
+            Self::Body(cost) => inputs.variables = [cost.reserve.names(), cost.value.names()].concat(),
         }
-    }
-
-    /// True if authentication can change the cost, or must come before the body is read.
-    pub(super) fn needs_authentication(&self) -> bool {
-        match self {
-            Self::Fixed(_) | Self::Response(_) => false,
-            Self::Request(_) | Self::Tokens => true,
-            Self::Expression { value, .. } => partition::reads_identity(value),
-            Self::Body(cost) => cost.needs_authentication(),
-        }
+        inputs
     }
 
     /// Returns the response header with the final cost, if the target decides it.
@@ -352,7 +335,7 @@ impl<A> Spec<A> {
             name: name.clone(),
             group: group_with_own_counters(&by, context.group),
             policy_header: self.headers.then(|| fields::PolicyHeader::new(&limits, !by.is_empty())),
-            body: partition::body_use(&by).max(cost.body_use()),
+            body: partition::body_use(&by).max(BodyUse::of(&cost.declare().variables)),
             by,
             limits: limits.into(),
             cost,
