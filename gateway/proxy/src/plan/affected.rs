@@ -30,7 +30,7 @@ impl<'c> Affected<'c> {
         let config = kinds.config;
         let of_kind =
             |kind: Kind| ops.iter().map(Op::target).filter(move |one| one.0 == kind).map(|one| one.1);
-        let mut policies = dependent_policies(kinds.catalog, config, ops, &[Kind::Policy]);
+        let mut policies = dependent_policies(kinds.catalog, config, ops, &[Kind::Policy, Kind::Schema]);
         policies.extend(of_kind(Kind::Policy));
         let groups = of_kind(Kind::Group).filter_map(|name| config.groups.get(name));
         policies.extend(groups.flat_map(|group| group.spec.policies.keys()));

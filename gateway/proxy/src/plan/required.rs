@@ -5,7 +5,7 @@
 //! policies from which the request is exempt.
 
 pub(super) mod bypasses;
-mod ways;
+pub(super) mod ways;
 
 use std::sync::Arc;
 

@@ -7,9 +7,9 @@ use policy::{Catalog, Stage};
 
 use crate::plan::route::PolicyKinds;
 
-/// Returns a warning for each policy that also accepts the API keys meant for another policy. `put`
+/// Returns a warning for each policy that also accepts the API keys meant for another policy. `changed`
 /// are the objects of the change, and `after` is the config with the change applied.
-pub(super) fn warnings(catalog: &Catalog, after: &Config, put: &BTreeSet<(Kind, &Name)>) -> Vec<String> {
+pub(super) fn warnings(catalog: &Catalog, after: &Config, changed: &BTreeSet<(Kind, &Name)>) -> Vec<String> {
     let members = |name: &Name| -> Vec<Name> {
         let references = after.policies.get(name).and_then(|entry| catalog.references(&entry.spec));
         references.into_iter().flatten().filter(|one| one.kind == Kind::Policy).map(|one| one.name).collect()
@@ -19,7 +19,7 @@ pub(super) fn warnings(catalog: &Catalog, after: &Config, put: &BTreeSet<(Kind, 
         let declared = catalog.credentials(name, &after.policies.get(name)?.spec)?;
         (declared.accepts_api_keys && members(name).is_empty()).then_some(declared)
     };
-    if !put.iter().any(|(kind, name)| *kind == Kind::Policy && key_use(name).is_some()) {
+    if !changed.iter().any(|(kind, name)| *kind == Kind::Policy && key_use(name).is_some()) {
         return Vec::new();
     }
     let accepting: Vec<(&Name, CredentialUse)> =

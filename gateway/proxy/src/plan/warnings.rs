@@ -8,8 +8,8 @@ use gateway_core::message::{
     pattern::Address,
 };
 use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
-use model::{Config, Kind, Name, Op, PolicyCatalog, Route};
-use policy::{Operations, Stage, host::Compiler};
+use model::{Config, Kind, Name, Op, Requirement, Route};
+use policy::{Operations, Stage};
 
 use crate::plan::{
     Matched, Plan, affected::Affected, idle_caches, needs, required::bypasses, route::PolicyKinds,
@@ -24,68 +24,27 @@ const HOSTS_MAX: usize = 32;
 impl Plan {
     /// Returns warning messages for a valid change. `after` is the config with the change applied.
     pub fn warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
-        let put = ops.iter().filter(|op| matches!(op, Op::Put { .. })).map(Op::target);
-        let put: BTreeSet<(Kind, &Name)> = put
-            .filter(|(kind, _)| matches!(kind, Kind::Route | Kind::Policy | Kind::Schema | Kind::Requirement))
-            .collect();
-        let has_new_requirement = put.iter().any(|(kind, _)| *kind == Kind::Requirement);
-        let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &put));
+        let changed: BTreeSet<(Kind, &Name)> = ops.iter().map(Op::target).collect();
+        let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &changed));
         let affected = Affected::new(PolicyKinds { catalog: &self.catalog, config: after }, ops, Some(self));
         warnings.extend(idle_caches::warnings(&affected).into_iter().take(ROUTES_MAX));
         warnings.extend(needs::missing_facts(&affected).into_iter().take(ROUTES_MAX));
         warnings.extend(needs::missing_http2(&affected, ops).into_iter().take(ROUTES_MAX));
         let routed = LazyCell::new(|| self.with_routes_of(after));
-        let compile = |name: &Name, is_changed: bool| {
-            let compiled = (!is_changed).then_some(&self.policies);
-            Compiler { compiled, ..Compiler::check(&self.catalog, after) }.policy(name)
-        };
-        let is_put = |name: &Name| put.contains(&(Kind::Policy, name));
         // Only a policy that changes messages can offer operations.
         let transforms =
-            |name: &Name| affected.kinds.get(name).is_some_and(|kind| kind.stage == Stage::Transform);
-        let shares = || after.requirements.values().flat_map(|entry| entry.spec.listed_shares());
-        let required_hosts: BTreeSet<&str> = shares().map(|share| share.host).take(HOSTS_MAX).collect();
-        let policies = after.policies.iter().take_while(|_| !put.is_empty());
-        for (name, entry) in policies.filter(|(name, _)| transforms(name)) {
-            let references = self.catalog.references(&entry.spec).unwrap_or_default();
-            let is_changed =
-                is_put(name) || references.iter().any(|named| put.contains(&(named.kind, &named.name)));
-            let Some(policy) = compile(name, is_changed) else { continue };
-            let Some(operations) = policy.inner().operations() else { continue };
-            let is_new =
-                |route: &Name| is_changed || has_new_requirement || put.contains(&(Kind::Route, route));
-            let routes =
-                after.routes.iter().filter(|(_, route)| after.policies_of(&route.spec).contains(name));
-            for (route, entry) in routes.take(ROUTES_MAX) {
-                let others = after.policies_of(&entry.spec).names().into_iter();
-                for other in others.filter(|other| is_new(route) || is_put(other)) {
-                    let found = compile(other, is_put(other))
-                        .and_then(|own| operations.describe_bypass(other, own.declaration()));
-                    warnings.extend(found.map(|sentence| format!("route {route}: {sentence}")));
-                }
-                let hosts = Vec::from_iter(hosts_to_examine(after, &entry.spec).into_iter().take(HOSTS_MAX));
-                let mut pairs = hosts.iter().flat_map(|&host| {
-                    std::iter::once(host)
-                        .chain(required_hosts.iter().copied())
-                        .map(move |called| [host, called])
-                });
-                warnings.extend(pairs.find_map(|hosts| {
-                    routed.find_guarded_grpc_call(name, operations, hosts, route, &is_new)
-                }));
-                for &host in &hosts {
-                    for (operation, addresses) in
-                        operations.addresses().iter().filter(|(_, all)| all.len() > 1)
-                    {
-                        let found = routed.find_less_protected_address(name, host, addresses, &is_new);
-                        warnings.extend(found.map(|sentence| format!("{operation} {sentence}")));
-                    }
-                }
+            |name: &&Name| affected.kinds.get(name).is_some_and(|kind| kind.stage == Stage::Transform);
+        for name in after.policies.keys().take_while(|_| !affected.routes.is_empty()).filter(transforms) {
+            let Some(policy) = affected.policy(name) else { continue };
+            if let Some(operations) = policy.for_groups(&[]).inner().operations() {
+                warnings.extend(routed.find_exposed_operations(name, operations, &affected));
             }
         }
         let mut warnings = Vec::from_iter(warnings);
         // Only TCP routes get around a requirement for all requests.
-        if shares().next().is_some() || !(after.requirements.is_empty() || after.tcp_routes.is_empty()) {
-            let changed: BTreeSet<(Kind, &Name)> = ops.iter().map(Op::target).collect();
+        let has_gaps =
+            |one: &Requirement| one.listed_shares().next().is_some() || !after.tcp_routes.is_empty();
+        if after.requirements.values().any(|entry| has_gaps(&entry.spec)) {
             // A deleted route or requirement may have closed any way.
             let is_all_new =
                 ops.iter().any(|op| matches!(op, Op::Delete { kind: Kind::Route | Kind::Requirement, .. }));
@@ -93,11 +52,48 @@ impl Plan {
             warnings.extend(bypasses::warnings(&routed, &is_new));
         }
         // These come last, because callers show only the first warnings.
-        for (name, entry) in
-            after.requirements.iter().filter(|(name, _)| put.contains(&(Kind::Requirement, name)))
-        {
-            let unused = entry.spec.unused_shares(&after.routes);
-            warnings.extend(unused.iter().map(|sentence| format!("requirement {name}: {sentence}")));
+        for (name, entry) in &after.requirements {
+            if changed.contains(&(Kind::Requirement, name)) {
+                let unused = entry.spec.unused_shares(&after.routes);
+                warnings.extend(unused.iter().map(|sentence| format!("requirement {name}: {sentence}")));
+            }
+        }
+        warnings
+    }
+
+    /// Describes how clients can use the operations of the policy `name` to avoid other policies.
+    fn find_exposed_operations(
+        &self,
+        name: &Name,
+        operations: &dyn Operations,
+        affected: &Affected<'_>,
+    ) -> Vec<String> {
+        let config = &self.config;
+        let changed: BTreeSet<&Name> = affected.routes.iter().map(|(route, _)| *route).collect();
+        let is_new = |route: &Name| changed.contains(route);
+        let shares = config.requirements.values().flat_map(|entry| entry.spec.listed_shares());
+        let required_hosts: BTreeSet<&str> = shares.map(|share| share.host).take(HOSTS_MAX).collect();
+        let mut warnings = Vec::new();
+        let routes = config.routes.iter().filter(|(_, route)| config.policies_of(&route.spec).contains(name));
+        for (route, entry) in routes.take(ROUTES_MAX) {
+            for other in config.policies_of(&entry.spec).names().into_iter().filter(|_| is_new(route)) {
+                let found = affected
+                    .policy(other)
+                    .and_then(|own| operations.describe_bypass(other, own.declaration()));
+                warnings.extend(found.map(|sentence| format!("route {route}: {sentence}")));
+            }
+            for host in hosts_to_examine(config, &entry.spec).into_iter().take(HOSTS_MAX) {
+                let mut pairs = [&host].into_iter().chain(&required_hosts).map(|called| [host, *called]);
+                warnings.extend(
+                    pairs.find_map(|hosts| {
+                        self.find_guarded_grpc_call(name, operations, hosts, route, &is_new)
+                    }),
+                );
+                for (operation, addresses) in operations.addresses().iter().filter(|(_, all)| all.len() > 1) {
+                    let found = self.find_less_protected_address(name, host, addresses, &is_new);
+                    warnings.extend(found.map(|sentence| format!("{operation} {sentence}")));
+                }
+            }
         }
         warnings
     }
@@ -176,14 +172,12 @@ impl Plan {
                 (asked.route.name == *name && runs(asked, policy)).then_some((missing, &address.paths))
             })?;
             let cause = required_at(missing, operation)
-                .map(|requirement| {
-                    format!(", because requirement {requirement} does not cover {host}{paths}")
-                })
+                .map(|requirement| format!(", because requirement {requirement} does not cover {paths}"))
                 .unwrap_or_default();
             Some(format!(
                 "{operation} has policy {missing} for gRPC calls (route {other}), but not for JSON \
                  requests (route {name}){cause}: clients can choose the protocol. Require the \
-                 policy for {host}{paths} too"
+                 policy for {paths} on all hosts"
             ))
         })
     }

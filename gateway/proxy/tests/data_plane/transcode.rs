@@ -363,7 +363,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
         (Kind::Route, "calls", json!({"hosts": ["grpc"], "upstream": "u"})),
     ];
     let warnings = plan.warnings(&with(&config, &objects), &[op]).concat();
-    assert!(warnings.contains("because requirement k does not cover rest/"), "{warnings}");
+    assert!(warnings.contains("because requirement k does not cover /"), "{warnings}");
 }
 
 #[tokio::test]

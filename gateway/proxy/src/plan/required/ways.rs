@@ -118,7 +118,7 @@ pub(super) fn target_paths<'p>(
 
 /// Reads the variables of the pattern `from` in a path, and puts them into the pattern `to`. The path
 /// may end early. Returns `None` if it contradicts `from`.
-pub(super) fn translate(path: &str, from: &str, to: &str) -> Option<String> {
+pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<String> {
     let mut values = Vec::new();
     for (part, segment) in from.split('/').zip(path.splitn(from.split('/').count(), '/')) {
         if part.starts_with('{') {

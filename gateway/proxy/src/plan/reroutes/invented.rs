@@ -18,7 +18,7 @@ use model::{
     route::{Listener, Match, PathMatch, Scheme, ValueMatch},
 };
 
-use crate::plan::required;
+use crate::plan::required::{self, ways::translate};
 
 /// The host of requests for routes without hosts (RFC 6761, section 6.4).
 const ANY_HOST: &str = "any.invalid";
@@ -108,13 +108,7 @@ fn matching_paths(condition: Option<&PathMatch>) -> Vec<String> {
         None => paths_with_prefix(""),
         Some(PathMatch::Prefix(prefix)) => paths_with_prefix(prefix),
         Some(PathMatch::Exact(path)) => vec![path.clone()],
-        Some(PathMatch::Template(template)) => {
-            let parts = template.split('{').map(|part| match part.split_once('}') {
-                Some((_, rest)) => format!("{ANY_VALUE}{rest}"),
-                None => part.to_owned(),
-            });
-            vec![parts.collect()]
-        }
+        Some(PathMatch::Template(template)) => Vec::from_iter(translate("", template, template)),
         Some(PathMatch::Regex(_)) => Vec::new(),
     }
 }
