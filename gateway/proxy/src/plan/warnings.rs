@@ -126,8 +126,8 @@ impl Plan {
             let (weak, strong) = (weak.route, strong.route);
             (is_new(&weak.name) || is_new(&strong.name)).then(|| {
                 format!(
-                    "has policy {missing} at {} (route {}), but not at {} (route {}): clients can choose the path. \
-                     Give both paths the policy",
+                    "has policy {missing} at {} (route {}), but not at {} (route {}): clients \
+                     can choose the path. Give both paths the policy",
                     strong_at.paths, strong.name, weak_at.paths, weak.name
                 )
             })
@@ -135,8 +135,9 @@ impl Plan {
     }
 
     /// Describes a method whose gRPC calls have access control that its JSON requests on the route
-    /// `name` lack, although both reach the same upstream. The hosts are those of the JSON request
-    /// and of the call. `is_new` selects the routes that are worth a warning.
+    /// `name` lack, although both reach the same upstream, or the reverse if a requirement is the
+    /// cause. The hosts are those of the JSON request and of the call. `is_new` selects the routes
+    /// that are worth a warning.
     fn find_guarded_grpc_call(
         &self,
         policy: &Name,
@@ -163,22 +164,33 @@ impl Plan {
                 !runs(called, policy)
                     || (required_at(own, operation).is_some() && required_at(own, "/").is_none())
             };
-            let is_guard =
-                |own: &Name| kinds.enforcing_stage(own).is_some_and(Stage::controls_access) && is_meant(own);
-            let (missing, paths) = addresses.iter().find_map(|address| {
-                let method = address.method.as_ref().unwrap_or(&Method::POST);
-                let asked = self.route_for(host, method, &address.paths, &HeaderMap::new())?;
-                let missing = called.policies().find(|own| !runs(asked, own) && is_guard(own))?;
-                (asked.route.name == *name && runs(asked, policy)).then_some((missing, &address.paths))
-            })?;
-            let cause = required_at(missing, operation)
-                .map(|requirement| format!(", because requirement {requirement} does not cover {paths}"))
-                .unwrap_or_default();
-            Some(format!(
-                "{operation} has policy {missing} for gRPC calls (route {other}), but not for JSON \
-                 requests (route {name}){cause}: clients can choose the protocol. Require the \
-                 policy for {paths} on all hosts"
-            ))
+            let is_guard = |own: &&Name| kinds.enforcing_stage(own).is_some_and(Stage::controls_access);
+            let (calls, requests) =
+                (format!("gRPC calls (route {other})"), format!("JSON requests (route {name})"));
+            let describe = |missing: &Name, [guarded, open]: [&String; 2], by: Option<Name>, path: &str| {
+                let cause = by.map(|by| format!(", because requirement {by} does not cover {path}"));
+                format!(
+                    "{operation} has policy {missing} for {guarded}, but not for {open}{}: clients can \
+                     choose the protocol. Require the policy for {path} on all hosts",
+                    cause.unwrap_or_default()
+                )
+            };
+            addresses.iter().find_map(|Address { method, paths }| {
+                let asked =
+                    self.route_for(host, method.as_ref().unwrap_or(&Method::POST), paths, &HeaderMap::new());
+                let asked = asked.filter(|asked| asked.route.name == *name && runs(*asked, policy))?;
+                if let Some(own) =
+                    called.policies().filter(is_guard).find(|own| !runs(asked, own) && is_meant(own))
+                {
+                    return Some(describe(own, [&calls, &requests], required_at(own, operation), paths));
+                }
+                // The route for JSON requests itself refuses calls that would avoid a requirement.
+                let mut missing = asked.policies().filter(|own| !runs(called, policy) && !runs(called, own));
+                missing.find_map(|own| {
+                    let requirement = self.required_by(asked, own, host, paths).filter(|_| is_guard(&own))?;
+                    Some(describe(own, [&requests, &calls], Some(requirement), operation))
+                })
+            })
         })
     }
 

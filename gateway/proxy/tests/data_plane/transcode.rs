@@ -353,17 +353,22 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
         assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
     }
-    // The gRPC calls have their own host.
-    let spec = json!({"for": ["grpc"], "policies": ["gold"]});
-    let (kind, doc) = (Kind::Requirement, model::document::canonical(&spec));
-    let op = Op::Put { kind, name: Name::new("k").unwrap(), doc };
-    let objects = [
-        (kind, "k", spec),
-        (Kind::Route, "r", json!({"hosts": ["rest"], "policies": ["json"], "upstream": "u"})),
-        (Kind::Route, "calls", json!({"hosts": ["grpc"], "upstream": "u"})),
-    ];
-    let warnings = plan.warnings(&with(&config, &objects), &[op]).concat();
-    assert!(warnings.contains("because requirement k does not cover /"), "{warnings}");
+    // The gRPC calls have their own route.
+    for (share, calls, expected) in [
+        ("grpc", json!({"hosts": ["grpc"], "upstream": "u"}), "but not for JSON requests (route r), because"),
+        (
+            "/items",
+            json!({"match": [{"path": {"prefix": "/shop.Shop"}}], "upstream": "u"}),
+            "but not for gRPC calls (route calls), because",
+        ),
+    ] {
+        let spec = json!({"for": [share], "policies": ["gold"]});
+        let (kind, doc) = (Kind::Requirement, model::document::canonical(&spec));
+        let op = Op::Put { kind, name: Name::new("k").unwrap(), doc };
+        let after = with(&config, &[(kind, "k", spec), (Kind::Route, "calls", calls)]);
+        let warnings = plan.warnings(&after, &[op]).concat();
+        assert!(warnings.contains(expected), "{warnings}");
+    }
 }
 
 #[tokio::test]
