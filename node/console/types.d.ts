@@ -388,6 +388,7 @@ export type LimitReport = {
 export type LimitReportItem = {
   admitted: number;
   by: string;
+  counts_tokens?: boolean;
   each_node?: boolean;
   key: string;
   limit: string | null;
@@ -491,6 +492,7 @@ export type Object = {
   created: Revision;
   kind: Kind;
   name: string;
+  partly_required?: Array<string>;
   required_policies?: Array<string>;
   spec: unknown;
   traffic?: TrafficRow;
@@ -579,6 +581,7 @@ export type QuotaReport = {
 
 export type QuotaReportItem = {
   by: string;
+  counts_tokens?: boolean;
   ends_at_s: number;
   key: string;
   limit?: string;
