@@ -106,15 +106,14 @@ impl Budget {
         self.charges.len()
     }
 
-    /// Returns the true usage of the limit: the final costs and the open reservations.
+    /// Returns the true usage of the limit: the final costs and the open reservations. For a large limit,
+    /// that is the usage in this window, because refunds let earlier requests expire early.
     pub fn used(&self) -> f64 {
         let window_us = u64::from(self.rule.window_ms()) * 1_000;
         let weight = |at_us: u64| match self.rule.period() {
             Some(_) => 1.0,
             None if self.rule.is_small() => f64::from(at_us + window_us > self.now_us),
-            None if at_us / window_us == self.now_us / window_us => 1.0,
-            None if at_us / window_us + 1 < self.now_us / window_us => 0.0,
-            None => 1.0 - (self.now_us % window_us) as f64 / window_us as f64,
+            None => f64::from(at_us / window_us == self.now_us / window_us),
         };
         self.charges.iter().map(|(at_us, cost)| weight(*at_us) * f64::from(*cost)).sum()
     }
