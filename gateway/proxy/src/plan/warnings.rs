@@ -49,9 +49,10 @@ impl Plan {
             let is_all_new =
                 ops.iter().any(|op| matches!(op, Op::Delete { kind: Kind::Route | Kind::Requirement, .. }));
             let is_new = |kind: Kind, name: &Name| is_all_new || changed.contains(&(kind, name));
-            warnings.extend(bypasses::warnings(&routed, &is_new));
+            // These come first, because callers show only the first warnings.
+            warnings = [bypasses::warnings(&routed, &is_new), warnings].concat();
         }
-        // These come last, because callers show only the first warnings.
+        // These matter least.
         for (name, entry) in &after.requirements {
             if changed.contains(&(Kind::Requirement, name)) {
                 let unused = entry.spec.unused_shares(&after.routes);
