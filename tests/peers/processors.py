@@ -30,9 +30,10 @@ from processor_cases import ANY, CASES, MAX_BYTES, SILENCE
 
 # Headers that Envoy or Phalanx adds also without a processor, and the framing, which each gateway
 # chooses itself. Wrong framing would show in the bodies. Only Phalanx makes the responses to changed
-# requests private.
+# requests private, and removes `Accept-Encoding` if the processor reads responses.
 IGNORED = ["* via", "* server", "* x-envoy-external-address", "target x-forwarded-host", "client cache-control",
-           "client content-length", "client transfer-encoding", "target content-length", "target transfer-encoding"]
+           "client content-length", "client transfer-encoding", "target content-length", "target transfer-encoding",
+           "target accept-encoding"]
 # Only the presence of these headers is compared. Envoy replaces a loopback address.
 VARIABLE = ["x-request-id", "x-forwarded-for", "date"]
 
