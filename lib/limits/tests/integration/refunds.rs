@@ -4,7 +4,8 @@ use std::{num::NonZeroU64, sync::Arc};
 
 use limits::{Decision, Limiter, Pusher, Record, ReplicatedUsage, Rule, Settings};
 
-const NOW_US: u64 = 20_000 * 86_400_000_000;
+/// The middle of a minute.
+const NOW_US: u64 = 20_000 * 86_400_000_000 + MINUTE_US / 2;
 const MINUTE_US: u64 = 60_000_000;
 const KEY: NonZeroU64 = NonZeroU64::new(77).unwrap();
 const PERIOD: u32 = 480_000;
@@ -57,9 +58,9 @@ fn a_refund_reaches_a_peer_and_a_delayed_record_does_not_undo_it() {
 #[test]
 fn a_refund_belongs_to_the_window_of_its_request() {
     let rule = Rule::new(1_000, 60_000).expect("the rule is valid");
-    let [charged, refunded] = charge_and_refund(rule, 400, 390, NOW_US + MINUTE_US);
+    let [charged, refunded] = charge_and_refund(rule, 400, 390, NOW_US + MINUTE_US * 3 / 4);
     assert_eq!((refunded.current, refunded.previous), (0, 10));
-    assert_eq!(admitted_after(&[charged, refunded], rule, NOW_US + MINUTE_US), 990);
+    assert_eq!(admitted_after(&[charged, refunded], rule, NOW_US + MINUTE_US * 3 / 4), 990);
 }
 
 #[test]
