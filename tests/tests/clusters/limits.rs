@@ -52,14 +52,14 @@ fn a_cluster_admits_as_many_requests_as_one_limiter() {
 
 #[test]
 fn bursts_at_all_nodes_get_little_more_than_from_one_limiter() {
-    for (nodes, over_max) in [(3, 1.2), (10, 1.5)] {
+    for (nodes, over_max) in [(3, 0.9), (10, 1.15)] {
         let sum = measure_all(&[Scenario::Edges, Scenario::Cold, Scenario::OnOff], nodes);
         assert!(sum.mean(|it| it.over_mean) <= over_max, "{}", summary(&sum));
         let (percent, requests) = worst(&sum, |it| it.over_cold);
         assert!(percent <= 25.0 && requests <= 6, "{}", summary(&sum));
-        // Up to a fifteenth of the previous window expires early.
+        // The rounding of timelines adds to this.
         let (percent, requests) = worst(&sum, |it| it.over_warm);
-        assert!(percent <= 7.0 && requests <= 2, "{}", summary(&sum));
+        assert!(percent <= 4.0 && requests <= 2, "{}", summary(&sum));
     }
 }
 
