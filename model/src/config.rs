@@ -241,6 +241,12 @@ impl Config {
         RoutePolicies::new(route, &self.requirements)
     }
 
+    /// Returns the effective policies of a route, and the policies of its steps.
+    pub fn all_policies_of<'c>(&'c self, route: &'c Route) -> impl Iterator<Item = &'c Name> {
+        let steps = route.compose.iter().flat_map(|compose| compose.steps.values());
+        self.policies_of(route).names().into_iter().chain(steps.flat_map(|step| &step.policies))
+    }
+
     /// Returns the number of objects of this kind, without unreadable ones.
     pub fn count(&self, kind: Kind) -> usize {
         with_objects!([&self], kind, map => map.len(), keys => self.keys.count())

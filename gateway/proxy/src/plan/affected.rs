@@ -36,11 +36,8 @@ impl<'c> Affected<'c> {
         policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
         let put: BTreeSet<&Name> = of_kind(Kind::Route).collect();
         let has_requirement = of_kind(Kind::Requirement).next().is_some();
-        let has_changed_policy = |route: &Route| {
-            let steps = route.compose.iter().flat_map(|compose| compose.steps.values());
-            let mut names = steps.flat_map(|step| &step.policies).chain(config.policies_of(route).names());
-            names.any(|name| policies.contains(name))
-        };
+        let has_changed_policy =
+            |route: &Route| config.all_policies_of(route).any(|name| policies.contains(name));
         let routes = if has_requirement || !policies.is_empty() {
             let all = config.routes.iter();
             all.filter(|(name, entry)| {

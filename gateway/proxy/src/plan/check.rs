@@ -202,10 +202,8 @@ fn check_routes_of_policies(
     let kind = |config: &Config, name: &Name| Some(config.policies.get(name)?.spec.kind.clone());
     let is_retyped = |name: &Name| put.contains(name) && kind(before, name) != kind(after, name);
     for (name, entry) in &after.routes {
-        let mut steps = entry.spec.compose.iter().flat_map(|compose| compose.steps.values());
-        let is_affected = after.policies_of(&entry.spec).names().into_iter().any(is_retyped)
-            || requirements.iter().any(|one| one.concerns(&entry.spec))
-            || steps.any(|step| step.policies.iter().any(is_retyped));
+        let is_affected = after.all_policies_of(&entry.spec).any(is_retyped)
+            || requirements.iter().any(|one| one.concerns(&entry.spec));
         if is_affected && let Err(more) = install::compile_route(catalog, name, entry, after) {
             violations.extend(more);
         }
