@@ -101,7 +101,7 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
     check_users_of_secrets(catalog, &after, change, &mut violations);
     check_routes_of_policies(catalog, config, &after, change, &mut violations);
     let affected = Affected::new(PolicyKinds { catalog, config: &after }, &change.ops, None);
-    combinations::check(&affected, &mut violations);
+    combinations::check(config, &affected, &mut violations);
     let mut violations = violations.into_vec();
     violations.sort();
     violations.dedup();

@@ -1,16 +1,19 @@
 //! Refuses combinations of policies that can't work, by their declarations.
 
 use gateway_core::support::violations::Violations;
-use model::{Name, PolicyCatalog, Route};
+use model::{Config, Name, PolicyCatalog, Route};
 use policy::{Declaration, Stage, credential_source::CredentialSource};
 
 use crate::plan::{affected::Affected, needs};
 
-/// Checks the routes that a change affects.
-pub(super) fn check(affected: &Affected<'_>, violations: &mut Violations) {
+/// Checks the routes that a change of the config `before` affects.
+pub(super) fn check(before: &Config, affected: &Affected<'_>, violations: &mut Violations) {
     for &(name, entry) in &affected.routes {
         affected.check_route(name, &entry.spec, violations);
-        needs::check(affected, name, &entry.spec, violations);
+        // Other routes only get a warning, so that none of them can block a revocation.
+        if before.routes.get(name).is_none_or(|stored| stored.spec != entry.spec) {
+            needs::check(affected, name, &entry.spec, violations);
+        }
     }
 }
 

@@ -189,18 +189,30 @@ fn an_expression_of_a_route_that_lacks_a_fact_causes_a_warning() {
 fn a_change_of_another_object_can_take_a_fact_away() {
     let listed = config(&[route(&["either", "no-acme"], "h1")]);
     let member = json!({"policies": {"apps": jwt("hide", true.into())}});
-    assert_says(&listed, &change(&listed, &member), REFUSED);
+    assert_says(&listed, &change(&listed, &member), "route r: policy no-acme needs");
 
     let require = |policy: &str| json!({"requirements": {"q": {"policies": [policy]}}});
     let required = config(&[require("keys"), route(&["no-acme"], "h1")]);
     assert_says(&required, &change(&required, &require("apps")), "");
     let ops = vec![Op::Delete { kind: Kind::Requirement, name: Name::new("q").unwrap() }];
-    assert_says(&required, &Change { base: required.revision, ops }, REFUSED);
+    assert_says(&required, &Change { base: required.revision, ops }, "route r: policy no-acme needs");
 
     let open = config(&[route(&["people", "per-subject"], "h1")]);
     assert_says(&open, &change(&open, &require("no-acme")), "route r: policy no-acme needs");
     let group = json!({"groups": {"new": {"policies": {"per-subject": {"shadow": true}}}}});
     assert_says(&open, &change(&open, &group), "policy per-subject needs `caller.groups`");
+}
+
+#[test]
+fn a_rule_that_can_never_match_on_one_route_blocks_no_revocation() {
+    let deny = |rule: Value| json!({"policies": {"block": {"type": "authorize", "deny": [rule]}}});
+    let open = config(&[deny(json!({"methods": ["PUT"]})), route(&["block"], "h1")]);
+    assert_says(&open, &change(&open, &deny(json!({"consumers": ["acme"]}))), "route r: policy block needs");
+
+    let stored = config(&[route(&["no-acme"], "h1")]);
+    let requirement = json!({"requirements": {"q": {"policies": ["tiers"]}}});
+    assert_says(&stored, &change(&stored, &requirement), "route r: policy no-acme needs");
+    assert_says(&stored, &change(&stored, &route(&["no-acme"], "h2")), REFUSED);
 }
 
 #[test]
