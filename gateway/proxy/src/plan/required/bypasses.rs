@@ -11,7 +11,7 @@ use http::Method;
 use model::{Kind, Name, cluster::Role, drain::canonical_address};
 use policy::Stage;
 
-use super::ways::{Way, target_paths, translate};
+use super::ways::{Way, target_paths};
 use crate::plan::{
     Matched, Plan,
     explain::host_matches,
@@ -90,7 +90,7 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
                 for open in probes.iter().filter(|probe| !runs(probe.matched, policy)) {
                     let mut others =
                         guarded.iter().take(GUARDED_MAX).filter(|one| is_reported(open) || is_reported(one));
-                    if let Some(other) = others.find(|one| !is_deliberate(plan, open, one, policy)) {
+                    if let Some(other) = others.find(|one| !is_deliberate(open.way, one.way)) {
                         warn(&open.matched.route.name, describe(open, &describe_loss(other, &path, policy)));
                     }
                 }
@@ -106,7 +106,7 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
 
 fn describe(open: &Probe<'_>, loss: &str) -> String {
     let Probe { matched: Matched { route, index, .. }, request, host, path, .. } = open;
-    let advice = format!("Extend the requirement to {host}{path}, or narrow the route");
+    let advice = format!("Let the requirement cover {host}{path}, or narrow the route");
     let conditions = route.matches[*index].describe(Role::Viewer);
     format!("{request} (route {}, {conditions}) {loss}. {advice}", route.name)
 }
@@ -160,23 +160,13 @@ fn by_required_policy<'p>(
     required
 }
 
-/// True if the config shows that `open` is meant to pass without the policy that `guarded` needs.
-fn is_deliberate(plan: &Plan, open: &Probe<'_>, guarded: &Probe<'_>, policy: &Name) -> bool {
-    let (one, other) = (open.way, guarded.way);
+/// True if the config shows that `one` is meant to pass without a policy that `other` needs.
+fn is_deliberate(one: &Way<'_>, other: &Way<'_>) -> bool {
     let is_other_site = one.host.zip(other.host).is_some_and(|(one, other)| one != other);
     let (own, others) = (&one.matcher.methods, &other.matcher.methods);
     let has_other_methods =
         !own.is_empty() && !others.is_empty() && !own.iter().any(|method| others.contains(method));
-    // A route for only the protected paths may have its own access control, such as keys for partners.
-    let kinds = PolicyKinds { catalog: &plan.catalog, config: &plan.config };
-    let stage = kinds.enforcing_stage(policy).filter(|stage| stage.controls_access());
-    let replaces =
-        |name: &Name| stage.is_some() && kinds.enforcing_stage(name) == stage && !runs(guarded.matched, name);
-    let is_required = |path: String| plan.required_by(guarded.matched, policy, guarded.host, &path).is_some();
-    let has_own_guard = open.matched.policies().any(replaces)
-        && one.start().len() >= other.start().len()
-        && translate(one.start(), &other.to, &other.from).is_some_and(is_required);
-    is_other_site || (has_other_methods && one.is_forwarded) || has_own_guard
+    is_other_site || (has_other_methods && one.is_forwarded)
 }
 
 #[cfg(test)]

@@ -49,9 +49,14 @@ fn each_way_to_a_protected_path_gets_a_warning_with_a_request() {
     let split = json!([{"upstream": "other"}, {"upstream": "u", "request": {"path": {"full": "/admin/a"}}}]);
     for (route, expected) in [
         (json!({"upstream": "u"}), "GET any.invalid/admin (route r, prefix /) reaches /admin of upstream u"),
-        (json!({"upstream": "u"}), "keys, which GET api/admin needs. Extend the requirement to /admin, or"),
+        (json!({"upstream": "u"}), "keys, which GET api/admin needs. Let the requirement cover /admin, or"),
         (json!({"hosts": ["*.x"], "upstream": "twin"}), "GET any.x/admin "),
         (json!({"hosts": ["b"], "upstream": "u", "policies": ["partners"]}), "GET b/admin "),
+        // The other policy may let everybody pass.
+        (
+            json!({"match": [{"path": {"prefix": "/admin"}}], "upstream": "u", "policies": ["partners"]}),
+            "GET any.invalid/admin ",
+        ),
         (json!({"hosts": ["b"], "upstream": "other", "mirror": [{"upstream": "u"}]}), "GET b/admin "),
         (json!({"hosts": ["b"], "upstreams": split}), "GET b/ (route r, prefix /) reaches /admin/a "),
         (matching(json!({"methods": ["PUT"], "port": 81})), "PUT b/admin (route r, PUT prefix / port 81)"),
@@ -89,7 +94,6 @@ fn routes_that_open_no_protected_path_get_no_warning() {
         json!({"r": {"upstream": "u", "policies": ["keys"]}}),
         json!({"r": {"upstream": "u", "match": at("/shop")}}),
         json!({"r": {"upstream": "u", "match": at("/admin/health")}}),
-        json!({"r": {"upstream": "u", "match": at("/admin"), "policies": ["partners"]}}),
         json!({"r": {"upstream": "u"}, "closed": {"match": at("/admin"), "respond": {"status": 404}}}),
         json!({"r": rewriting("b", json!({"prefix": "/admin"}), json!({"prefix": "/shop"}))}),
         json!({
