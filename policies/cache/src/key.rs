@@ -78,9 +78,16 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     for name in exchange.remaining.chosen_headers() {
         write_headers(headers, |sent| is_same_for_some(sent, name), &mut key);
     }
+    let changes = exchange.hooks.notes.get::<PersonalChanges>();
+    let is_removed = |name: &HeaderName| {
+        changes.is_some_and(|changes| changes.headers.contains(name))
+            && !exchange.headers_with_credentials().contains_key(name)
+    };
     for owner in owners {
         let caller = exchange.caller.as_ref();
         match owner {
+            // Without the value, all callers would get one key.
+            Owner::Header(name) if is_removed(name) => return None,
             Owner::Header(name) => write_headers(
                 &exchange.headers_with_credentials(),
                 |sent| is_same_for_some(sent, name),

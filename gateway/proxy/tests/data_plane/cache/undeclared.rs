@@ -63,9 +63,13 @@ impl<const KIND: usize> Policy for Changer<KIND> {
 
 /// Starts a gateway with this route. `pages` is a cache, and `own` is a policy of this type.
 fn start_with_type(origin: &Origin, own: Value, route: Value) -> TestGateway {
+    start_with_cache(origin, json!({"type": "cache"}), own, route)
+}
+
+fn start_with_cache(origin: &Origin, cache: Value, own: Value, route: Value) -> TestGateway {
     let objects = [
         (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
-        (Kind::Policy, "pages", json!({"type": "cache"})),
+        (Kind::Policy, "pages", cache),
         (Kind::Policy, "own", own),
         (Kind::Route, "r", route),
     ];
@@ -133,6 +137,14 @@ async fn public_holds_only_for_the_url_that_the_target_has_got_and_without_vary(
         let gateway = start_with_type(&origin, json!({"type": "early"}), forwarding());
         assert_eq!(is_shared(&gateway, path).await, (is_public, is_public), "{headers} {path}");
     }
+}
+
+#[tokio::test]
+async fn a_cache_by_a_header_that_a_policy_has_removed_shares_no_page() {
+    let origin = counting("Cache-Control: max-age=60\r\n").await;
+    let cache = json!({"type": "cache", "by": {"header": "x-who"}, "public": true});
+    let gateway = start_with_cache(&origin, cache, json!({"type": "early"}), forwarding());
+    assert_eq!(is_shared(&gateway, "/remove").await, (false, false));
 }
 
 #[tokio::test]
