@@ -209,7 +209,8 @@ impl Flow<'_> {
         }
     }
 
-    /// Reads the client's body, if a step needs it.
+    /// Reads the client's body, if a step needs it. Before writes, it also reads an unused body, because
+    /// a client's close can wait behind that.
     async fn client_body(
         &mut self,
         composition: &Composition,
@@ -217,9 +218,11 @@ impl Flow<'_> {
         memory: Permit,
     ) -> Result<Option<Bytes>, Rejection> {
         let is_read = composition.client_body.is_json || composition.client_body.is_forwarded;
-        let Some(upload) = self.upload.as_mut().filter(|_| is_read) else { return Ok(None) };
+        let writes = || composition.steps.iter().any(|step| step.writes);
+        let Some(upload) = self.upload.as_mut().filter(|_| is_read || writes()) else { return Ok(None) };
         let bytes_max = composition.bytes_max;
         let refusal = match upload.read(bytes_max, memory).await {
+            Ok(()) if !is_read => return Ok(None),
             Ok(()) => match upload.content(bytes_max) {
                 Content::Whole(body) => {
                     // This cannot fail, because the body is within the limit.

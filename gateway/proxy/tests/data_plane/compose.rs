@@ -103,7 +103,7 @@ async fn a_write_starts_only_if_the_client_is_still_there() {
     ];
     let gateway = start(settings(), &objects);
     let value = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: 1\r\n\r\n1";
-    let long = format!("Content-Length: 20000\r\n\r\n{}", "x".repeat(20_000));
+    let long = format!("Content-Length: 900000\r\n\r\n{}", "x".repeat(900_000));
     // No step reads these bodies.
     let endings = ["Content-Length: 0\r\n\r\n", "Content-Length: 2\r\n\r\n{}", long.as_str()];
     let (mut left, mut written) = (0.0, 0);
