@@ -14,6 +14,10 @@ pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
             if shares[..at].iter().any(|other| Share::parse(other) == Share::parse(share)) {
                 violations.add(format!("{field}[{at}]"), format!("{share:?} occurs twice"));
             }
+            if field == "except" && matches!(share.as_str(), "/" | "*/") {
+                let message = format!("{share:?} would exempt all requests: it includes all paths below it");
+                violations.add(format!("{field}[{at}]"), message);
+            }
         }
     }
 }
@@ -58,6 +62,14 @@ mod tests {
         let mut violations = Violations { list: Vec::new(), object: String::new() };
         check(&serde_json::from_value(spec).unwrap(), &mut violations);
         assert!(violations.list[0].message.contains("occurs twice"));
+    }
+
+    #[test]
+    fn an_exception_for_all_requests_is_refused() {
+        let spec = serde_json::json!({"policies": ["p"], "except": ["/health", "/"]});
+        let mut violations = Violations { list: Vec::new(), object: String::new() };
+        check(&serde_json::from_value(spec).unwrap(), &mut violations);
+        assert!(violations.list[0].message.contains("would exempt all requests"));
     }
 
     #[test]
