@@ -58,7 +58,7 @@ pub fn uses(before: &Config, after: &Config, change: &Change, catalog: &dyn Poli
         let mut references = check::references_of(after, kind, &name, catalog);
         references.retain(|(kind, _)| matches!(kind, Kind::Secret | Kind::Certificate));
         let mut secrets: Vec<String> =
-            references.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
+            BTreeSet::from_iter(&references).iter().map(|(kind, name)| format!("{kind} {name}")).collect();
         let mut addresses = BTreeSet::new();
         if kind == Kind::Policy && with_keys.contains(&name) {
             secrets.push("its own keys".to_owned());
