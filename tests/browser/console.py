@@ -585,7 +585,8 @@ def every_page():
         adds_a_route_a_consumer_and_a_key(ana)
         adds_policies_from_examples(ana)
         protects_a_route_and_tunes_its_policies(ana, key)
-        ana.check_log()
+        # The page of a new object can load before this node has the change. It then loads again.
+        ana.check_log(404)
         deletes_a_consumer_with_its_keys(ana)
         edits_yaml_safely(ana)
         ana.check_log()
