@@ -124,6 +124,7 @@ examples:
     - {type: signature, format: stripe, secrets: [a1]}
     - {type: signature, format: github, secrets: [a1]}
     - {type: authorize, allow: [{methods: [GET]}], deny: [{methods: [PUT]}]}
+    - {type: authorize, deny: [{methods: [PUT]}], shadow: true}
     - {type: body-limit, max: 1MiB}
     - {type: rate-limit, limit: {requests: 2, per: 1s}, refusal: {body: a1, content_type: text/plain}}
     - {type: rate-limit, limit: {requests: 2, per: 1s}}
