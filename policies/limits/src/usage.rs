@@ -104,6 +104,8 @@ pub(crate) struct Usage {
     bytes: usize,
     /// True if a part of the body could not be read.
     pub(crate) is_partial: bool,
+    /// True if the output was counted only at the start of a stream of Messages.
+    pub(crate) is_initial: bool,
     pub(crate) last_event: LastEvent,
 }
 
@@ -145,7 +147,15 @@ impl Usage {
             let object = path.iter().try_fold(document.clone(), |value, name| value.member(name));
             let Some(members) = object.as_ref().and_then(Value::iter_members) else { continue };
             for (name, value) in members.filter(|(_, value)| !value.is_null()) {
-                if !self.insert(name.to_text().unwrap_or_default().into_owned(), value.to_json()) {
+                let name = name.to_text().unwrap_or_default().into_owned();
+                // Some servers send 0 for the counts that an earlier event had.
+                if value.as_int() == Some(0) && self.count(&name).is_some() {
+                    continue;
+                }
+                if name == "output_tokens" {
+                    self.is_initial = path.first().is_some_and(|first| &**first == "message");
+                }
+                if !self.insert(name, value.to_json()) {
                     self.is_partial = true;
                     return true;
                 }

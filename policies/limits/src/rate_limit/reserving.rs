@@ -136,7 +136,7 @@ impl ReservingLimit {
         Ok(Verdict::Pass)
     }
 
-    /// Refuses a request that does not fit into the rest of the limit at this index.
+    /// Refuses a request that does not fit into the rest of the limit at this index, unless it is free.
     fn refuse_for_limit(
         &self,
         claim: Claim,
@@ -144,12 +144,18 @@ impl ReservingLimit {
         retry_after_us: u64,
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
+        if claim.estimate.is_free {
+            return Ok(Verdict::Pass);
+        }
         let limit = &self.policy.limits[at];
         let current = limit.at(&claim.partition, exchange.now_us);
         self.policy.report_name(limit, &current, exchange);
         let after_us = current.ends_at_s.map_or(retry_after_us, |_| retry_after_us.min(current.left_us));
         let (amount, unit) = (claim.estimate.amount, unit(limit));
-        let text = format!("The request may cost {amount}{unit}, which is more than the rest of the limit.");
+        let text = match amount {
+            0 => "The limit is used up.".to_owned(),
+            _ => format!("The request may cost {amount}{unit}, which is more than the rest of the limit."),
+        };
         let mut refusal = self.policy.refusal(&claim.partition, at, after_us, text);
         if let Some((_, value)) = refusal.headers.iter_mut().find(|(name, _)| *name == RETRY_AFTER) {
             *value = HeaderValue::from(after_us.div_ceil(1_000_000).min(RETRY_AFTER_S_MAX));

@@ -19,7 +19,7 @@ use crate::usage::{BYTES_PER_TOKEN, OutputCounter, Sources, Usage};
 const OUTPUT_DEFAULT: u32 = 4_096;
 /// Such a request reserves at most this fraction of the smallest limit, so that several fit.
 const OUTPUTS_PER_LIMIT: u32 = 4;
-/// Images, audio and documents have far fewer tokens than text of the same size.
+/// Images and audio have far fewer tokens than text of the same size.
 const MEDIA_BYTES_PER_TOKEN: u64 = 256;
 
 /// The members of the usage that add up to the input: in Chat Completions, in Responses and Messages,
@@ -51,6 +51,8 @@ pub(super) struct Estimate {
     has_choices: bool,
     /// True if the gateway has asked for the event with the usage, and the client has not.
     pub(super) hides_usage: bool,
+    /// True if the request passes also when the limit is used up.
+    pub(super) is_free: bool,
 }
 
 impl Estimate {
@@ -75,33 +77,37 @@ impl Estimate {
         let default = (smallest_limit / OUTPUTS_PER_LIMIT).clamp(1, OUTPUT_DEFAULT);
         let length = exchange.raw_body().map(|body| body.len() as u64).or(exchange.content_length());
         let text = saturate(length.unwrap_or_default() / BYTES_PER_TOKEN);
-        let free = Self { prompt: text, ..Self::default() };
+        let is_read = exchange.method.is_safe() && length == Some(0);
+        let is_free = Endpoint::is_surely_free(exchange.path, is_read);
+        let free = Self { prompt: text, is_free, ..Self::default() };
         match endpoint {
+            // A stored response has the usage of an earlier request.
+            _ if is_read && is_free => return Ok(None),
             Endpoint::Other if length == Some(0) && exchange.query.is_none() => return Ok(None),
             _ if endpoint == Endpoint::Free || length == Some(0) => return Ok(Some(free)),
             Endpoint::Media => return Ok(Some(Self::from_amount(default))),
             _ => {}
         }
-        let body = RequestBody::new(exchange)?;
-        if body.is_on("background") || exchange.path.to_ascii_lowercase().contains("/batches") {
+        let (body, path) = (RequestBody::new(exchange)?, exchange.path.to_ascii_lowercase());
+        if body.is_on("background") || path.contains("/batches") {
             return Err(uncountable("a batch or a background response"));
         }
         let media = body.media_bytes();
         let prompt = text.saturating_sub(saturate(media / BYTES_PER_TOKEN - media / MEDIA_BYTES_PER_TOKEN));
-        let (choices, maximum) = (body.choices(), body.maximum(endpoint.maximum_fields(), default));
+        // The size of stored context is unknown, so a small maximum does not make the request small.
+        let has_context = body.is_on("previous_response_id") || body.is_on("conversation");
+        let fields: &[&str] = if has_context { &[] } else { endpoint.maximum_fields() };
+        let (choices, maximum) = (body.choices(), body.maximum(fields, default));
         let output = if endpoint == Endpoint::Embeddings { 0 } else { maximum.saturating_mul(choices) };
         let has_option = match endpoint {
             Endpoint::Chat | Endpoint::Completions => true,
+            Endpoint::Other if path.contains("/completions") => true,
             Endpoint::Other => body.is_on("messages") && !exchange.headers.contains_key("anthropic-version"),
             _ => false,
         };
         let hides_usage = has_option && body.is_on("stream") && body.ask_for_usage(exchange)?;
-        Ok(Some(Self {
-            amount: prompt.saturating_add(output),
-            prompt,
-            has_choices: choices > 1,
-            hides_usage,
-        }))
+        let amount = prompt.saturating_add(output);
+        Ok(Some(Self { amount, prompt, has_choices: choices > 1, hides_usage, is_free: false }))
     }
 
     /// Returns the final cost. `is_final` says that `usage` is from a whole response.
@@ -109,7 +115,8 @@ impl Estimate {
         let (input, output) = (largest_sum(usage, INPUTS), largest_sum(usage, OUTPUTS));
         let total = largest_sum(usage, &[&["total_tokens"]]);
         let (total, text) = (if total > 0 { total } else { input + output }, passed.tokens());
-        if total > 0 && is_final {
+        // The usage must cover the output.
+        if total > 0 && is_final && !usage.is_initial && (text == 0 || total > input) {
             // llama.cpp reports the usage of only one of several choices.
             let is_incomplete = self.has_choices && text > total.saturating_sub(input) * 3 / 2;
             return saturate(if is_incomplete { input + text } else { total });

@@ -54,13 +54,17 @@ impl BodyFilter for HideUsage {
 /// last event with content, which must stay.
 fn has_only_usage(event: &[u8]) -> bool {
     let Ok(chunk) = Value::from_json(events::data(event)) else { return false };
-    let has_content = |choice: &Value| {
-        let mut members = choice.iter_members().into_iter().flatten();
-        members.any(|(_, value)| !value.is_null() && value.as_int().is_none() && value.to_json() != b"{}")
-    };
     let choices = chunk.member("choices").and_then(|choices| choices.elements());
     chunk.member("usage").is_some_and(|usage| !usage.is_null())
         && choices.is_some_and(|choices| !choices.iter().any(has_content))
+}
+
+/// False if a choice, or a part of it, has only indexes and empty values.
+fn has_content(value: &Value) -> bool {
+    match value.iter_members() {
+        Some(mut members) => members.any(|(_, member)| has_content(&member)),
+        None => value.as_int().is_none() && !matches!(value.to_json().as_slice(), b"null" | b"\"\"" | b"[]"),
+    }
 }
 
 #[cfg(test)]

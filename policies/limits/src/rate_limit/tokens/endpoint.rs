@@ -22,11 +22,13 @@ pub(crate) enum Endpoint {
 impl Endpoint {
     /// Returns the endpoint by the end of the path, because servers differ in their prefixes.
     pub(crate) fn from_path(path: &str) -> Self {
+        let (plain, parameters) = path.split_once(';').unwrap_or((path, ""));
         // Servers disagree about where such a path ends.
-        if path.contains([';', '%']) {
+        if path.contains('%') || parameters.contains('/') {
             return Self::Other;
         }
-        let mut segments = path.trim_end_matches('/').rsplit('/');
+        let plain = plain.to_ascii_lowercase();
+        let mut segments = plain.trim_end_matches('/').rsplit('/');
         let (last, parent) = (segments.next().unwrap_or_default(), segments.next().unwrap_or_default());
         match (parent, last) {
             ("chat", "completions") => Self::Chat,
@@ -36,11 +38,20 @@ impl Endpoint {
             (_, "embeddings") => Self::Embeddings,
             ("audio", "transcriptions" | "translations")
             | ("images", "generations" | "edits" | "variations") => Self::Media,
-            ("messages", "count_tokens") | ("responses", "input_tokens") | (_, "tokenize" | "files") => {
-                Self::Free
-            }
+            _ if plain != path => Self::Other,
+            ("messages", "count_tokens") | ("responses", "input_tokens") => Self::Free,
+            (_, "tokenize" | "files") => Self::Free,
             _ => Self::Other,
         }
+    }
+
+    /// True if the whole path is that of a call that generates nothing. The end alone could be a disguise.
+    /// `is_read` stands for a GET without a body.
+    pub(super) fn is_surely_free(path: &str, is_read: bool) -> bool {
+        let call = path.split_once("/v1/").map_or(path, |(_, call)| call).trim_start_matches('/');
+        let is_stored = ["models", "responses/", "conversations/"].iter().any(|at| call.starts_with(*at));
+        let free = ["messages/count_tokens", "responses/input_tokens", "tokenize", "files"];
+        !path.contains([';', '%']) && (free.contains(&call) || (is_read && is_stored))
     }
 
     /// Returns the form in which an estimate needs the request body.

@@ -13,9 +13,8 @@ const VISITS_MAX: usize = 50_000;
 /// The fields with which some server limits its output.
 const MAXIMUM_FIELDS: [&str; 5] =
     ["max_tokens", "max_completion_tokens", "max_output_tokens", "max_new_tokens", "n_predict"];
-/// The paths of images, audio and documents in a part of a message.
-const MEDIA_PATHS: [&str; 6] =
-    ["image_url", "image_url.url", "input_audio.data", "file_data", "file.file_data", "source.data"];
+/// The paths of images and audio in a part of a message.
+const MEDIA_PATHS: [&str; 4] = ["image_url", "image_url.url", "input_audio.data", "source.data"];
 
 /// The members of an object, with their duplicates.
 pub(super) struct RequestBody(Vec<(String, Value)>);
@@ -70,7 +69,7 @@ impl RequestBody {
         each.filter_map(positive).fold(1, u32::max).saturating_mul(super::saturate(prompts as u64))
     }
 
-    /// Returns the size of the images, audio and documents in the messages.
+    /// Returns the size of the images and audio in the messages. Documents may be text.
     pub(super) fn media_bytes(&self) -> u64 {
         let (mut bytes, mut visits) = (0, 0);
         let mut lists: Vec<Value> =
@@ -80,7 +79,9 @@ impl RequestBody {
                 visits += 1;
                 let find =
                     |path: &&str| path.split('.').try_fold(part.clone(), |value, name| value.member(name));
-                let media = MEDIA_PATHS.iter().filter_map(find);
+                let is_image = part.member("type").is_some_and(|kind| kind.to_json() == b"\"image\"");
+                let media =
+                    MEDIA_PATHS.iter().filter(|at| is_image || **at != "source.data").filter_map(find);
                 bytes += media.filter_map(|value| Some(value.as_text()?.len() as u64)).sum::<u64>();
                 lists.extend(part.member("content"));
             }

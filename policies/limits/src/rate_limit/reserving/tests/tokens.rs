@@ -189,6 +189,102 @@ fn recorded_responses_cost_their_tokens() {
 }
 
 #[test]
+fn a_later_zero_erases_no_count() {
+    let stream = "data: {\"message\":{\"usage\":{\"input_tokens\":5000,\"output_tokens\":1}}}\n\n\
+        data: {\"usage\":{\"input_tokens\":0,\"output_tokens\":16}}\n\n";
+    assert_eq!(cost("/v1/messages", "{}", EVENTS, stream, true), 5_016);
+    assert_eq!(large_node().cost(response(200, EVENTS, &[Some(stream.as_bytes())])), 5_016);
+}
+
+#[test]
+fn a_usage_without_the_output_is_not_final() {
+    for event in [
+        "data: {\"message\":{\"usage\":{\"input_tokens\":10,\"output_tokens\":1}}}\n\n",
+        "data: {\"usage\":{\"prompt_tokens\":10}}\n\n",
+    ] {
+        let stream = event.to_owned() + &WORD.repeat(500);
+        assert_eq!(cost("/v1/messages", r#"{"max_tokens":1}"#, EVENTS, &stream, true), 510);
+        assert_eq!(cost("/v1/messages", "{}", EVENTS, &stream, true), 4_096);
+    }
+    assert_eq!(cost("/v1/embeddings", "{}", JSON, r#"{"usage":{"prompt_tokens":10}}"#, true), 10);
+}
+
+#[test]
+fn every_spelling_of_a_path_asks_for_the_usage() {
+    let node = budget(1_000_000, false);
+    for path in
+        ["/v1/Chat/Completions", "/v1/chat/completions;x", "/v1;x/chat/completions", "/v1/Completions"]
+    {
+        let prepare = |exchange: &mut Exchange<'_>| {
+            (exchange.now_us, exchange.path) = (clock::unix_us(), path);
+            exchange.headers.insert("anthropic-version", HeaderValue::from_static("1"));
+            *exchange.body = Some(Upload::from_bytes(r#"{"stream":true}"#.into()));
+        };
+        run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {
+            assert!(exchange.raw_body().unwrap().ends_with(br#"{"include_usage":true}}"#), "{path}");
+        })
+        .unwrap();
+    }
+    assert_eq!(reservation("/v1/messages/Count_Tokens", "{}"), 4_096);
+    assert_eq!(reservation("/v1/messages/count_tokens;x", "{}"), 4_096);
+}
+
+#[test]
+fn documents_and_stored_context_get_no_discount() {
+    let large = "A".repeat(4_000);
+    let reserved = |part: Value| {
+        reservation(CHAT, &json!({"max_tokens": 1, "messages": [{"content": [part]}]}).to_string())
+    };
+    assert!(reserved(json!({"file": {"file_data": large}})) > 1_000);
+    assert!(reserved(json!({"type": "document", "source": {"data": large}})) > 1_000);
+    assert!(reserved(json!({"type": "image", "source": {"data": large}})) < 60);
+    for name in ["previous_response_id", "conversation"] {
+        assert!(
+            reservation("/v1/responses", &json!({"max_output_tokens": 1, name: "a"}).to_string()) > 4_096
+        );
+    }
+}
+
+#[test]
+fn only_calls_that_are_surely_free_pass_an_overdrawn_budget() {
+    let node = budget(1_000, false);
+    let is_metered = |path: &'static str| {
+        let mut is_metered = false;
+        let prepare = |exchange: &mut Exchange<'_>| {
+            (exchange.now_us, exchange.path, exchange.query) = (clock::unix_us(), path, Some("a=1".into()));
+            *exchange.body = Some(Upload::from_bytes(Bytes::new()));
+        };
+        run_under(&node.world, &node.plan, &node.policy, prepare, |exchange| {
+            is_metered = exchange.hooks.cost().is_some();
+        })
+        .unwrap();
+        is_metered
+    };
+    assert!(!is_metered("/v1/responses/r1") && is_metered("/generate"));
+    assert_eq!(node.finish(post(&node, CHAT, "{}").unwrap().0, total("5000"), 2), 5_000);
+    assert!(!is_metered("/v1/models"));
+    assert!(post(&node, "/v1/messages/count_tokens", "{}").is_ok());
+    let disguised = post(&node, "/v1/chat/completions/messages/count_tokens", "{}");
+    assert!(disguised.unwrap_err().detail.contains("used up"));
+}
+
+#[test]
+fn an_event_with_the_usage_and_an_empty_choice_is_hidden() {
+    use policy::BodyFilter as _;
+
+    for (choice, is_hidden) in [
+        (r#"{"index":0,"delta":{"content":""}}"#, true),
+        (r#"{"delta":{"content":null,"role":null,"tool_calls":[]}}"#, true),
+        (r#"{"delta":{"content":""},"finish_reason":"stop"}"#, false),
+        (r#"{"delta":{"content":"0"}}"#, false),
+    ] {
+        let event = USAGE.replace("[]", &format!("[{choice}]"));
+        let passed = crate::usage::HideUsage::default().data(event.into()).unwrap();
+        assert_eq!(passed.is_empty(), is_hidden, "{choice}");
+    }
+}
+
+#[test]
 fn a_policy_has_one_unit() {
     let paths = |errors: Vec<model::Violation>| errors.into_iter().map(|one| one.path).collect::<Vec<_>>();
     for (fields, path) in [
