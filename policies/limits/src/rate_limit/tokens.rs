@@ -117,9 +117,9 @@ impl Estimate {
         let (total, text) = (if total > 0 { total } else { input + output }, passed.tokens());
         // The usage must cover the output.
         if total > 0 && is_final && !usage.is_initial && (text == 0 || total > input) {
-            // llama.cpp reports the usage of only one of several choices.
+            // llama.cpp reports the usage of only one of several choices or prompts.
             let is_incomplete = self.has_choices && text > total.saturating_sub(input) * 3 / 2;
-            return saturate(if is_incomplete { input + text } else { total });
+            return saturate(if is_incomplete { input.max(self.prompt.into()) + text } else { total });
         }
         let generated = match text {
             0 if self.amount == 0 => return saturate(total),

@@ -142,6 +142,8 @@ fn choices_count_although_the_server_reports_only_one() {
     let stream = WORD.repeat(300) + "data: {\"usage\":{\"prompt_tokens\":7,\"completion_tokens\":100}}\n\n";
     assert_eq!(cost(CHAT, r#"{"n":3}"#, EVENTS, &stream, true), 307);
     assert_eq!(cost(CHAT, "{}", EVENTS, &stream, true), 107);
+    let prompts = json!({"prompt": ["a", "word".repeat(1_000)]}).to_string();
+    assert!(cost("/v1/completions", &prompts, EVENTS, &stream, true) > 1_300);
 }
 
 #[test]
