@@ -251,13 +251,14 @@ impl Counters {
             // committed usage.
             self.seeded_at_s = None;
         }
+        // Answers to other members must know the number before counts move to it.
+        self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));
         if let Some(former) = former.filter(|former| is_reused || *former != number) {
             self.pushers.counts.replace_peer(former, number);
         }
         // From now on, committed usage of this process counts under its number, together with the
         // counters that it sends.
         self.arrived.push(process);
-        self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));
         Some(number)
     }
 

@@ -62,16 +62,18 @@ impl View {
 
     /// Answers [`GetWindows`] from the node `asking`. Reads the whole table.
     pub(super) fn windows_for(&self, asking: NodeId) -> Vec<(NodeProcess, String)> {
+        let shared = self.rates.limiter().long_windows(clock::unix_us());
+        let shared: Vec<_> = shared.filter_map(|known| Some((known.own, known.peers?))).collect();
+        // Only now: the counts of the asking node move to a new number when its first datagram arrives.
         let starts = self.seen.lock().starts.clone();
         let mut counts = BTreeMap::<NodeProcess, Vec<Record>>::new();
-        for known in self.rates.limiter().long_windows(clock::unix_us()) {
-            let Some(peers) = known.peers else { continue };
+        for (own, peers) in shared {
             let heard = peers.into_iter().filter_map(|(number, record)| {
                 let (process, is_there) = starts.get(number)?;
                 (process.node == asking || !is_there).then_some((*process, record))
             });
             for (process, record) in
-                heard.chain([(self.start(), known.own)]).filter(|(_, record)| has_requests(record))
+                heard.chain([(self.start(), own)]).filter(|(_, record)| has_requests(record))
             {
                 counts.entry(process).or_default().push(record);
             }
