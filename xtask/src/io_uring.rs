@@ -8,7 +8,9 @@ use xshell::{Shell, cmd};
 
 /// Returns the reason why io_uring can't be used, or `None` if it can.
 pub(crate) fn why_unavailable() -> Option<&'static str> {
-    Batch::<RawFd>::new().is_err().then_some("io_uring needs Linux 6.1, and seccomp or sysctl may forbid it")
+    Batch::<RawFd>::with_io_uring()
+        .is_err()
+        .then_some("io_uring needs Linux 6.1, and seccomp or sysctl may forbid it")
 }
 
 /// Runs the tests of `send-batch` under AddressSanitizer.

@@ -1,11 +1,12 @@
-//! Sends on many sockets with one system call, by io_uring (docs/adr/0117).
+//! Sends on many sockets at once: with one system call of io_uring (docs/adr/0117), or else with a
+//! loop of `send` (docs/adr/0134).
 //!
 //! The sends never wait, so all have ended when [`Batch::submit`] returns. The kernel keeps no buffer, and
 //! nothing has to be cancelled.
 //!
 //! ```no_run
 //! # fn main() -> std::io::Result<()> {
-//! let mut batch = send_batch::Batch::new()?;
+//! let mut batch = send_batch::Batch::with_io_uring().unwrap_or_default();
 //! batch.push(std::net::TcpStream::connect("127.0.0.1:80")?, &[std::io::IoSlice::new(b"hello")]);
 //! batch.submit(|_socket, unsent| println!("{:?} bytes are left", unsent.map(<[u8]>::len)))
 //! # }
@@ -25,10 +26,12 @@ use io_uring::{IoUring, opcode, types::Fd};
 const SENDS_MAX: u16 = 64;
 /// The size of the data at which a batch is full.
 const BYTES_MAX: usize = 128 * 1024;
+/// A send never waits, and raises no `SIGPIPE`.
+const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 
-/// Sends that wait for their submission. Only the thread that has created a batch can submit it.
+/// Sends that wait for their submission. The default batch does not use io_uring.
 pub struct Batch<S> {
-    /// `None` after an error.
+    /// `None` without io_uring, and after its failure.
     ring: Option<IoUring>,
     /// The data of all sends.
     bytes: Vec<u8>,
@@ -42,22 +45,41 @@ struct Send<S> {
     error: Option<io::Error>,
 }
 
+impl<S: AsRawFd> Send<S> {
+    /// Sends the unsent bytes with a system call of their own.
+    fn run_alone(&mut self, bytes: &[u8]) {
+        let data = &bytes[self.unsent.clone()];
+        #[expect(unsafe_code, reason = "the kernel gets a pointer")]
+        // SAFETY: The kernel only reads `data`, and only during the call.
+        let sent = unsafe { libc::send(self.socket.as_raw_fd(), data.as_ptr().cast(), data.len(), FLAGS) };
+        self.record(usize::try_from(sent).map_err(|_| io::Error::last_os_error()));
+    }
+
+    fn record(&mut self, result: io::Result<usize>) {
+        match result {
+            Ok(sent) => self.unsent.start += sent,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => self.error = Some(error),
+        }
+    }
+}
+
+impl<S> Default for Batch<S> {
+    fn default() -> Self {
+        Self { ring: None, bytes: Vec::new(), sends: Vec::new() }
+    }
+}
+
 impl<S: AsRawFd> Batch<S> {
-    /// Creates an empty batch.
+    /// Creates an empty batch that uses io_uring. The ring fails if another thread submits the batch.
     ///
     /// # Errors
     /// If Linux is older than 6.1, or if seccomp or `kernel.io_uring_disabled` forbids io_uring.
-    pub fn new() -> io::Result<Self> {
+    pub fn with_io_uring() -> io::Result<Self> {
         let ring = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(SENDS_MAX.into())?;
         // A seccomp filter may allow `io_uring_setup`, but not `io_uring_enter`.
         ring.submit()?;
-        Ok(Self { ring: Some(ring), bytes: Vec::new(), sends: Vec::new() })
-    }
-
-    /// True if there is nothing to submit.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.sends.is_empty()
+        Ok(Self { ring: Some(ring), ..Self::default() })
     }
 
     /// True if the batch must be submitted before the next [`push`](Self::push).
@@ -78,35 +100,35 @@ impl<S: AsRawFd> Batch<S> {
     /// its unsent bytes, or with its error.
     ///
     /// # Errors
-    /// If io_uring itself has failed. All sends are still reported, but later batches send nothing.
+    /// If io_uring itself has failed. No data is lost: this submission and all later ones use `send`.
     pub fn submit(&mut self, mut report: impl FnMut(S, io::Result<&[u8]>)) -> io::Result<()> {
-        let mut ring = self.ring.take().ok_or_else(|| io::Error::other("io_uring has failed before"));
         // If `run` unwinds, the kernel may still read the bytes, so they must not be freed.
         let bytes = mem::ManuallyDrop::new(mem::take(&mut self.bytes));
-        if let Ok(running) = &mut ring
-            && let Err(error) = run(running, &bytes, &mut self.sends)
-        {
-            ring = Err(error);
-        }
-        for Send { socket, unsent, error } in self.sends.drain(..) {
-            report(socket, error.map_or(Ok(&bytes[unsent]), Err));
+        let ring = self.ring.take().map(|ring| run(ring, &bytes, &mut self.sends)).transpose();
+        let has_ring = matches!(ring, Ok(Some(_)));
+        for mut send in self.sends.drain(..) {
+            // A ring may have completed some sends before it failed.
+            if !has_ring && !send.unsent.is_empty() && send.error.is_none() {
+                send.run_alone(&bytes);
+            }
+            report(send.socket, send.error.map_or(Ok(&bytes[send.unsent]), Err));
         }
         // The same holds after an error.
-        self.ring = Some(ring?);
+        self.ring = ring?;
         self.bytes = mem::ManuallyDrop::into_inner(bytes);
         self.bytes.clear();
         Ok(())
     }
 }
 
-/// Submits the sends and stores their results. After an error or a panic, the caller must drop the ring and
-/// leak `bytes`.
-fn run<S: AsRawFd>(ring: &mut IoUring, bytes: &[u8], sends: &mut [Send<S>]) -> io::Result<()> {
+/// Submits the sends, stores their results, and gives the ring back. After an error or a panic, the
+/// caller must leak `bytes`.
+fn run<S: AsRawFd>(mut ring: IoUring, bytes: &[u8], sends: &mut [Send<S>]) -> io::Result<IoUring> {
     for (index, send) in (0..).zip(&*sends) {
         let data = &bytes[send.unsent.clone()];
         let length = u32::try_from(data.len()).map_err(io::Error::other)?;
         let entry = opcode::Send::new(Fd(send.socket.as_raw_fd()), data.as_ptr(), length)
-            .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
+            .flags(FLAGS)
             .build()
             .user_data(index);
         #[expect(unsafe_code, reason = "the kernel gets a pointer")]
@@ -120,18 +142,15 @@ fn run<S: AsRawFd>(ring: &mut IoUring, bytes: &[u8], sends: &mut [Send<S>]) -> i
         for completion in ring.completion() {
             pending -= 1;
             let send = &mut sends[usize::try_from(completion.user_data()).map_err(io::Error::other)?];
-            match usize::try_from(completion.result()) {
-                Ok(sent) => send.unsent.start += sent,
-                Err(_) if completion.result() == -libc::EAGAIN => {}
-                Err(_) => send.error = Some(io::Error::from_raw_os_error(-completion.result())),
-            }
+            let result = completion.result();
+            send.record(usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)));
         }
         match entered {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
             _ => {}
         }
     }
-    Ok(())
+    Ok(ring)
 }
 
 impl<S> fmt::Debug for Batch<S> {
@@ -145,6 +164,25 @@ mod tests {
     use std::{io::Read, os::unix::net::UnixStream};
 
     use super::*;
+
+    /// Runs each of these tests with `send`, and with io_uring.
+    macro_rules! test_both_ways {
+        ($($test:ident),+) => {
+            mod with_send {
+                $(#[test] fn $test() { super::$test(crate::Batch::default()); })+
+            }
+
+            mod with_io_uring {
+                $(
+                    #[test]
+                    #[ignore = "needs io_uring"]
+                    fn $test() { super::$test(crate::Batch::with_io_uring().unwrap()); }
+                )+
+            }
+        };
+    }
+
+    test_both_ways!(each_socket_gets_its_own_data, a_full_or_closed_socket_delays_no_other);
 
     /// Submits the batch, and returns the number of unsent bytes of each send.
     fn submit(batch: &mut Batch<UnixStream>) -> Vec<Result<usize, io::ErrorKind>> {
@@ -161,10 +199,7 @@ mod tests {
         received
     }
 
-    #[test]
-    #[ignore = "needs io_uring"]
-    fn each_socket_gets_its_own_data() {
-        let mut batch = Batch::new().unwrap();
+    fn each_socket_gets_its_own_data(mut batch: Batch<UnixStream>) {
         for round in 0..3 {
             let mut peers = Vec::new();
             while !batch.is_full() {
@@ -179,10 +214,8 @@ mod tests {
         }
     }
 
-    #[test]
-    #[ignore = "needs io_uring"]
-    fn a_full_or_closed_socket_delays_no_other() {
-        let (mut batch, large) = (Batch::new().unwrap(), vec![7; 8 << 20]);
+    fn a_full_or_closed_socket_delays_no_other(mut batch: Batch<UnixStream>) {
+        let large = vec![7; 8 << 20];
         let [(full, slow), (closed, _), (good, fast)] = [(); 3].map(|()| UnixStream::pair().unwrap());
         batch.push(full.try_clone().unwrap(), &[IoSlice::new(&large)]);
         let sent = large.len() - submit(&mut batch)[0].unwrap();
@@ -194,13 +227,16 @@ mod tests {
 
     #[test]
     #[ignore = "needs io_uring"]
-    fn no_data_is_lost_if_the_ring_fails() {
-        let (mut batch, (socket, _peer)) = (Batch::new().unwrap(), UnixStream::pair().unwrap());
-        batch.push(socket, &[IoSlice::new(b"abc")]);
+    fn a_batch_with_io_uring_loses_no_data_if_its_ring_fails() {
+        let (mut batch, (socket, peer)) = (Batch::with_io_uring().unwrap(), UnixStream::pair().unwrap());
+        batch.push(socket.try_clone().unwrap(), &[IoSlice::new(b"abc")]);
         // The kernel refuses the submissions of other threads.
         let submitting = std::thread::spawn(move || {
-            batch.submit(|_, unsent| assert_eq!(unsent.unwrap(), b"abc")).unwrap_err();
+            batch.submit(|_, unsent| assert!(unsent.unwrap().is_empty())).unwrap_err();
+            batch.push(socket, &[IoSlice::new(b"def")]);
+            assert_eq!(submit(&mut batch), [Ok(0)]);
         });
         submitting.join().unwrap();
+        assert_eq!(receive(peer), b"abcdef");
     }
 }

@@ -1,6 +1,8 @@
 //! Where io_uring is forbidden, a node uses epoll alone, unless its settings demand io_uring.
+//! A worker whose ring fails also continues with epoll alone.
 
-use phalanx_tests::{Node, gwnode, http, until};
+use phalanx_tests::{Node, Origin, gwnode, http, until};
+use serde_json::json;
 
 #[test]
 #[ignore = "needs strace"]
@@ -31,4 +33,28 @@ fn start_without(system_call: &str) {
         node.log_text().lines().any(is_reason).then_some(())
     });
     http::get(node.proxy, "/", &[]).expect("the node responds to clients");
+}
+
+#[test]
+#[ignore = "needs strace and io_uring"]
+fn a_worker_with_io_uring_loses_no_request_if_its_ring_fails() {
+    let (dir, origin) = (tempfile::tempdir().unwrap(), Origin::start());
+    let mut node = Node::new(&gwnode(), dir.path().join("node"), None);
+    // strace counts the calls of each thread. The first one checks the new ring.
+    node.use_strace(&[
+        "--trace=io_uring_enter",
+        "--inject=io_uring_enter:error=EIO:when=3+",
+        "--output=/dev/null",
+    ]);
+    node.environment.insert("PHALANX_IO_URING".into(), "on".into());
+    node.start();
+    node.admin.must("POST", "/v1/cluster/init", &json!({}));
+    until("the node is ready", || node.admin.is_ready().then_some(()));
+    node.admin.route_to(&origin);
+
+    let mut connection = None;
+    for _ in 0..3 {
+        assert_eq!(http::get_on(&mut connection, node.proxy, "/").unwrap().status, 200);
+    }
+    until("the node logs the failure", || node.log_text().contains("io_uring has failed").then_some(()));
 }

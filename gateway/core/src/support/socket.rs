@@ -1,8 +1,9 @@
-//! TCP sockets whose small writes leave in batches (docs/adr/0117).
+//! TCP sockets whose small writes leave in batches (docs/adr/0117 and 0134).
 //!
-//! With io_uring, a write is copied into the batch of the thread, and counts as done. The batch is submitted
-//! after the other runnable tasks have had their turn. If a socket does not accept all its data, a task sends
-//! the rest, and further writes wait for it. So a socket holds at most one small write beyond the kernel's buffer.
+//! A write is copied into the batch of the thread, and counts as done. The batch is submitted after
+//! the other runnable tasks have had their turn. If a socket does not accept all its data, a task sends
+//! the rest, and further writes wait for it. So a socket holds at most one small write beyond the
+//! kernel's buffer.
 
 #[cfg(test)]
 mod tests;
@@ -46,17 +47,17 @@ thread_local! {
     static SUBMITTER: Cell<Option<Waker>> = const { Cell::new(None) };
 }
 
-/// Checks that [`batch_writes`] can work.
+/// Checks that [`batch_writes`] can use io_uring.
 ///
 /// # Errors
 /// If the kernel is too old for io_uring, or forbids it.
 pub fn check_io_uring() -> io::Result<()> {
-    Batch::<RawFd>::new().map(drop)
+    Batch::<RawFd>::with_io_uring().map(drop)
 }
 
-/// Batches the writes of this thread's sockets with io_uring, until the future is dropped. It must be a task of
-/// its own. If io_uring fails, it logs the error, and each write is a system call again.
-pub async fn batch_writes() {
+/// Batches the writes of this thread's sockets, until the future is dropped. It must be a task of its
+/// own. If io_uring fails, it logs the error and continues without io_uring.
+pub async fn batch_writes(has_io_uring: bool) {
     struct Batching;
 
     impl Drop for Batching {
@@ -66,10 +67,8 @@ pub async fn batch_writes() {
         }
     }
 
-    match Batch::new() {
-        Ok(batch) => BATCH.set(Some(batch)),
-        Err(error) => return report_failure(&error),
-    }
+    let batch = if has_io_uring { Batch::with_io_uring() } else { Ok(Batch::default()) };
+    BATCH.set(Some(batch.inspect_err(report_failure).unwrap_or_default()));
     let _batching = Batching;
     poll_fn(|cx| {
         submit();
@@ -83,7 +82,6 @@ fn submit() {
     BATCH.with_borrow_mut(|slot| {
         if let Some(Err(error)) = slot.as_mut().map(|batch| batch.submit(Shared::finish_send)) {
             report_failure(&error);
-            *slot = None;
         }
     });
 }
@@ -196,6 +194,8 @@ impl Socket {
         if is_full {
             submit();
         } else if let Some(submitter) = SUBMITTER.take() {
+            // Tokio queues the submitter behind the runnable tasks. A deferred wake, as by `yield_now`,
+            // would put a call of `epoll_wait` before each submission.
             submitter.wake();
         }
         true

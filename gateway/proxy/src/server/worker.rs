@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     pub(crate) addresses: Option<Arc<ConnectionsByAddress>>,
     /// When the next tick of each worker is due, by [`timer::now_ms`].
     pub(crate) ticks_due_ms: Arc<[AtomicU64]>,
-    /// True if writes are batched with io_uring.
+    /// True if the batches of writes are submitted with io_uring.
     pub(crate) has_io_uring: bool,
     /// The phase of the shutdown.
     pub(crate) phase: watch::Receiver<Phase>,
@@ -390,9 +390,7 @@ pub(crate) fn run(
     let _log = shared.services.settings.log.as_ref().map(tracing::dispatcher::set_default);
     runtime.block_on(async move {
         timer::refresh();
-        if shared.has_io_uring {
-            tokio::task::spawn_local(socket::batch_writes());
-        }
+        tokio::task::spawn_local(socket::batch_writes(shared.has_io_uring));
         let (mut phase, announced) = (shared.phase.clone(), shared.phase.clone());
         let worker = Rc::new(Worker::new(number, shared, counts));
         let accepting = listeners.into_iter().map(|(listener, kind)| {

@@ -33,7 +33,8 @@ model::declare_settings! {
         pub workers: usize = setting(Node, number_in(0..=1_024), "0"),
         /// Send the data of many connections with one system call: `on`, `off` or `auto`. This needs
         /// Linux 6.1, and [containers forbid it](../recipes/tuning.md#allow-io_uring) by default. Then `auto`
-        /// uses epoll alone, and `on` is an error. Use `off` if a seccomp filter kills the process (SIGSYS)
+        /// makes a system call for each connection, and `on` is an error. Use `off` if a seccomp filter
+        /// kills the process (SIGSYS)
         pub io_uring: Option<bool> = setting(Node, automatic_switch(), "auto"),
         /// Networks of [proxies](#trusted-proxies-and-the-client-ip-address) that report the client's
         /// address, in `X-Forwarded-For`. A list: repeat the flag, or use commas
