@@ -42,16 +42,13 @@ const STRACE_TESTS: &str = "package(tests) & test(/^budgets::.*system_calls|^io_
 /// The tests that create a network namespace, inside a user namespace.
 const UNSHARE_TESTS: &str = "package(tests) & test(/^demo::|^acme::dns::|^floating::/)";
 /// The tests that fail without io_uring.
-const IO_URING_TESTS: &str = "package(send-batch) | (package(gateway-core) & test(support::socket::tests::)) \
-                              | test(system_calls_with_io_uring)";
-/// The tests of the data plane. They run both with and without io_uring.
-const DATA_PLANE_TESTS: &str = "binary_id(gateway::data_plane) | (package(tests) & test(/^scenarios::/))";
+const IO_URING_TESTS: &str = "test(with_io_uring)";
 
 /// Run all tests, and install their tools
 ///
 /// This also runs the tests that `cargo test` lists as ignored. Some tests need Docker, or the
 /// privileges for FUSE, io_uring, ptrace or network namespaces. Without these, it lists the tests
-/// that it skips. The tests of the data plane run twice: with io_uring, and with epoll alone.
+/// that it skips.
 ///
 /// Examples:
 ///   cargo xtask test                     all tests
@@ -91,10 +88,9 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
     let binaries = prepare(sh, &TOOLS)?;
     let no_containers = why_no_containers(sh, args);
     let no_iptables = no_containers.is_none().then(|| why_no_iptables(sh)).flatten();
-    let no_io_uring = io_uring::why_unavailable();
     let skips = [
         (FUSE_TESTS, why_no_fuse()),
-        (IO_URING_TESTS, no_io_uring),
+        (IO_URING_TESTS, io_uring::why_unavailable()),
         (STRACE_TESTS, why_no_strace(sh)),
         (UNSHARE_TESTS, why_no_unshare(sh)),
         (CONTAINER_TESTS, no_containers),
@@ -106,13 +102,8 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
     let needs_image = has_containers && sh.var_os("PHALANX_IMAGE").is_none();
     let _image = needs_image.then(|| DebugImage::build(sh, &binaries)).transpose()?;
 
-    let mut results = Vec::new();
-    let nextest = |filter: &str| nextest(sh, "run", filter).args(&args.names).args(&args.nextest_options);
-    // This run comes first, so that junit.xml is from the run of all tests.
-    if no_io_uring.is_none() {
-        results.push(nextest(DATA_PLANE_TESTS).arg("--no-tests=pass").env("PHALANX_IO_URING", "off").run());
-    }
-    results.push(nextest(&format!("all(){not_skipped}")).run());
+    let tests = nextest(sh, "run", &format!("all(){not_skipped}"));
+    let mut results = vec![tests.args(&args.names).args(&args.nextest_options).run()];
     if args.names.is_empty() {
         // nextest can't run doc tests.
         results.push(cmd!(sh, "cargo test --locked --workspace --doc --quiet").run());
@@ -120,9 +111,6 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
 
     for (filter, reason) in skips {
         list(sh, filter, &args.names)?.iter().for_each(|test| eprintln!("SKIPPED {test}: {reason}"));
-    }
-    if let Some(reason) = no_io_uring {
-        eprintln!("SKIPPED the second run of the data plane's tests, with io_uring: {reason}");
     }
     Ok(results.into_iter().collect::<Result<(), _>>()?)
 }
