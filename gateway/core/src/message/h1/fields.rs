@@ -63,11 +63,27 @@ pub(crate) fn read_trailers(trailers: &Bytes, lines: &Lines) -> Result<HeaderMap
 fn line(head: &Bytes, (begin, end): (usize, usize)) -> Result<(HeaderName, HeaderValue), ParseError> {
     let line = &head[begin..end];
     let colon = memchr(b':', line).ok_or_else(|| invalid_name_error(line))?;
-    let name = HeaderName::from_bytes(&line[..colon]).map_err(|_| invalid_name_error(&line[..colon]))?;
+    let name = header_name(&line[..colon])?;
     let (from, to) = trimmed(line, colon + 1);
     let value = HeaderValue::from_maybe_shared(head.slice(begin + from..begin + to))
         .map_err(|_| ParseError::Syntax)?;
     Ok((name, value))
+}
+
+/// Parses a name. The most common names need no conversion to lower case and no validation.
+fn header_name(text: &[u8]) -> Result<HeaderName, ParseError> {
+    Ok(match text {
+        b"Accept" => header::ACCEPT,
+        b"Accept-Encoding" => header::ACCEPT_ENCODING,
+        b"Connection" => header::CONNECTION,
+        b"Content-Length" => header::CONTENT_LENGTH,
+        b"Content-Type" => header::CONTENT_TYPE,
+        b"Date" => header::DATE,
+        b"Host" => header::HOST,
+        b"Server" => header::SERVER,
+        b"User-Agent" => header::USER_AGENT,
+        _ => HeaderName::from_bytes(text).map_err(|_| invalid_name_error(text))?,
+    })
 }
 
 /// Returns the error for an invalid header name.
@@ -146,6 +162,17 @@ mod tests {
         assert_eq!(headers["host"], "a");
         assert_eq!(headers.get_all("x-a").iter().collect::<Vec<_>>(), ["b c", ""]);
         assert_eq!(framing, Framing::default());
+    }
+
+    #[test]
+    fn common_names_are_parsed_like_all_others() {
+        let names =
+            "Accept Accept-Encoding Connection Content-Length Content-Type Date Host Server User-Agent";
+        for name in names.split(' ') {
+            for text in [name.to_owned(), name.to_uppercase(), format!("{name}s")] {
+                assert_eq!(header_name(text.as_bytes()).unwrap().as_str(), text.to_lowercase());
+            }
+        }
     }
 
     #[test]
