@@ -21,7 +21,7 @@ const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection")
 
 /// Headers that apply only to one connection (RFC 9110, section 7.6.1), even if `Connection` does
 /// not list them.
-const HOP_BY_HOP: [HeaderName; 8] = [
+static HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     KEEP_ALIVE,
     PROXY_CONNECTION,
@@ -147,11 +147,7 @@ pub fn clean_request_into(
             .to_str()
             .is_ok_and(|value| value.split(',').any(|token| token.trim().eq_ignore_ascii_case("trailers")))
     });
-    for name in listed.iter().chain(&HOP_BY_HOP) {
-        if !(upgrade && *name == header::UPGRADE) {
-            headers.remove(name);
-        }
-    }
+    remove_hop_by_hop(headers, &listed, |name| upgrade && *name == header::UPGRADE);
     HopInfo { upgrade, trailers, ..found }
 }
 
@@ -229,9 +225,20 @@ pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
         return;
     }
     let listed = listed_in_connection(headers, &mut false);
-    for name in listed.iter().chain(&HOP_BY_HOP) {
-        if !(upgrade && *name == header::UPGRADE) && *name != header::PROXY_AUTHENTICATE {
-            headers.remove(name);
+    let is_kept =
+        |name: &HeaderName| (upgrade && *name == header::UPGRADE) || *name == header::PROXY_AUTHENTICATE;
+    remove_hop_by_hop(headers, &listed, is_kept);
+}
+
+/// Removes the `listed` headers and those in [`HOP_BY_HOP`], unless they are kept.
+fn remove_hop_by_hop(headers: &mut HeaderMap, listed: &[HeaderName], is_kept: impl Fn(&HeaderName) -> bool) {
+    for name in listed.iter().filter(|name| !is_kept(name)) {
+        headers.remove(name);
+    }
+    for name in HOP_BY_HOP.iter().filter(|name| !is_kept(name)) {
+        // Most messages have only `Connection`. One pass over all names is faster than the other look-ups.
+        if headers.remove(name).is_some() && !headers.keys().any(is_hop_by_hop) {
+            break;
         }
     }
 }
@@ -363,6 +370,23 @@ mod tests {
             HopInfo { trailers: true, ..HopInfo::default() }
         );
         assert_eq!(names(&headers), ["accept"]);
+    }
+
+    #[test]
+    fn hop_by_hop_headers_are_removed_in_every_combination() {
+        for present in 0..1_u32 << HOP_BY_HOP.len() {
+            let mut request = map(&[("accept", "*/*")]);
+            for (_, name) in HOP_BY_HOP.iter().enumerate().filter(|(at, _)| (present >> *at) & 1 == 1) {
+                request.insert(name, HeaderValue::from_static("close"));
+            }
+            let mut response = request.clone();
+            let has_challenge = response.contains_key(header::PROXY_AUTHENTICATE);
+            clean_request(&mut request, Trust::default());
+            assert_eq!(names(&request), ["accept"], "{present:b}");
+            clean_response(&mut response, false);
+            assert_eq!(response.remove(header::PROXY_AUTHENTICATE).is_some(), has_challenge, "{present:b}");
+            assert_eq!(names(&response), ["accept"], "{present:b}");
+        }
     }
 
     #[test]
