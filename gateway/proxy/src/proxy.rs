@@ -375,8 +375,8 @@ impl<'a> Flow<'a> {
                 })
                 .or_else(|| weighted.pick_among(candidates, self.services.turn())),
         };
-        let name = name.ok_or(ErrorResponse::unavailable(Reason::Internal))?;
-        let upstream = plan.upstream(name).ok_or(ErrorResponse::unavailable(Reason::Internal))?;
+        let name = name.ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
+        let upstream = plan.upstream(name).ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
         let split = route.split_changes(name);
         if upstream.is_resolving {
             let resolved = Box::pin(self.services.resolved(upstream.clone())).await;

@@ -181,7 +181,7 @@ impl<'a> NextTarget<'a> {
     /// Picks a target. `suspect_targets` are the ids of targets whose idle connections may be
     /// broken.
     fn pick(choice: &mut Choice<'a>, suspect_targets: &[u64]) -> Result<Self, ErrorResponse> {
-        let picked = choice.pick().ok_or(ErrorResponse::unavailable(Reason::NoTarget))?;
+        let picked = choice.pick().ok_or_else(|| ErrorResponse::unavailable(Reason::NoTarget))?;
         let fresh = picked.was_tried && suspect_targets.contains(&picked.endpoint.state.id);
         Ok(Self { endpoint: picked.endpoint, fresh })
     }

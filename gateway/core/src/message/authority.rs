@@ -65,7 +65,8 @@ pub fn read(head: &Parts, target_bytes_max: usize, last: &LastHost) -> Result<Re
         }
         return Ok(RequestHost { authority: None, host: Rc::from("") });
     };
-    let name = last.normalise(host).ok_or(ErrorResponse::bad_request("The Host header is not valid"))?;
+    let name =
+        last.normalise(host).ok_or_else(|| ErrorResponse::bad_request("The Host header is not valid"))?;
     if let Some(named) = head.uri.authority() {
         if !matches!(head.uri.scheme_str(), Some("http" | "https")) {
             return Err(ErrorResponse::bad_request("The scheme of the request target is not http or https"));
