@@ -112,9 +112,9 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
     };
     let keep_alive = !framing.close && (version == Version::HTTP_11 || framing.keep_alive);
     let expects = framing.expects && version == Version::HTTP_11 && !decoder.is_done();
-    let mut parts = Box::new(Request::new(()).into_parts().0);
+    let (mut parts, ()) = Request::new(()).into_parts();
     (parts.method, parts.uri, parts.version, parts.headers) = (method, uri, version, headers);
-    Ok(Head { parts, decoder, keep_alive, expects, trailers: framing.trailers })
+    Ok(Head { parts: Box::new(parts), decoder, keep_alive, expects, trailers: framing.trailers })
 }
 
 /// Percent-encodes quotes and similar characters, which are not valid in a URL, but which scripts
