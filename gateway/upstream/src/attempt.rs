@@ -130,7 +130,9 @@ pub(crate) async fn attempt(
     let login = caller.login(target.state.id, request.headers());
     let has_login = login.is_some();
     let reservation = upstream.transport.reservation(request.headers(), caller.connection, login);
-    let is_upgrade = request.headers().contains_key(http::header::UPGRADE);
+    // An upgrade only matters for the choice of HTTP/2.
+    let is_upgrade = upstream.transport.protocols != Protocols::Http1
+        && request.headers().contains_key(http::header::UPGRADE);
     let accept = if is_upgrade && upstream.transport.protocols == Protocols::Http2 {
         // WebSocket is the only upgrade that works over HTTP/2.
         let accept = websocket::accept_for_request(&request);

@@ -99,6 +99,9 @@ impl HookQueue {
 
     /// Adds the headers. Two of the same name become two lines.
     fn add_headers(&self, response: &mut Response<ResponseBody>) {
+        if self.headers.is_empty() {
+            return;
+        }
         let headers = response.headers_mut();
         // If this fails, the map still grows on demand.
         let _ = headers.try_reserve(self.headers.len());
