@@ -7,6 +7,7 @@ pub mod filter;
 pub mod forged;
 mod half_closed;
 pub mod incoming;
+pub mod linger;
 pub mod proxy_protocol;
 pub mod replay;
 pub mod streams;

@@ -14,7 +14,7 @@ use model::route::Listener;
 use tokio::time::Instant;
 
 use crate::{
-    client::{connection_auth::Logins, streams::Streams},
+    client::{connection_auth::Logins, linger::Linger, streams::Streams},
     message::{
         authority::LastHost,
         h1::{self, interims::Interims},
@@ -28,9 +28,6 @@ use crate::{
     tls::{ClientCertificate, Handshake, certificates::Certificates},
 };
 
-/// How long the gateway keeps reading a request body after it has sent the response.
-const LINGER_MS: u64 = 1_000;
-
 /// During a graceful shutdown, a new connection stays open for this long, because its first request
 /// may be on the way.
 const NEW_CONNECTION_GRACE_MS: u64 = 500;
@@ -43,8 +40,8 @@ const RESET_WAIT: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub struct Watch {
     tunnel: Cell<bool>,
-    /// True for a lingering close: the gateway briefly keeps reading after it shuts down writing.
-    may_linger: Cell<bool>,
+    /// The lingering close of the connection.
+    pub linger: Linger,
     parse_error: OnceCell<h1::ParseError>,
     /// When the client closed its sending side while it waited for a response.
     half_closed_at: OnceCell<Instant>,
@@ -55,7 +52,6 @@ pub struct Watch {
     reading: ClientLag,
     /// The lowest allowed rate in bytes per second.
     rate_min: u64,
-    linger_since_ms: Cell<u64>,
 }
 
 impl Watch {
@@ -66,15 +62,6 @@ impl Watch {
 
     pub(crate) fn is_tunnel(&self) -> bool {
         self.tunnel.get()
-    }
-
-    /// Enables a lingering close: the gateway briefly keeps reading after it shuts down writing.
-    pub fn enable_lingering(&self) {
-        self.may_linger.set(true);
-    }
-
-    pub(crate) fn may_linger(&self) -> bool {
-        self.may_linger.get()
     }
 
     /// Records a framing error in the data from the client.
@@ -128,11 +115,6 @@ impl Watch {
         if is_waiting {
             self.reading.start_waiting(timer::now_ms());
         }
-    }
-
-    /// Starts the timer of the lingering close.
-    pub fn begin_lingering(&self) {
-        self.linger_since_ms.set(timer::now_ms());
     }
 }
 
@@ -323,8 +305,10 @@ impl Connection {
         if watch.is_tunnel() {
             return None;
         }
-        if over(watch.linger_since_ms.get(), LINGER_MS) {
-            self.request_end(Ending::Now);
+        if let Some(end_ms) = watch.linger.end_ms(self.is_finishing()) {
+            if now > end_ms {
+                self.request_end(Ending::Now);
+            }
             return None;
         }
         let stall_ms = timer::millis(limits.stall_timeout);

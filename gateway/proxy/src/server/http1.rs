@@ -11,6 +11,7 @@ use gateway_core::{
     client::{
         connection::Connection,
         incoming::Incoming,
+        linger::Linger,
         upload::{UNWANTED_BYTES_MAX, UPLOAD_WAIT},
         wire::{NextRequest, Wire},
     },
@@ -29,16 +30,12 @@ use gateway_core::{
 };
 use http::{Method, Response, StatusCode, Version, header};
 use http_body::Body;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::AsyncWrite;
 
 use crate::{
     proxy::{self, client_body::ClientBody, services::Services, upgrade::Tunnel},
     server::connection::refuse_head,
 };
-
-/// After an early response, at most this many bytes from the client are read and discarded before
-/// the connection is closed.
-const LINGER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The next step for a connection after a request.
 enum NextStep {
@@ -337,40 +334,24 @@ async fn send_error(
     .await;
 }
 
-/// Closes the connection. If the client is still sending, reads for a short time first: closing a
-/// socket with unread data resets the connection, and the client might lose the response (RFC 9112,
-/// section 9.6).
+/// Closes the connection. Lingers if the client may still be sending.
 async fn close(wire: &Wire, connection: &Connection) {
-    let mut shut = false;
-    let mut bytes = 0;
+    if wire.is_sending() {
+        connection.watch.linger.enable(Linger::LONG_MS);
+    }
     std::future::poll_fn(|cx| {
         if connection.must_end() {
             return Poll::Ready(());
         }
         connection.wake_on_end(cx.waker());
-        let io = &mut *wire.io.borrow_mut();
-        if let Io::Tcp(socket) = io
-            && !wire.is_sending()
-        {
+        let closed = match &mut *wire.io.borrow_mut() {
+            Io::Tcp(socket) if wire.is_sending() => connection.watch.linger.poll_close(socket, cx),
             // Closing the socket is enough.
-            return socket.poll_sent(cx).map(drop);
-        }
-        if !shut {
-            if ready!(Pin::new(&mut *io).poll_shutdown(cx)).is_err() {
-                return Poll::Ready(());
-            }
-            shut = true;
-            connection.watch.begin_lingering();
-        }
-        let mut scratch = [0; 2048];
-        while wire.is_sending() && bytes < LINGER_BYTES_MAX {
-            let mut buf = ReadBuf::new(&mut scratch);
-            match ready!(Pin::new(&mut *io).poll_read(cx, &mut buf)) {
-                Ok(()) if !buf.filled().is_empty() => bytes += buf.filled().len(),
-                _ => break,
-            }
-        }
-        Poll::Ready(())
+            Io::Tcp(socket) => socket.poll_sent(cx),
+            // The socket below TLS lingers.
+            tls @ Io::Layered(_) => Pin::new(tls).poll_shutdown(cx),
+        };
+        closed.map(drop)
     })
     .await;
 }

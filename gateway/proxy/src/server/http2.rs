@@ -4,7 +4,7 @@ use std::{convert::Infallible, error::Error, io, rc::Rc, task::Poll};
 
 use futures::FutureExt;
 use gateway_core::{
-    client::{connection::Connection, incoming::Incoming},
+    client::{connection::Connection, incoming::Incoming, linger::Linger},
     support::{cancellations::Allowance, limits::Limits, task, timer},
 };
 use h2::Reason;
@@ -54,7 +54,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin + 'static,
 {
     services.metrics.http2_connections_total.add(1);
-    connection.watch.enable_lingering();
+    connection.watch.linger.enable(Linger::SHORT_MS);
     let (resets_max, is_busy) =
         (services.settings.limits.http2.resets_max.into(), services.count_for_address(connection, 1));
     connection.streams.allowance.reset(resets_max, is_busy, timer::now_ms());

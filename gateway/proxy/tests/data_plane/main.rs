@@ -41,6 +41,7 @@ mod introspect;
 mod jwt;
 mod known_failures;
 mod known_paths;
+mod lingering;
 mod login;
 mod logins;
 mod mirror;
