@@ -253,7 +253,10 @@ async fn send_on_http1(
             let request = upstream.retry.may_allow(status, &parts.headers).then(|| exchange.take_head());
             let body = ResponseBytes::new(exchange, decoder, keep_alive, pool);
             let response = Response::from_parts(parts, RawBody::Http1(body));
-            Ok(Box::new(TargetResponse { response, status, lease: Lease::default(), target: 0, request }))
+            // The progress refers to the client's connection, which a tunnel must own alone.
+            let upload = upload.filter(|_| status != StatusCode::SWITCHING_PROTOCOLS);
+            let lease = Lease { upload, ..Lease::default() };
+            Ok(Box::new(TargetResponse { response, status, lease, target: 0, request }))
         }
         Err(ExchangeError::RequestBody(_)) => Err(body_failure(client, caller, upload.as_deref())),
         Err(error) => {

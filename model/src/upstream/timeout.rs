@@ -23,7 +23,8 @@ pub struct Timeout {
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
     #[schemars(extend("x-maximum" = "1h"))]
     pub attempt: Duration,
-    /// Between two parts of the response body. Then the response is aborted. 0s means no limit.
+    /// Without data in either direction, after the response header. Then the response is aborted. 0s
+    /// means no limit.
     #[serde(with = "crate::duration::Text")]
     #[schemars(extend("x-maximum" = "1d"))]
     pub idle: Duration,

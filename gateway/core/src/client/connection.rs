@@ -334,6 +334,10 @@ impl Connection {
     /// Records the bytes written to the client, and whether the gateway waits for the client to
     /// read more. Over TLS, the socket below TLS records this instead.
     pub fn record_written(&self, bytes: u64, is_waiting: bool) {
+        if bytes > 0 {
+            // A client may pause its upload for as long as it receives the response.
+            self.watch.sending.record_bytes(timer::now_ms(), 0, 0);
+        }
         if !self.secure {
             self.watch.record_written(bytes, is_waiting);
         }

@@ -44,6 +44,8 @@ const CLOSE: HeaderValue = HeaderValue::from_static("close");
 pub struct Progress {
     /// When the last byte was forwarded ([`timer::now_ms`]), or 0 before that.
     ended_at_ms: Cell<u64>,
+    /// When a part of the body was last received or sent ([`timer::now_ms`]), or 0 before that.
+    moved_at_ms: Cell<u64>,
     /// How many bytes have been forwarded.
     bytes: Cell<u64>,
     /// When the gateway began to wait for the target to read more ([`timer::now_ms`]), or 0 while
@@ -77,6 +79,17 @@ impl Progress {
     /// Records that the last byte was forwarded.
     pub fn end(&self) {
         self.ended_at_ms.set(timer::now_ms());
+    }
+
+    /// Returns when a part of the body was last received or sent ([`timer::now_ms`]), or 0 before
+    /// that.
+    pub fn moved_at_ms(&self) -> u64 {
+        self.moved_at_ms.get()
+    }
+
+    /// Records that a part of the body was received from the client, or sent to a target.
+    pub fn record_movement(&self) {
+        self.moved_at_ms.set(timer::now_ms());
     }
 
     /// Resets the progress, because the body will be sent again.

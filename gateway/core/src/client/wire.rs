@@ -77,8 +77,6 @@ struct Incoming {
     has_begun_response: bool,
     /// True after an invalid request, when the start of the next request is unknown.
     is_invalid: bool,
-    /// How many bytes of request bodies were read.
-    body_bytes_read: u64,
     /// True if the owner of the request body has dropped it.
     is_body_dropped: bool,
     /// True if the owner of the request body waits for data from the client.
@@ -305,11 +303,6 @@ impl Wire {
         Poll::Pending
     }
 
-    /// Returns how many bytes of request bodies were read.
-    pub fn body_bytes_read(&self) -> u64 {
-        self.incoming.borrow().body_bytes_read
-    }
-
     /// True if the client has closed its side.
     pub fn is_closed(&self) -> bool {
         self.incoming.borrow().is_closed
@@ -352,7 +345,6 @@ impl Wire {
         loop {
             match incoming.decoder.decode(&mut incoming.buf) {
                 Ok(Decoded::Data(data)) => {
-                    incoming.body_bytes_read += data.len() as u64;
                     if incoming.decoder.is_done() {
                         incoming.wake();
                     }

@@ -200,6 +200,11 @@ impl ClientBody {
         if self.exchange.upload.is_some() { self.body.poll_upload(cx) } else { Poll::Ready(()) }
     }
 
+    /// Returns when the request's body last moved ([`timer::now_ms`]), or 0.
+    pub(crate) fn upload_moved_at_ms(&self) -> u64 {
+        self.exchange.upload.as_deref().map_or(0, Progress::moved_at_ms)
+    }
+
     /// Records that the client gets this status instead, for this reason.
     pub(crate) fn replace_status(&mut self, status: StatusCode, reason: Reason) {
         (self.exchange.status, self.exchange.reason) = (status, Some(reason));

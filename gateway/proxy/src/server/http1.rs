@@ -275,12 +275,12 @@ async fn respond(
 }
 
 /// Drains the body of an already answered request, forwarding it to the target or discarding it.
-/// Returns `false` if the client stops sending before the end.
+/// Returns `false` if the upload stands still before its end.
 async fn read_rest(services: &Services, wire: &Wire, connection: &Connection, body: &mut ClientBody) -> bool {
     let mut left = UNWANTED_BYTES_MAX;
     let unwanted = wire.is_body_unwanted();
     loop {
-        let before = wire.body_bytes_read();
+        let before = (left, body.upload_moved_at_ms());
         let reading = std::future::poll_fn(|cx| {
             if connection.must_end() {
                 return Poll::Ready(false);
@@ -294,7 +294,7 @@ async fn read_rest(services: &Services, wire: &Wire, connection: &Connection, bo
         });
         match services.deadlines.within(UPLOAD_WAIT, reading).await {
             Some(read) => return read,
-            None if before == wire.body_bytes_read() => return false,
+            None if before == (left, body.upload_moved_at_ms()) => return false,
             None => {}
         }
     }

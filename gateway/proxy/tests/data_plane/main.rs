@@ -19,6 +19,7 @@ mod client_limits;
 mod compose;
 mod compress;
 mod costs;
+mod duplex;
 mod edges;
 mod explain;
 mod ext_proc;

@@ -29,7 +29,7 @@ pub struct Lease {
     pub(crate) stream: Option<StreamSlot>,
     /// The request's part of the target's load.
     pub(crate) load: Load,
-    /// The client's body, if an error in it also ends the response, as it does in HTTP/2.
+    /// The client's body. Its data resets the idle timeout, and its error can end the response.
     pub(crate) upload: Option<Rc<Progress>>,
     /// Set if the outcome for the target's health depends on the trailers.
     pub(crate) open_call: Option<Box<OpenCall>>,

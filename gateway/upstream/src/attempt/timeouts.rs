@@ -72,6 +72,6 @@ pub(super) fn remaining_time(
         (None, 0) => return Ok(limit),
         (None, since) => since,
     };
-    let passed = Duration::from_millis(timer::now_ms().saturating_sub(since));
+    let passed = Duration::from_millis(timer::now_ms().saturating_sub(since.max(upload.moved_at_ms())));
     limit.checked_sub(passed).filter(|left| !is_over && !left.is_zero()).ok_or(FailureKind::Timeout)
 }

@@ -228,7 +228,12 @@ impl Exchange {
     /// no more.
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ExchangeError>> {
         let Some(outbox) = &mut self.outbox else { return Poll::Ready(Ok(())) };
+        let before = outbox.written_bytes();
         let sent = outbox.poll_send(&self.connection.io, Pin::new(self.request.body_mut()), true, cx);
+        // A buffered body is one large chunk, so only the writes show its progress.
+        if let Some(progress) = self.request.body().progress().filter(|_| outbox.written_bytes() > before) {
+            progress.record_movement();
+        }
         self.sent |= outbox.written_bytes() > 0;
         if !outbox.is_waiting() {
             self.blocked_since_ms = 0;

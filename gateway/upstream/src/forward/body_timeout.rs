@@ -10,8 +10,8 @@ pub struct BodyTimeout {
     idle_ms: u64,
     /// The deadline of the whole exchange, on the clock of [`timer::now_ms`].
     end_ms: u64,
-    /// The deadline of the idle timeout, or 0 while the body is not idle.
-    until_ms: u64,
+    /// When the wait for the next part of the body began, or 0 if there is no wait.
+    waiting_since_ms: u64,
     slot: Option<usize>,
 }
 
@@ -20,25 +20,27 @@ impl BodyTimeout {
     /// exchange, on the clock of [`timer::now_ms`].
     pub fn new(deadlines: Rc<Deadlines>, idle: Duration, end_ms: Option<u64>) -> Self {
         let idle_ms = if idle.is_zero() { u64::MAX } else { timer::millis(idle) };
-        Self { deadlines, idle_ms, end_ms: end_ms.unwrap_or(u64::MAX), until_ms: 0, slot: None }
+        Self { deadlines, idle_ms, end_ms: end_ms.unwrap_or(u64::MAX), waiting_since_ms: 0, slot: None }
     }
 
     /// Returns `true` if a time limit has passed. Must be called after each poll of the body;
-    /// `pending` says whether the body had no data.
-    pub(crate) fn has_expired(&mut self, pending: bool, cx: &Context<'_>) -> bool {
+    /// `pending` says whether the body had no data. `upload_at_ms` is when the request body last
+    /// moved, or 0: data in either direction resets the idle timeout.
+    pub(crate) fn has_expired(&mut self, pending: bool, upload_at_ms: u64, cx: &Context<'_>) -> bool {
         if !pending {
-            self.until_ms = 0;
+            self.waiting_since_ms = 0;
             return self.end_ms != u64::MAX && timer::now_ms() >= self.end_ms;
         }
         let now_ms = timer::now_ms();
-        if self.until_ms == 0 {
-            self.until_ms = now_ms.saturating_add(self.idle_ms).min(self.end_ms);
+        if self.waiting_since_ms == 0 {
+            self.waiting_since_ms = now_ms;
         }
-        if now_ms >= self.until_ms {
+        let until_ms = self.waiting_since_ms.max(upload_at_ms).saturating_add(self.idle_ms).min(self.end_ms);
+        if now_ms >= until_ms {
             return true;
         }
-        if self.until_ms != u64::MAX {
-            self.deadlines.set(&mut self.slot, self.until_ms, cx.waker());
+        if until_ms != u64::MAX {
+            self.deadlines.set(&mut self.slot, until_ms, cx.waker());
         }
         false
     }

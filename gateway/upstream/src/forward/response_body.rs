@@ -52,7 +52,8 @@ impl Body for TargetBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let Self { body, timeout, lease, .. } = self.get_mut();
         let frame = Pin::new(body).poll_frame(cx);
-        if timeout.has_expired(frame.is_pending(), cx) {
+        let upload_at_ms = lease.upload.as_ref().map_or(0, |upload| upload.moved_at_ms());
+        if timeout.has_expired(frame.is_pending(), upload_at_ms, cx) {
             return Poll::Ready(Some(Err(BodyError::Timeout)));
         }
         let mut frame = ready!(frame);

@@ -105,6 +105,7 @@ impl Body for RequestBody {
                     }
                     return Poll::Pending;
                 };
+                progress.record_movement();
                 progress.unread_since_ms.set(timer::now_ms());
                 progress.waited_until_ms.update(|until_ms| until_ms.min(timer::now_ms()));
                 progress.is_broken.set(frame.as_ref().is_some_and(Result::is_err));

@@ -102,7 +102,7 @@ async fn a_100_response_is_sent_when_the_body_is_first_read() {
     assert_eq!(interims_before_response(&wire), "");
     far.write_all(b"hello").await.unwrap();
     assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "hello");
-    assert!(body.is_end_stream() && wire.is_body_read() && wire.body_bytes_read() == 5);
+    assert!(body.is_end_stream() && wire.is_body_read());
     assert_eq!(written(&mut far), "", "a second 100 response was sent");
 }
 
