@@ -16,6 +16,7 @@ pub(crate) mod owned_streams;
 mod public_urls;
 mod record;
 mod redirect;
+pub(crate) mod relay;
 mod render;
 mod secrets;
 pub(crate) mod services;

@@ -1,7 +1,7 @@
 //! Upgrades to other protocols, like WebSocket (RFC 9110, section 7.8). After the target's `101
 //! Switching Protocols`, bytes are copied in both directions.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use bytes::BytesMut;
 use gateway_core::{
@@ -13,7 +13,8 @@ use gateway_core::{
         headers,
         websocket::{Key, UPGRADE},
     },
-    support::{guard::Guard, task},
+    observe::metrics::End,
+    support::{guard::Guard, limits::Limit, task, timer},
 };
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
 use hyper::upgrade::OnUpgrade;
@@ -24,7 +25,7 @@ use upstream::{
     connection::{breaker::ConnectionPermit, raw_body::RawBody},
 };
 
-use crate::proxy::{owned_streams::OwnedStream, services::Services};
+use crate::proxy::{owned_streams::OwnedStream, relay::Relay, services::Services};
 
 /// Protocols that clients can't upgrade to, by their names without a version. Requests in a tunnel for
 /// HTTP or TLS would bypass all routes and policies (h2c smuggling). All protocols that begin with `h2`
@@ -108,7 +109,8 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    /// Copies bytes in both directions, until both sides have ended.
+    /// Copies bytes in both directions, until both sides have ended. A half-closed or blocked tunnel
+    /// also ends after `stall_timeout` without data.
     pub(crate) async fn run(self, services: &Services, mut client: impl Duplex) {
         services.metrics.tunnels.add(1);
         let Self { mut target, permit, guards, lease, owned, .. } = self;
@@ -119,12 +121,14 @@ impl Tunnel {
                 None => std::future::pending().await,
             }
         };
+        let mut relay =
+            Relay::<&mut dyn Duplex>::new(&mut client, &mut target, (Vec::new(), 0), Duration::ZERO);
+        relay.stall_ms = Some(timer::millis(services.settings.limits.stall_timeout));
         tokio::select! {
-            copied = tokio::io::copy_bidirectional(&mut client, &mut target) => {
-                if let Err(error) = copied {
-                    tracing::debug!(%error, "a tunnel ended with an error");
-                }
-            }
+            end = relay.run(services, |_| ()) => match end {
+                End::Idle => services.metrics.count_limit(Limit::StallTimeout),
+                end => tracing::debug!(?end, "a tunnel has ended"),
+            },
             () = revoked => tracing::info!("closed a tunnel, because its caller has lost the access"),
         }
     }

@@ -3,7 +3,6 @@
 
 pub(crate) mod explain;
 pub(crate) mod hello;
-mod relay;
 mod session;
 
 use std::{rc::Rc, sync::Arc, time::Duration};
@@ -21,11 +20,10 @@ use upstream::{self, forward::stream};
 
 use crate::{
     plan::tcp::{self, CompiledTcpRoute, ConnectionSlot},
-    proxy::services::Services,
+    proxy::{relay::Relay, services::Services},
     server::{connection, handshake::HandshakeStart},
 };
 use hello::{HelloError, Reader};
-use relay::Relay;
 pub(crate) use session::TcpSession;
 
 /// The answer to a TLS client whose server name has no route: a fatal alert `unrecognized_name`

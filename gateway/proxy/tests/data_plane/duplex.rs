@@ -8,7 +8,7 @@ use std::{pin::pin, time::Duration};
 use crate::support::{
     Client, TestGateway,
     http2::{DATA, Frames, HEADERS},
-    settings, start_with_upstream, with_timeout,
+    settings, start_with_upstream, wait_until, with_timeout,
 };
 use futures::FutureExt;
 use serde_json::{Value, json};
@@ -58,6 +58,18 @@ impl Test {
         assert_eq!(client.line().await.trim_end(), response.lines().next().unwrap());
         client.head().await;
         (client, target)
+    }
+
+    /// Opens a tunnel. Returns the client and the target.
+    async fn tunnel(&self) -> (Client, Client) {
+        let upgrade = "Connection: upgrade\r\nUpgrade: tcp\r\n\r\n";
+        let request = format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}");
+        self.exchange(&request, &format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}")).await
+    }
+
+    async fn wait_for_stalls(&self, count: f64) {
+        let stalls = || self.gateway.metric("phalanx_client_limits_total{limit=\"stall_timeout\"}");
+        wait_until(|| stalls() == Some(count)).await;
     }
 }
 
@@ -140,4 +152,52 @@ async fn a_target_that_reads_more_slowly_than_the_client_sends_does_not_time_out
         repeat_until(silent.head(), read).await;
     }
     assert!(reader.try_read(&mut part).is_err(), "the client has got a response");
+}
+
+/// True if the connection ends with a reset.
+async fn is_reset(side: &mut Client) -> bool {
+    with_timeout(tokio::io::copy(&mut side.0, &mut tokio::io::sink())).await.is_err()
+}
+
+#[tokio::test]
+async fn a_half_closed_tunnel_ends_unless_data_flows() {
+    let test = Test::start(LIMIT, json!({})).await;
+    let (mut open, mut open_target) = test.tunnel().await;
+    let (mut client, mut target) = test.tunnel().await;
+    client.0.shutdown().await.unwrap();
+    assert_eq!(target.rest().await, "");
+    let (mut first, mut second) = (test.tunnel().await, test.tunnel().await);
+    first.0.0.shutdown().await.unwrap();
+    second.1.0.shutdown().await.unwrap();
+    repeat_until(test.wait_for_stalls(2.0), async || pass_byte(&mut target, &mut client).await).await;
+    assert!(is_reset(&mut first.0).await && is_reset(&mut second.1).await);
+    // A tunnel that is only silent has no time limit.
+    pass_byte(&mut open, &mut open_target).await;
+    drop(target);
+    assert!(!is_reset(&mut client).await);
+}
+
+#[tokio::test]
+async fn a_tunnel_ends_if_one_side_does_not_read() {
+    for is_client_sending in [false, true] {
+        let test = Test::start(Duration::from_millis(100), json!({})).await;
+        let (client, target) = test.tunnel().await;
+        let (mut sender, mut receiver) = if is_client_sending { (client, target) } else { (target, client) };
+        let block = vec![b'x'; 1 << 16];
+        with_timeout(async { while sender.0.write_all(&block).await.is_ok() {} }).await;
+        test.wait_for_stalls(1.0).await;
+        assert!(is_reset(&mut receiver).await, "{is_client_sending}");
+    }
+}
+
+#[tokio::test]
+async fn a_tunnel_passes_a_reset_on() {
+    let test = Test::with_upstream(json!({})).await;
+    for is_client_failing in [false, true] {
+        let (client, target) = test.tunnel().await;
+        let (failing, mut other) = if is_client_failing { (client, target) } else { (target, client) };
+        socket2::SockRef::from(failing.0.get_ref()).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(failing);
+        assert!(is_reset(&mut other).await, "{is_client_failing}");
+    }
 }

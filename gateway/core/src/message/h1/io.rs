@@ -136,17 +136,27 @@ impl AsyncWrite for Io {
     }
 }
 
-/// A stream whose first bytes were already read.
+/// A side of a tunnel: a stream whose first bytes were already read. Dropping it without a shutdown
+/// resets the connection, so that the peer does not mistake truncated data for complete.
 #[derive(Debug)]
 pub struct WithFirstBytes {
     first: BytesMut,
     io: Io,
+    is_shut_down: bool,
+}
+
+impl Drop for WithFirstBytes {
+    fn drop(&mut self) {
+        if !self.is_shut_down {
+            self.io.reset_on_close();
+        }
+    }
 }
 
 impl WithFirstBytes {
     /// Creates a stream that returns `first` before it reads from `io`.
     pub fn new(first: BytesMut, io: Io) -> Self {
-        let mut rewound = Self { first, io };
+        let mut rewound = Self { first, io, is_shut_down: false };
         rewound.release_buffer();
         rewound
     }
@@ -185,6 +195,8 @@ impl AsyncWrite for WithFirstBytes {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
+        let shutdown = Pin::new(&mut self.io).poll_shutdown(cx);
+        self.is_shut_down = shutdown.is_ready();
+        shutdown
     }
 }

@@ -1,20 +1,16 @@
-//! Copies bytes between two sockets in both directions. Each direction is closed separately, and
-//! data is only read as fast as the receiver accepts it.
+//! Copies bytes in both directions, for TCP routes and tunnels. Each direction is closed separately,
+//! and data is only read as fast as the receiver accepts it.
 
 use std::{
     cell::RefCell,
-    net::Shutdown,
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
-use gateway_core::{observe::metrics::End, support::timer};
+use gateway_core::{message::h1::io::Duplex, observe::metrics::End, support::timer};
 use socket2::SockRef;
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
-};
+use tokio::{io::ReadBuf, net::TcpStream};
 
 use crate::proxy::services::Services;
 
@@ -31,6 +27,22 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
+/// The connection to the client or to the target.
+pub(crate) trait Side: Duplex {
+    /// Makes closing reset the connection.
+    fn reset_on_close(&self) {}
+}
+
+impl Side for TcpStream {
+    fn reset_on_close(&self) {
+        // A failure is harmless.
+        let _ = SockRef::from(self).set_linger(Some(Duration::ZERO));
+    }
+}
+
+/// A side of a tunnel resets itself if it is dropped without a shutdown.
+impl Side for &mut (dyn Duplex + '_) {}
+
 /// A direction of the connection.
 #[derive(Debug, Default)]
 struct Direction {
@@ -40,6 +52,8 @@ struct Direction {
     /// The number of bytes that were read, and the number that were written.
     bytes: u64,
     written_total: u64,
+    /// True while the receiver does not accept the data, or the end of the data.
+    is_blocked: bool,
     /// True if the sender has closed its direction.
     sender_closed: bool,
     /// True if this direction is closed on both sides.
@@ -54,10 +68,10 @@ enum FailedSide {
 
 impl Direction {
     /// Copies available data. Ready when this direction is closed.
-    fn poll(
+    fn poll<S: Side>(
         &mut self,
-        from: &mut TcpStream,
-        to: &mut TcpStream,
+        from: &mut S,
+        to: &mut S,
         buffer: &mut [u8],
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), FailedSide>> {
@@ -65,6 +79,7 @@ impl Direction {
             return Poll::Ready(Ok(()));
         }
         for _ in 0..ROUNDS_MAX {
+            self.is_blocked = true;
             while self.written < self.pending.len() {
                 match ready!(Pin::new(&mut *to).poll_write(cx, &self.pending[self.written..])) {
                     Ok(count) if count > 0 => {
@@ -77,10 +92,13 @@ impl Direction {
             (self.pending, self.written) = (Vec::new(), 0);
             if self.sender_closed {
                 // The receiver may already be gone, which does not matter here.
-                let _ = SockRef::from(&*to).shutdown(Shutdown::Write);
-                self.is_closed = true;
+                let _ = ready!(Pin::new(&mut *to).poll_shutdown(cx));
+                (self.is_closed, self.is_blocked) = (true, false);
                 return Poll::Ready(Ok(()));
             }
+            // TLS may still hold a part of the last write.
+            ready!(Pin::new(&mut *to).poll_flush(cx)).map_err(|_| FailedSide::Receiver)?;
+            self.is_blocked = false;
             let mut read = ReadBuf::new(buffer);
             if ready!(Pin::new(&mut *from).poll_read(cx, &mut read)).is_err() {
                 return Poll::Ready(Err(FailedSide::Sender));
@@ -105,13 +123,15 @@ impl Direction {
 
 /// The connection of a client and the connection to its target.
 #[derive(Debug)]
-pub(crate) struct Relay {
-    client: TcpStream,
-    target: TcpStream,
+pub(crate) struct Relay<S: Side> {
+    client: S,
+    target: S,
     up: Direction,
     down: Direction,
     /// The idle timeout in milliseconds. 0 means no limit.
     idle_ms: u64,
+    /// For a tunnel, the idle timeout while a direction is closed or blocked, in milliseconds.
+    pub(crate) stall_ms: Option<u64>,
     moved_at_ms: u64,
     /// True if the target closed its connection while the client was still sending.
     has_target_closed: bool,
@@ -119,33 +139,28 @@ pub(crate) struct Relay {
     is_finished: bool,
 }
 
-impl Drop for Relay {
+impl<S: Side> Drop for Relay<S> {
     fn drop(&mut self) {
         // The relay was aborted. A reset keeps both sides from mistaking truncated data for
         // complete.
         if !self.is_finished {
-            for socket in [&self.client, &self.target] {
-                reset_on_close(socket);
-            }
+            self.client.reset_on_close();
+            self.target.reset_on_close();
         }
     }
 }
 
-impl Relay {
-    /// Connects these two sockets. `first` is sent to the target before anything else; its last
+impl<S: Side> Relay<S> {
+    /// Connects these two sides. `first` is sent to the target before anything else; its last
     /// `read` bytes came from the client.
-    pub(crate) fn new(
-        client: TcpStream,
-        target: TcpStream,
-        (first, read): (Vec<u8>, usize),
-        idle: Duration,
-    ) -> Self {
+    pub(crate) fn new(client: S, target: S, (first, read): (Vec<u8>, usize), idle: Duration) -> Self {
         Self {
             client,
             target,
             up: Direction { pending: first, bytes: read as u64, ..Direction::default() },
             down: Direction::default(),
             idle_ms: timer::millis(idle),
+            stall_ms: None,
             moved_at_ms: timer::now_ms(),
             has_target_closed: false,
             is_finished: false,
@@ -166,10 +181,11 @@ impl Relay {
                 self.poll(buffer, cx)
             });
             moved(self);
-            let polled = match polled {
-                Poll::Pending if idle_timer.is_closed(self.idle_until_ms(), cx) => Poll::Ready(End::Idle),
-                polled => polled,
-            };
+            if polled.is_pending() && idle_timer.is_closed(self.idle_until_ms(), cx) {
+                // A blocked direction loses data.
+                self.is_finished = !self.is_blocked();
+                return Poll::Ready(End::Idle);
+            }
             self.is_finished = polled.is_ready();
             polled
         })
@@ -189,7 +205,7 @@ impl Relay {
         let Self { client, target, up, down, .. } = self;
         match up.poll(client, target, buffer, cx) {
             Poll::Ready(Err(FailedSide::Sender)) => {
-                return Poll::Ready(end_after_failure(End::ClientReset, up, target));
+                return Poll::Ready(end_after_failure(End::ClientReset, up, &*target));
             }
             // The target may have sent data before it closed the connection.
             Poll::Ready(Err(FailedSide::Receiver)) => {
@@ -200,10 +216,10 @@ impl Relay {
         }
         match down.poll(target, client, buffer, cx) {
             Poll::Ready(Err(FailedSide::Sender)) => {
-                Poll::Ready(end_after_failure(End::TargetReset, down, client))
+                Poll::Ready(end_after_failure(End::TargetReset, down, &*client))
             }
             Poll::Ready(Err(FailedSide::Receiver)) => {
-                Poll::Ready(end_after_failure(End::ClientReset, up, target))
+                Poll::Ready(end_after_failure(End::ClientReset, up, &*target))
             }
             Poll::Ready(Ok(())) if self.has_target_closed => Poll::Ready(End::TargetReset),
             Poll::Ready(Ok(())) if up.is_closed => Poll::Ready(End::Closed),
@@ -211,34 +227,32 @@ impl Relay {
         }
     }
 
-    /// Changes whenever data is transferred or a direction is closed.
-    fn progress(&self) -> [(u64, u64, bool); 2] {
-        [&self.up, &self.down]
-            .map(|direction| (direction.bytes, direction.written_total, direction.is_closed))
+    /// Changes whenever data is transferred, or a direction is blocked or closed.
+    fn progress(&self) -> [(u64, u64, bool, bool); 2] {
+        [&self.up, &self.down].map(|way| (way.bytes, way.written_total, way.is_blocked, way.is_closed))
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.up.is_blocked || self.down.is_blocked
     }
 
     /// Returns when the idle timeout expires, or `None` if there is none.
     fn idle_until_ms(&self) -> Option<u64> {
         let is_half = self.up.is_closed || self.down.is_closed;
         let of_all = Some(self.idle_ms).filter(|idle_ms| *idle_ms > 0);
-        let limit_ms = of_all.into_iter().chain(is_half.then_some(HALF_CLOSED_MS)).min()?;
+        let of_stall = self.stall_ms.filter(|_| is_half || self.is_blocked());
+        let limit_ms = of_all.into_iter().chain(of_stall.or(is_half.then_some(HALF_CLOSED_MS))).min()?;
         Some(self.moved_at_ms.saturating_add(limit_ms))
     }
 }
 
 /// Ends the relay because the sender of `direction` has failed. Unless the sender had finished,
 /// also resets the other connection, so that truncated data is not mistaken for complete.
-fn end_after_failure(ended: End, direction: &Direction, other: &TcpStream) -> End {
+fn end_after_failure(ended: End, direction: &Direction, other: &impl Side) -> End {
     if !direction.sender_closed {
-        reset_on_close(other);
+        other.reset_on_close();
     }
     ended
-}
-
-/// Makes the socket reset its connection when it is closed.
-fn reset_on_close(socket: &TcpStream) {
-    // A failure is harmless.
-    let _ = SockRef::from(socket).set_linger(Some(Duration::ZERO));
 }
 
 /// Wakes a relay when its idle timeout expires. It is rearmed only on expiry, not on every
