@@ -231,6 +231,10 @@ impl Services {
             return Err(ErrorResponse::from_target(Reason::InvalidResponse));
         }
         if let Some(bytes_max) = hook.reads_body(response) {
+            // The hook may replace the body, and a cache must still know that it can be truncated.
+            if response.body_mut().ends_with_connection() {
+                response.extensions_mut().insert(gateway_core::message::body::Unframed);
+            }
             let body = std::mem::replace(response.body_mut(), ResponseBody::empty());
             let memory = self.response_memory.reserve_for(client, has_caller);
             *response.body_mut() = Box::pin(body.read(bytes_max, memory)).await;

@@ -330,3 +330,24 @@ async fn a_changed_policy_does_not_serve_its_old_output() {
     gateway.put(&[(Kind::Policy, "t", transform("c"))]).await;
     assert_eq!(get(&mut client, "/", "").await.body, "{\"c\":1}");
 }
+
+#[tokio::test]
+async fn a_transformed_response_of_unknown_end_is_not_stored() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let origin = Origin { address: listener.local_addr().unwrap(), requests: Default::default() };
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let mut target = Client(tokio::io::BufReader::new(stream));
+            target.head().await;
+            let head = "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nContent-Type: application/json";
+            target.write(format!("{head}\r\n\r\n12")).await;
+        }
+    });
+    let objects = [
+        (Kind::Policy, "wrap", json!({"type": "transform", "response": {"body": "{'a': body}"}})),
+        (Kind::Route, "r", json!({"upstream": "u", "policies": ["pages", "wrap"]})),
+    ];
+    let gateway = cached_with(&origin, json!({}), &objects);
+    let got = gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    assert!(got.contains("detail=unframed") && got.contains(r#"{"a":12"#), "{got}");
+}

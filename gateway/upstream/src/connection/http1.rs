@@ -329,6 +329,8 @@ pub struct ResponseBytes {
     exchange: Option<Box<Exchange>>,
     decoder: Decoder,
     keep_alive: bool,
+    /// True after an error. Such a body never ends.
+    is_broken: bool,
     pool: Rc<Pool>,
     /// The connection's read buffer. It can be recycled only after the last part of the response
     /// was released.
@@ -343,7 +345,8 @@ impl Drop for ResponseBytes {
 
 impl ResponseBytes {
     pub(crate) fn new(exchange: Box<Exchange>, decoder: Decoder, keep_alive: bool, pool: Rc<Pool>) -> Self {
-        let mut body = Self { exchange: Some(exchange), decoder, keep_alive, pool, buf: BytesMut::new() };
+        let (exchange, buf) = (Some(exchange), BytesMut::new());
+        let mut body = Self { exchange, decoder, keep_alive, is_broken: false, pool, buf };
         body.finish();
         body
     }
@@ -376,7 +379,9 @@ impl ResponseBytes {
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> FramePoll {
         loop {
-            let Some(exchange) = &mut self.exchange else { return Poll::Ready(None) };
+            let Some(exchange) = &mut self.exchange else {
+                return Poll::Ready(self.is_broken.then_some(Err(BodyError::Short)));
+            };
             let frame = match self.decoder.decode(&mut exchange.buf).map_err(BodyError::Target)? {
                 Decoded::Data(data) => Some(Frame::data(data)),
                 Decoded::Trailers(trailers) => Some(Frame::trailers(trailers)),
@@ -418,13 +423,13 @@ impl Body for ResponseBytes {
             frame = Poll::Ready(Some(Err(BodyError::Gateway(Box::new(error)))));
         }
         if matches!(frame, Poll::Ready(Some(Err(_)))) {
-            this.exchange = None;
+            (this.exchange, this.is_broken) = (None, true);
         }
         frame
     }
 
     fn is_end_stream(&self) -> bool {
-        self.exchange.is_none() || self.decoder.is_done()
+        !self.is_broken && (self.exchange.is_none() || self.decoder.is_done())
     }
 
     fn size_hint(&self) -> SizeHint {

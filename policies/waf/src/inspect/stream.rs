@@ -130,7 +130,7 @@ impl Body for CopiedResponse {
         {
             copy.add(data);
         }
-        copy.has_ended.set(frame.is_none() || inner.is_end_stream());
+        copy.has_ended.set(frame.as_ref().is_none_or(|frame| frame.is_ok() && inner.is_end_stream()));
         Poll::Ready(frame)
     }
 

@@ -96,6 +96,7 @@ impl Body for RequestBody {
                 Poll::Ready(frame)
             }
             Self::Full(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
+            Self::Incoming(_, progress) if progress.is_broken() => Poll::Ready(Some(Err(BodyError::Short))),
             Self::Incoming(body, progress) => {
                 let Poll::Ready(mut frame) = Pin::new(&mut *body).poll_frame(cx) else {
                     progress.unread_since_ms.set(0);
@@ -139,7 +140,7 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
-            Self::Incoming(body, _) => body.is_end_stream(),
+            Self::Incoming(body, progress) => !progress.is_broken() && body.is_end_stream(),
             Self::Replayable(reading) => reading.is_end_stream(),
             Self::Changed(body) => body.is_end_stream(),
             Self::Full(bytes) => bytes.is_none(),

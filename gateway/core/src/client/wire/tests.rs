@@ -316,3 +316,18 @@ async fn a_100_response_is_flushed_only_once() {
         assert_eq!(flushes.get(), want);
     }
 }
+
+#[tokio::test]
+async fn a_body_above_its_limit_never_ends() {
+    let (wire, mut far) = wire();
+    far.write_all(format!("{POST}hello").as_bytes()).await.unwrap();
+    let (head, ()) = http::Request::new(()).into_parts();
+    let body = crate::client::incoming::Incoming::H1(begin(&wire));
+    let mut upload = crate::client::upload::Upload::from_request(&head, body).unwrap();
+    assert_eq!(upload.limit(4), Err(4));
+    let mut body = upload.take();
+    for _ in 0..2 {
+        assert!(body.frame().await.unwrap().is_err());
+        assert!(!body.is_end_stream());
+    }
+}
