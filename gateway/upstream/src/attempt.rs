@@ -51,7 +51,7 @@ use crate::{
 };
 
 /// How many bytes of a request body are saved in case an HTTP/2 target refuses the request without
-/// processing it.
+/// processing it. `retry.body_bytes_max` can raise this.
 pub(crate) const SAVED_BYTES_MAX: usize = 64 * 1024;
 
 /// A failed attempt.
@@ -290,7 +290,7 @@ async fn send_on_http2(
     let upload = request.body().progress();
     // hyper takes ownership of the request, but a retry may need its head.
     let head = retry::without_body(&request);
-    let saved_body = save_body(client, &mut request);
+    let saved_body = save_body(to, &mut request);
     upload.iter().for_each(|upload| upload.offer());
     http2::to_http2(&mut request, &target.authority, upstream.transport.tls.is_some());
     let mut sending = std::pin::pin!(slot.send(*request));
@@ -369,7 +369,8 @@ pub(crate) fn response_on_stream(
 /// Saves the beginning of the body in case the target refuses the request without processing it,
 /// which makes any request safe to resend (RFC 9113, section 8.7). Returns the existing copy if the
 /// body is already saved for retries.
-fn save_body(client: &Client, request: &mut Request<RequestBody>) -> Option<SavedBody> {
+fn save_body(to: Destination<'_>, request: &mut Request<RequestBody>) -> Option<SavedBody> {
+    let bytes_max = usize::try_from(to.upstream.spec.retry.body_bytes_max).unwrap_or(0).max(SAVED_BYTES_MAX);
     let replay = match std::mem::replace(request.body_mut(), RequestBody::Empty) {
         RequestBody::Empty => return Some(SavedBody::Empty),
         RequestBody::Replayable(reading) => {
@@ -377,7 +378,7 @@ fn save_body(client: &Client, request: &mut Request<RequestBody>) -> Option<Save
             *request.body_mut() = RequestBody::Replayable(reading);
             return kept;
         }
-        body => Replay::new(body, SAVED_BYTES_MAX, &client.replay_memory),
+        body => Replay::new(body, bytes_max, &to.client.replay_memory),
     };
     if let Some(body) = replay.clone().restart() {
         *request.body_mut() = body;

@@ -192,6 +192,41 @@ async fn refused_streams_are_resent() {
 }
 
 #[tokio::test]
+async fn the_limit_for_retries_lets_a_large_refused_post_be_resent() {
+    const BYTES: usize = 100_000;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut upstream = upstream(listener.local_addr().unwrap());
+    upstream["retry"] = json!({"body_bytes_max": "1MiB"});
+    let gateway = start_with_upstream(settings(), upstream);
+    let mut client = gateway.client().await;
+    let post = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {BYTES}\r\n\r\n{}", "x".repeat(BYTES));
+    let serving = async {
+        let mut frames = Frames::accept(&listener).await;
+        for is_refused in [true, false] {
+            let stream = frames.request().await.unwrap();
+            // WINDOW_UPDATE, for the connection and for the stream.
+            for id in [0, stream] {
+                frames.write(8, 0, id, &1_000_000_u32.to_be_bytes()).await;
+            }
+            let mut bytes = 0;
+            while bytes < BYTES {
+                let (kind, _, length) = frames.frame().await.unwrap();
+                bytes += if kind == DATA { length } else { 0 };
+            }
+            if is_refused {
+                // The error code is REFUSED_STREAM.
+                frames.write(RST_STREAM, 0, stream, &[0, 0, 0, 7]).await;
+            } else {
+                frames.ok(stream).await;
+            }
+        }
+        frames
+    };
+    let ((), _frames) = tokio::join!(client.write(post), with_timeout(serving));
+    assert!(client.head().await.starts_with("HTTP/1.1 200"));
+}
+
+#[tokio::test]
 async fn a_request_that_is_refused_twice_is_sent_a_third_time() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let gateway = start_with_upstream(settings(), upstream(listener.local_addr().unwrap()));
