@@ -66,12 +66,13 @@ pub(super) fn remaining_time(
     let is_over = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
     let Some(upload) = upload else { return Err(FailureKind::Timeout) };
     let since = match (upload.ended_at_ms(), unread_since_ms(upload)) {
-        (Some(ended), _) => ended,
+        // A buffered body counts as ended while its bytes are still being written.
+        (Some(ended), _) => ended.max(upload.moved_at_ms()),
         (None, 0) if is_over => return Err(FailureKind::Client),
         // The target is waiting for the client.
         (None, 0) => return Ok(limit),
         (None, since) => since,
     };
-    let passed = Duration::from_millis(timer::now_ms().saturating_sub(since.max(upload.moved_at_ms())));
+    let passed = Duration::from_millis(timer::now_ms().saturating_sub(since));
     limit.checked_sub(passed).filter(|left| !is_over && !left.is_zero()).ok_or(FailureKind::Timeout)
 }

@@ -147,8 +147,6 @@ pub(crate) struct Exchange {
     sent: bool,
     /// False if the request was aborted, so that the connection can't be reused.
     is_reusable: bool,
-    /// When the target stopped accepting data ([`timer::now_ms`]), or 0 if writing is not blocked.
-    blocked_since_ms: u64,
 }
 
 impl Exchange {
@@ -182,7 +180,6 @@ impl Exchange {
             interim_bytes: 0,
             sent: false,
             is_reusable: true,
-            blocked_since_ms: 0,
         })
     }
 
@@ -203,7 +200,8 @@ impl Exchange {
 
     /// Returns when the target stopped accepting data ([`timer::now_ms`]), or 0 if it accepts data.
     pub(crate) fn blocked_since_ms(&self) -> u64 {
-        self.blocked_since_ms
+        let is_blocked = self.outbox.as_ref().is_some_and(Outbox::is_waiting);
+        self.request.body().progress().filter(|_| is_blocked).map_or(0, |upload| upload.moved_at_ms())
     }
 
     /// Returns the request, and `true` if nothing of it was sent or read from the client.
@@ -235,11 +233,6 @@ impl Exchange {
             progress.record_movement();
         }
         self.sent |= outbox.written_bytes() > 0;
-        if !outbox.is_waiting() {
-            self.blocked_since_ms = 0;
-        } else if self.blocked_since_ms == 0 {
-            self.blocked_since_ms = timer::now_ms();
-        }
         let sent = ready!(sent);
         self.outbox = None;
         Poll::Ready(match sent {
@@ -345,8 +338,8 @@ impl Drop for ResponseBytes {
 
 impl ResponseBytes {
     pub(crate) fn new(exchange: Box<Exchange>, decoder: Decoder, keep_alive: bool, pool: Rc<Pool>) -> Self {
-        let (exchange, buf) = (Some(exchange), BytesMut::new());
-        let mut body = Self { exchange, decoder, keep_alive, is_broken: false, pool, buf };
+        let buf = BytesMut::new();
+        let mut body = Self { exchange: Some(exchange), decoder, keep_alive, is_broken: false, pool, buf };
         body.finish();
         body
     }
