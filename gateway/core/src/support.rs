@@ -13,6 +13,7 @@ pub mod limits;
 pub mod memory;
 pub mod packed;
 pub mod rate_limits;
+pub mod request_budget;
 pub mod socket;
 pub mod task;
 pub mod timer;

@@ -12,7 +12,7 @@ use gateway_core::{
     message::error::Error,
     observe::metrics::{Registry, counter, families, gauge},
     outside::HttpClient,
-    support::memory::Memory,
+    support::{memory::Memory, request_budget::RequestBudget},
     tls::tickets::Tickets,
 };
 use model::{
@@ -132,6 +132,7 @@ impl Gateway {
             registry,
             [server.shared.body_memory.clone(), server.shared.response_memory.clone()],
         )?;
+        register_request_memory(registry, server.shared.client.request_budget.clone())?;
         installer.spawn(config, changes, ended)?;
         let started_s = clock::unix_s();
         Ok(Self { server, settings, plan, installed, names, started_s, _running: running })
@@ -317,6 +318,15 @@ fn register_body_memory(registry: &Registry, memories: [Arc<Memory>; 2]) -> Resu
         let budgets = ["requests", "responses"].into_iter().zip(&memories);
         budgets.map(|(budget, memory)| gauge(&[("budget", budget)], memory.used_bytes() as f64)).collect()
     })
+}
+
+fn register_request_memory(registry: &Registry, budget: RequestBudget) -> Result<(), prometheus::Error> {
+    const MEMORY: (&str, &str) = (
+        "phalanx_request_memory_bytes",
+        "Memory of open HTTP/2 requests and their unsent data. From half of the setting `request_memory` on, \
+         busy clients are refused.",
+    );
+    registry.add(MetricType::GAUGE, MEMORY, &[], move || vec![gauge(&[], budget.used_bytes() as f64)])
 }
 
 /// Installs new configs and applies DNS changes.

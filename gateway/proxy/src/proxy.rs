@@ -21,14 +21,16 @@ mod render;
 mod secrets;
 pub(crate) mod services;
 pub(crate) mod sinks;
-pub(crate) mod stream;
 mod underscores;
 pub(crate) mod upgrade;
 
 use std::{borrow::Cow, net::IpAddr, pin::pin, rc::Rc, sync::Arc};
 
 use gateway_core::{
-    client::{client_address::ClientAddress, connection::Connection, incoming::Incoming, upload::Upload},
+    client::{
+        client_address::ClientAddress, connection::Connection, incoming::Incoming, streams::Stream,
+        upload::Upload,
+    },
     message::{
         authority::RequestHost,
         body::ResponseBody,
@@ -64,7 +66,6 @@ use self::{
     owned_streams::CallerId,
     redirect::build_redirect,
     services::{PinnedPlan, Services},
-    stream::OpenStream,
     upgrade::Tunnel,
 };
 use crate::plan::{
@@ -102,14 +103,11 @@ pub(crate) async fn handle(
     connection: &Rc<Connection>,
     mut head: Box<Parts>,
     body: Incoming,
-    stream: Option<OpenStream>,
+    stream: Option<Rc<Stream>>,
 ) -> Response<ClientBody> {
     let mut ending = Box::new(Ending::begin(services.clone(), connection.clone(), stream));
     let id = services.ids.for_request(&head.headers, connection.trusted);
-    let head_fault = ending
-        .stream
-        .as_mut()
-        .and_then(|stream| stream.reserve_head(&head).and(http2::to_http1(&mut head)).err());
+    let head_fault = ending.stream.as_ref().and_then(|_| http2::to_http1(&mut head).err());
     let form = ResponseForm {
         is_websocket: head.extensions.get::<websocket::Key>().is_some(),
         is_http2_head: head.method == Method::HEAD && ending.stream.is_some(),
@@ -408,7 +406,11 @@ fn decrement_max_forwards(method: &Method, headers: &mut HeaderMap) -> bool {
 
 /// Returns the client's address: the address of the connection, or the address that trusted proxies
 /// report.
-fn client_address(services: &Services, connection: &Connection, headers: &HeaderMap) -> ClientAddress {
+pub(crate) fn client_address(
+    services: &Services,
+    connection: &Connection,
+    headers: &HeaderMap,
+) -> ClientAddress {
     let peer = connection.peer.ip();
     if connection.trusted {
         ClientAddress::behind(peer, headers, &services.settings.options.trusted_proxies)

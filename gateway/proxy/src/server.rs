@@ -6,6 +6,7 @@ mod handshake;
 pub(crate) mod http1;
 pub(crate) mod http2;
 mod listeners;
+mod stream;
 pub(crate) mod tcp;
 pub(crate) mod worker;
 
@@ -96,7 +97,7 @@ impl Server {
                 access: access_log,
                 taps,
                 failures: Arc::default(),
-                client: Default::default(),
+                client: upstream::client::SharedState::new(&settings.limits),
                 body_memory: Memory::new(settings.limits.body_memory),
                 response_memory: Memory::new(settings.limits.body_memory),
                 settings,

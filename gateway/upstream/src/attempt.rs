@@ -25,6 +25,7 @@ use gateway_core::{
     },
 };
 use http::{Request, Response, StatusCode};
+use http_body::Body;
 
 use self::{
     extended_connect::open_websocket,
@@ -43,6 +44,7 @@ use crate::{
         http1::{Exchange, ExchangeError, ResponseBytes},
         http2::{self, NotProcessed},
         http2_pool::StreamSlot,
+        http2_stream::SentRequest,
         pool::{Pool, TargetConnection},
         raw_body::RawBody,
         transport::Protocols,
@@ -140,6 +142,15 @@ pub(crate) async fn attempt(
     } else {
         None
     };
+    // Before a connection is opened, because many streams may open one at the same time.
+    let descriptor = match upstream.transport.protocols {
+        Protocols::Http1 | Protocols::Both if caller.connection.is_multiplexing() => {
+            let reserved = caller.account(client).reserve_descriptor();
+            reserved
+                .map_err(|_| FailedAttempt::final_failure(ErrorResponse::OVER_BUDGET, FailureKind::Client))?
+        }
+        _ => None,
+    };
     // The total timeout may expire before this attempt's timeout.
     let queue_end_ms = end_ms.into_iter().chain(times.end_ms).min();
     // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
@@ -168,13 +179,16 @@ pub(crate) async fn attempt(
             caller.add_attempt();
             let exchange = Exchange::new(connection, request, &target.authority, client.has_title_case);
             let sending = send_on_http1(to, caller, end_ms, exchange, pool);
-            sending.await.map_err(|failed| failed.on_connection(reused, caller))
+            let mut answer = sending.await.map_err(|failed| failed.on_connection(reused, caller))?;
+            answer.lease.descriptor = descriptor;
+            Ok(answer)
         }
         Some(Ok((TargetConnection::Http2(slot), reused))) => {
+            drop(descriptor);
             caller.add_attempt();
             let sent = match accept {
                 None => Box::pin(send_on_http2(to, caller, end_ms, slot, request)).await,
-                Some(accept) => Box::pin(open_websocket(to, end_ms, slot, request, accept)).await,
+                Some(accept) => Box::pin(open_websocket(to, caller, end_ms, slot, request, accept)).await,
             };
             let mut failed = match sent {
                 Ok(answer) => return Ok(answer),
@@ -288,12 +302,21 @@ async fn send_on_http2(
     let Destination { client, upstream, target } = to;
     let limit = upstream.spec.timeout.response;
     let upload = request.body().progress();
-    // hyper takes ownership of the request, but a retry may need its head.
-    let head = retry::without_body(&request);
+    let head = http2::to_http2(&request, &target.authority, upstream.transport.tls.is_some());
+    let is_empty = request.body().is_end_stream();
+    let Ok((mut sent, sender)) =
+        SentRequest::send_head(slot.connection(), head, is_empty, caller.account(client))
+    else {
+        return Err(FailedAttempt::reset(request, true));
+    };
     let saved_body = save_body(to, &mut request);
+    // A retry may need the head.
+    let (body, head) = (std::mem::replace(request.body_mut(), RequestBody::Empty), request);
     upload.iter().for_each(|upload| upload.offer());
-    http2::to_http2(&mut request, &target.authority, upstream.transport.tls.is_some());
-    let mut sending = std::pin::pin!(slot.send(*request));
+    if let Some(sender) = sender {
+        sent.begin_upload(sender, body).await;
+    }
+    let mut sending = std::pin::pin!(sent.response());
     let mut wait = limit;
     let sent = loop {
         let check_ms = next_check_ms(wait, end_ms);
@@ -315,25 +338,19 @@ async fn send_on_http2(
             }
         }
     };
-    let mut error = match sent {
+    let error = match sent {
         Ok(response) => {
-            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                return Err(FailedAttempt::invalid_response());
-            }
             let mut answer = response_on_stream(slot, response.map(RawBody::Http2), head)?;
             answer.lease.upload = upload;
             return Ok(answer);
         }
         Err(error) => error,
     };
-    let mut unsent = error.take_message().map(Box::new);
-    let error = error.into_error();
-    unsent.iter_mut().for_each(|request| http2::to_http1(request));
-    let not_processed = slot.not_processed(&error);
-    if not_processed.is_some() && unsent.is_none() {
-        unsent = saved_body.and_then(|saved_body| saved_body.restore(retry::without_body(&head)));
-    }
-    let is_client_fault = error.is_user() || upload.as_ref().is_some_and(|upload| upload.is_broken());
+    let not_processed = http2::not_processed(&error);
+    let unsent =
+        not_processed.and(saved_body).and_then(|saved_body| saved_body.restore(retry::without_body(&head)));
+    let is_own_reset = error.is_reset() && !error.is_remote() && !error.is_library();
+    let is_client_fault = is_own_reset || upload.as_ref().is_some_and(|upload| upload.is_broken());
     if unsent.is_none() && is_client_fault {
         return Err(body_failure(client, caller, upload.as_deref()));
     }

@@ -19,7 +19,7 @@ use std::{
 use gateway_core::{
     client::{connection::Connection, replay::ReplayMemory},
     observe::{metrics::Metrics, traffic::Traffic},
-    support::{limits::Limits, timer::Deadlines},
+    support::{limits::Limits, request_budget::RequestBudget, timer::Deadlines},
 };
 
 use self::metrics::ClientCounts;
@@ -43,6 +43,8 @@ pub struct Client {
     pub pools: Pools,
     /// The memory used by request bodies that are buffered for retries.
     pub(crate) replay_memory: ReplayMemory,
+    /// The node's budget for open requests.
+    pub request_budget: Rc<RequestBudget>,
     /// The number of mirrored requests in flight.
     pub(crate) mirrors: Cell<usize>,
     pub(crate) metrics: Arc<Metrics>,
@@ -58,9 +60,18 @@ pub struct Client {
 }
 
 /// State that the clients of all workers share.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct SharedState {
     descriptor_shortages: Arc<AtomicUsize>,
+    /// The node's budget for open requests.
+    pub request_budget: RequestBudget,
+}
+
+impl SharedState {
+    /// Creates the state for a node with these limits.
+    pub fn new(limits: &Limits) -> Self {
+        Self { descriptor_shortages: Arc::default(), request_budget: RequestBudget::new(limits) }
+    }
 }
 
 /// The destination of an attempt.
@@ -94,6 +105,7 @@ impl Client {
             limits,
             deadlines: Rc::default(),
             replay_memory: ReplayMemory::default(),
+            request_budget: Rc::new(shared.request_budget.clone()),
             mirrors: Cell::new(0),
             metrics,
             counts,

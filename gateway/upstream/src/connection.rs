@@ -5,6 +5,7 @@ pub mod breaker;
 pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod http2_pool;
+pub(crate) mod http2_stream;
 mod idle_limit;
 pub(crate) mod peer_settings;
 pub mod pool;

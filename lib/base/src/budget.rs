@@ -15,6 +15,8 @@ use crate::address;
 const COUNTERS: u64 = 1 << 12;
 /// The maximum amount of a small permit. See [`Budget::unauthenticated_permit`].
 const SMALL_AMOUNT_MAX: usize = 64 * 1024;
+/// A network holds little if it has at most the free units divided by this number.
+const LITTLE_DIVISOR: usize = 256;
 
 /// Limits a resource in total and for each client [network](address::network). Threads can share it
 /// without a lock.
@@ -49,6 +51,11 @@ impl Budget {
             used_unauthenticated: AtomicUsize::new(0),
             hasher: RandomState::new(),
         })
+    }
+
+    /// Returns the number of units in the budget.
+    pub fn max(&self) -> usize {
+        self.max
     }
 
     /// Returns the sum of all permits.
@@ -99,6 +106,18 @@ impl Permit {
         }
         self.amount += amount;
         true
+    }
+
+    /// Like [`grow`](Self::grow), but leaves room for other networks, even if hundreds take all they can.
+    ///
+    /// While fewer than `open` units are used, a network can get a third of `open`. After that, only networks
+    /// that hold little get more: the less is left, the less they may hold.
+    pub fn grow_fairly(&mut self, amount: usize, open: usize) -> bool {
+        let Budget { max, used, used_by_network, .. } = &*self.budget;
+        let own = self.network.and_then(|at| used_by_network.get(at)).map_or(0, |own| own.load(Relaxed));
+        let used = used.load(Relaxed);
+        let holds_little = own <= max.saturating_sub(used) / LITTLE_DIVISOR;
+        (holds_little || used < open && own < open / 3) && self.grow(amount)
     }
 
     /// Returns the counters that include this permit, and their limits for a permit of `amount` units.

@@ -184,23 +184,22 @@ fn limits_that_are_not_set_have_defaults() {
 fn http2_limits_are_checked() {
     let http2 = |line: &str| flags(line).check().unwrap().limits.http2;
     let usual = http2("");
-    assert_eq!((usual.stream_window_bytes, usual.connection_window_bytes), (256 << 10, 1 << 20));
+    assert_eq!(usual.stream_window_bytes, 256 << 10);
     assert_eq!((usual.frame_bytes_max, usual.ping_interval), (16 << 10, None));
     let set = http2(
-        "--http2-stream-window 2MiB --http2-connection-window 16MiB --http2-frame-max 64KiB
+        "--http2-stream-window 2MiB --http2-frame-max 64KiB
          --http2-ping-interval 30s --http2-ping-timeout 5s",
     );
-    assert_eq!((set.stream_window_bytes, set.connection_window_bytes), (2 << 20, 16 << 20));
+    assert_eq!(set.stream_window_bytes, 2 << 20);
     let times = (Some(Duration::from_secs(30)), Duration::from_secs(5));
     assert_eq!((set.frame_bytes_max, (set.ping_interval, set.ping_timeout)), (64 << 10, times));
     assert_eq!(http2("--http2-ping-interval 0s").ping_interval, None);
     let invalid = flags(
-        "--http2-stream-window 2MiB --http2-connection-window 65MiB --http2-frame-max 1000
+        "--http2-stream-window 17MiB --http2-frame-max 1000
          --http2-ping-interval 100ms --http2-ping-timeout soon",
     );
     let expected = [
-        "http2_stream_window: is larger than http2_connection_window",
-        "http2_connection_window: 65MiB is not 64KiB to 64MiB",
+        "http2_stream_window: 17MiB is not 16KiB to 16MiB",
         "http2_frame_max: 1000B is not 16KiB to 1MiB",
         "http2_ping_interval: is not 1s to 1h",
         "http2_ping_timeout: \"soon\"",

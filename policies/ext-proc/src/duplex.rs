@@ -157,7 +157,7 @@ impl Body for OutboxBody {
         match chunk {
             Some(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
             None if outbox.is_finished => Poll::Ready(None),
-            None if outbox.is_dropped => Poll::Ready(Some(Err(BodyError::cancelled()))),
+            None if outbox.is_dropped => Poll::Ready(Some(Err(BodyError::Cancelled))),
             None => {
                 outbox.waker = Some(cx.waker().clone());
                 Poll::Pending

@@ -92,6 +92,11 @@ impl Watch {
         }
     }
 
+    /// Records whether a part of an HTTP/2 head is missing.
+    pub fn wait_for_head(&self, in_head: bool) {
+        self.wait_for_data(in_head, true);
+    }
+
     /// Records bytes read from the client. This does not extend the timeout for the request head,
     /// so a client gains nothing by sending the head byte by byte.
     pub(crate) fn record_read(&self, bytes: usize) {
@@ -356,6 +361,11 @@ impl Connection {
     /// True if the connection must end, at the latest after the next response.
     pub fn is_ending_soon(&self) -> bool {
         self.ending.get() != Ending::None
+    }
+
+    /// True if the connection carries more than one exchange now.
+    pub fn is_multiplexing(&self) -> bool {
+        self.exchanges.get() > 1
     }
 
     /// True if the connection has carried a request.

@@ -10,7 +10,10 @@ use http_body::{Body, SizeHint};
 
 use crate::{
     client::wire::RequestBytes,
-    message::body::{BodyError, FramePoll},
+    message::{
+        body::{BodyError, FramePoll},
+        http2::ReceivedBody,
+    },
 };
 
 /// The body of a request as the client sends it.
@@ -21,7 +24,7 @@ pub enum Incoming {
     /// The body of an HTTP/1.1 request.
     H1(RequestBytes),
     /// The body of an HTTP/2 request.
-    H2(hyper::body::Incoming),
+    H2(ReceivedBody),
 }
 
 impl Body for Incoming {
@@ -32,9 +35,7 @@ impl Body for Incoming {
         match self.get_mut() {
             Self::Empty => Poll::Ready(None),
             Self::H1(body) => Pin::new(body).poll_frame(cx),
-            Self::H2(body) => {
-                Pin::new(body).poll_frame(cx).map(|frame| Some(frame?.map_err(BodyError::from)))
-            }
+            Self::H2(body) => Pin::new(body).poll_frame(cx),
         }
     }
 

@@ -2,20 +2,21 @@
 //! request does not end the others.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     rc::Rc,
 };
 
 use tokio::task::AbortHandle;
 
-use crate::support::{cancellations::Allowance, client_lag::ClientLag, limits::Limit, timer};
+use crate::{
+    message::http2::Backlog,
+    support::{cancellations::Allowance, client_lag::ClientLag, limits::Limit, timer},
+};
 
 /// The requests in progress on an HTTP/2 connection.
 #[derive(Debug, Default)]
 pub struct Streams {
     open: RefCell<Vec<Rc<Stream>>>,
-    /// The stream whose task hyper will spawn next.
-    spawning: RefCell<Option<Rc<Stream>>>,
     /// The number of requests that the client may still cancel.
     pub allowance: Allowance,
 }
@@ -28,22 +29,29 @@ pub struct Stream {
     task: RefCell<Option<AbortHandle>>,
     /// How far the client is behind with sending the request body.
     sending: ClientLag,
-    /// How far the client is behind with reading the response.
-    reading: ClientLag,
-    /// The size of the last response chunk passed to hyper, in bytes.
-    last_chunk_bytes: Cell<usize>,
+    /// The part of the response that the client has not read. Set when the body of the response begins.
+    backlog: OnceCell<Rc<Backlog>>,
     /// The lowest allowed rate in bytes per second.
     rate_min: u64,
-    /// True if the response has begun.
-    has_response: Cell<bool>,
-    /// True if hyper has the complete response.
+    is_body_wanted: Cell<bool>,
     is_complete: Cell<bool>,
 }
 
 impl Stream {
+    /// Stores the task that serves the stream. It is aborted if the client exceeds a timeout.
+    pub fn set_task(&self, task: AbortHandle) {
+        self.task.replace(Some(task));
+    }
+
     /// Records that the gateway is waiting for more of the request body.
     pub(crate) fn wait_for_body(&self) {
+        self.is_body_wanted.set(true);
         self.sending.start_waiting(timer::now_ms());
+    }
+
+    /// True if the gateway has waited for the request body.
+    pub fn is_body_wanted(&self) -> bool {
+        self.is_body_wanted.get()
     }
 
     /// Records bytes of the request body received from the client.
@@ -51,51 +59,35 @@ impl Stream {
         self.sending.record_bytes(timer::now_ms(), bytes, self.rate_min);
     }
 
-    /// Records the start of the response. From now on the client may stay silent indefinitely: in a
-    /// gRPC call, for example, client and target decide when messages are sent.
-    pub fn begin_response(&self) {
-        self.has_response.set(true);
+    /// Records the start of the response's body. From now on the client may stay silent indefinitely: in
+    /// a gRPC call, for example, client and target decide when messages are sent.
+    pub fn begin_response(&self, backlog: &Rc<Backlog>) {
+        self.backlog.get_or_init(|| backlog.clone());
     }
 
-    /// True if the response has begun.
-    pub fn is_answered(&self) -> bool {
-        self.has_response.get()
-    }
-
-    /// Records that hyper polled the response body again, so the client has read the last chunk.
-    pub fn response_polled(&self) {
-        self.reading.record_bytes(timer::now_ms(), self.last_chunk_bytes.replace(0), self.rate_min);
-    }
-
-    /// Records a response chunk passed to hyper, which buffers it until the client reads it.
-    pub fn record_chunk(&self, bytes: usize) {
-        self.last_chunk_bytes.set(bytes);
-        self.reading.start_waiting(timer::now_ms());
-    }
-
-    /// Records that the complete response was passed to hyper.
+    /// Records that the complete response was written.
     pub fn complete_response(&self) {
         self.is_complete.set(true);
     }
 
-    /// True if the complete response was passed to hyper.
+    /// True if the complete response was written.
     pub fn is_complete(&self) -> bool {
         self.is_complete.get()
     }
 
     /// Returns the limit that the client has exceeded with this stream, if there is one.
     fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
-        let sending = self.sending.exceeded_limit(now_ms, stall_ms).filter(|_| !self.has_response.get());
-        sending.or_else(|| self.reading.exceeded_limit(now_ms, stall_ms))
+        match self.backlog.get() {
+            None => self.sending.exceeded_limit(now_ms, stall_ms),
+            Some(backlog) => backlog.exceeded_limit(now_ms, stall_ms),
+        }
     }
 }
 
 impl Streams {
-    /// Stores the task of the latest stream.
-    pub fn set_task(&self, task: AbortHandle) {
-        if let Some(stream) = self.spawning.borrow_mut().take() {
-            *stream.task.borrow_mut() = Some(task);
-        }
+    /// True if no request is in progress.
+    pub fn is_empty(&self) -> bool {
+        self.open.borrow().is_empty()
     }
 
     /// Resets each stream whose client has exceeded a timeout. Returns the limit that was newly
@@ -118,7 +110,6 @@ impl Streams {
         let mut open = self.open.borrow_mut();
         let stream = Rc::new(Stream { index: Cell::new(open.len()), rate_min, ..Stream::default() });
         open.push(stream.clone());
-        *self.spawning.borrow_mut() = Some(stream.clone());
         stream
     }
 

@@ -22,9 +22,9 @@ use crate::message::{
 /// The reason why a body is incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    /// The connection or the stream ended with an error.
+    /// The HTTP/2 stream was reset, or its connection has failed.
     #[error(transparent)]
-    Http(#[from] hyper::Error),
+    Http2(#[from] h2::Error),
     /// The socket returned an error.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -61,16 +61,18 @@ pub enum BodyError {
     /// The code that produces the body has panicked.
     #[error("the gateway has failed to produce the body")]
     Panic,
-    /// The sender no longer wants a response. See [`BodyError::cancelled`].
+    /// The sender no longer wants a response.
     #[error("the request is cancelled")]
-    Cancelled(#[source] Box<dyn std::error::Error + Send + Sync>),
+    Cancelled,
 }
 
 impl BodyError {
-    /// Returns the error with which a request body resets its HTTP/2 stream with `CANCEL`. hyper takes the
-    /// code from the source of an error, and otherwise sends `INTERNAL_ERROR`.
-    pub fn cancelled() -> Self {
-        Self::Cancelled(Box::new(h2::Error::from(h2::Reason::CANCEL)))
+    /// True if the sender of a request has cancelled it.
+    pub fn is_cancellation(&self) -> bool {
+        match self {
+            Self::Http2(error) => error.reason() == Some(h2::Reason::CANCEL),
+            other => matches!(other, Self::Cancelled),
+        }
     }
 }
 

@@ -157,12 +157,12 @@ impl ErrorResponse {
         Reason::Misdirected,
         "This host needs a separate connection",
     );
-    /// Too many HTTP/2 requests with large headers are in flight.
-    pub const NO_HEAD_MEMORY: Self = Self::new(
+    /// The budget for open requests has no memory or file descriptor left for this client.
+    pub const OVER_BUDGET: Self = Self::new(
         StatusCode::SERVICE_UNAVAILABLE,
         Code::Unavailable,
         Reason::Overloaded,
-        "The gateway has no memory left for requests with such large headers",
+        "The gateway has too many open requests",
     );
     /// The upstream has reached its limit of requests or connections.
     pub const OVERFLOW: Self = Self::new(

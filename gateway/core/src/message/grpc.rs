@@ -4,7 +4,6 @@
 pub mod compression;
 
 use std::{
-    error::Error,
     pin::Pin,
     task::{Context, Poll, ready},
     time::Duration,
@@ -222,13 +221,13 @@ impl BodyStream for WithStatus<ResponseBody> {
 /// Returns the gRPC status for an incomplete response (grpc/doc/PROTOCOL-HTTP2.md, "HTTP2 Transport
 /// Mapping").
 fn status_for_error(error: &BodyError) -> (u8, &str) {
-    let cause = match error {
+    let reason = match error {
         BodyError::Timeout => return (Code::Timeout.grpc_status(), TIMED_OUT),
         BodyError::Gateway(error) => return (status_for_refusal(error), error.text()),
-        BodyError::Http(error) => error.source(),
+        // The error of a connection says nothing about this call.
+        BodyError::Http2(error) if error.is_reset() => error.reason(),
         _ => None,
     };
-    let reason = cause.and_then(|cause| cause.downcast_ref::<h2::Error>()?.reason());
     let status = match reason {
         None | Some(h2::Reason::REFUSED_STREAM) => Code::Unavailable.grpc_status(),
         Some(h2::Reason::CANCEL) => CANCELLED,

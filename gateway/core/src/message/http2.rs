@@ -1,8 +1,55 @@
-//! Converts the heads of HTTP/2 requests to the form of HTTP/1.1.
+//! HTTP/2 for clients and targets, on the crate `h2` (RFC 9113, docs/adr/0133): connections, bodies, and the
+//! conversion of heads from and to the form of HTTP/1.1.
 
-use http::{HeaderMap, HeaderValue, Uri, header, request::Parts, uri::PathAndQuery};
+mod frames;
+mod receive;
+mod send;
+mod transport;
+mod tunnel;
 
-use crate::message::{error::ErrorResponse, headers::is_invalid_name, websocket};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, request::Parts, uri::PathAndQuery};
+
+pub use self::{
+    receive::{ReceivedBody, content_length},
+    send::{Backlog, BodySender, Chunk, SendError},
+    transport::Transport,
+    tunnel::TunnelStream,
+};
+use crate::message::{error::ErrorResponse, h1::date, headers::is_invalid_name, websocket};
+
+/// The first bytes that a client sends (RFC 9113, section 3.4).
+pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The largest flow-control window (RFC 9113, section 6.9.1).
+pub const WINDOW_MAX: u32 = (1 << 31) - 1;
+/// The memory of a frame in a queue of h2, without its payload.
+const FRAME_BYTES: usize = 256;
+
+/// Returns the window of a connection. It covers the windows of all streams, so that a blocked stream
+/// blocks no other.
+pub fn connection_window(stream_window: u32, streams_max: u32) -> u32 {
+    stream_window.saturating_mul(streams_max).min(WINDOW_MAX)
+}
+
+/// Removes the headers that HTTP/2 forbids (RFC 9113, section 8.2.2).
+pub fn remove_connection_headers(headers: &mut HeaderMap) {
+    let is_forbidden = |(name, value): &(&HeaderName, &HeaderValue)| match name.as_str() {
+        "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade" => true,
+        "te" => *value != "trailers",
+        _ => false,
+    };
+    while let Some(name) = headers.iter().find(is_forbidden).map(|(name, _)| name.clone()) {
+        headers.remove(name);
+    }
+}
+
+/// Prepares the headers of a response for HTTP/2. `length` is the size of the body, if it is known.
+pub fn prepare_response(headers: &mut HeaderMap, length: Option<u64>) {
+    remove_connection_headers(headers);
+    headers.entry(header::DATE).or_insert_with(date::value);
+    if let Some(length) = length {
+        headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
+    }
+}
 
 /// Converts a request to the form that it has in HTTP/1.1 (RFC 9113, section 8.3.1): `:authority`
 /// becomes `Host`, the target is only a path, and all cookies are in one header (section 8.2.3).
@@ -34,7 +81,7 @@ pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
     let uri = Uri::from_parts(parts).ok().filter(|uri| uri.path_and_query().is_some_and(has_path));
     head.uri = uri.ok_or(ErrorResponse::bad_request("The request has no path"))?;
     check_fields(&head.headers)?;
-    if let Some(protocol) = head.extensions.remove::<hyper::ext::Protocol>() {
+    if let Some(protocol) = head.extensions.remove::<h2::ext::Protocol>() {
         websocket::to_http1(head, &protocol)?;
     }
     join_cookies(head)
@@ -78,7 +125,7 @@ fn join_cookies(head: &mut Parts) -> Result<(), ErrorResponse> {
 
 #[cfg(test)]
 mod tests {
-    use http::{HeaderName, Method, Request, Version};
+    use http::{Method, Request, Version};
 
     use super::*;
 

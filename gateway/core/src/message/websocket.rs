@@ -21,7 +21,7 @@ const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
 pub struct Key(HeaderValue);
 
 /// Converts an extended CONNECT request to a GET request with an upgrade.
-pub(crate) fn to_http1(head: &mut Parts, protocol: &hyper::ext::Protocol) -> Result<(), ErrorResponse> {
+pub(crate) fn to_http1(head: &mut Parts, protocol: &h2::ext::Protocol) -> Result<(), ErrorResponse> {
     if !protocol.as_str().eq_ignore_ascii_case("websocket") {
         return Err(ErrorResponse::bad_request("The gateway does not support this :protocol"));
     }
@@ -79,7 +79,7 @@ pub fn to_connect<B>(request: &mut Request<B>) {
     for name in [header::UPGRADE, header::SEC_WEBSOCKET_KEY] {
         request.headers_mut().remove(name);
     }
-    request.extensions_mut().insert(hyper::ext::Protocol::from_static("websocket"));
+    request.extensions_mut().insert(h2::ext::Protocol::from_static("websocket"));
 }
 
 /// Converts the successful response of an HTTP/2 target to the 101 response of HTTP/1.1.
@@ -93,7 +93,7 @@ pub fn to_switching_protocols(head: &mut response::Parts, accept_value: HeaderVa
 /// Converts the response that opens a tunnel to the form of HTTP/2.
 pub fn to_http2<B>(response: &mut Response<B>) {
     *response.status_mut() = StatusCode::OK;
-    for name in [header::CONNECTION, header::UPGRADE, header::SEC_WEBSOCKET_ACCEPT] {
+    for name in [header::CONNECTION, header::UPGRADE, header::SEC_WEBSOCKET_ACCEPT, header::CONTENT_LENGTH] {
         response.headers_mut().remove(name);
     }
 }

@@ -98,7 +98,7 @@ pub struct Metrics {
     pub tls_no_certificate: Count,
     /// Connections that used HTTP/2.
     pub http2_connections_total: Count,
-    /// HTTP/2 connections closed because of too many cancelled requests.
+    /// HTTP/2 connections ended because of a flood.
     pub http2_floods: Count,
     /// Counts of connections of TCP routes.
     pub tcp: tcp::Counts,
@@ -174,7 +174,7 @@ const COUNTERS: [(&str, &str, Read); 11] = [
     }),
     (
         "phalanx_http2_floods_total",
-        "HTTP/2 connections closed because the client cancelled too many requests.",
+        "HTTP/2 connections ended because of a flood: rapid resets, CONTINUATION frames or empty frames.",
         |m| &m.http2_floods,
     ),
 ];

@@ -37,17 +37,13 @@ pub struct Allowance {
     /// When the allowance was last refilled.
     as_of_ms: Cell<u64>,
     may_be_cancelled: Cell<bool>,
+    is_exceeded: Cell<bool>,
 }
 
 impl Allowance {
-    /// Returns the allowance of a new connection. `max` is the maximum allowance.
-    pub fn initial(max: u64, is_busy: bool) -> u64 {
-        max.div_ceil(if is_busy { BUSY_INITIAL_DIVISOR } else { INITIAL_DIVISOR })
-    }
-
-    /// Sets the allowance of a new connection.
+    /// Sets the allowance of a new connection. `max` is the maximum allowance.
     pub fn reset(&self, max: u64, is_busy: bool, now_ms: u64) {
-        self.left.set(Self::initial(max, is_busy));
+        self.left.set(max.div_ceil(if is_busy { BUSY_INITIAL_DIVISOR } else { INITIAL_DIVISOR }));
         self.max.set(max);
         self.as_of_ms.set(now_ms);
         self.may_be_cancelled.set(is_busy);
@@ -65,7 +61,13 @@ impl Allowance {
         self.as_of_ms.set(self.as_of_ms.get() + earned * REFILL_INTERVAL_MS);
         let left = self.max.get().min(self.left.get().saturating_add(earned));
         self.left.set(left.saturating_sub(1));
+        self.is_exceeded.set(left == 0);
         left > 0
+    }
+
+    /// True if the last cancelled request was one too many.
+    pub fn is_exceeded(&self) -> bool {
+        self.is_exceeded.get()
     }
 
     /// True if the next request may have been cancelled before the gateway handles it, because the

@@ -4,7 +4,7 @@ use std::{os::fd::RawFd, time::Duration};
 
 use model::settings::{
     Heading::{self, Memory, Tls},
-    Reader, fixed, group, optional,
+    fixed, group, optional,
     parse::{Parser, duration, number_in, size, size_in, switch},
     setting,
 };
@@ -55,11 +55,15 @@ model::declare_settings! {
         pub compression_bytes_max: usize = setting(Memory, size(), "256MiB").named("compression_memory"),
         /// Memory for bodies that must be read whole, by policies such as `validate` and
         /// `transform` and by [compositions](compose.md), and for the values that are built from
-        /// them, for all workers together. Large heads of HTTP/2 requests count too. Responses that
+        /// them, for all workers together. Responses that
         /// policies read have a second budget of this size. The clients of one network (an IPv4
         /// address, or an IPv6 /64) get at most a quarter. Requests without a known caller together
         /// get at most half. If none is left, requests get 503
         pub body_memory: usize = setting(Memory, size(), "256MiB"),
+        /// Memory for open HTTP/2 requests and their unsent data, for all workers together, at least
+        /// 16MiB. The clients of one network get at most a quarter. Above it,
+        /// [new requests are refused](tls.md#open-requests)
+        pub request_memory: usize = setting(Memory, size_in(16 * MIB..=1 << 40), "512MiB"),
         /// Memory for responses that [`cache`](policies/cache.md) policies store, for all workers
         /// together. `0` stores none
         pub cache_memory: usize = setting(Memory, size(), "256MiB"),
@@ -87,18 +91,14 @@ model::declare_settings! {
         /// Requests at a time on an HTTP/2 connection, 1 to 10,000. Clients may repeat requests
         /// that exceed this
         pub streams_max: u32 = setting(Tls, number_in(1..=10_000), "128").named("http2_streams_max"),
-        /// Requests that a client may cancel at once on a connection, 1 to 1,000,000. Then the
-        /// connection is closed. New connections may cancel [fewer](tls.md#cancelled-requests-rapid-reset)
+        /// Requests that a client may cancel right after sending them, on one connection, 1 to 1,000,000.
+        /// Then the connection takes no new requests. New connections may cancel [fewer](tls.md#cancelled-requests-rapid-reset)
         pub resets_max: u32 = setting(Tls, number_in(1..=1_000_000), "200").named("http2_resets_max"),
         /// Flow control window of an HTTP/2 request: bytes of its body that a client may send
         /// before the gateway has forwarded them, 16KiB to 16MiB. Higher values make uploads over
         /// long distances faster
         pub stream_window_bytes: u32 =
             setting(Tls, size_in(16 * KIB..=16 * MIB), "256KiB").named("http2_stream_window"),
-        /// Flow control window for all requests of an HTTP/2 connection together, 64KiB to 64MiB,
-        /// and at least `http2_stream_window`. A connection can use this much memory
-        pub connection_window_bytes: u32 =
-            setting(Tls, size_in(64 * KIB..=64 * MIB), "1MiB").named("http2_connection_window"),
         /// The largest HTTP/2 frame that a client may send, 16KiB to 1MiB
         pub frame_bytes_max: u32 = setting(Tls, size_in(16 * KIB..=MIB), "16KiB").named("http2_frame_max"),
         /// Send a PING to an HTTP/2 client after this time of silence, 1s to 1h
@@ -106,17 +106,6 @@ model::declare_settings! {
         pub ping_interval: Option<Duration> = setting(Tls, timeout_or_never(), "0s").named("http2_ping_interval"),
         /// Time for the answer to a PING, 1s to 1h. Then the connection is closed
         pub ping_timeout: Duration = setting(Tls, timeout(), "20s").named("http2_ping_timeout"),
-        /// The maximum size of the buffer for a response that the client has not read yet. A chunk
-        /// from a target is always buffered completely.
-        pub send_bytes_max: usize = fixed(64 << 10),
-    }
-    check = check_windows;
-}
-
-fn check_windows(limits: &Http2Limits, reader: &mut Reader) {
-    if limits.stream_window_bytes > limits.connection_window_bytes {
-        reader
-            .reject("http2_stream_window", "is larger than http2_connection_window, which all streams share");
     }
 }
 
@@ -160,11 +149,13 @@ pub enum Limit {
     ClientRate,
     /// The client cancelled too many requests.
     Http2Resets,
+    /// The open requests of the client's network, or of all clients, have too much memory.
+    RequestMemory,
 }
 
 impl Limit {
     /// All limits in the order of the enum, each with the name of its setting.
-    pub(crate) const ALL: [(Self, &str); 12] = [
+    pub(crate) const ALL: [(Self, &str); 13] = [
         (Self::HeadBytes, "head_bytes_max"),
         (Self::TargetBytes, "target_bytes_max"),
         (Self::Headers, "headers_max"),
@@ -177,5 +168,6 @@ impl Limit {
         (Self::StallTimeout, "stall_timeout"),
         (Self::ClientRate, "client_rate_min"),
         (Self::Http2Resets, "http2_resets_max"),
+        (Self::RequestMemory, "request_memory"),
     ];
 }

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use gateway_core::{
-    client::{connection::Connection, upload::Progress},
+    client::{connection::Connection, streams::Stream, upload::Progress},
     message::{
         body::{BodyError, ResponseBody},
         error::ErrorResponse,
@@ -24,7 +24,7 @@ use http_body::{Body, Frame, SizeHint};
 use panics::{Operation, Panic};
 use policy::CostReport;
 
-use super::{services::Services, stream::OpenStream, upgrade::Tunnel};
+use super::{services::Services, upgrade::Tunnel};
 
 /// The response body sent to the client. The exchange ends when it is dropped.
 pub(crate) struct ClientBody {
@@ -40,7 +40,7 @@ pub(crate) struct Ending {
     services: Rc<Services>,
     connection: Rc<Connection>,
     /// The stream of an HTTP/2 request.
-    pub(crate) stream: Option<OpenStream>,
+    pub(crate) stream: Option<Rc<Stream>>,
     /// The status of the response.
     pub(crate) status: StatusCode,
     /// Why the gateway itself refused or failed the request, if it did.
@@ -69,7 +69,7 @@ impl Ending {
     pub(crate) fn begin(
         services: Rc<Services>,
         connection: Rc<Connection>,
-        stream: Option<OpenStream>,
+        stream: Option<Rc<Stream>>,
     ) -> Self {
         connection.begin_exchange();
         Self::new(services, connection, stream, true)
@@ -84,7 +84,7 @@ impl Ending {
     fn new(
         services: Rc<Services>,
         connection: Rc<Connection>,
-        stream: Option<OpenStream>,
+        stream: Option<Rc<Stream>>,
         has_client: bool,
     ) -> Self {
         Self {
@@ -176,13 +176,12 @@ impl Drop for Ending {
 impl ClientBody {
     pub(super) fn new(body: ResponseBody, tunnel: Option<Box<Tunnel>>, mut exchange: Box<Ending>) -> Self {
         exchange.latency = Some(exchange.measure_latency());
-        if let Some(stream) = &exchange.stream
-            && body.is_end_stream()
-        {
-            // hyper does not poll an empty body.
-            stream.complete_response();
-        }
         Self { body, tunnel, exchange }
+    }
+
+    /// True if the response opens a tunnel.
+    pub(crate) fn has_tunnel(&self) -> bool {
+        self.tunnel.is_some()
     }
 
     /// Takes the tunnel that the connection becomes after a 101 response.
@@ -211,10 +210,9 @@ impl ClientBody {
         self.exchange.replace_verdict(status, reason);
     }
 
-    /// Records that the response was truncated. Unless the body itself failed, the cause is that
-    /// the client has gone away.
-    pub(crate) fn record_truncation(&mut self) {
-        self.exchange.reason.get_or_insert(Reason::ClientGone);
+    /// Records that the response was truncated for this reason, unless the body itself has failed.
+    pub(crate) fn record_truncation(&mut self, reason: Reason) {
+        self.exchange.reason.get_or_insert(reason);
     }
 }
 
@@ -227,9 +225,6 @@ impl Body for ClientBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let Self { body, exchange, .. } = self.get_mut();
-        if let Some(stream) = &exchange.stream {
-            stream.response_polled();
-        }
         let frame = match panics::catch(|| Pin::new(&mut *body).poll_frame(cx)) {
             Ok(polled) => ready!(polled),
             Err(panic) => {
@@ -261,18 +256,6 @@ impl Body for ClientBody {
             Some(Err(BodyError::Gateway(error))) => exchange.reason = Some(error.reason),
             Some(Err(_)) => exchange.reason = Some(Reason::ResponseIncomplete),
             None => {}
-        }
-        if let Some(stream) = &exchange.stream {
-            match &frame {
-                Some(Ok(frame)) => {
-                    stream.record_chunk(frame.data_ref().map_or(0, Bytes::len));
-                    if frame.is_trailers() || body.is_end_stream() {
-                        stream.complete_response();
-                    }
-                }
-                None => stream.complete_response(),
-                Some(Err(_)) => {}
-            }
         }
         Poll::Ready(frame)
     }

@@ -85,7 +85,7 @@ impl Flow<'_> {
             self.watch_access(response.body_mut());
         }
         if form.is_http2_head && !response.body().is_end_stream() {
-            // hyper would send the body, which clients treat as a protocol error.
+            // Clients treat a body as a protocol error.
             let length = response.body().full_length().map(HeaderValue::from);
             response.headers_mut().extend(length.map(|length| (header::CONTENT_LENGTH, length)));
             *response.body_mut() = ResponseBody::empty();
@@ -96,12 +96,9 @@ impl Flow<'_> {
             // A trailers-only gRPC response has its status in the headers.
             ending.record.trail.read_grpc_status(response.headers());
         }
-        match (upload, &ending.stream) {
-            // The rest of the body is not read, and the client is asked to stop sending (RFC 9113,
-            // section 8.1). Other streams are not affected.
-            (_, Some(stream)) => stream.begin_response(),
-            (Some(upload), None) => upload.discard(response.headers_mut()),
-            (None, None) => {}
+        // In HTTP/2, the client is asked to stop sending when the stream ends (RFC 9113, section 8.1).
+        if let Some(upload) = upload.filter(|_| ending.stream.is_none()) {
+            upload.discard(response.headers_mut());
         }
         (ending.status, counted.status) = (response.status(), response.status());
         response.map(|body| ClientBody::new(body, tunnel, ending))

@@ -337,11 +337,9 @@ impl Flow<'_> {
         let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
         let guards = self.hooks.take_guards();
         let owned = self.caller.take().map(|caller| self.services.open_stream(caller));
-        let opened = accepted.and_then(|accepted| {
-            upgrade::open(self.services, self.connection, *accepted, response, (lease, guards, owned))
-        });
+        let opened = accepted.and_then(|accepted| upgrade::open(*accepted, response, (lease, guards, owned)));
         let (response, tunnel) = opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
-        self.tunnel = tunnel;
+        self.tunnel = Some(tunnel);
         Ok(response)
     }
 

@@ -5,7 +5,6 @@ use std::{rc::Rc, time::Duration};
 
 use bytes::BytesMut;
 use gateway_core::{
-    client::connection::Connection,
     message::{
         body::ResponseBody,
         error::X_REQUEST_ID,
@@ -14,12 +13,9 @@ use gateway_core::{
         websocket::{Key, UPGRADE},
     },
     observe::metrics::End,
-    support::{guard::Guard, limits::Limit, task, timer},
+    support::{guard::Guard, limits::Limit, timer},
 };
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
-use panics::Operation;
 use upstream::{
     attempt::response::Lease,
     connection::{breaker::ConnectionPermit, raw_body::RawBody},
@@ -44,8 +40,6 @@ fn is_permitted(protocol: &[u8]) -> bool {
 
 /// An upgrade that a client has requested.
 pub(crate) struct RequestedUpgrade {
-    /// For HTTP/2, the client's stream after the upgrade.
-    client: Option<OnUpgrade>,
     /// The protocols of which the target may choose one.
     protocols: HeaderValue,
     /// The id of the request.
@@ -57,7 +51,6 @@ pub(crate) struct RequestedUpgrade {
 /// Returns the upgrade that the request asks for, over HTTP/1.1 or by an extended CONNECT over HTTP/2.
 /// Removes the `Upgrade` header if it names no permitted protocol.
 pub(crate) fn requested<B>(request: &mut Request<B>) -> Option<RequestedUpgrade> {
-    let client = request.extensions_mut().remove::<OnUpgrade>();
     let key = request.extensions_mut().remove::<Key>();
     let can_upgrade = request.version() == Version::HTTP_11 || key.is_some();
     let Some(protocols) = permitted_protocols(request.headers()).filter(|_| can_upgrade) else {
@@ -67,7 +60,7 @@ pub(crate) fn requested<B>(request: &mut Request<B>) -> Option<RequestedUpgrade>
     request.headers_mut().insert(header::UPGRADE, protocols.clone());
     request.headers_mut().insert(header::CONNECTION, UPGRADE);
     let id = request.headers().get(X_REQUEST_ID).cloned();
-    Some(RequestedUpgrade { client, protocols, id, key })
+    Some(RequestedUpgrade { protocols, id, key })
 }
 
 /// Returns the permitted protocols in the `Upgrade` header of a request or a 426 response (RFC
@@ -134,41 +127,23 @@ impl Tunnel {
     }
 }
 
-/// Opens a tunnel after the target's 101 response. Returns the response for the client, plus the
-/// tunnel if it takes over the whole client connection. Returns `None` if the connection to the
-/// target has closed.
+/// Opens a tunnel after the target's 101 response. Returns the response for the client and the
+/// tunnel, or `None` if the connection to the target has closed.
 pub(super) fn open(
-    services: &Rc<Services>,
-    connection: &Rc<Connection>,
     upgrade: RequestedUpgrade,
     response: Response<RawBody>,
     (lease, guards, owned): (Lease, Vec<Box<dyn Guard>>, Option<Rc<OwnedStream>>),
-) -> Option<(Response<ResponseBody>, Option<Box<Tunnel>>)> {
+) -> Option<(Response<ResponseBody>, Box<Tunnel>)> {
     let (mut head, body) = response.into_parts();
     let (target, permit) = match body {
         RawBody::Http1(body) => body.into_tunnel()?,
-        RawBody::WebSocket(stream) => {
-            (WithFirstBytes::new(BytesMut::new(), Io::Layered(Box::new(stream))), None)
-        }
+        RawBody::WebSocket(stream) => (WithFirstBytes::new(BytesMut::new(), Io::Layered(stream)), None),
         RawBody::Http2(_) | RawBody::Peeked(_) => return None,
     };
     let tunnel = Tunnel { id: upgrade.id, target, permit, guards, lease, owned };
     headers::clean_response(&mut head.headers, true);
     head.headers.insert(header::CONNECTION, UPGRADE);
-    let response = Response::from_parts(head, ResponseBody::empty());
-    let Some(client) = upgrade.client.filter(|_| upgrade.key.is_some()) else {
-        return Some((response, Some(Box::new(tunnel))));
-    };
-    // The connection has other streams, and is not idle as long as the tunnel is open.
-    let (services, busy) = (services.clone(), connection.keep_busy());
-    task::spawn(Operation::Connection, async move {
-        let _busy = busy;
-        match client.await {
-            Ok(client) => tunnel.run(&services, TokioIo::new(client)).await,
-            Err(error) => tracing::debug!(%error, "a client closed its stream before the upgrade"),
-        }
-    });
-    Some((response, None))
+    Some((Response::from_parts(head, ResponseBody::empty()), Box::new(tunnel)))
 }
 
 #[cfg(test)]

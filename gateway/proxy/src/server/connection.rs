@@ -25,8 +25,8 @@ pub(crate) async fn serve(services: Rc<Services>, stream: TcpStream, connection:
         match services.deadlines.within(services.settings.limits.header_timeout, start).await {
             Some(Some(Ok(false))) => {}
             Some(Some(Ok(true))) => {
-                let stream = Watched::new(stream, connection.watch.clone());
-                return Box::pin(http2::serve(&services, stream, &connection)).await;
+                let io = h1::io::Io::Layered(Box::new(Watched::new(stream, connection.watch.clone())));
+                return Box::pin(http2::serve(&services, io, &connection)).await;
             }
             Some(Some(Err(_)) | None) => return,
             None => return services.metrics.count_limit(Limit::HeaderTimeout),
@@ -53,7 +53,7 @@ pub(crate) async fn serve_handshake(
     let accepted = Box::pin(handshake::accept(&services, start, left, &connection)).await;
     match accepted {
         Some(accepted) if accepted.http2 => {
-            Box::pin(http2::serve(&services, accepted.stream, &connection)).await;
+            Box::pin(http2::serve(&services, h1::io::Io::Layered(accepted.stream), &connection)).await;
         }
         Some(accepted) => {
             http1::serve(&services, h1::io::Io::Layered(accepted.stream), &connection).await;

@@ -253,7 +253,7 @@ async fn respond(
     drop(head);
     let reset = (framing == Framing::Close).then(|| ResetOnDrop(wire));
     if !send(wire, connection, &mut outbox, &mut body, request.trailers).await {
-        body.record_truncation();
+        body.record_truncation(Reason::ClientGone);
         return None;
     }
     std::mem::forget(reset);

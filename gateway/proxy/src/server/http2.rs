@@ -1,39 +1,26 @@
 //! Serves HTTP/2 connections of clients (RFC 9113).
 
-use std::{convert::Infallible, error::Error, io, rc::Rc, task::Poll};
+use std::{
+    future::poll_fn,
+    io,
+    pin::Pin,
+    rc::Rc,
+    task::{Context, Poll, ready},
+};
 
-use futures::FutureExt;
 use gateway_core::{
-    client::{connection::Connection, incoming::Incoming, linger::Linger},
-    support::{cancellations::Allowance, limits::Limits, task, timer},
+    client::{connection::Connection, linger::Linger},
+    message::{
+        h1::io::Io,
+        http2::{self, Chunk, PREFACE, Transport},
+    },
+    support::{limits::Limits, timer},
 };
-use h2::Reason;
-use hyper::{server::conn::http2 as server, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use panics::Operation;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use h2::{Reason, server};
+use tokio::net::TcpStream;
 
-use crate::proxy::{self, services::Services, stream::OpenStream};
-
-/// Runs the tasks of a connection's streams on the worker's thread.
-#[derive(Clone)]
-struct Spawner(Rc<Connection>);
-
-impl<F> hyper::rt::Executor<F> for Spawner
-where
-    F: Future + 'static,
-    F::Output: 'static,
-{
-    fn execute(&self, future: F) {
-        self.0.streams.set_task(task::spawn(Operation::Connection, future).abort_handle());
-    }
-}
-
-/// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
-const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+use super::stream;
+use crate::proxy::services::Services;
 
 /// True if the connection starts with the preface of HTTP/2. The bytes stay in the socket.
 pub(crate) async fn has_preface(stream: &TcpStream) -> io::Result<bool> {
@@ -49,84 +36,105 @@ pub(crate) async fn has_preface(stream: &TcpStream) -> io::Result<bool> {
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve<S>(services: &Rc<Services>, io: S, connection: &Rc<Connection>)
-where
-    S: AsyncRead + AsyncWrite + Unpin + 'static,
-{
+pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Connection>) {
     services.metrics.http2_connections_total.add(1);
     connection.watch.linger.enable(Linger::SHORT_MS);
-    let (resets_max, is_busy) =
-        (services.settings.limits.http2.resets_max.into(), services.count_for_address(connection, 1));
-    connection.streams.allowance.reset(resets_max, is_busy, timer::now_ms());
-    let service = {
-        let (services, connection) = (services.clone(), connection.clone());
-        service_fn(move |request: http::Request<hyper::body::Incoming>| {
-            let stream = OpenStream::open(&services, &connection);
-            let (head, body) = request.into_parts();
-            let (services, connection, body) = (services.clone(), connection.clone(), Incoming::H2(body));
-            let handling = async move {
-                if connection.streams.allowance.may_be_cancelled() {
-                    // If the client has already cancelled the request, hyper drops it here, before
-                    // a target has worked on it.
-                    tokio::task::yield_now().await;
-                }
-                proxy::handle(&services, &connection, Box::new(head), body, Some(stream)).await
-            };
-            // Boxed, because hyper moves the future several times before it spawns a task.
-            Box::pin(handling).map(Ok::<_, Infallible>)
-        })
+    let limits = &services.settings.limits;
+    let (allowance, is_busy) = (&connection.streams.allowance, services.count_for_address(connection, 1));
+    allowance.reset(limits.http2.resets_max.into(), is_busy, timer::now_ms());
+    let transport = Transport::for_client(io);
+    let mut handshake = builder(limits).handshake(transport.clone());
+    let shaking = run(&transport, connection, |cx| Pin::new(&mut handshake).poll(cx));
+    let Some(Some(Ok(mut h2))) = connection.unless_ended(shaking).await else { return };
+    let pings = limits.http2.ping_interval.and_then(|interval| Some((h2.ping_pong()?, interval)));
+    let mut server = Server { services, connection, transport: &transport, h2, is_finishing: false };
+    let served = tokio::select! {
+        biased;
+        served = run(&transport, connection, |cx| server.poll(cx)) => served,
+        () = transport.watch_with_pings(pings, limits.http2.ping_timeout, || true) => None,
     };
-    let mut server = server(&services.settings.limits, Spawner(connection.clone()));
-    let cancelled_at_once_max = Allowance::initial(resets_max, is_busy);
-    server.max_pending_accept_reset_streams(usize::try_from(cancelled_at_once_max).unwrap_or(usize::MAX));
-    let mut serving = std::pin::pin!(server.serve_connection(TokioIo::new(io), service));
-    let mut finishing = false;
-    let served = std::future::poll_fn(|cx| {
-        if connection.must_end() {
-            return Poll::Ready(Ok(()));
-        }
-        // A new connection is not closed before its first request.
-        let is_ending = connection.is_finishing() || connection.is_ending_soon() && connection.is_used();
-        if is_ending && !std::mem::replace(&mut finishing, true) {
-            serving.as_mut().graceful_shutdown();
-        }
-        let polled = serving.as_mut().poll(cx);
-        if polled.is_pending() {
-            connection.wake_on_end(cx.waker());
-        }
-        polled
-    })
-    .await;
-    if let Err(error) = &served {
+    if let Some(Err(error)) = served {
         tracing::debug!(peer = %connection.peer, %error, "a client's connection ended early");
-    }
-    // Streams that end from now on do not count as cancelled by the client.
-    let is_first = connection.end_now();
-    if is_first && served.is_err_and(|error| is_flood(&error)) {
-        services.count_for_address(connection, cancelled_at_once_max);
-        services.metrics.http2_floods.add(1);
+        if is_flood(&error) && !allowance.is_exceeded() {
+            services.metrics.http2_floods.add(1);
+        }
     }
 }
 
-fn server(limits: &Limits, spawner: Spawner) -> server::Builder<Spawner> {
+/// Polls h2 in turns. Returns `None` if the connection fails or must end at once.
+async fn run<T>(
+    transport: &Transport,
+    connection: &Connection,
+    mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> Option<T> {
+    poll_fn(|cx| {
+        if connection.must_end() {
+            return Poll::Ready(None);
+        }
+        connection.wake_on_end(cx.waker());
+        let polled = transport.poll_turn(cx, &mut poll);
+        connection.watch.wait_for_head(transport.is_in_head());
+        polled.map(Result::ok)
+    })
+    .await
+}
+
+/// A connection after its preface.
+struct Server<'a> {
+    services: &'a Rc<Services>,
+    connection: &'a Rc<Connection>,
+    transport: &'a Transport,
+    h2: server::Connection<Transport, Chunk>,
+    /// True if GOAWAY was sent.
+    is_finishing: bool,
+}
+
+impl Server<'_> {
+    /// Accepts streams. Ready when the connection has ended.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        let connection = self.connection;
+        // A new connection is not closed before its first request.
+        let is_ending = connection.is_finishing() || connection.is_ending_soon() && connection.is_used();
+        if is_ending && !std::mem::replace(&mut self.is_finishing, true) {
+            self.h2.graceful_shutdown();
+        }
+        if connection.streams.allowance.is_exceeded() && connection.streams.is_empty() {
+            // A graceful shutdown waits for an answer, which an attacker never sends. The last frames of
+            // responses are written first.
+            if let Poll::Ready(closed) = self.h2.poll_closed(cx) {
+                return Poll::Ready(closed);
+            }
+            self.h2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
+        }
+        while let Some(accepted) = ready!(self.h2.poll_accept(cx)) {
+            stream::accept(self.services, connection, self.transport, accepted?);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Returns the settings of h2. docs/reference/tls.md lists the limits.
+fn builder(limits: &Limits) -> server::Builder {
     let http2 = &limits.http2;
-    let mut server = server::Builder::new(spawner);
+    let mut server = server::Builder::new();
     server.max_concurrent_streams(http2.streams_max);
     server.max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX));
-    server.initial_stream_window_size(http2.stream_window_bytes);
-    server.initial_connection_window_size(http2.connection_window_bytes);
-    server.max_send_buf_size(http2.send_bytes_max);
+    server.initial_window_size(http2.stream_window_bytes);
+    server.initial_connection_window_size(http2::connection_window(
+        http2.stream_window_bytes,
+        http2.streams_max,
+    ));
     server.max_frame_size(http2.frame_bytes_max);
-    if let Some(interval) = http2.ping_interval {
-        server.timer(TokioTimer::new()).keep_alive_interval(interval).keep_alive_timeout(http2.ping_timeout);
-    }
     server.enable_connect_protocol();
+    // Each of these limits would end all streams. The transport and the allowance replace them.
+    server.max_local_error_reset_streams(None);
+    server.max_pending_accept_reset_streams(usize::MAX);
+    server.data_frame_budget(usize::MAX);
     server
 }
 
-/// True if the connection was closed because the client sent excessive resets, CONTINUATION frames
-/// or small frames (RFC 9113, section 10.5).
-fn is_flood(error: &hyper::Error) -> bool {
-    let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
-    cause.is_some_and(|error| !error.is_remote() && error.reason() == Some(Reason::ENHANCE_YOUR_CALM))
+/// True if h2 has closed the connection because of excessive CONTINUATION frames or empty frames (RFC 9113,
+/// section 10.5).
+fn is_flood(error: &h2::Error) -> bool {
+    !error.is_remote() && error.reason() == Some(Reason::ENHANCE_YOUR_CALM)
 }

@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
+use base::budget::Permit;
 use gateway_core::{
     client::upload::{Progress, RequestBody},
     support::task,
@@ -27,6 +28,8 @@ pub struct Lease {
     /// The stream of an HTTP/2 connection.
     #[expect(dead_code, reason = "released when dropped")]
     pub(crate) stream: Option<StreamSlot>,
+    /// The charge for an HTTP/1.1 connection.
+    pub(crate) descriptor: Option<Permit>,
     /// The request's part of the target's load.
     pub(crate) load: Load,
     /// The client's body. Its data resets the idle timeout, and its error can end the response.

@@ -10,7 +10,7 @@ use gateway_core::{
     },
     message::{h1::encode, headers},
     observe::traffic::RouteLabel,
-    support::delivery::Delivery,
+    support::{delivery::Delivery, request_budget::Account},
 };
 use http::{HeaderMap, StatusCode, Version, response::Parts};
 
@@ -36,8 +36,8 @@ pub struct Caller<'a> {
 
 impl<'a> Caller<'a> {
     /// A client that sent a request in this version of HTTP. Only HTTP/1.1 clients get interim
-    /// responses: HTTP/1.0 has none (RFC 9110, section 15.2), and hyper can't send them over
-    /// HTTP/2.
+    /// responses: HTTP/1.0 has none (RFC 9110, section 15.2), and HTTP/2 clients get only the
+    /// gateway's own `100 Continue`.
     pub fn client(connection: &'a Connection, address: IpAddr, version: Version) -> Self {
         let gets_interim_responses = version == Version::HTTP_11;
         Self {
@@ -66,6 +66,14 @@ impl<'a> Caller<'a> {
     #[must_use]
     pub fn with_delivery(self, delivery: Option<&'a Delivery>) -> Self {
         Self { delivery, ..self }
+    }
+
+    /// Returns the account to which the request's buffers and descriptors are charged.
+    pub(crate) fn account(&self, client: &Client) -> Account {
+        let is_proxy = self.connection.trusted
+            && self.address.to_canonical() == self.connection.peer.ip().to_canonical();
+        let address = (!is_proxy).then_some(self.address);
+        Account::new(&client.request_budget, address, !self.connection.is_multiplexing())
     }
 
     /// Records that an attempt is about to be sent.

@@ -1,24 +1,25 @@
 //! Opens connections to targets: TCP, the PROXY protocol, TLS, and the choice between HTTP/1.1 and
 //! HTTP/2.
 
-use std::{io, net::SocketAddr, pin::pin, rc::Rc, sync::Arc};
+use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, rc::Rc, sync::Arc};
 
 use gateway_core::{
     message::{
         h1::{self, io::Io},
+        http2::Transport,
         reason::Reason,
     },
     support::{
         socket::{KEEPALIVE, Socket},
-        timer,
+        task, timer,
     },
 };
-use hyper_util::rt::TokioIo;
+use panics::Operation;
 use rustix::io::Errno;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use socket2::SockRef;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt},
+    io::AsyncWriteExt,
     net::{TcpSocket, TcpStream},
 };
 use tokio_rustls::TlsConnector;
@@ -30,7 +31,7 @@ use crate::{
         http1::Http1Connection,
         http2,
         http2_pool::Http2Connection,
-        peer_settings::{PeerSettings, SettingsListener},
+        peer_settings::PeerSettings,
         pool::{Pool, Reservation, TargetConnection},
         proxy_header,
         transport::{self, Protocols, Sni},
@@ -61,7 +62,7 @@ pub(crate) enum ConnectError {
     NoServerName,
     /// The HTTP/2 handshake failed.
     #[error("the HTTP/2 handshake failed: {0}")]
-    Http(hyper::Error),
+    Http(h2::Error),
     /// The upstream requires HTTP/2, but the target did not choose it.
     #[error("it does not choose HTTP/2 by ALPN")]
     NoHttp2,
@@ -266,7 +267,7 @@ async fn try_connect(
     let keep_alive = upstream.spec.timeout.keep_alive;
     let Some(tls) = &upstream.transport.tls else {
         return if only_http2 {
-            begin_http2(to, stream, pool, reservation, permit).await
+            begin_http2(to, Io::Tcp(stream), pool, reservation, permit).await
         } else {
             let connection = Http1Connection::new(Io::Tcp(stream), reservation, permit, keep_alive);
             Ok(TargetConnection::Http1(connection))
@@ -284,7 +285,9 @@ async fn try_connect(
     let connecting = TlsConnector::from(config.clone()).connect(name, stream);
     let stream = connecting.await.map_err(ConnectError::from_handshake)?;
     match stream.get_ref().1.alpn_protocol() {
-        Some(transport::HTTP2) => begin_http2(to, stream, pool, reservation, permit).await,
+        Some(transport::HTTP2) => {
+            begin_http2(to, Io::Layered(Box::new(stream)), pool, reservation, permit).await
+        }
         _ if only_http2 => Err(ConnectError::NoHttp2),
         _ => {
             let io = Io::Layered(Box::new(stream));
@@ -333,38 +336,36 @@ async fn open(to: Destination<'_>) -> Result<TcpStream, ConnectError> {
 
 async fn begin_http2(
     Destination { client, upstream, .. }: Destination<'_>,
-    stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+    io: Io,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     permit: Option<Rc<ConnectionPermit>>,
 ) -> Result<TargetConnection, ConnectError> {
     let spec = &upstream.transport.http2;
     let settings = PeerSettings::unknown(pool.http2.streams_max.clone(), spec.streams_max as usize);
-    let builder = http2::builder(&client.limits, spec);
-    let stream = SettingsListener::new(stream, settings.clone());
-    let handshake = builder.handshake(TokioIo::new(stream));
-    let (sender, connection) = handshake.await.map_err(ConnectError::Http)?;
-    let connection_settings = settings.clone();
-    tokio::task::spawn_local(async move {
+    let transport = Transport::for_target(io);
+    // The handshake only writes into the transport's buffer, so the preface leaves with the first request.
+    let handshake = http2::builder(&client.limits, spec).handshake(transport.clone());
+    let (sender, mut h2) = handshake.await.map_err(ConnectError::Http)?;
+    let keep_alive = upstream.spec.timeout.keep_alive;
+    let connection =
+        Http2Connection::new((sender, transport.clone()), settings.clone(), reservation, keep_alive);
+    let (streams, ping_timeout) = (connection.streams(), spec.ping_timeout);
+    let pings =
+        (!spec.ping_interval.is_zero()).then(|| Some((h2.ping_pong()?, spec.ping_interval))).flatten();
+    task::spawn(Operation::Connection, async move {
         let _open = permit;
-        let mut connection = pin!(connection);
-        let ended = std::future::poll_fn(|cx| {
-            let polled = connection.as_mut().poll(cx);
-            // This runs for each request, and also when the target's settings arrive, which are the
-            // first frame (RFC 9113, section 3.4).
-            let streams_max = connection.current_max_send_streams();
-            let websockets = connection.is_extended_connect_protocol_enabled();
-            connection_settings.update(streams_max, websockets, cx.waker());
+        let running = poll_fn(|cx| {
+            let polled = transport.poll_turn(cx, |cx| Pin::new(&mut h2).poll(cx));
+            settings.update(h2.max_concurrent_send_streams());
             polled
         });
-        match panics::catch_future(ended).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::trace!(%error, "an HTTP/2 connection to a target failed"),
-            Err(panic) => panic.report(panics::Operation::Connection),
+        tokio::select! {
+            biased;
+            ended = running => tracing::trace!(?ended, "an HTTP/2 connection to a target has ended"),
+            () = transport.watch_with_pings(pings, ping_timeout, || streams.get() > 0) => {}
         }
-        connection_settings.end();
+        settings.end();
     });
-    Ok(TargetConnection::Http2(
-        Http2Connection::new(sender, settings, reservation, upstream.spec.timeout.keep_alive).slot(),
-    ))
+    Ok(TargetConnection::Http2(connection.slot()))
 }

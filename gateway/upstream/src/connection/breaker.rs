@@ -51,6 +51,11 @@ impl Connections {
         self.waiting.load(Relaxed) > 0
     }
 
+    /// True if another connection may be opened now.
+    pub(crate) fn has_free_permit(&self) -> bool {
+        self.free.available_permits() > 0
+    }
+
     /// Returns a permit for a new connection, if one is free.
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<Rc<ConnectionPermit>> {
         Some(self.permit(self.free.clone().try_acquire_owned().ok()?))

@@ -3,20 +3,22 @@
 
 use std::{
     cell::{Cell, RefCell},
-    rc::Rc,
+    rc::{Rc, Weak},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use gateway_core::{client::upload::RequestBody, message::reason::Reason, support::timer};
-use http::{Request, Response};
-use hyper::{
-    body::Incoming,
-    client::conn::{TrySendError, http2::SendRequest},
+use gateway_core::{
+    message::{
+        http2::{Backlog, Chunk, Transport},
+        reason::Reason,
+    },
+    support::timer,
 };
+use h2::client::SendRequest;
 use tokio::sync::Notify;
 
 use super::{
-    http2::{self, NotProcessed},
     peer_settings::PeerSettings,
     pool::{Reservation, TargetConnection},
 };
@@ -26,14 +28,25 @@ const STREAMS_ASSUMED: usize = 128;
 /// The maximum number of connections to one target that a worker opens. Above that, requests wait
 /// for a stream.
 const CONNECTIONS_MAX: usize = 64;
+/// A connection is replaced after this many resets in [`RESETS_WINDOW_MS`]. Targets end a connection with
+/// all its streams if they get too many: Netty after 200 in 30 s. The 128 open streams may still follow.
+const RESETS_MAX: usize = 64;
+const RESETS_WINDOW_MS: u64 = 30_000;
+/// An upload that has made no progress for this long may have filled the window of its connection.
+const BLOCKED_MS: u64 = 100;
 
 /// An HTTP/2 connection to a target.
 #[derive(Debug)]
 pub(crate) struct Http2Connection {
-    sender: RefCell<SendRequest<RequestBody>>,
+    sender: RefCell<SendRequest<Chunk>>,
+    pub(super) transport: Transport,
     reservation: Option<Box<Reservation>>,
     /// The number of requests that use it.
-    streams: Cell<usize>,
+    streams: Rc<Cell<usize>>,
+    /// When the gateway has recently reset a stream.
+    resets_at_ms: RefCell<Vec<u64>>,
+    /// The unwritten data of request bodies.
+    uploads: RefCell<Vec<Weak<Backlog>>>,
     /// The target's settings.
     settings: Rc<PeerSettings>,
     /// True if the connection accepts no new requests.
@@ -50,15 +63,18 @@ impl Http2Connection {
     /// `sender` sends the requests, and `settings` has the target's settings. Only requests with
     /// this reservation may use the connection. `keep_alive` limits how long it may be idle.
     pub(crate) fn new(
-        sender: SendRequest<RequestBody>,
+        (sender, transport): (SendRequest<Chunk>, Transport),
         settings: Rc<PeerSettings>,
         reservation: Option<Box<Reservation>>,
         keep_alive: Duration,
     ) -> Rc<Self> {
         Rc::new(Self {
             sender: sender.into(),
+            transport,
             reservation,
-            streams: Cell::new(0),
+            streams: Rc::default(),
+            resets_at_ms: RefCell::default(),
+            uploads: RefCell::default(),
             settings,
             retired: Cell::new(false),
             answered_at_ms: Cell::new(timer::now_ms()),
@@ -67,9 +83,42 @@ impl Http2Connection {
         })
     }
 
+    /// Returns a handle for one request. A handle takes no further request while its last one waits.
+    pub(super) fn sender(&self) -> SendRequest<Chunk> {
+        self.sender.borrow().clone()
+    }
+
+    /// Returns the counter of the requests that use the connection.
+    pub(crate) fn streams(&self) -> Rc<Cell<usize>> {
+        self.streams.clone()
+    }
+
+    /// Counts a stream that the gateway resets.
+    pub(super) fn count_reset(&self) {
+        let mut resets = self.resets_at_ms.borrow_mut();
+        resets.retain(|at_ms| at_ms + RESETS_WINDOW_MS >= timer::now_ms());
+        if resets.len() < RESETS_MAX {
+            resets.push(timer::now_ms());
+        }
+    }
+
+    /// Watches the progress of a request body.
+    pub(super) fn add_upload(&self, backlog: &Rc<Backlog>) {
+        let mut uploads = self.uploads.borrow_mut();
+        uploads.retain(|upload| upload.strong_count() > 0);
+        uploads.push(Rc::downgrade(backlog));
+    }
+
+    fn has_blocked_upload(&self) -> bool {
+        let uploads = self.uploads.borrow();
+        let mut uploads = uploads.iter().filter_map(Weak::upgrade);
+        uploads.any(|upload| upload.exceeded_limit(timer::now_ms(), BLOCKED_MS).is_some())
+    }
+
     /// True if the connection accepts new requests.
     fn is_usable(&self) -> bool {
-        let is_lost = self.retired.get() || self.sender.borrow().is_closed();
+        let ready = self.sender.borrow_mut().poll_ready(&mut Context::from_waker(Waker::noop()));
+        let is_lost = self.retired.get() || matches!(ready, Poll::Ready(Err(_)));
         let is_expired = self.is_idle() && self.is_expired();
         !is_lost && !is_expired
     }
@@ -102,28 +151,15 @@ pub(crate) struct StreamSlot {
 }
 
 impl StreamSlot {
-    /// Sends the request.
-    pub(crate) fn send(
-        &self,
-        request: Request<RequestBody>,
-    ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<RequestBody>>>> + use<> {
-        self.connection.sender.borrow_mut().try_send_request(request)
+    pub(crate) fn connection(&self) -> &Rc<Http2Connection> {
+        &self.connection
     }
 
     /// True if the target accepts WebSockets on this connection. Waits for its settings. Returns
     /// `None` if the connection ends before that.
     pub(crate) async fn supports_websockets(&self) -> Option<bool> {
-        self.connection.settings.websockets().await
-    }
-
-    /// Returns the reason if the target guarantees that it has not processed the request. After a
-    /// GOAWAY, the connection gets no more requests.
-    pub(crate) fn not_processed(&self, error: &hyper::Error) -> Option<NotProcessed> {
-        let not_processed = http2::not_processed(error);
-        if not_processed == Some(NotProcessed::GoneAway) {
-            self.connection.retired.set(true);
-        }
-        not_processed
+        let has_settings = self.connection.settings.arrival().await;
+        has_settings.then(|| self.connection.sender.borrow().is_extended_connect_protocol_enabled())
     }
 
     /// Records that the target has answered.
@@ -223,12 +259,20 @@ impl Http2Connections {
 
     /// Reserves a stream on a connection with this reservation. If none has room and no more
     /// connections may be opened, uses the one with the fewest requests.
-    pub(crate) fn take(&self, reservation: Option<&Reservation>) -> Option<StreamSlot> {
+    ///
+    /// If the upstream's limit permits another connection (`has_permit`), the request avoids connections
+    /// that other requests have strained.
+    pub(crate) fn take(&self, reservation: Option<&Reservation>, has_permit: bool) -> Option<StreamSlot> {
         let mut connections = self.connections.borrow_mut();
-        connections.retain(|connection| connection.is_usable());
+        connections.retain(|connection| {
+            connection.is_usable() && !(has_permit && connection.resets_at_ms.borrow().len() >= RESETS_MAX)
+        });
+        let is_good = |connection: &&Rc<Http2Connection>| {
+            connection.has_room() && !(has_permit && connection.has_blocked_upload())
+        };
         let matching =
             || connections.iter().filter(|connection| connection.reservation.as_deref() == reservation);
-        if let Some(connection) = matching().find(|connection| connection.has_room()) {
+        if let Some(connection) = matching().find(is_good) {
             return Some(connection.slot());
         }
         let may_open = |open: usize| open + self.openings.borrow().len() < CONNECTIONS_MAX;

@@ -6,12 +6,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::body::{BodyError, FramePoll};
+use gateway_core::message::{
+    body::{BodyError, FramePoll},
+    http2::TunnelStream,
+};
 use http_body::{Body, Frame, SizeHint};
-use hyper::{body::Incoming, upgrade::Upgraded};
-use hyper_util::rt::TokioIo;
 
-use super::http1::ResponseBytes;
+use super::{http1::ResponseBytes, http2_stream::Http2Body};
 
 /// The body of a target's response, by protocol.
 #[derive(Debug)]
@@ -19,11 +20,11 @@ pub enum RawBody {
     /// HTTP/1.1.
     Http1(ResponseBytes),
     /// HTTP/2.
-    Http2(Incoming),
+    Http2(Http2Body),
     /// The first frame of an HTTP/2 body, which was read ahead, and the rest.
     Peeked(Box<(Option<Frame<Bytes>>, RawBody)>),
     /// A WebSocket over HTTP/2: the response has no body, and the stream has become a tunnel.
-    WebSocket(TokioIo<Upgraded>),
+    WebSocket(Box<TunnelStream>),
 }
 
 impl Body for RawBody {
@@ -33,9 +34,7 @@ impl Body for RawBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         match self.get_mut() {
             Self::Http1(body) => Pin::new(body).poll_frame(cx),
-            Self::Http2(body) => {
-                Pin::new(body).poll_frame(cx).map(|frame| Some(frame?.map_err(BodyError::from)))
-            }
+            Self::Http2(body) => Pin::new(body).poll_frame(cx),
             Self::Peeked(body) => match body.0.take() {
                 Some(first) => Poll::Ready(Some(Ok(first))),
                 None => Pin::new(&mut body.1).poll_frame(cx),

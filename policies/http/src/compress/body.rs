@@ -148,8 +148,8 @@ impl Body for CompressedBody {
                     this.worked_bytes = 0;
                     match this.unflushed {
                         Unflushed::Nothing => return Poll::Pending,
-                        // hyper delivers a body in pieces, and reads the next one only after this
-                        // one was taken. Wait once for more input, because each flush costs bytes.
+                        // An HTTP/2 connection reads a body in turns, so more may follow at once.
+                        // Wait once for more input, because each flush costs bytes.
                         Unflushed::Some => {
                             this.unflushed = Unflushed::Waited;
                             cx.waker().wake_by_ref();

@@ -2,29 +2,38 @@
 
 use std::{cell::RefCell, time::SystemTime};
 
+use http::HeaderValue;
+
 use crate::support::timer;
 
 /// How long a formatted date is cached (RFC 9110, section 6.6.1, allows an approximation).
 const CACHE_MS: u64 = 500;
 
-struct FormattedDate {
-    text: String,
-    at_ms: u64,
+thread_local! {
+    /// The date, and the coarse time at which it was formatted.
+    static DATE: RefCell<(HeaderValue, u64)> = const { RefCell::new((HeaderValue::from_static(""), 0)) };
 }
 
-thread_local! {
-    static DATE: RefCell<FormattedDate> = const { RefCell::new(FormattedDate { text: String::new(), at_ms: 0 }) };
+fn with_date<T>(read: impl FnOnce(&HeaderValue) -> T) -> T {
+    DATE.with_borrow_mut(|(date, at_ms)| {
+        let now_ms = timer::now_ms();
+        if (date.is_empty() || now_ms.saturating_sub(*at_ms) > CACHE_MS)
+            && let Ok(now) = httpdate::fmt_http_date(SystemTime::now()).try_into()
+        {
+            (*date, *at_ms) = (now, now_ms);
+        }
+        read(date)
+    })
+}
+
+/// Returns the value of the `Date` header.
+pub(crate) fn value() -> HeaderValue {
+    with_date(HeaderValue::clone)
 }
 
 /// Appends the `Date` header to a head.
 pub(crate) fn write(out: &mut Vec<u8>) {
-    DATE.with_borrow_mut(|date| {
-        let now_ms = timer::now_ms();
-        if date.text.is_empty() || now_ms.saturating_sub(date.at_ms) > CACHE_MS {
-            *date = FormattedDate { text: httpdate::fmt_http_date(SystemTime::now()), at_ms: now_ms };
-        }
-        out.extend_from_slice(b"date: ");
-        out.extend_from_slice(date.text.as_bytes());
-        out.extend_from_slice(b"\r\n");
-    });
+    out.extend_from_slice(b"date: ");
+    with_date(|date| out.extend_from_slice(date.as_bytes()));
+    out.extend_from_slice(b"\r\n");
 }

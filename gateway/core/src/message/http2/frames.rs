@@ -1,0 +1,133 @@
+//! Follows the frame boundaries in the bytes from a peer (RFC 9113, section 4.1), for the limits that
+//! h2 lacks.
+
+use crate::support::timer;
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const CONTINUATION: u8 = 9;
+/// A type for experiments, which h2 ignores.
+const IGNORED: u8 = 0xff;
+const END_STREAM: u8 = 0x1;
+const END_HEADERS: u8 = 0x4;
+/// The size of the stream identifier, which ends the header of a frame.
+const STREAM_ID_BYTES: usize = 4;
+/// More empty DATA frames than this, in a row and within a second, are a flood (CVE-2019-9518).
+const EMPTY_FRAMES_MAX: u32 = 1_000;
+
+/// The position in the frames of a connection.
+#[derive(Debug, Default)]
+pub(super) struct FrameScanner {
+    /// The length, type and flags of the next frame, as far as they have arrived.
+    start: [u8; 5],
+    start_bytes: usize,
+    /// The bytes until the next frame.
+    rest: usize,
+    /// True if the current frame is a part of a head.
+    is_head: bool,
+    /// True if another frame must follow the current one.
+    is_continued: bool,
+    empty_frames: u32,
+    empty_since_ms: u64,
+}
+
+impl FrameScanner {
+    /// Creates a scanner for frames that follow a preface of this size.
+    pub(super) fn after_preface(bytes: usize) -> Self {
+        Self { rest: bytes, is_continued: true, ..Self::default() }
+    }
+
+    /// True until the preface has arrived, and while a part of a head is missing.
+    pub(super) fn is_in_head(&self) -> bool {
+        self.is_continued || self.start_bytes > 0 || self.is_head && self.rest > 0
+    }
+
+    /// Returns the number of frames that begin in these bytes.
+    ///
+    /// Changes the type of empty DATA frames, which mean nothing, unless they are a flood. h2 ends a
+    /// connection after 100 of them in its whole life.
+    pub(super) fn scan(&mut self, bytes: &mut [u8]) -> usize {
+        let (mut at, mut frames) = (0, 0);
+        loop {
+            let skipped = self.rest.min(bytes.len() - at);
+            (at, self.rest) = (at + skipped, self.rest - skipped);
+            let Some(byte) = bytes.get(at) else { return frames };
+            self.start[self.start_bytes] = *byte;
+            self.start_bytes += 1;
+            if self.start_bytes == self.start.len() {
+                frames += 1;
+                // The type is the byte before the flags. In rare cases, h2 has got it already.
+                if self.begin_frame() && at > 0 {
+                    bytes[at - 1] = IGNORED;
+                }
+            }
+            at += 1;
+        }
+    }
+
+    /// Returns `true` if h2 should ignore the frame.
+    fn begin_frame(&mut self) -> bool {
+        let [high, middle, low, kind, flags] = self.start;
+        let length = u32::from_be_bytes([0, high, middle, low]) as usize;
+        (self.start_bytes, self.rest) = (0, STREAM_ID_BYTES + length);
+        self.is_head = matches!(kind, HEADERS | CONTINUATION);
+        self.is_continued = self.is_head && flags & END_HEADERS == 0;
+        let is_empty = kind == DATA && length == 0 && flags & END_STREAM == 0;
+        if !is_empty || timer::now_ms() > self.empty_since_ms + 1_000 {
+            (self.empty_frames, self.empty_since_ms) = (0, timer::now_ms());
+        }
+        self.empty_frames += u32::from(is_empty);
+        is_empty && self.empty_frames <= EMPTY_FRAMES_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+        [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
+    }
+
+    #[test]
+    fn empty_data_frames_are_hidden_unless_they_are_a_flood() {
+        let (empty, hidden) = (frame(DATA, 0, b""), frame(IGNORED, 0, b""));
+        let others = [frame(DATA, END_STREAM, b""), frame(DATA, 0, &empty)].concat();
+        let mut scanner = FrameScanner::after_preface(0);
+        let mut bytes = [empty.repeat(1_000), others.clone()].concat().repeat(3);
+        scanner.scan(&mut bytes);
+        assert_eq!(bytes, [hidden.repeat(1_000), others].concat().repeat(3));
+        let mut flood = empty.repeat(1_002);
+        scanner.scan(&mut flood);
+        assert_eq!(flood, [hidden.repeat(1_000), empty.repeat(2)].concat());
+    }
+
+    #[test]
+    fn a_head_ends_with_the_last_byte_of_its_last_frame() {
+        let mut scanner = FrameScanner::after_preface(3);
+        let mut is_in_head = |bytes: &[u8]| {
+            scanner.scan(&mut bytes.to_vec());
+            scanner.is_in_head()
+        };
+        assert!(is_in_head(b"PRI") && !is_in_head(&frame(4, 0, b"")));
+        let last = frame(CONTINUATION, END_HEADERS, b"ab");
+        assert!(is_in_head(&frame(HEADERS, 0, b"a")) && is_in_head(&last[..10]) && !is_in_head(&last[10..]));
+        assert!(!is_in_head(&frame(DATA, 0, b"ab")[..10]));
+    }
+
+    proptest! {
+        #[test]
+        fn frames_with_a_payload_are_counted_and_unchanged_however_they_arrive(
+            frames in prop::collection::vec((any::<u8>(), any::<u8>(), prop::collection::vec(0..2_u8, 1..20)), 0..20),
+            read_bytes in 1..40_usize,
+        ) {
+            let sent: Vec<u8> = frames.iter().flat_map(|(kind, flags, data)| frame(*kind, *flags, data)).collect();
+            let (mut scanner, mut bytes) = (FrameScanner::after_preface(0), sent.clone());
+            let counted: usize = bytes.chunks_mut(read_bytes).map(|read| scanner.scan(read)).sum();
+            prop_assert_eq!((counted, bytes), (frames.len(), sent));
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The body of an HTTP/2 request or response, as it arrives.
+
+use std::{
+    cell::RefCell,
+    collections::VecDeque,
+    pin::Pin,
+    rc::Rc,
+    task::{Context, Poll, Waker, ready},
+};
+
+use bytes::{Bytes, BytesMut};
+use h2::RecvStream;
+use http::{HeaderMap, header};
+use http_body::{Body, Frame, SizeHint};
+
+use super::Transport;
+use crate::{
+    message::{
+        body::{BodyError, FramePoll},
+        error::ErrorResponse,
+    },
+    support::request_budget::{Account, BufferCharge},
+};
+
+/// The size of the blocks in which unread data is joined.
+const BLOCK_BYTES: usize = 16 * 1024;
+
+/// The body that a peer sends on a stream. Only END_STREAM completes it (RFC 9113, section 8.1): any
+/// reset before that is an error.
+#[derive(Debug)]
+pub struct ReceivedBody {
+    inbox: Rc<RefCell<Inbox>>,
+    /// The number of bytes that are still to come, if it is known.
+    remaining: Option<u64>,
+}
+
+/// Holds the data that the reader of a stream has not taken yet.
+///
+/// In h2, a frame of a few bytes would take hundreds, and keep a read buffer of the connection alive. So
+/// the connection's task copies unread frames into blocks. Their window is released when they are read.
+#[derive(Debug)]
+pub(super) struct Inbox {
+    /// `None` if the budget had no memory for the data.
+    stream: Option<RecvStream>,
+    blocks: VecDeque<BytesMut>,
+    charge: BufferCharge,
+    reader: Waker,
+}
+
+/// Returns the `Content-Length` of a message. h2 has checked it, and compares it with the body.
+pub fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
+impl ReceivedBody {
+    /// Reads the body of a stream on this connection. Its unread data is charged to `account`.
+    pub fn new(stream: RecvStream, length: Option<u64>, transport: &Transport, account: Account) -> Self {
+        let remaining = if stream.is_end_stream() { Some(0) } else { length };
+        let inbox = Rc::new(RefCell::new(Inbox {
+            stream: Some(stream),
+            blocks: VecDeque::new(),
+            charge: BufferCharge::new(account),
+            reader: Waker::noop().clone(),
+        }));
+        transport.add_inbox(&inbox);
+        Self { inbox, remaining }
+    }
+}
+
+impl Inbox {
+    /// Takes the data that h2 holds. The end of the stream and errors stay in h2.
+    pub(super) fn fill(&mut self) {
+        let Some(stream) = &mut self.stream else { return };
+        // h2 keeps only the latest waker.
+        let mut cx = Context::from_waker(&self.reader);
+        while let Poll::Ready(Some(Ok(data))) = stream.poll_data(&mut cx) {
+            match self.blocks.back_mut().filter(|last| last.capacity() - last.len() >= data.len()) {
+                Some(last) => last.extend_from_slice(&data),
+                None => {
+                    let mut block = BytesMut::with_capacity(data.len().max(BLOCK_BYTES));
+                    block.extend_from_slice(&data);
+                    self.blocks.push_back(block);
+                }
+            }
+        }
+        if self.charge.cover(self.blocks.iter().map(BytesMut::capacity).sum()).is_err() {
+            (self.stream, self.blocks) = (None, VecDeque::new());
+            self.charge.release();
+            self.reader.wake_by_ref();
+        }
+    }
+
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll {
+        let Some(stream) = &mut self.stream else {
+            return Poll::Ready(Some(Err(BodyError::Gateway(Box::new(ErrorResponse::OVER_BUDGET)))));
+        };
+        let data = match self.blocks.pop_front() {
+            Some(block) => block.freeze(),
+            None => {
+                self.charge.release();
+                match ready!(stream.poll_data(cx)?) {
+                    Some(data) => data,
+                    None => return stream.poll_trailers(cx)?.map(|all| all.map(Frame::trailers).map(Ok)),
+                }
+            }
+        };
+        // This only fails for more bytes than were received.
+        let _ = stream.flow_control().release_capacity(data.len());
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+}
+
+impl Body for ReceivedBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
+        let Self { inbox, remaining } = self.get_mut();
+        let mut inbox = inbox.borrow_mut();
+        let polled = inbox.poll_frame(cx);
+        match &polled {
+            Poll::Pending => inbox.reader.clone_from(cx.waker()),
+            Poll::Ready(Some(Ok(frame))) => {
+                let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
+                *remaining = remaining.map(|left| left.saturating_sub(bytes));
+            }
+            Poll::Ready(_) => {}
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        let inbox = self.inbox.borrow();
+        inbox.blocks.is_empty() && inbox.stream.as_ref().is_some_and(RecvStream::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.remaining.map_or_else(SizeHint::default, SizeHint::with_exact)
+    }
+}

@@ -1,0 +1,224 @@
+//! Sends the body of an HTTP/2 request or response.
+
+use std::{
+    cell::{Cell, RefCell},
+    pin::Pin,
+    rc::Rc,
+    task::{Context, Poll, Waker, ready},
+};
+
+use bytes::{Buf, Bytes};
+use h2::{Reason, SendStream};
+use http_body::{Body, Frame};
+
+use super::{FRAME_BYTES, remove_connection_headers};
+use crate::{
+    message::body::BodyError,
+    support::{
+        client_lag::ClientLag,
+        limits::Limit,
+        request_budget::{Account, BufferCharge},
+        timer,
+    },
+};
+
+/// A body is not read further while h2 has this many unwritten bytes of it.
+const BACKLOG_BYTES_MAX: usize = 32 * 1024;
+/// The size of the largest read buffer. A larger chunk is from a cache or a buffered body, which have
+/// their own budgets.
+const CHARGED_BYTES_MAX: usize = 63 * 1024;
+/// A smaller chunk is copied if it joins a backlog, so that it doesn't keep its read buffer alive.
+const COPIED_BYTES_MAX: usize = 4 * 1024;
+
+/// Why a body was not sent completely.
+#[derive(Debug, thiserror::Error)]
+pub enum SendError {
+    /// The body itself has failed.
+    #[error(transparent)]
+    Body(BodyError),
+    /// The stream was reset, or its connection has ended.
+    #[error("the stream is closed")]
+    Closed,
+    /// The budget for open requests has no memory for the unwritten data.
+    #[error("the budget for open requests is used up")]
+    OverBudget,
+}
+
+/// The data of a stream that h2 has not written yet.
+#[derive(Debug)]
+pub struct Backlog {
+    /// The memory of the chunks.
+    bytes: Cell<usize>,
+    charge: RefCell<BufferCharge>,
+    /// True if h2 has discarded data.
+    is_discarded: Cell<bool>,
+    lag: ClientLag,
+    rate_min: u64,
+    sender: Cell<Option<Waker>>,
+}
+
+impl Backlog {
+    /// Returns the limit that the peer has exceeded, if its reading is behind by more than `stall_ms`.
+    pub fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
+        self.lag.exceeded_limit(now_ms, stall_ms)
+    }
+}
+
+/// A part of a body in h2's queue. It reports its progress to the [`Backlog`].
+///
+/// h2 advances and drops a chunk while it holds its lock, so a chunk must not call h2.
+#[derive(Debug)]
+pub struct Chunk {
+    data: Bytes,
+    bytes: usize,
+    backlog: Rc<Backlog>,
+}
+
+impl Buf for Chunk {
+    fn remaining(&self) -> usize {
+        self.data.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.data
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.data.advance(count);
+        self.backlog.lag.record_bytes(timer::now_ms(), count, self.backlog.rate_min);
+        self.backlog.lag.start_waiting(timer::now_ms());
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        let backlog = &self.backlog;
+        backlog.is_discarded.update(|is_discarded| is_discarded || !self.data.is_empty());
+        backlog.bytes.update(|bytes| bytes - self.bytes);
+        if backlog.bytes.get() == 0 {
+            backlog.lag.record_bytes(timer::now_ms(), 0, backlog.rate_min);
+            backlog.charge.borrow_mut().release();
+        }
+        if let Some(sender) = backlog.sender.take() {
+            sender.wake();
+        }
+    }
+}
+
+/// The sending half of a stream. Dropping it before all is written resets the stream with CANCEL.
+#[derive(Debug)]
+pub struct BodySender {
+    stream: RefCell<SendStream<Chunk>>,
+    backlog: Rc<Backlog>,
+    has_ended: Cell<bool>,
+}
+
+impl BodySender {
+    /// The unwritten data is charged to `account`. `rate_min` is the lowest rate at which the peer must
+    /// read, in bytes per second.
+    pub fn new(stream: SendStream<Chunk>, account: Account, rate_min: u64) -> Self {
+        let backlog = Backlog {
+            bytes: Cell::new(0),
+            charge: RefCell::new(BufferCharge::new(account)),
+            is_discarded: Cell::new(false),
+            lag: ClientLag::default(),
+            rate_min,
+            sender: Cell::new(None),
+        };
+        Self { stream: RefCell::new(stream), backlog: Rc::new(backlog), has_ended: Cell::new(false) }
+    }
+
+    /// Returns the data that h2 has not written yet.
+    pub fn backlog(&self) -> &Rc<Backlog> {
+        &self.backlog
+    }
+
+    /// Sends a body. Ready when h2 has written all of it.
+    pub fn poll_send<B>(&self, body: &mut B, cx: &mut Context<'_>) -> Poll<Result<(), SendError>>
+    where
+        B: Body<Data = Bytes, Error = BodyError> + Unpin,
+    {
+        while !self.has_ended.get() {
+            ready!(self.poll_room(cx))?;
+            let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
+                return self.poll_reset(cx).map(|()| Err(SendError::Closed));
+            };
+            match frame.transpose().map_err(SendError::Body)?.map(Frame::into_data) {
+                Some(Ok(data)) => self.push(data, body.is_end_stream())?,
+                Some(Err(frame)) => {
+                    let mut trailers = frame.into_trailers().unwrap_or_default();
+                    remove_connection_headers(&mut trailers);
+                    self.stream.borrow_mut().send_trailers(trailers).map_err(|_| SendError::Closed)?;
+                    self.has_ended.set(true);
+                }
+                None => self.push(Bytes::new(), true)?,
+            }
+        }
+        self.poll_written(cx)
+    }
+
+    /// Queues data, whatever the size of the window. Empty data is only sent to end the body.
+    pub(super) fn push(&self, mut data: Bytes, is_last: bool) -> Result<(), SendError> {
+        if data.is_empty() && (!is_last || self.has_ended.get()) {
+            return Ok(());
+        }
+        let backlog = &self.backlog;
+        if backlog.bytes.get() > 0 && data.len() < COPIED_BYTES_MAX {
+            data = Bytes::copy_from_slice(&data);
+        }
+        let bytes = data.len().min(CHARGED_BYTES_MAX) + FRAME_BYTES;
+        backlog.charge.borrow_mut().cover(backlog.bytes.get() + bytes).map_err(|_| SendError::OverBudget)?;
+        backlog.bytes.update(|before| before + bytes);
+        backlog.lag.start_waiting(timer::now_ms());
+        let chunk = Chunk { data, bytes, backlog: backlog.clone() };
+        self.stream.borrow_mut().send_data(chunk, is_last).map_err(|_| SendError::Closed)?;
+        self.has_ended.set(is_last);
+        Ok(())
+    }
+
+    /// Ready when more data may be queued.
+    pub(super) fn poll_room(&self, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
+        self.poll_backlog(BACKLOG_BYTES_MAX, cx)
+    }
+
+    /// Ready when h2 has written all queued data.
+    pub fn poll_written(&self, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
+        self.poll_backlog(0, cx)
+    }
+
+    fn poll_backlog(&self, bytes_max: usize, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
+        if self.backlog.is_discarded.get() {
+            return Poll::Ready(Err(SendError::Closed));
+        }
+        if self.backlog.bytes.get() <= bytes_max {
+            return Poll::Ready(Ok(()));
+        }
+        self.backlog.sender.set(Some(cx.waker().clone()));
+        Poll::Pending
+    }
+
+    /// Ready when the stream was reset, or its connection has ended.
+    pub fn poll_reset(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.stream.borrow_mut().poll_reset(cx).map(drop)
+    }
+
+    /// Ends a stream on which nothing was sent, and leaves its receiving half open.
+    pub fn end(self) {
+        // If the stream is closed, there is nothing to end.
+        let _ = self.push(Bytes::new(), true);
+    }
+
+    /// Resets the stream, and discards its unwritten frames. A second reset does nothing.
+    pub fn reset(&self, reason: Reason) {
+        self.stream.borrow_mut().send_reset(reason);
+    }
+}
+
+impl Drop for BodySender {
+    fn drop(&mut self) {
+        // An empty last frame needs no window, so h2 gets rid of it.
+        if !self.has_ended.get() || self.backlog.bytes.get() > FRAME_BYTES {
+            self.reset(Reason::CANCEL);
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! The layer between h2 and the socket or TLS, for clients and targets (docs/adr/0133).
+//!
+//! The task of a connection works in turns. A turn reads a limited amount, and collects h2's writes, so
+//! that they share TLS records and system calls.
+
+use std::{
+    cell::RefCell,
+    io::{self, IoSlice},
+    pin::Pin,
+    rc::{Rc, Weak},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use h2::{Ping, PingPong};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::{FRAME_BYTES, PREFACE, frames::FrameScanner, receive::Inbox};
+use crate::{message::h1::io::Io, support::timer};
+
+/// After frames that take this much memory, the readers of the streams get their turn.
+const TURN_BYTES_MAX: usize = 64 * 1024;
+/// The maximum size of the collected writes: two TLS records.
+const WRITE_BYTES_MAX: usize = 32 * 1024;
+/// How many frames are read from a client that reads nothing. h2 may queue an answer to each.
+const CLIENT_FRAMES_MAX: usize = 1 << 10;
+/// The same for a target. It is higher, so that two gateways never wait for each other.
+const TARGET_FRAMES_MAX: usize = 1 << 16;
+
+/// The byte stream of an HTTP/2 connection. h2 gets a clone.
+#[derive(Debug, Clone)]
+pub struct Transport(Rc<RefCell<State>>);
+
+#[derive(Debug)]
+struct State {
+    io: Io,
+    /// The collected writes. An idle connection has no buffer.
+    out: Vec<u8>,
+    scanner: FrameScanner,
+    /// The memory of the frames that h2 has read since the inboxes took their data.
+    held_bytes: usize,
+    /// True if this turn has read all that had arrived.
+    has_read_all: bool,
+    /// The number of frames that were read since the peer last took all writes.
+    unanswered: usize,
+    unanswered_max: usize,
+    read_at_ms: u64,
+    inboxes: Vec<Weak<RefCell<Inbox>>>,
+}
+
+impl Transport {
+    /// Wraps the connection of a client.
+    pub fn for_client(io: Io) -> Self {
+        Self::new(io, PREFACE.len(), CLIENT_FRAMES_MAX)
+    }
+
+    /// Wraps the connection to a target.
+    pub fn for_target(io: Io) -> Self {
+        Self::new(io, 0, TARGET_FRAMES_MAX)
+    }
+
+    fn new(io: Io, preface_bytes: usize, unanswered_max: usize) -> Self {
+        Self(Rc::new(RefCell::new(State {
+            io,
+            out: Vec::new(),
+            scanner: FrameScanner::after_preface(preface_bytes),
+            held_bytes: 0,
+            has_read_all: false,
+            unanswered: 0,
+            unanswered_max,
+            read_at_ms: timer::now_ms(),
+            inboxes: Vec::new(),
+        })))
+    }
+
+    /// Runs one turn: `poll` polls h2, and then the writes are flushed. h2 must be polled in no other way.
+    ///
+    /// # Errors
+    /// If the flush fails.
+    pub fn poll_turn<T>(
+        &self,
+        cx: &mut Context<'_>,
+        poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<io::Result<T>> {
+        self.0.borrow_mut().begin_turn();
+        if let Poll::Ready(output) = poll(cx) {
+            return Poll::Ready(Ok(output));
+        }
+        let state = &mut *self.0.borrow_mut();
+        ready!(state.poll_write_out(cx))?;
+        state.out = Vec::new();
+        ready!(Pin::new(&mut state.io).poll_flush(cx))?;
+        Poll::Pending
+    }
+
+    /// True until the preface has arrived, and while a part of a head is missing.
+    pub fn is_in_head(&self) -> bool {
+        self.0.borrow().scanner.is_in_head()
+    }
+
+    /// Sends a PING after each `interval` of silence, if `is_needed` says so. Returns if the answer takes
+    /// longer than `timeout`. Without an interval, it never returns.
+    pub async fn watch_with_pings(
+        &self,
+        pings: Option<(PingPong, Duration)>,
+        timeout: Duration,
+        is_needed: impl Fn() -> bool,
+    ) {
+        let Some((mut pings, interval)) = pings else { return std::future::pending().await };
+        loop {
+            timer::refresh();
+            let silence = Duration::from_millis(timer::now_ms().saturating_sub(self.0.borrow().read_at_ms));
+            let left = interval.checked_sub(silence).filter(|left| !left.is_zero());
+            if left.is_none()
+                && is_needed()
+                && tokio::time::timeout(timeout, pings.ping(Ping::opaque())).await.is_err()
+            {
+                return;
+            }
+            tokio::time::sleep(left.unwrap_or(interval)).await;
+        }
+    }
+
+    pub(super) fn add_inbox(&self, inbox: &Rc<RefCell<Inbox>>) {
+        self.0.borrow_mut().inboxes.push(Rc::downgrade(inbox));
+    }
+}
+
+impl State {
+    fn begin_turn(&mut self) {
+        self.has_read_all = false;
+        if self.held_bytes >= TURN_BYTES_MAX {
+            self.held_bytes = 0;
+            self.inboxes.retain(|inbox| inbox.upgrade().inspect(|inbox| inbox.borrow_mut().fill()).is_some());
+        }
+    }
+
+    /// Passes the collected writes on.
+    fn poll_write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.out.is_empty() {
+            match ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => drop(self.out.drain(..written)),
+            }
+        }
+        if std::mem::take(&mut self.unanswered) > self.unanswered_max {
+            // Reading can go on.
+            cx.waker().wake_by_ref();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncRead for Transport {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let state = &mut *self.0.borrow_mut();
+        if state.has_read_all || state.unanswered > state.unanswered_max {
+            return Poll::Pending;
+        }
+        if state.held_bytes >= TURN_BYTES_MAX {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let before = buf.filled().len();
+        let polled = Pin::new(&mut state.io).poll_read(cx, buf);
+        state.has_read_all = polled.is_pending();
+        ready!(polled)?;
+        let read = &mut buf.filled_mut()[before..];
+        let frames = state.scanner.scan(read);
+        state.held_bytes += read.len() + frames * FRAME_BYTES;
+        state.unanswered += frames;
+        state.read_at_ms = timer::now_ms();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Transport {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let state = &mut *self.0.borrow_mut();
+        if state.out.len() == WRITE_BYTES_MAX {
+            ready!(state.poll_write_out(cx))?;
+        }
+        let before = state.out.len();
+        state.out.reserve_exact(WRITE_BYTES_MAX - before);
+        for slice in slices {
+            let room = WRITE_BYTES_MAX - state.out.len();
+            state.out.extend_from_slice(&slice[..slice.len().min(room)]);
+        }
+        Poll::Ready(Ok(state.out.len() - before))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    /// h2 flushes after each DATA frame. The end of the turn does that instead.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let state = &mut *self.0.borrow_mut();
+        ready!(state.poll_write_out(cx))?;
+        Pin::new(&mut state.io).poll_shutdown(cx)
+    }
+}

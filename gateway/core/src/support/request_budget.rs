@@ -1,0 +1,164 @@
+//! The budget of memory and file descriptors for open requests (docs/adr/0133).
+//!
+//! An HTTP/2 connection carries many requests, so the limits for connections don't bound their cost.
+//! The only request of a connection is always admitted, as in HTTP/1.1.
+
+use std::{net::IpAddr, rc::Rc, sync::Arc};
+
+use base::budget::{Budget, Permit};
+
+use super::limits::Limits;
+
+/// The memory of an open request without its head and its bodies.
+const REQUEST_BYTES: usize = 16 * 1024;
+/// The part of a buffer that [`REQUEST_BYTES`] includes.
+const SMALL_BUFFER_BYTES: usize = 4 * 1024;
+/// The part of a buffer that is not charged to the only request of a connection.
+const CONNECTION_BUFFER_BYTES: usize = 96 * 1024;
+
+/// The budget of a node. Clones share it.
+#[derive(Debug, Clone)]
+pub struct RequestBudget {
+    memory: Arc<Budget>,
+    descriptors: Arc<Budget>,
+}
+
+impl RequestBudget {
+    /// Creates the budget from `request_memory` and the descriptors of the data plane.
+    pub fn new(limits: &Limits) -> Self {
+        let descriptors = usize::try_from(limits.descriptors_end).unwrap_or(0);
+        Self {
+            memory: Budget::new(limits.request_memory, usize::MAX),
+            descriptors: Budget::new(descriptors, usize::MAX),
+        }
+    }
+
+    /// Returns the memory that is charged now, in bytes.
+    pub fn used_bytes(&self) -> usize {
+        self.memory.used()
+    }
+}
+
+/// The budget has nothing left for this client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OverBudget;
+
+/// Charges the costs of one request to the network of its client.
+#[derive(Debug, Clone)]
+pub struct Account {
+    budget: Rc<RequestBudget>,
+    client: Option<IpAddr>,
+    is_alone: bool,
+}
+
+impl Account {
+    /// `client` is `None` for an address that many clients share, such as a trusted proxy. `is_alone` is
+    /// true if the client's connection has no other request.
+    pub fn new(budget: &Rc<RequestBudget>, client: Option<IpAddr>, is_alone: bool) -> Self {
+        Self { budget: budget.clone(), client, is_alone }
+    }
+
+    /// Reserves the memory of a new request whose head has this size.
+    pub fn admit(&self, head_bytes: usize) -> Result<Option<Permit>, OverBudget> {
+        self.reserve(&self.budget.memory, REQUEST_BYTES + head_bytes)
+    }
+
+    /// Reserves the descriptor of an HTTP/1.1 connection to a target.
+    pub fn reserve_descriptor(&self) -> Result<Option<Permit>, OverBudget> {
+        self.reserve(&self.budget.descriptors, 1)
+    }
+
+    /// New requests are refused earlier than buffers, so that the open requests can go on.
+    fn reserve(&self, budget: &Arc<Budget>, amount: usize) -> Result<Option<Permit>, OverBudget> {
+        if self.is_alone {
+            return Ok(None);
+        }
+        let mut permit = budget.empty_permit(self.client);
+        if permit.grow_fairly(amount, budget.max() / 2) { Ok(Some(permit)) } else { Err(OverBudget) }
+    }
+}
+
+/// The charge for a buffer of body data that waits for its receiver.
+#[derive(Debug)]
+pub(crate) struct BufferCharge {
+    account: Account,
+    permit: Option<Permit>,
+}
+
+impl BufferCharge {
+    pub(crate) fn new(account: Account) -> Self {
+        Self { account, permit: None }
+    }
+
+    /// Raises the charge to cover a buffer of this size.
+    pub(crate) fn cover(&mut self, bytes: usize) -> Result<(), OverBudget> {
+        let Account { budget, client, is_alone } = &self.account;
+        let free = if *is_alone { CONNECTION_BUFFER_BYTES } else { SMALL_BUFFER_BYTES };
+        let missing = bytes.saturating_sub(free + self.permit.as_ref().map_or(0, Permit::amount));
+        if missing == 0 {
+            return Ok(());
+        }
+        let permit = self.permit.get_or_insert_with(|| budget.memory.empty_permit(*client));
+        if permit.grow_fairly(missing, budget.memory.max() / 4 * 3) { Ok(()) } else { Err(OverBudget) }
+    }
+
+    /// Ends the charge, because the buffer is empty.
+    pub(crate) fn release(&mut self) {
+        self.permit = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn budget() -> Rc<RequestBudget> {
+        let limits = Limits { request_memory: 512 * MIB, descriptors_end: 824, ..Limits::default() };
+        Rc::new(RequestBudget::new(&limits))
+    }
+
+    fn account(budget: &Rc<RequestBudget>, network: u8) -> Account {
+        Account::new(budget, Some([192, 0, 2, network].into()), false)
+    }
+
+    #[test]
+    fn one_network_gets_a_sixth_of_the_descriptors_and_the_only_request_of_a_connection_needs_none() {
+        let budget = budget();
+        let held: Vec<_> = std::iter::from_fn(|| account(&budget, 1).reserve_descriptor().ok()).collect();
+        assert_eq!(held.len(), 137);
+        let alone = Account { is_alone: true, ..account(&budget, 1) };
+        assert!(alone.reserve_descriptor().unwrap().is_none());
+    }
+
+    #[test]
+    fn a_hundred_networks_that_take_all_they_can_leave_room_for_others() {
+        let budget = budget();
+        let mut held = Vec::new();
+        for network in 0..100 {
+            while let Ok(request) = account(&budget, network).admit(0) {
+                let mut buffer = BufferCharge::new(account(&budget, network));
+                let _ = buffer.cover(256 * 1024);
+                held.push((request, buffer));
+            }
+        }
+        assert!((256 * MIB..448 * MIB).contains(&budget.used_bytes()), "{}", budget.used_bytes());
+        // A network may share its counter with another one.
+        let admitted = (100..110).filter(|network| account(&budget, *network).admit(0).is_ok());
+        assert!(admitted.count() >= 5);
+        drop(held);
+        assert_eq!(budget.used_bytes(), 0);
+    }
+
+    #[test]
+    fn buffers_can_still_grow_when_new_requests_are_refused() {
+        let budget = budget();
+        let _held: Vec<_> = std::iter::from_fn(|| account(&budget, 1).admit(0).ok()).collect();
+        let mut buffer = BufferCharge::new(account(&budget, 1));
+        assert_eq!(buffer.cover(50 * MIB), Ok(()));
+        assert_eq!(buffer.cover(51 * MIB), Err(OverBudget));
+        buffer.release();
+        assert_eq!(buffer.cover(MIB), Ok(()));
+    }
+}

@@ -1,0 +1,209 @@
+//! Serves one HTTP/2 stream of a client.
+
+use std::{
+    future::poll_fn,
+    pin::pin,
+    rc::Rc,
+    task::{Context, Poll},
+};
+
+use base::budget::Permit;
+use gateway_core::{
+    client::{connection::Connection, incoming::Incoming, streams::Stream},
+    message::{
+        http2::{self, BodySender, Chunk, ReceivedBody, SendError, Transport, TunnelStream},
+        reason::Reason,
+    },
+    support::{limits::Limit, request_budget::Account, task, timer},
+};
+use h2::{RecvStream, server::SendResponse};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header, request::Parts};
+use http_body::Body;
+use panics::Operation;
+
+use crate::proxy::{self, client_body::ClientBody, services::Services, upgrade::Tunnel};
+
+/// Only a reset within this time after its request counts as a rapid reset. A client that waits longer
+/// causes no more work than with ordinary requests.
+const RAPID_RESET_MS: u64 = 100;
+/// The approximate overhead of a `HeaderMap` entry, excluding its name and value.
+const LINE_BYTES: usize = 64;
+
+/// An HTTP/2 stream of a client, from its request until the end of the response.
+struct OpenStream {
+    services: Rc<Services>,
+    connection: Rc<Connection>,
+    state: Rc<Stream>,
+    respond: SendResponse<Chunk>,
+    account: Account,
+    _memory: Option<Permit>,
+    opened_at_ms: u64,
+}
+
+/// Serves a new stream in its own task, or refuses it. The client may repeat a refused request (RFC 9113,
+/// section 8.7).
+pub(super) fn accept(
+    services: &Rc<Services>,
+    connection: &Rc<Connection>,
+    transport: &Transport,
+    (request, mut respond): (Request<RecvStream>, SendResponse<Chunk>),
+) {
+    if connection.streams.allowance.is_exceeded() {
+        return respond.send_reset(h2::Reason::REFUSED_STREAM);
+    }
+    let (head, received) = request.into_parts();
+    let client = proxy::client_address(services, connection, &head.headers).single();
+    let account = Account::new(&services.client.request_budget, client, connection.streams.is_empty());
+    let Ok(memory) = account.admit(head_bytes(&head.uri, &head.headers)) else {
+        services.metrics.count_limit(Limit::RequestMemory);
+        return respond.send_reset(h2::Reason::REFUSED_STREAM);
+    };
+    let body = (!received.is_end_stream() || head.method == Method::CONNECT).then(|| {
+        ReceivedBody::new(received, http2::content_length(&head.headers), transport, account.clone())
+    });
+    let state = connection.streams.open(services.settings.limits.client_rate_min);
+    let stream = OpenStream {
+        services: services.clone(),
+        connection: connection.clone(),
+        state: state.clone(),
+        respond,
+        account,
+        _memory: memory,
+        opened_at_ms: timer::now_ms(),
+    };
+    let head = Box::new(head);
+    let serving = task::pin_in_place(|| stream.serve(head, body));
+    state.set_task(task::spawn(Operation::Connection, serving).abort_handle());
+}
+
+/// Returns the memory of a head. With HPACK, a client can repeat a large head in a few bytes on each
+/// stream (RFC 7541, section 7.3).
+fn head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
+    let lines = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + LINE_BYTES);
+    lines.sum::<usize>() + uri.path_and_query().map_or(0, |target| target.as_str().len())
+}
+
+impl OpenStream {
+    async fn serve(mut self, head: Box<Parts>, mut received: Option<ReceivedBody>) {
+        if self.connection.streams.allowance.may_be_cancelled() {
+            // If the reset is already on its way, no target has to work on the request.
+            tokio::task::yield_now().await;
+        }
+        // The data of a CONNECT request belongs to its tunnel.
+        let body = received.take_if(|_| head.method != Method::CONNECT).map_or(Incoming::Empty, Incoming::H2);
+        let mut expects = !matches!(body, Incoming::Empty) && head.headers.contains_key(header::EXPECT);
+        let Self { services, connection, state, respond, opened_at_ms, .. } = &mut self;
+        let response = {
+            let mut handling = pin!(proxy::handle(services, connection, head, body, Some(state.clone())));
+            poll_fn(|cx| {
+                if let Poll::Ready(reset) = respond.poll_reset(cx) {
+                    // h2 also resets a stream if the client sends an invalid frame on it (CVE-2025-8671).
+                    if reset.is_ok() && timer::now_ms() <= *opened_at_ms + RAPID_RESET_MS {
+                        count_rapid_reset(services, connection);
+                    }
+                    return Poll::Ready(None);
+                }
+                let polled = handling.as_mut().poll(cx);
+                if polled.is_pending() && state.is_body_wanted() && std::mem::take(&mut expects) {
+                    let mut interim = Response::new(());
+                    *interim.status_mut() = StatusCode::CONTINUE;
+                    // The next poll notices a closed stream.
+                    let _ = respond.send_informational(interim);
+                }
+                polled.map(Some)
+            })
+            .await
+        };
+        let Some(response) = response else { return };
+        let (mut body, Some(sender)) = self.send_head(response) else { return };
+        match body.take_tunnel().zip(received) {
+            Some((tunnel, received)) => Box::pin(self.run_tunnel(tunnel, body, received, sender)).await,
+            None => self.send_body(&mut body, &sender).await,
+        }
+    }
+
+    /// Sends the head of the response. Returns its body, and a sender unless the stream has ended.
+    fn send_head(&mut self, response: Response<ClientBody>) -> (ClientBody, Option<BodySender>) {
+        self.connection.streams.allowance.earn();
+        let (mut head, body) = response.into_parts();
+        let is_empty = body.is_end_stream() && !body.has_tunnel();
+        let length = body.size_hint().exact().filter(|_| !is_empty && !body.has_tunnel());
+        http2::prepare_response(&mut head.headers, length);
+        let stream = self.respond.send_response(Response::from_parts(head, ()), is_empty).ok();
+        if is_empty && stream.is_some() {
+            self.state.complete_response();
+        }
+        let rate_min = self.services.settings.limits.client_rate_min;
+        let sender = stream
+            .filter(|_| !is_empty)
+            .map(|stream| BodySender::new(stream, self.account.clone(), rate_min));
+        sender.iter().for_each(|sender| self.state.begin_response(sender.backlog()));
+        (body, sender)
+    }
+
+    async fn send_body(&self, body: &mut ClientBody, sender: &BodySender) {
+        let sending = |cx: &mut Context<'_>| {
+            let sent = sender.poll_send(body, cx);
+            if sent.is_pending() {
+                // A target that responds early may need more of the request to continue.
+                let _ = body.poll_upload(cx);
+            }
+            sent
+        };
+        let Err(error) = poll_fn(sending).await else { return self.state.complete_response() };
+        tracing::debug!(peer = %self.connection.peer, %error, "a response could not be sent completely");
+        match error {
+            SendError::Body(_) => write_before_reset(sender).await,
+            SendError::OverBudget => body.record_truncation(Reason::Overloaded),
+            SendError::Closed => {}
+        }
+        // Never the code of the target: clients take NO_ERROR and CANCEL for the end of the body.
+        sender.reset(h2::Reason::INTERNAL_ERROR);
+    }
+
+    async fn run_tunnel(
+        &self,
+        tunnel: Box<Tunnel>,
+        body: ClientBody,
+        received: ReceivedBody,
+        sender: BodySender,
+    ) {
+        // The exchange ends here, but the connection is not idle as long as the tunnel is open.
+        let _busy = self.connection.keep_busy();
+        self.state.complete_response();
+        drop(body);
+        let sender = Rc::new(sender);
+        tokio::select! {
+            biased;
+            () = tunnel.run(&self.services, TunnelStream::new(received, sender.clone())) => {}
+            () = poll_fn(|cx| sender.poll_reset(cx)) => {}
+        }
+        write_before_reset(&sender).await;
+    }
+}
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        self.connection.streams.close(&self.state);
+    }
+}
+
+/// Waits until h2 has written the head and the data of a response, which a reset would discard.
+async fn write_before_reset(sender: &BodySender) {
+    tokio::task::yield_now().await;
+    // If the stream is closed, nothing can be written.
+    let _ = poll_fn(|cx| sender.poll_written(cx)).await;
+}
+
+/// A cancelled request costs the client almost nothing, but a target may already have worked on it. At the
+/// limit, the connection takes no new requests, and ends after the open ones.
+fn count_rapid_reset(services: &Services, connection: &Connection) {
+    services.count_for_address(connection, 1);
+    let allowance = &connection.streams.allowance;
+    if !allowance.is_exceeded() && !allowance.spend(timer::now_ms()) {
+        connection.finish();
+        services.metrics.http2_floods.add(1);
+        services.metrics.count_limit(Limit::Http2Resets);
+        tracing::debug!(peer = %connection.peer, "a client cancels too many requests");
+    }
+}
