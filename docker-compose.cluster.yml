@@ -19,7 +19,8 @@ x-node: &node
   healthcheck:
     test: ["CMD", "/gwnode", "health"]
     interval: 2s
-    timeout: 2s
+    # Includes the time in which Docker starts the command, which is seconds on a busy machine.
+    timeout: 10s
     retries: 15
     start_period: 20s
 
