@@ -54,7 +54,7 @@ pub struct Backlog {
     is_discarded: Cell<bool>,
     lag: ClientLag,
     rate_min: u64,
-    sender: Cell<Option<Waker>>,
+    sender: RefCell<Option<Waker>>,
 }
 
 impl Backlog {
@@ -123,7 +123,7 @@ impl BodySender {
             is_discarded: Cell::new(false),
             lag: ClientLag::default(),
             rate_min,
-            sender: Cell::new(None),
+            sender: RefCell::new(None),
         };
         Self { stream: RefCell::new(stream), backlog: Rc::new(backlog), has_ended: Cell::new(false) }
     }
@@ -193,7 +193,7 @@ impl BodySender {
         if self.backlog.bytes.get() <= bytes_max {
             return Poll::Ready(Ok(()));
         }
-        self.backlog.sender.set(Some(cx.waker().clone()));
+        self.backlog.sender.replace(Some(cx.waker().clone()));
         Poll::Pending
     }
 
