@@ -92,7 +92,7 @@ impl Heading {
             Self::Proxies => "Proxies and load balancers",
             Self::Limits => "Limits for clients",
             Self::Tls => "TLS and HTTP/2",
-            Self::Memory => "Memory for policies",
+            Self::Memory => "Memory",
             Self::Traffic => "Traffic",
             Self::Backups => "Backups",
             Self::Logs => "Logs",

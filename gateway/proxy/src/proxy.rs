@@ -105,7 +105,7 @@ pub(crate) async fn handle(
     body: Incoming,
     stream: Option<Rc<Stream>>,
 ) -> Response<ClientBody> {
-    let mut ending = Box::new(Ending::begin(services.clone(), connection.clone(), stream));
+    let ending = Box::new(Ending::begin(services.clone(), connection.clone(), stream));
     let id = services.ids.for_request(&head.headers, connection.trusted);
     let head_fault = ending.stream.as_ref().and_then(|_| http2::to_http1(&mut head).err());
     let form = ResponseForm {

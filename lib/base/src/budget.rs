@@ -111,13 +111,14 @@ impl Permit {
     /// Like [`grow`](Self::grow), but leaves room for other networks, even if hundreds take all they can.
     ///
     /// While fewer than `open` units are used, a network can get a third of `open`. After that, only networks
-    /// that hold little get more: the less is left, the less they may hold.
+    /// that hold little get more: the less is left, the less they may hold. A permit without a network
+    /// can grow until `open` units are used.
     pub fn grow_fairly(&mut self, amount: usize, open: usize) -> bool {
         let Budget { max, used, used_by_network, .. } = &*self.budget;
-        let own = self.network.and_then(|at| used_by_network.get(at)).map_or(0, |own| own.load(Relaxed));
+        let own = self.network.and_then(|at| used_by_network.get(at)).map(|own| own.load(Relaxed));
         let used = used.load(Relaxed);
-        let holds_little = own <= max.saturating_sub(used) / LITTLE_DIVISOR;
-        (holds_little || used < open && own < open / 3) && self.grow(amount)
+        let holds_little = own.is_some_and(|own| own <= max.saturating_sub(used) / LITTLE_DIVISOR);
+        (holds_little || used < open && own.is_none_or(|own| own < open / 3)) && self.grow(amount)
     }
 
     /// Returns the counters that include this permit, and their limits for a permit of `amount` units.

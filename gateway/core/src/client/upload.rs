@@ -56,8 +56,8 @@ pub struct Progress {
     waited_until_ms: Cell<u64>,
     /// True if the client did not send the body completely, or sent an invalid one.
     is_broken: Cell<bool>,
-    /// Why a filter has rejected the body.
-    rejection: OnceCell<Box<str>>,
+    /// Why a filter or the gateway itself has rejected the body.
+    rejection: OnceCell<Box<ErrorResponse>>,
     /// The HTTP/2 stream, which needs to know about progress for its timeouts.
     stream: OnceCell<Rc<Stream>>,
     /// The part of an HTTP/1.1 body that has not arrived.
@@ -124,9 +124,15 @@ impl Progress {
     pub fn error(&self) -> Option<ErrorResponse> {
         match (self.exceeded(), self.rejection.get()) {
             (Some(bytes_max), _) => Some(ErrorResponse::body_too_large(bytes_max)),
-            (None, Some(why)) => Some(ErrorResponse::bad_request(format!("The request is refused: {why}."))),
+            (None, Some(error)) => Some(ErrorResponse::clone(error)),
             (None, None) => self.is_broken().then(|| ErrorResponse::bad_request("The body is incomplete")),
         }
+    }
+
+    /// Marks the body as broken. The client gets this error, unless there is an earlier one.
+    pub fn reject(&self, error: ErrorResponse) {
+        self.is_broken.set(true);
+        self.rejection.get_or_init(|| Box::new(error));
     }
 
     /// Reports progress to this stream.

@@ -10,7 +10,7 @@ mod tunnel;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, request::Parts, uri::PathAndQuery};
 
 pub use self::{
-    receive::{ReceivedBody, content_length},
+    receive::{Inboxes, ReceivedBody, content_length},
     send::{Backlog, BodySender, Chunk, SendError},
     transport::Transport,
     tunnel::TunnelStream,

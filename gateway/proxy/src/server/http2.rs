@@ -12,7 +12,7 @@ use gateway_core::{
     client::{connection::Connection, linger::Linger},
     message::{
         h1::io::Io,
-        http2::{self, Chunk, PREFACE, Transport},
+        http2::{self, Chunk, Inboxes, PREFACE, Transport},
     },
     support::{limits::Limits, timer},
 };
@@ -47,18 +47,21 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     let shaking = run(&transport, connection, |cx| Pin::new(&mut handshake).poll(cx));
     let Some(Some(Ok(mut h2))) = connection.unless_ended(shaking).await else { return };
     let pings = limits.http2.ping_interval.and_then(|interval| Some((h2.ping_pong()?, interval)));
-    let mut server = Server { services, connection, transport: &transport, h2, is_finishing: false };
+    let mut server = Server { services, connection, inboxes: transport.inboxes(), h2, is_finishing: false };
     let served = tokio::select! {
         biased;
         served = run(&transport, connection, |cx| server.poll(cx)) => served,
         () = transport.watch_with_pings(pings, limits.http2.ping_timeout, || true) => None,
     };
-    if let Some(Err(error)) = served {
+    drop(server);
+    let Some(served) = served else { return };
+    if let Err(error) = served {
         tracing::debug!(peer = %connection.peer, %error, "a client's connection ended early");
         if is_flood(&error) && !allowance.is_exceeded() {
             services.metrics.http2_floods.add(1);
         }
     }
+    run(&transport, connection, |cx| transport.poll_close(cx)).await;
 }
 
 /// Polls h2 in turns. Returns `None` if the connection fails or must end at once.
@@ -83,7 +86,7 @@ async fn run<T>(
 struct Server<'a> {
     services: &'a Rc<Services>,
     connection: &'a Rc<Connection>,
-    transport: &'a Transport,
+    inboxes: Inboxes,
     h2: server::Connection<Transport, Chunk>,
     /// True if GOAWAY was sent.
     is_finishing: bool,
@@ -107,7 +110,7 @@ impl Server<'_> {
             self.h2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         }
         while let Some(accepted) = ready!(self.h2.poll_accept(cx)) {
-            stream::accept(self.services, connection, self.transport, accepted?);
+            stream::accept(self.services, connection, &self.inboxes, accepted?);
         }
         Poll::Ready(Ok(()))
     }

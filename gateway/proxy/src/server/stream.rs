@@ -4,14 +4,14 @@ use std::{
     future::poll_fn,
     pin::pin,
     rc::Rc,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
 };
 
 use base::budget::Permit;
 use gateway_core::{
     client::{connection::Connection, incoming::Incoming, streams::Stream},
     message::{
-        http2::{self, BodySender, Chunk, ReceivedBody, SendError, Transport, TunnelStream},
+        http2::{self, BodySender, Chunk, Inboxes, ReceivedBody, SendError, TunnelStream},
         reason::Reason,
     },
     support::{limits::Limit, request_budget::Account, task, timer},
@@ -45,11 +45,14 @@ struct OpenStream {
 pub(super) fn accept(
     services: &Rc<Services>,
     connection: &Rc<Connection>,
-    transport: &Transport,
+    inboxes: &Inboxes,
     (request, mut respond): (Request<RecvStream>, SendResponse<Chunk>),
 ) {
     if connection.streams.allowance.is_exceeded() {
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
+    }
+    if matches!(respond.poll_reset(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(_))) {
+        return count_rapid_reset(services, connection);
     }
     let (head, received) = request.into_parts();
     let client = proxy::client_address(services, connection, &head.headers).single();
@@ -58,9 +61,8 @@ pub(super) fn accept(
         services.metrics.count_limit(Limit::RequestMemory);
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     };
-    let body = (!received.is_end_stream() || head.method == Method::CONNECT).then(|| {
-        ReceivedBody::new(received, http2::content_length(&head.headers), transport, account.clone())
-    });
+    let body = (!received.is_end_stream() || head.method == Method::CONNECT)
+        .then(|| ReceivedBody::new(received, http2::content_length(&head.headers), inboxes, account.clone()));
     let state = connection.streams.open(services.settings.limits.client_rate_min);
     let stream = OpenStream {
         services: services.clone(),

@@ -31,6 +31,7 @@ mod grpc_targets;
 mod h2_rules;
 mod health;
 mod hedges;
+mod http2_neighbours;
 mod http2_settings;
 mod http2_upstreams;
 mod http_proxy;

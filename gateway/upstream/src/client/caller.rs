@@ -72,7 +72,8 @@ impl<'a> Caller<'a> {
     pub(crate) fn account(&self, client: &Client) -> Account {
         let is_proxy = self.connection.trusted
             && self.address.to_canonical() == self.connection.peer.ip().to_canonical();
-        let address = (!is_proxy).then_some(self.address);
+        let is_shared = is_proxy || std::ptr::eq(self.connection, &*client.own_connection);
+        let address = (!is_shared).then_some(self.address);
         Account::new(&client.request_budget, address, !self.connection.is_multiplexing())
     }
 

@@ -1,8 +1,9 @@
 //! Opens connections to targets: TCP, the PROXY protocol, TLS, and the choice between HTTP/1.1 and
 //! HTTP/2.
 
-use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, rc::Rc, sync::Arc};
+use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, rc::Rc, sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use gateway_core::{
     message::{
         h1::{self, io::Io},
@@ -11,7 +12,7 @@ use gateway_core::{
     },
     support::{
         socket::{KEEPALIVE, Socket},
-        task, timer,
+        timer,
     },
 };
 use panics::Operation;
@@ -38,6 +39,9 @@ use crate::{
     },
     endpoint::outcomes::ConnectFailure,
 };
+
+/// How long a target may take to read the end of an HTTP/2 connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a connection to a target could not be opened or used.
 #[derive(Debug, thiserror::Error)]
@@ -349,23 +353,29 @@ async fn begin_http2(
     let (sender, mut h2) = handshake.await.map_err(ConnectError::Http)?;
     let keep_alive = upstream.spec.timeout.keep_alive;
     let connection =
-        Http2Connection::new((sender, transport.clone()), settings.clone(), reservation, keep_alive);
+        Http2Connection::new((sender, transport.inboxes()), settings.clone(), reservation, keep_alive);
     let (streams, ping_timeout) = (connection.streams(), spec.ping_timeout);
     let pings =
         (!spec.ping_interval.is_zero()).then(|| Some((h2.ping_pong()?, spec.ping_interval))).flatten();
-    task::spawn(Operation::Connection, async move {
+    let announced = settings.clone();
+    let running = async move {
         let _open = permit;
-        let running = poll_fn(|cx| {
+        let serving = poll_fn(|cx| {
             let polled = transport.poll_turn(cx, |cx| Pin::new(&mut h2).poll(cx));
-            settings.update(h2.max_concurrent_send_streams());
+            announced.update(h2.max_concurrent_send_streams());
             polled
         });
-        tokio::select! {
+        let ended = tokio::select! {
             biased;
-            ended = running => tracing::trace!(?ended, "an HTTP/2 connection to a target has ended"),
-            () = transport.watch_with_pings(pings, ping_timeout, || streams.get() > 0) => {}
-        }
-        settings.end();
-    });
+            ended = serving => ended,
+            () = transport.watch_with_pings(pings, ping_timeout, || streams.get() > 0) => return,
+        };
+        tracing::trace!(?ended, "an HTTP/2 connection to a target has ended");
+        drop(h2);
+        announced.end();
+        // If the target takes nothing, the socket is closed without the last frames.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, poll_fn(|cx| transport.poll_close(cx))).await;
+    };
+    tokio::task::spawn_local(panics::contain(Operation::Connection, running).map(move |()| settings.end()));
     Ok(TargetConnection::Http2(connection.slot()))
 }

@@ -50,7 +50,7 @@ pub(crate) async fn http2(
 ) -> Result<(TargetConnection, bool), Reason> {
     let (connections, limit) = (&pool.http2, to.upstream.transport.http2.streams_max as usize);
     loop {
-        let has_permit = to.upstream.connections.as_ref().is_none_or(|limited| limited.has_free_permit());
+        let has_permit = to.upstream.connections.as_ref().is_none_or(|limited| limited.has_spare_permits());
         if let Some(slot) = connections.take(reservation.as_deref(), has_permit) {
             return Ok((TargetConnection::Http2(slot), !fresh));
         }

@@ -10,7 +10,7 @@ use std::{
 
 use gateway_core::{
     message::{
-        http2::{Backlog, Chunk, Transport},
+        http2::{Backlog, Chunk, Inboxes},
         reason::Reason,
     },
     support::timer,
@@ -39,7 +39,7 @@ const BLOCKED_MS: u64 = 100;
 #[derive(Debug)]
 pub(crate) struct Http2Connection {
     sender: RefCell<SendRequest<Chunk>>,
-    pub(super) transport: Transport,
+    pub(super) inboxes: Inboxes,
     reservation: Option<Box<Reservation>>,
     /// The number of requests that use it.
     streams: Rc<Cell<usize>>,
@@ -63,14 +63,14 @@ impl Http2Connection {
     /// `sender` sends the requests, and `settings` has the target's settings. Only requests with
     /// this reservation may use the connection. `keep_alive` limits how long it may be idle.
     pub(crate) fn new(
-        (sender, transport): (SendRequest<Chunk>, Transport),
+        (sender, inboxes): (SendRequest<Chunk>, Inboxes),
         settings: Rc<PeerSettings>,
         reservation: Option<Box<Reservation>>,
         keep_alive: Duration,
     ) -> Rc<Self> {
         Rc::new(Self {
             sender: sender.into(),
-            transport,
+            inboxes,
             reservation,
             streams: Rc::default(),
             resets_at_ms: RefCell::default(),
@@ -117,8 +117,10 @@ impl Http2Connection {
 
     /// True if the connection accepts new requests.
     fn is_usable(&self) -> bool {
-        let ready = self.sender.borrow_mut().poll_ready(&mut Context::from_waker(Waker::noop()));
-        let is_lost = self.retired.get() || matches!(ready, Poll::Ready(Err(_)));
+        // h2 panics if a panic has ended its task.
+        let ready = || self.sender.borrow_mut().poll_ready(&mut Context::from_waker(Waker::noop()));
+        let is_lost =
+            self.retired.get() || self.settings.has_ended() || matches!(ready(), Poll::Ready(Err(_)));
         let is_expired = self.is_idle() && self.is_expired();
         !is_lost && !is_expired
     }
@@ -260,7 +262,7 @@ impl Http2Connections {
     /// Reserves a stream on a connection with this reservation. If none has room and no more
     /// connections may be opened, uses the one with the fewest requests.
     ///
-    /// If the upstream's limit permits another connection (`has_permit`), the request avoids connections
+    /// If the upstream's limit has a connection to spare (`has_permit`), the request avoids connections
     /// that other requests have strained.
     pub(crate) fn take(&self, reservation: Option<&Reservation>, has_permit: bool) -> Option<StreamSlot> {
         let mut connections = self.connections.borrow_mut();

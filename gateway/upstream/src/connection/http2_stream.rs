@@ -12,6 +12,7 @@ use gateway_core::{
     client::upload::{RequestBody, UPLOAD_WAIT},
     message::{
         body::{BodyError, FramePoll},
+        error::ErrorResponse,
         http2::{self, BodySender, ReceivedBody, SendError, TunnelStream},
     },
     support::{request_budget::Account, task},
@@ -91,11 +92,16 @@ impl SentRequest {
             is_head || matches!(response.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         let length = if has_no_body { Some(0) } else { http2::content_length(response.headers()) };
         Ok(response.map(|received| {
-            let body = ReceivedBody::new(received, length, &stream.connection.transport, account);
-            stream.is_closed = body.is_end_stream();
+            let body = ReceivedBody::new(received, length, &stream.connection.inboxes, account);
+            stream.is_closed = has_all_data(&body);
             Http2Body { body, stream }
         }))
     }
+}
+
+/// True if no more data can follow. A reader that knows the length may not wait for END_STREAM.
+fn has_all_data(body: &ReceivedBody) -> bool {
+    body.size_hint().exact() == Some(0) || body.is_end_stream()
 }
 
 /// Sends a request body. After the end of the response, it goes on only while it makes progress.
@@ -122,7 +128,11 @@ async fn upload(
         sent = poll_fn(|cx| sender.poll_send(&mut body, cx)) => match sent {
             Ok(()) | Err(SendError::Closed) => {}
             Err(SendError::Body(error)) if error.is_cancellation() => sender.reset(Reason::CANCEL),
-            Err(SendError::Body(_) | SendError::OverBudget) => sender.reset(Reason::INTERNAL_ERROR),
+            Err(SendError::Body(_)) => sender.reset(Reason::INTERNAL_ERROR),
+            Err(SendError::OverBudget) => {
+                progress.iter().for_each(|progress| progress.reject(ErrorResponse::OVER_BUDGET));
+                sender.reset(Reason::INTERNAL_ERROR);
+            }
         },
         () = is_abandoned => {}
     }
@@ -150,7 +160,7 @@ impl Body for Http2Body {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         self.stream.is_closed = match &frame {
             Some(Err(BodyError::Http2(error))) => error.is_remote(),
-            Some(_) => self.body.is_end_stream(),
+            Some(_) => has_all_data(&self.body),
             None => true,
         };
         Poll::Ready(frame)

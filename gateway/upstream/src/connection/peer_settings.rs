@@ -59,6 +59,10 @@ impl PeerSettings {
         self.changed.notify_waiters();
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended.get()
+    }
+
     /// Waits until the settings arrive. Returns `false` if the connection ends before that.
     pub(crate) async fn arrival(&self) -> bool {
         while !self.ended.get() && !self.has_arrived.get() {

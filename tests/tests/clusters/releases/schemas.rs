@@ -10,7 +10,16 @@ use super::{interface::Interface, read_json, unpack_all};
 
 /// The intended removals, each as a part of the text of its violations. The changelog must say what
 /// users have to do.
-const REMOVED: &[&str] = &[".hedge.floor", "body-digest", "acme-proxy", "acme_proxy", "ACME_PROXY"];
+const REMOVED: &[&str] = &[
+    ".hedge.floor",
+    "body-digest",
+    "acme-proxy",
+    "acme_proxy",
+    "ACME_PROXY",
+    "http2-connection-window",
+    "http2_connection_window",
+    "HTTP2_CONNECTION_WINDOW",
+];
 
 /// This version was never published, so no cluster has both its nodes and later ones.
 const UNPUBLISHED: &str = "0.1.0";

@@ -13,7 +13,10 @@ use http_body::{Body, Frame, SizeHint};
 use super::Progress;
 use crate::{
     client::{incoming::Incoming, replay::ReplayReader},
-    message::body::{BodyError, FramePoll},
+    message::{
+        body::{BodyError, FramePoll},
+        error::ErrorResponse,
+    },
     support::timer,
 };
 
@@ -89,9 +92,9 @@ impl Body for RequestBody {
                 let frame = ready!(Pin::new(&mut **body).poll_frame(cx));
                 // If the source has failed, it has already marked the body as broken.
                 if let (Some(Err(error)), Some(progress)) = (&frame, body.source().progress())
-                    && !progress.is_broken.replace(true)
+                    && !progress.is_broken()
                 {
-                    progress.rejection.get_or_init(|| error.to_string().into());
+                    progress.reject(ErrorResponse::bad_request(format!("The request is refused: {error}.")));
                 }
                 Poll::Ready(frame)
             }
@@ -110,6 +113,9 @@ impl Body for RequestBody {
                 progress.unread_since_ms.set(timer::now_ms());
                 progress.waited_until_ms.update(|until_ms| until_ms.min(timer::now_ms()));
                 progress.is_broken.set(frame.as_ref().is_some_and(Result::is_err));
+                if let Some(Err(BodyError::Gateway(error))) = &frame {
+                    progress.reject(ErrorResponse::clone(error));
+                }
                 if let Some(Ok(frame)) = &mut frame {
                     let more = frame.data_ref().map_or(0, Bytes::len);
                     progress.bytes.set(progress.bytes.get() + more as u64);

@@ -4,7 +4,7 @@ use std::{
     cell::RefCell,
     collections::VecDeque,
     pin::Pin,
-    rc::Rc,
+    rc::{Rc, Weak},
     task::{Context, Poll, Waker, ready},
 };
 
@@ -13,7 +13,6 @@ use h2::RecvStream;
 use http::{HeaderMap, header};
 use http_body::{Body, Frame, SizeHint};
 
-use super::Transport;
 use crate::{
     message::{
         body::{BodyError, FramePoll},
@@ -39,12 +38,25 @@ pub struct ReceivedBody {
 /// In h2, a frame of a few bytes would take hundreds, and keep a read buffer of the connection alive. So
 /// the connection's task copies unread frames into blocks. Their window is released when they are read.
 #[derive(Debug)]
-pub(super) struct Inbox {
+struct Inbox {
     /// `None` if the budget had no memory for the data.
     stream: Option<RecvStream>,
     blocks: VecDeque<BytesMut>,
     charge: BufferCharge,
     reader: Waker,
+}
+
+/// The inboxes of a connection's streams. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct Inboxes(Rc<RefCell<Vec<Weak<RefCell<Inbox>>>>>);
+
+impl Inboxes {
+    /// Moves all unread data out of h2.
+    pub(super) fn fill(&self) {
+        self.0
+            .borrow_mut()
+            .retain(|inbox| inbox.upgrade().inspect(|inbox| inbox.borrow_mut().fill()).is_some());
+    }
 }
 
 /// Returns the `Content-Length` of a message. h2 has checked it, and compares it with the body.
@@ -53,8 +65,8 @@ pub fn content_length(headers: &HeaderMap) -> Option<u64> {
 }
 
 impl ReceivedBody {
-    /// Reads the body of a stream on this connection. Its unread data is charged to `account`.
-    pub fn new(stream: RecvStream, length: Option<u64>, transport: &Transport, account: Account) -> Self {
+    /// Reads the body of a stream on the connection with these inboxes. Its unread data is charged to `account`.
+    pub fn new(stream: RecvStream, length: Option<u64>, inboxes: &Inboxes, account: Account) -> Self {
         let remaining = if stream.is_end_stream() { Some(0) } else { length };
         let inbox = Rc::new(RefCell::new(Inbox {
             stream: Some(stream),
@@ -62,14 +74,14 @@ impl ReceivedBody {
             charge: BufferCharge::new(account),
             reader: Waker::noop().clone(),
         }));
-        transport.add_inbox(&inbox);
+        inboxes.0.borrow_mut().push(Rc::downgrade(&inbox));
         Self { inbox, remaining }
     }
 }
 
 impl Inbox {
     /// Takes the data that h2 holds. The end of the stream and errors stay in h2.
-    pub(super) fn fill(&mut self) {
+    fn fill(&mut self) {
         let Some(stream) = &mut self.stream else { return };
         // h2 keeps only the latest waker.
         let mut cx = Context::from_waker(&self.reader);

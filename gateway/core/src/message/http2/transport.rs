@@ -7,7 +7,7 @@ use std::{
     cell::RefCell,
     io::{self, IoSlice},
     pin::Pin,
-    rc::{Rc, Weak},
+    rc::Rc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -15,7 +15,7 @@ use std::{
 use h2::{Ping, PingPong};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{FRAME_BYTES, PREFACE, frames::FrameScanner, receive::Inbox};
+use super::{FRAME_BYTES, PREFACE, frames::FrameScanner, receive::Inboxes};
 use crate::{message::h1::io::Io, support::timer};
 
 /// After frames that take this much memory, the readers of the streams get their turn.
@@ -26,6 +26,8 @@ const WRITE_BYTES_MAX: usize = 32 * 1024;
 const CLIENT_FRAMES_MAX: usize = 1 << 10;
 /// The same for a target. It is higher, so that two gateways never wait for each other.
 const TARGET_FRAMES_MAX: usize = 1 << 16;
+/// How many more frames are read for each full buffer that a peer takes while h2 has more to write.
+const FRAMES_PER_WRITE: usize = 64;
 
 /// The byte stream of an HTTP/2 connection. h2 gets a clone.
 #[derive(Debug, Clone)]
@@ -41,11 +43,11 @@ struct State {
     held_bytes: usize,
     /// True if this turn has read all that had arrived.
     has_read_all: bool,
-    /// The number of frames that were read since the peer last took all writes.
+    /// The number of frames whose answers may still be queued in h2.
     unanswered: usize,
     unanswered_max: usize,
     read_at_ms: u64,
-    inboxes: Vec<Weak<RefCell<Inbox>>>,
+    inboxes: Inboxes,
 }
 
 impl Transport {
@@ -69,7 +71,7 @@ impl Transport {
             unanswered: 0,
             unanswered_max,
             read_at_ms: timer::now_ms(),
-            inboxes: Vec::new(),
+            inboxes: Inboxes::default(),
         })))
     }
 
@@ -87,10 +89,11 @@ impl Transport {
             return Poll::Ready(Ok(output));
         }
         let state = &mut *self.0.borrow_mut();
-        ready!(state.poll_write_out(cx))?;
-        state.out = Vec::new();
-        ready!(Pin::new(&mut state.io).poll_flush(cx))?;
-        Poll::Pending
+        match ready!(state.poll_flush(cx)) {
+            // A peer may close the connection right after its last frames. The next turns read them.
+            Err(error) if state.held_bytes < TURN_BYTES_MAX => Poll::Ready(Err(error)),
+            _ => Poll::Pending,
+        }
     }
 
     /// True until the preface has arrived, and while a part of a head is missing.
@@ -121,8 +124,16 @@ impl Transport {
         }
     }
 
-    pub(super) fn add_inbox(&self, inbox: &Rc<RefCell<Inbox>>) {
-        self.0.borrow_mut().inboxes.push(Rc::downgrade(inbox));
+    /// Returns the inboxes, for the bodies that arrive on this connection.
+    pub fn inboxes(&self) -> Inboxes {
+        self.0.borrow().inboxes.clone()
+    }
+
+    /// Writes the last frames and shuts the connection down, after h2 has ended.
+    pub fn poll_close(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let state = &mut *self.0.borrow_mut();
+        ready!(state.poll_write_out(cx, 0))?;
+        Pin::new(&mut state.io).poll_shutdown(cx)
     }
 }
 
@@ -131,22 +142,29 @@ impl State {
         self.has_read_all = false;
         if self.held_bytes >= TURN_BYTES_MAX {
             self.held_bytes = 0;
-            self.inboxes.retain(|inbox| inbox.upgrade().inspect(|inbox| inbox.borrow_mut().fill()).is_some());
+            self.inboxes.fill();
         }
     }
 
-    /// Passes the collected writes on.
-    fn poll_write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_write_out(cx, usize::MAX))?;
+        self.out = Vec::new();
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    /// Passes the collected writes on. Then up to this number of frames count as answered.
+    fn poll_write_out(&mut self, cx: &mut Context<'_>, answered: usize) -> Poll<io::Result<()>> {
         while !self.out.is_empty() {
             match ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => drop(self.out.drain(..written)),
             }
         }
-        if std::mem::take(&mut self.unanswered) > self.unanswered_max {
-            // Reading can go on.
+        if self.unanswered > self.unanswered_max {
+            // Reading may go on.
             cx.waker().wake_by_ref();
         }
+        self.unanswered = self.unanswered.saturating_sub(answered);
         Poll::Ready(Ok(()))
     }
 }
@@ -186,7 +204,7 @@ impl AsyncWrite for Transport {
     ) -> Poll<io::Result<usize>> {
         let state = &mut *self.0.borrow_mut();
         if state.out.len() == WRITE_BYTES_MAX {
-            ready!(state.poll_write_out(cx))?;
+            ready!(state.poll_write_out(cx, FRAMES_PER_WRITE))?;
         }
         let before = state.out.len();
         state.out.reserve_exact(WRITE_BYTES_MAX - before);
@@ -206,9 +224,8 @@ impl AsyncWrite for Transport {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let state = &mut *self.0.borrow_mut();
-        ready!(state.poll_write_out(cx))?;
-        Pin::new(&mut state.io).poll_shutdown(cx)
+    /// [`Transport::poll_close`] does that instead, so that h2 reports its error before a lingering close.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 }
