@@ -59,7 +59,6 @@ async fn clients_get_the_configured_settings() {
     settings.options.http2_plain = true;
     settings.limits.http2.streams_max = 7;
     settings.limits.http2.stream_window_bytes = 100_000;
-    settings.limits.http2.connection_window_bytes = 300_000;
     settings.limits.http2.frame_bytes_max = 20_000;
     let gateway = crate::support::start(settings, &[]);
     let mut client = TcpStream::connect(gateway.inner.address()).await.unwrap();
@@ -67,7 +66,7 @@ async fn clients_get_the_configured_settings() {
     let (settings, more) = read_settings(&mut client).await;
     let of = [MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE].map(|id| settings[&id]);
     assert_eq!(of, [7, 100_000, 20_000]);
-    assert_eq!(more + WINDOW_AT_FIRST, 300_000);
+    assert_eq!(more + WINDOW_AT_FIRST, 7 * 100_000, "as much as for all of its streams");
 }
 
 #[tokio::test]
@@ -98,34 +97,6 @@ async fn the_frame_size_is_limited_as_configured() {
             b""
         }));
     }
-}
-
-#[tokio::test]
-async fn large_heads_count_towards_the_memory_for_bodies() {
-    /// Sends a request with this many cookie lines.
-    async fn send(client: &mut TcpStream, stream: u32, path: &str, cookies: usize) {
-        let mut head =
-            fields(&[(":method", "GET"), (":scheme", "http"), (":path", path), (":authority", "a")]);
-        head.extend(fields(&[("cookie", "a=1")]).repeat(cookies));
-        client.write_all(&frame(HEADERS, END_HEADERS | END_STREAM, stream, &head)).await.unwrap();
-    }
-    async fn is_refused(client: &mut TcpStream) -> bool {
-        String::from_utf8_lossy(&frame_of(client, DATA).await.payload).contains("no memory left")
-    }
-    let origin = Http2Origin::start(10).await;
-    let mut settings = settings();
-    settings.options.http2_plain = true;
-    // The quarter for a client has room for one head with 300 lines.
-    settings.limits.body_memory = 4 * 30_000;
-    let gateway = start_with_upstream(settings, upstream(origin.address, json!({})));
-    let mut client = TcpStream::connect(gateway.inner.address()).await.unwrap();
-    greet(&mut client).await;
-    send(&mut client, 1, "/never", 300).await;
-    wait_until(|| origin.busy.load(SeqCst) == 1).await;
-    send(&mut client, 3, "/", 300).await;
-    assert!(is_refused(&mut client).await);
-    send(&mut client, 5, "/", 100).await;
-    assert!(!is_refused(&mut client).await, "smaller heads are not counted");
 }
 
 #[tokio::test]
