@@ -1,5 +1,5 @@
 //! A gateway without free file descriptors closes idle connections to targets first, and does not
-//! eject targets.
+//! eject targets. The streams of one HTTP/2 client can't take all descriptors.
 
 #![allow(clippy::unwrap_used, reason = "a test that can not go on has failed")]
 
@@ -11,7 +11,12 @@ use std::{fs::File, os::fd::AsRawFd, time::Duration};
 use gateway::Settings;
 use parking_lot::Mutex;
 use serde_json::json;
-use support::{Origin, TestGateway, settings, start_with_upstream};
+use support::{
+    Origin, TestGateway,
+    frame_client::{FrameClient, assert_others_are_served, start_with_routes},
+    holding::HoldingOrigin,
+    settings, start_with_upstream, wait_until,
+};
 
 /// The first file descriptor that the gateway must not use.
 const END: i32 = 200;
@@ -33,8 +38,8 @@ fn take_all() -> Vec<File> {
     files
 }
 
-/// Runs a test while the other one does not run. All descriptors of the test are closed before the other
-/// one begins.
+/// Runs a test while no other one runs. All descriptors of the test are closed before the next one
+/// begins.
 fn alone(test: impl Future<Output = TestGateway>) {
     let _alone = DESCRIPTORS.lock();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -83,5 +88,35 @@ async fn run_out_of_descriptors() -> TestGateway {
     client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
     assert_eq!(gateway.metric("phalanx_upstream_ejections_total{upstream=\"u\"}"), Some(0.0));
+    gateway
+}
+
+#[test]
+fn the_streams_of_one_client_leave_descriptors_for_others() {
+    alone(open_too_many_streams());
+}
+
+async fn open_too_many_streams() -> TestGateway {
+    let origin = HoldingOrigin::start().await;
+    let gateway = start_with_routes(few(), origin.upstream());
+    let mut client = FrameClient::connect_from(&gateway, "127.0.0.2").await;
+    let streams = client.open_many(128, "GET", "/held", &[]).await;
+    // A network gets a sixth of the descriptors. The first request of a connection needs none of them.
+    let admitted = usize::try_from(END).unwrap() / 6 + 1;
+    let count = |client: &FrameClient, status: u64| {
+        streams.iter().filter(|stream| client.stream(**stream).status() == Some(status)).count()
+    };
+    client.until(|client| count(client, 503) == streams.len() - admitted).await;
+    wait_until(|| origin.held() == admitted).await;
+
+    assert_others_are_served(&gateway, "/").await;
+    let mut http1 = gateway.client().await;
+    http1.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    assert_eq!(http1.response().await.status, 200);
+
+    origin.release();
+    client.until(|client| count(client, 200) == admitted).await;
+    assert!(client.gets_two_responses("/").await, "the descriptors have come back");
+    assert_eq!(gateway.metric("phalanx_upstream_attempt_failures_total{upstream=\"u\"}"), Some(0.0));
     gateway
 }

@@ -2,8 +2,8 @@
 //! many.
 
 use crate::support::{
-    Client, Origin, TestGateway, header, ok, settings, start, start_with_target, start_with_upstream, status,
-    wait_until, with_timeout,
+    Client, Origin, TestGateway, frame_client::start_with_routes, header, http2::Http2Origin, ok, settings,
+    start, start_with_target, start_with_upstream, status, wait_until, with_timeout,
 };
 use model::Kind;
 use serde_json::json;
@@ -113,6 +113,42 @@ async fn the_gateway_sends_100_continue_itself() {
     target.exact("hello").await;
     target.write(ok("done")).await;
     assert_eq!(client.response().await.body, "done");
+}
+
+/// Sends a request with `Expect: 100-continue` over HTTP/2, and its body only after an interim response.
+/// Returns the statuses of the interim response and of the final one.
+async fn expect_over_http2(gateway: &TestGateway, path: &str) -> (Option<u16>, u16) {
+    let stream = TcpStream::connect(gateway.inner.address()).await.unwrap();
+    let (sender, connection) = h2::client::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    let mut sender = with_timeout(sender.ready()).await.unwrap();
+    let request = http::Request::post(format!("http://a{path}"))
+        .header("content-type", "application/json")
+        .header("expect", "100-continue");
+    let (mut response, mut body) = sender.send_request(request.body(()).unwrap(), false).unwrap();
+    let interim = with_timeout(std::future::poll_fn(|cx| response.poll_informational(cx))).await;
+    let interim = interim.map(|interim| interim.unwrap().status().as_u16());
+    if interim.is_some() {
+        body.send_data("{}".into(), true).unwrap();
+    }
+    (interim, with_timeout(response).await.unwrap().status().as_u16())
+}
+
+#[tokio::test]
+async fn http2_clients_get_100_continue_only_if_their_body_is_needed() {
+    let (http1, http2) = (Origin::with_body("done").await, Http2Origin::start(10).await);
+    for upstream in [
+        json!({"targets": [{"address": http1.address.to_string()}]}),
+        json!({"targets": [{"address": http2.address.to_string()}], "protocol": "http2"}),
+    ] {
+        let gateway = start_with_routes(settings(), upstream);
+        let policy = json!({"type": "transform", "request": {"body": "{'all': body}"}});
+        let route = json!({"match": [{"path": {"exact": "/edited"}}], "policies": ["edit"], "upstream": "u"});
+        gateway.put(&[(Kind::Policy, "edit", policy), (Kind::Route, "edited", route)]).await;
+        assert_eq!(expect_over_http2(&gateway, "/").await, (Some(100), 200));
+        assert_eq!(expect_over_http2(&gateway, "/edited").await, (Some(100), 200));
+        assert_eq!(expect_over_http2(&gateway, "/locked").await, (None, 401));
+    }
 }
 
 #[tokio::test]

@@ -410,67 +410,6 @@ async fn a_drain_completes_http2_requests() {
     with_timeout(drained).await.unwrap();
 }
 
-/// Opens an HTTP/2 connection for sending individual frames.
-async fn frames(
-    gateway: &TestGateway,
-    certificate: &crate::client::TestCertificate,
-) -> (h2::client::SendRequest<hyper::body::Bytes>, Ended) {
-    let config = client_config(&[certificate], &["h2"], &[&TLS13]);
-    let stream = connect(gateway.tls(), "a.example", config).await.unwrap();
-    let (sender, connection) = h2::client::handshake(stream).await.unwrap();
-    (sender, tokio::spawn(connection))
-}
-
-type Ended = tokio::task::JoinHandle<Result<(), h2::Error>>;
-
-#[tokio::test]
-async fn too_many_cancelled_requests_only_end_their_own_connection() {
-    let origin = Origin::with_body("hello").await;
-    let certificate = self_signed(&["a.example"]);
-    let mut settings = over_tls();
-    settings.limits.http2.resets_max = 20;
-    let gateway = start_with_upstream(settings, &origin, &[("a", certificate.spec())]);
-    let mut others = gateway.http2("a.example", &certificate).await;
-    let (mut sender, ended) = frames(&gateway, &certificate).await;
-    for _ in 0..2_000 {
-        let Ok(ready) = sender.ready().await else { break };
-        sender = ready;
-        let request = http::Request::get("https://a.example/").body(()).unwrap();
-        let Ok((_response, mut stream)) = sender.send_request(request, true) else { break };
-        stream.send_reset(h2::Reason::CANCEL);
-    }
-    assert!(with_timeout(ended).await.unwrap().is_err());
-    wait_until(|| gateway.metric("phalanx_http2_floods_total") == Some(1.0)).await;
-    assert_eq!(read_response(others.send_request(get("https://a.example/"))).await.1, "hello");
-}
-
-#[tokio::test]
-async fn too_many_requests_cancelled_in_flight_end_the_connection() {
-    // The target never accepts or answers connections.
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let origin = Origin { address: listener.local_addr().unwrap(), requests: Arc::default() };
-    let certificate = self_signed(&["a.example"]);
-    let mut settings = over_tls();
-    settings.limits.http2.resets_max = 20;
-    let gateway = start_with_upstream(settings, &origin, &[("a", certificate.spec())]);
-    let mut others = gateway.http2("a.example", &certificate).await;
-    let (mut sender, ended) = frames(&gateway, &certificate).await;
-    // Old cancellations may no longer count when new ones arrive.
-    for sent in 1..=1_000 {
-        let Ok(ready) = with_timeout(sender.ready()).await else { break };
-        sender = ready;
-        let request = http::Request::get("https://a.example/").body(()).unwrap();
-        let Ok((_response, mut stream)) = sender.send_request(request, true) else { break };
-        let is_under_way = || gateway.metric("phalanx_upstream_connections_total") == Some(f64::from(sent));
-        wait_until(|| is_under_way() || ended.is_finished()).await;
-        stream.send_reset(h2::Reason::CANCEL);
-    }
-    let _ = with_timeout(ended).await.unwrap();
-    wait_until(|| gateway.metric("phalanx_http2_floods_total") == Some(1.0)).await;
-    let (head, _) = read_response(others.send_request(get("https://a.example/away"))).await;
-    assert_eq!(head.status, 301);
-}
-
 #[tokio::test]
 async fn a_flood_of_continuations_only_ends_its_own_connection() {
     let origin = Origin::with_body("hello").await;

@@ -1,14 +1,16 @@
 //! WebSockets over HTTP/2 (RFC 8441), with a target that uses HTTP/1.1.
 
 use crate::client::{TestCertificate, client_config, connect, self_signed};
-use crate::support::{Client, TestGateway, header, settings, start, tcp::put, wait_until, with_timeout};
+use crate::support::{
+    Client, TestGateway, frames::greet, header, settings, start, tcp::put, wait_until, with_timeout,
+};
 use ::aws_lc_rs::{digest, hmac};
 use base64::{
     Engine,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
 use bytes::Bytes;
-use h2::{RecvStream, SendStream, ext::Protocol};
+use h2::{Reason, RecvStream, SendStream, ext::Protocol};
 use model::Kind;
 use rustls::version::TLS13;
 use serde_json::json;
@@ -128,7 +130,8 @@ async fn data_is_forwarded_after_the_target_has_accepted() {
     assert_eq!(test.gateway.metric("phalanx_tunnels_total"), Some(1.0));
     // The tunnel stays open, while an idle connection is closed.
     let config = client_config(&[&test.certificate], &["h2"], &[&TLS13]);
-    let idle = connect(test.gateway.tls(), "a.example", config).await.unwrap();
+    let mut idle = connect(test.gateway.tls(), "a.example", config).await.unwrap();
+    greet(&mut idle).await;
     wait_until(|| test.gateway.metric("phalanx_client_limits_total{limit=\"idle_timeout\"}") == Some(1.0))
         .await;
     drop(idle);
@@ -138,6 +141,37 @@ async fn data_is_forwarded_after_the_target_has_accepted() {
     drop(target);
     while let Some(bytes) = with_timeout(body.data()).await {
         assert_eq!(bytes.unwrap(), "", "the target's end is the client's");
+    }
+}
+
+#[tokio::test]
+async fn a_reset_ends_the_tunnel_although_the_target_stays() {
+    for (code, is_half_closed) in [(Reason::CANCEL, false), (Reason::NO_ERROR, false), (Reason::CANCEL, true)]
+    {
+        let test = start_test().await;
+        let address = test.target.local_addr().unwrap().to_string();
+        let upstream = json!({"targets": [{"address": address}], "limits": {"requests": 1}});
+        put(&test.gateway, &[(Kind::Upstream, "u", upstream)]).await;
+        let (response, mut sending) = test.ask("/chat", "websocket").await;
+        let (mut target, head) = test.accept().await;
+        target.write(switching(&proof(header(&head, "sec-websocket-key").unwrap()))).await;
+        let response = with_timeout(response).await.unwrap();
+        assert_eq!(response.status(), 200);
+        if is_half_closed {
+            sending.send_data(Bytes::new(), true).unwrap();
+            assert_eq!(target.rest().await, "");
+        }
+        sending.send_reset(code);
+        // Until the tunnel has ended, other requests get 503 and don't reach the target.
+        let refused = async {
+            loop {
+                test.gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+            }
+        };
+        tokio::select! {
+            _ = test.accept() => {}
+            () = refused => {}
+        }
     }
 }
 

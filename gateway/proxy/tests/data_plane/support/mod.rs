@@ -4,7 +4,9 @@
 // Each test binary uses a part of it.
 #![allow(dead_code, unreachable_pub)]
 
+pub mod frame_client;
 pub mod frames;
+pub mod holding;
 pub mod http2;
 pub mod recorder;
 pub mod tcp;
