@@ -149,10 +149,9 @@ async fn a_target_that_does_not_read_the_body_times_out() {
         while to.write_all(&block).await.is_ok() {}
     });
     let mut response = String::new();
-    // The connection may end with a reset, because the client has sent data that was never read.
-    let _ = with_timeout(tokio::io::AsyncReadExt::read_to_string(&mut { from }, &mut response)).await;
+    with_timeout(tokio::io::AsyncReadExt::read_to_string(&mut { from }, &mut response)).await.unwrap();
     assert_eq!((status(&response), header(&response, "connection")), ("504", Some("close")), "{response}");
-    with_timeout(sending).await.unwrap();
+    sending.abort();
 }
 
 #[tokio::test]
