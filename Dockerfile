@@ -18,6 +18,6 @@ ENV PHALANX_DATA=/data
 VOLUME ["/data"]
 EXPOSE 8080 7000/tcp 7000/udp 9000
 STOPSIGNAL SIGTERM
-HEALTHCHECK --interval=2s --timeout=2s --start-period=20s CMD ["/gwnode", "health"]
+HEALTHCHECK --interval=2s --timeout=10s --start-period=20s CMD ["/gwnode", "health"]
 ENTRYPOINT ["/gwnode"]
 CMD ["run"]
