@@ -13,12 +13,19 @@ use crate::{
     support::{cancellations::Allowance, client_lag::ClientLag, limits::Limit, timer},
 };
 
+/// A connection ends gracefully after this many responses with unwritten data. If a stream is reset while it
+/// waits for the window of the connection, h2 0.4.21 keeps about 700 bytes of it until the connection ends.
+const CUT_RESPONSES_MAX: u32 = 1_000;
+
 /// The requests in progress on an HTTP/2 connection.
 #[derive(Debug, Default)]
 pub struct Streams {
     open: RefCell<Vec<Rc<Stream>>>,
     /// The number of requests that the client may still cancel.
     pub allowance: Allowance,
+    /// The number of responses that have ended with unwritten data.
+    cut: Cell<u32>,
+    is_refusing: Cell<bool>,
 }
 
 /// A request in progress.
@@ -90,6 +97,16 @@ impl Streams {
         self.open.borrow().is_empty()
     }
 
+    /// Refuses all further requests. Returns `false` if they were refused already.
+    pub fn begin_refusing(&self) -> bool {
+        !self.is_refusing.replace(true)
+    }
+
+    /// True if the connection takes no more requests, and should end after the open ones.
+    pub fn is_refusing(&self) -> bool {
+        self.is_refusing.get() || self.cut.get() >= CUT_RESPONSES_MAX
+    }
+
     /// Resets each stream whose client has exceeded a timeout. Returns the limit that was newly
     /// exceeded, if any.
     pub(crate) fn sweep(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
@@ -115,6 +132,9 @@ impl Streams {
 
     /// Removes a request that has ended. Must be called once for each stream.
     pub fn close(&self, stream: &Stream) {
+        self.cut.update(|cut| {
+            cut + u32::from(stream.backlog.get().is_some_and(|backlog| backlog.is_discarded()))
+        });
         let mut open = self.open.borrow_mut();
         let index = stream.index.get();
         open.swap_remove(index);

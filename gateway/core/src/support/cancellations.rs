@@ -37,7 +37,6 @@ pub struct Allowance {
     /// When the allowance was last refilled.
     as_of_ms: Cell<u64>,
     may_be_cancelled: Cell<bool>,
-    is_exceeded: Cell<bool>,
 }
 
 impl Allowance {
@@ -61,13 +60,7 @@ impl Allowance {
         self.as_of_ms.set(self.as_of_ms.get() + earned * REFILL_INTERVAL_MS);
         let left = self.max.get().min(self.left.get().saturating_add(earned));
         self.left.set(left.saturating_sub(1));
-        self.is_exceeded.set(left == 0);
         left > 0
-    }
-
-    /// True if the last cancelled request was one too many.
-    pub fn is_exceeded(&self) -> bool {
-        self.is_exceeded.get()
     }
 
     /// True if the next request may have been cancelled before the gateway handles it, because the

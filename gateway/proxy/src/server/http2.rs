@@ -5,7 +5,7 @@ use std::{
     io,
     pin::Pin,
     rc::Rc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
 use gateway_core::{
@@ -14,13 +14,17 @@ use gateway_core::{
         h1::io::Io,
         http2::{self, Chunk, Inboxes, PREFACE, Transport},
     },
-    support::{limits::Limits, timer},
+    support::{cancellations::Allowance, limits::Limits, timer},
 };
 use h2::{Reason, server};
 use tokio::net::TcpStream;
 
 use super::stream;
 use crate::proxy::services::Services;
+
+/// The maximum allowance for heads that h2 itself resets, because they are malformed or above the limit of
+/// streams. A new connection has a quarter of it.
+const LOST_HEADS_MAX: u64 = 4_096;
 
 /// True if the connection starts with the preface of HTTP/2. The bytes stay in the socket.
 pub(crate) async fn has_preface(stream: &TcpStream) -> io::Result<bool> {
@@ -47,7 +51,17 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     let shaking = run(&transport, connection, |cx| Pin::new(&mut handshake).poll(cx));
     let Some(Some(Ok(mut h2))) = connection.unless_ended(shaking).await else { return };
     let pings = limits.http2.ping_interval.and_then(|interval| Some((h2.ping_pong()?, interval)));
-    let mut server = Server { services, connection, inboxes: transport.inboxes(), h2, is_finishing: false };
+    let heads = Allowance::default();
+    heads.reset(LOST_HEADS_MAX, false, timer::now_ms());
+    let mut server = Server {
+        services,
+        connection,
+        transport: &transport,
+        inboxes: transport.inboxes(),
+        heads,
+        h2,
+        is_finishing: false,
+    };
     let served = tokio::select! {
         biased;
         served = run(&transport, connection, |cx| server.poll(cx)) => served,
@@ -57,7 +71,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     let Some(served) = served else { return };
     if let Err(error) = served {
         tracing::debug!(peer = %connection.peer, %error, "a client's connection ended early");
-        if is_flood(&error) && !allowance.is_exceeded() {
+        if is_flood(&error) && connection.streams.begin_refusing() {
             services.metrics.http2_floods.add(1);
         }
     }
@@ -86,7 +100,10 @@ async fn run<T>(
 struct Server<'a> {
     services: &'a Rc<Services>,
     connection: &'a Rc<Connection>,
+    transport: &'a Transport,
     inboxes: Inboxes,
+    /// The number of heads that may still fail to open a stream.
+    heads: Allowance,
     h2: server::Connection<Transport, Chunk>,
     /// True if GOAWAY was sent.
     is_finishing: bool,
@@ -96,12 +113,15 @@ impl Server<'_> {
     /// Accepts streams. Ready when the connection has ended.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         let connection = self.connection;
+        if connection.streams.is_refusing() {
+            connection.finish();
+        }
         // A new connection is not closed before its first request.
         let is_ending = connection.is_finishing() || connection.is_ending_soon() && connection.is_used();
         if is_ending && !std::mem::replace(&mut self.is_finishing, true) {
             self.h2.graceful_shutdown();
         }
-        if connection.streams.allowance.is_exceeded() && connection.streams.is_empty() {
+        if connection.streams.is_refusing() && connection.streams.is_empty() {
             // A graceful shutdown waits for an answer, which an attacker never sends. The last frames of
             // responses are written first.
             if let Poll::Ready(closed) = self.h2.poll_closed(cx) {
@@ -109,10 +129,17 @@ impl Server<'_> {
             }
             self.h2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         }
-        while let Some(accepted) = ready!(self.h2.poll_accept(cx)) {
+        while let Poll::Ready(accepted) = self.h2.poll_accept(cx) {
+            let Some(accepted) = accepted else { return Poll::Ready(Ok(())) };
             stream::accept(self.services, connection, &self.inboxes, accepted?);
+            // One for the head, and one for trailers.
+            self.heads.earn();
+            self.heads.earn();
         }
-        Poll::Ready(Ok(()))
+        if !(0..self.transport.take_heads()).all(|_| self.heads.spend(timer::now_ms())) {
+            stream::end_flood(self.services, connection);
+        }
+        Poll::Pending
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) fn accept(
     inboxes: &Inboxes,
     (request, mut respond): (Request<RecvStream>, SendResponse<Chunk>),
 ) {
-    if connection.streams.allowance.is_exceeded() {
+    if connection.streams.is_refusing() {
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     }
     if matches!(respond.poll_reset(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(_))) {
@@ -128,7 +128,8 @@ impl OpenStream {
     fn send_head(&mut self, response: Response<ClientBody>) -> (ClientBody, Option<BodySender>) {
         self.connection.streams.allowance.earn();
         let (mut head, body) = response.into_parts();
-        let is_empty = body.is_end_stream() && !body.has_tunnel();
+        let has_no_body = matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+        let is_empty = (has_no_body || body.is_end_stream()) && !body.has_tunnel();
         let length = body.size_hint().exact().filter(|_| !is_empty && !body.has_tunnel());
         http2::prepare_response(&mut head.headers, length);
         let stream = self.respond.send_response(Response::from_parts(head, ()), is_empty).ok();
@@ -197,15 +198,20 @@ async fn write_before_reset(sender: &BodySender) {
     let _ = poll_fn(|cx| sender.poll_written(cx)).await;
 }
 
-/// A cancelled request costs the client almost nothing, but a target may already have worked on it. At the
-/// limit, the connection takes no new requests, and ends after the open ones.
+/// A cancelled request costs the client almost nothing, but a target may already have worked on it.
 fn count_rapid_reset(services: &Services, connection: &Connection) {
     services.count_for_address(connection, 1);
-    let allowance = &connection.streams.allowance;
-    if !allowance.is_exceeded() && !allowance.spend(timer::now_ms()) {
+    if !connection.streams.allowance.spend(timer::now_ms()) {
+        end_flood(services, connection);
+    }
+}
+
+/// Makes the connection take no new requests, and end after the open ones.
+pub(super) fn end_flood(services: &Services, connection: &Connection) {
+    if connection.streams.begin_refusing() {
         connection.finish();
         services.metrics.http2_floods.add(1);
         services.metrics.count_limit(Limit::Http2Resets);
-        tracing::debug!(peer = %connection.peer, "a client cancels too many requests");
+        tracing::debug!(peer = %connection.peer, "a client sends too many cancelled or invalid requests");
     }
 }

@@ -12,8 +12,8 @@ use crate::client::{client_config, connect, self_signed};
 use crate::support::{
     TestGateway,
     frame_client::{
-        ENHANCE_YOUR_CALM, FrameClient, PAGE_BYTES, REFUSED_STREAM, assert_others_are_served, flood_count,
-        limit_count, start_with_routes,
+        CANCEL, ENHANCE_YOUR_CALM, FrameClient, PAGE_BYTES, REFUSED_STREAM, assert_others_are_served,
+        flood_count, limit_count, reset_frame, start_with_routes,
     },
     frames::{
         CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, PROTOCOL_ERROR, SETTINGS, frame,
@@ -38,13 +38,13 @@ async fn start_gateway(change: impl FnOnce(&mut Settings)) -> (TestGateway, Hold
 }
 
 #[tokio::test]
-async fn thousands_of_malformed_requests_only_end_their_own_streams() {
+async fn a_thousand_malformed_requests_only_end_their_own_streams() {
     // Behind many pages, the gateway may stop reading until the client reads.
     for pages in [0, PAGES] {
         let (gateway, _origin) = start_gateway(|settings| settings.limits.http2.streams_max = 1_000).await;
         let mut client = FrameClient::connect(&gateway).await;
         client.open_many(pages, "GET", "/page", &[]).await;
-        for stream in client.open_many(2_000, "GET", "/", FORBIDDEN).await {
+        for stream in client.open_many(1_000, "GET", "/", FORBIDDEN).await {
             assert_eq!(client.ended(stream).await.reset, Some(PROTOCOL_ERROR));
         }
         client.assert_is_served().await;
@@ -52,16 +52,48 @@ async fn thousands_of_malformed_requests_only_end_their_own_streams() {
 }
 
 #[tokio::test]
-async fn thousands_of_streams_above_the_limit_are_refused_while_the_open_one_goes_on() {
+async fn a_thousand_streams_above_the_limit_are_refused_while_the_open_one_goes_on() {
     let (gateway, origin) = start_gateway(|settings| settings.limits.http2.streams_max = 1).await;
     let mut client = FrameClient::connect(&gateway).await;
     let held = client.open("GET", "/held").await;
-    for stream in client.open_many(2_000, "GET", "/", &[]).await {
+    for stream in client.open_many(1_000, "GET", "/", &[]).await {
         assert_eq!(client.ended(stream).await.reset, Some(REFUSED_STREAM));
     }
     origin.release();
     assert_eq!(client.ended(held).await.body, b"hello");
     client.assert_is_served().await;
+}
+
+#[tokio::test]
+async fn a_flood_of_malformed_requests_ends_the_connection_after_the_open_stream() {
+    let (gateway, origin) = start_gateway(|_| {}).await;
+    let mut client = FrameClient::connect(&gateway).await;
+    let held = client.open("GET", "/held").await;
+    client.open_many(2_000, "GET", "/", FORBIDDEN).await;
+    client.until(|client| !client.goaways.is_empty()).await;
+    assert_eq!(flood_count(&gateway), 1.0);
+    origin.release();
+    assert_eq!(client.ended(held).await.body, b"hello");
+    client.until(|client| client.is_closed).await;
+}
+
+#[tokio::test]
+async fn a_connection_ends_gracefully_after_a_thousand_responses_with_unwritten_data() {
+    let (gateway, origin) = start_gateway(|_| {}).await;
+    let mut client = FrameClient::connect(&gateway).await;
+    client.set_windows(0).await;
+    let held = client.open("GET", "/held").await;
+    for _ in 0..10 {
+        let streams = client.open_many(100, "GET", "/own", &[]).await;
+        client.until(|client| streams.iter().all(|stream| client.stream(*stream).head.is_some())).await;
+        let resets: Vec<_> = streams.iter().flat_map(|stream| reset_frame(*stream, CANCEL)).collect();
+        client.write(&resets).await;
+    }
+    client.until(|client| !client.goaways.is_empty()).await;
+    origin.release();
+    client.enlarge_window(held, 100).await;
+    assert_eq!(client.ended(held).await.body, b"hello");
+    assert_eq!(flood_count(&gateway), 0.0);
 }
 
 #[tokio::test]

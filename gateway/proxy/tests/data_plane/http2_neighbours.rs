@@ -101,7 +101,7 @@ impl Rig {
 
     /// Disconnects more clients than a target tolerates, and checks that no connection gets too many resets.
     async fn disconnect_many(&mut self, phase: Phase) {
-        // The worst case: the connection is almost due for replacement, and then all its other streams end.
+        // The worst case: the connection is almost due to be avoided, and then all its other streams end.
         for count in [63, 127, 20] {
             for stream in self.disconnect(count, phase).await {
                 let resets = stream.connection.count(RST_STREAM);
@@ -171,7 +171,7 @@ async fn an_upstream_with_one_connection_still_serves_after_many_resets() {
 }
 
 #[tokio::test]
-async fn an_upstream_still_serves_if_replaced_connections_reach_its_limit() {
+async fn an_upstream_still_serves_if_avoided_connections_reach_its_limit() {
     let mut rig = Rig::start(json!({"limits": {"connections": 2}})).await;
     let mut watchers = Vec::new();
     for _ in 0..2 {
@@ -183,6 +183,34 @@ async fn an_upstream_still_serves_if_replaced_connections_reach_its_limit() {
     for (watcher, watch) in watchers {
         watch.respond("event");
         assert_eq!(watcher.text().await, "event");
+    }
+}
+
+#[tokio::test]
+async fn connections_with_many_resets_count_towards_the_limit_of_a_worker() {
+    // Each of these requests fills a connection.
+    let mut rig = Rig::start(json!({"http2": {"streams_max": 1}})).await;
+    let mut held = Vec::new();
+    for _ in 0..64 {
+        held.push(rig.get(Version::HTTP_11).await);
+    }
+    // All of these go to the first connection, since none has fewer requests.
+    for _ in 0..64 {
+        rig.disconnect(1, Phase::Waiting).await;
+    }
+    let next = rig.complete_request().await;
+    assert!(held.iter().any(|(_, other)| other.shares_connection_with(&next)));
+}
+
+#[tokio::test]
+async fn a_status_without_a_body_gets_no_length_even_if_its_stream_ends_later() {
+    let mut rig = Rig::start(json!({})).await;
+    for status in ["204", "304"] {
+        let (Exchange::Http2(response, _), stream) = rig.get(Version::HTTP_2).await else { unreachable!() };
+        stream.send(&[stream.head_with_status(status, &[])]);
+        let response = with_timeout(response).await.unwrap();
+        assert_eq!((response.status().as_str(), response.headers().get("content-length")), (status, None));
+        assert!(response.body().is_end_stream());
     }
 }
 

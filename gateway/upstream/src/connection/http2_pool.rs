@@ -3,6 +3,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::VecDeque,
     rc::{Rc, Weak},
     task::{Context, Poll, Waker},
     time::Duration,
@@ -28,7 +29,7 @@ const STREAMS_ASSUMED: usize = 128;
 /// The maximum number of connections to one target that a worker opens. Above that, requests wait
 /// for a stream.
 const CONNECTIONS_MAX: usize = 64;
-/// A connection is replaced after this many resets in [`RESETS_WINDOW_MS`]. Targets end a connection with
+/// New requests avoid a connection with this many resets in [`RESETS_WINDOW_MS`]. Targets end a connection with
 /// all its streams if they get too many: Netty after 200 in 30 s. The 128 open streams may still follow.
 const RESETS_MAX: usize = 64;
 const RESETS_WINDOW_MS: u64 = 30_000;
@@ -43,8 +44,8 @@ pub(crate) struct Http2Connection {
     reservation: Option<Box<Reservation>>,
     /// The number of requests that use it.
     streams: Rc<Cell<usize>>,
-    /// When the gateway has recently reset a stream.
-    resets_at_ms: RefCell<Vec<u64>>,
+    /// The times of the last [`RESETS_MAX`] resets by the gateway.
+    resets_at_ms: RefCell<VecDeque<u64>>,
     /// The unwritten data of request bodies.
     uploads: RefCell<Vec<Weak<Backlog>>>,
     /// The target's settings.
@@ -96,10 +97,15 @@ impl Http2Connection {
     /// Counts a stream that the gateway resets.
     pub(super) fn count_reset(&self) {
         let mut resets = self.resets_at_ms.borrow_mut();
-        resets.retain(|at_ms| at_ms + RESETS_WINDOW_MS >= timer::now_ms());
-        if resets.len() < RESETS_MAX {
-            resets.push(timer::now_ms());
+        if resets.len() == RESETS_MAX {
+            resets.pop_front();
         }
+        resets.push_back(timer::now_ms());
+    }
+
+    fn has_many_resets(&self) -> bool {
+        let resets = self.resets_at_ms.borrow();
+        resets.len() == RESETS_MAX && resets[0] + RESETS_WINDOW_MS >= timer::now_ms()
     }
 
     /// Watches the progress of a request body.
@@ -267,10 +273,11 @@ impl Http2Connections {
     pub(crate) fn take(&self, reservation: Option<&Reservation>, has_permit: bool) -> Option<StreamSlot> {
         let mut connections = self.connections.borrow_mut();
         connections.retain(|connection| {
-            connection.is_usable() && !(has_permit && connection.resets_at_ms.borrow().len() >= RESETS_MAX)
+            connection.is_usable() && !(connection.is_idle() && connection.has_many_resets())
         });
         let is_good = |connection: &&Rc<Http2Connection>| {
-            connection.has_room() && !(has_permit && connection.has_blocked_upload())
+            connection.has_room()
+                && !(has_permit && (connection.has_many_resets() || connection.has_blocked_upload()))
         };
         let matching =
             || connections.iter().filter(|connection| connection.reservation.as_deref() == reservation);

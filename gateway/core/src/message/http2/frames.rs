@@ -27,6 +27,8 @@ pub(super) struct FrameScanner {
     is_head: bool,
     /// True if another frame must follow the current one.
     is_continued: bool,
+    /// The number of HEADERS frames. The owner may reset it.
+    pub(super) heads: usize,
     empty_frames: u32,
     empty_since_ms: u64,
 }
@@ -71,6 +73,7 @@ impl FrameScanner {
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
         (self.start_bytes, self.rest) = (0, STREAM_ID_BYTES + length);
         self.is_head = matches!(kind, HEADERS | CONTINUATION);
+        self.heads += usize::from(kind == HEADERS);
         self.is_continued = self.is_head && flags & END_HEADERS == 0;
         let is_empty = kind == DATA && length == 0 && flags & END_STREAM == 0;
         if !is_empty || timer::now_ms() > self.empty_since_ms + 1_000 {

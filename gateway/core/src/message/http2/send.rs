@@ -50,7 +50,6 @@ pub struct Backlog {
     /// The memory of the chunks.
     bytes: Cell<usize>,
     charge: RefCell<BufferCharge>,
-    /// True if h2 has discarded data.
     is_discarded: Cell<bool>,
     lag: ClientLag,
     rate_min: u64,
@@ -58,6 +57,11 @@ pub struct Backlog {
 }
 
 impl Backlog {
+    /// True if h2 has discarded data, because the stream was reset.
+    pub(crate) fn is_discarded(&self) -> bool {
+        self.is_discarded.get()
+    }
+
     /// Returns the limit that the peer has exceeded, if its reading is behind by more than `stall_ms`.
     pub fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
         self.lag.exceeded_limit(now_ms, stall_ms)

@@ -89,11 +89,19 @@ impl Transport {
             return Poll::Ready(Ok(output));
         }
         let state = &mut *self.0.borrow_mut();
-        match ready!(state.poll_flush(cx)) {
-            // A peer may close the connection right after its last frames. The next turns read them.
-            Err(error) if state.held_bytes < TURN_BYTES_MAX => Poll::Ready(Err(error)),
-            _ => Poll::Pending,
+        if let Err(error) = ready!(state.poll_flush(cx)) {
+            if state.held_bytes < TURN_BYTES_MAX {
+                return Poll::Ready(Err(error));
+            }
+            // A peer may close the connection right after its last frames. The next turn reads them.
+            cx.waker().wake_by_ref();
         }
+        Poll::Pending
+    }
+
+    /// Returns the number of HEADERS frames that have arrived since the last call.
+    pub fn take_heads(&self) -> usize {
+        std::mem::take(&mut self.0.borrow_mut().scanner.heads)
     }
 
     /// True until the preface has arrived, and while a part of a head is missing.

@@ -123,7 +123,11 @@ pub(super) struct Stream {
 impl Stream {
     /// Encodes the head of a response with status 200.
     pub(super) fn head(&self, headers: &[(&str, &str)]) -> Vec<u8> {
-        frame(HEADERS, END_HEADERS, self.id, &[fields(&[(":status", "200")]), fields(headers)].concat())
+        self.head_with_status("200", headers)
+    }
+
+    pub(super) fn head_with_status(&self, status: &str, headers: &[(&str, &str)]) -> Vec<u8> {
+        frame(HEADERS, END_HEADERS, self.id, &[fields(&[(":status", status)]), fields(headers)].concat())
     }
 
     /// Encodes a DATA frame.
