@@ -16,7 +16,7 @@ const COUNTERS: u64 = 1 << 12;
 /// The maximum amount of a small permit. See [`Budget::unauthenticated_permit`].
 const SMALL_AMOUNT_MAX: usize = 64 * 1024;
 /// A network holds little if it has at most the free units divided by this number.
-const LITTLE_DIVISOR: usize = 256;
+const LITTLE_DIVISOR: usize = 128;
 
 /// Limits a resource in total and for each client [network](address::network). Threads can share it
 /// without a lock.

@@ -61,7 +61,7 @@ model::declare_settings! {
         /// get at most half. If none is left, requests get 503
         pub body_memory: usize = setting(Memory, size(), "256MiB"),
         /// Memory for open HTTP/2 requests and their unsent data, for all workers together, at least
-        /// 16MiB. The clients of one network get at most a quarter. Above it,
+        /// 16MiB. The clients of one network get about a fifth. Above it,
         /// [new requests are refused](tls.md#open-requests)
         pub request_memory: usize = setting(Memory, size_in(16 * MIB..=1 << 40), "512MiB"),
         /// Memory for responses that [`cache`](policies/cache.md) policies store, for all workers

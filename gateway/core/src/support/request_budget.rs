@@ -99,7 +99,7 @@ impl BufferCharge {
             return Ok(());
         }
         let permit = self.permit.get_or_insert_with(|| budget.memory.empty_permit(*client));
-        if permit.grow_fairly(missing, budget.memory.max() / 4 * 3) { Ok(()) } else { Err(OverBudget) }
+        if permit.grow_fairly(missing, budget.memory.max() / 8 * 5) { Ok(()) } else { Err(OverBudget) }
     }
 
     /// Ends the charge, because the buffer is empty.
@@ -143,7 +143,7 @@ mod tests {
                 held.push((request, buffer));
             }
         }
-        assert!((256 * MIB..448 * MIB).contains(&budget.used_bytes()), "{}", budget.used_bytes());
+        assert!((256 * MIB..480 * MIB).contains(&budget.used_bytes()), "{}", budget.used_bytes());
         // A network may share its counter with another one.
         let admitted = (100..110).filter(|network| account(&budget, *network).admit(0).is_ok());
         assert!(admitted.count() >= 5);
@@ -156,8 +156,8 @@ mod tests {
         let budget = budget();
         let _held: Vec<_> = std::iter::from_fn(|| account(&budget, 1).admit(0).ok()).collect();
         let mut buffer = BufferCharge::new(account(&budget, 1));
-        assert_eq!(buffer.cover(50 * MIB), Ok(()));
-        assert_eq!(buffer.cover(51 * MIB), Err(OverBudget));
+        assert_eq!(buffer.cover(25 * MIB), Ok(()));
+        assert_eq!(buffer.cover(26 * MIB), Err(OverBudget));
         buffer.release();
         assert_eq!(buffer.cover(MIB), Ok(()));
     }
