@@ -12,6 +12,7 @@ use std::{
     task::{Poll, ready},
 };
 
+use base::budget::Permit;
 use gateway_core::{
     client::{
         connection_auth,
@@ -142,15 +143,7 @@ pub(crate) async fn attempt(
     } else {
         None
     };
-    // Before a connection is opened, because many streams may open one at the same time.
-    let descriptor = match upstream.transport.protocols {
-        Protocols::Http1 | Protocols::Both if caller.connection.is_multiplexing() => {
-            let reserved = caller.account(client).reserve_descriptor();
-            reserved
-                .map_err(|_| FailedAttempt::final_failure(ErrorResponse::OVER_BUDGET, FailureKind::Client))?
-        }
-        _ => None,
-    };
+    let descriptor = reserve_descriptor(to, caller)?;
     // The total timeout may expire before this attempt's timeout.
     let queue_end_ms = end_ms.into_iter().chain(times.end_ms).min();
     // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
@@ -207,6 +200,16 @@ pub(crate) async fn attempt(
             Err(failed)
         }
     }
+}
+
+/// Charges an HTTP/1.1 connection to the client's network, if the attempt may need one. That comes before the
+/// connection is opened, because many streams may open one at the same time.
+fn reserve_descriptor(to: Destination<'_>, caller: &Caller<'_>) -> Result<Option<Permit>, FailedAttempt> {
+    if !caller.connection.is_multiplexing() || to.upstream.transport.protocols == Protocols::Http2 {
+        return Ok(None);
+    }
+    let reserved = caller.account(to.client).reserve_descriptor();
+    reserved.map_err(|_| FailedAttempt::final_failure(ErrorResponse::OVER_BUDGET, FailureKind::Client))
 }
 
 /// Sends the request on an HTTP/1.1 connection.
@@ -275,20 +278,20 @@ async fn send_on_http1(
         Err(ExchangeError::RequestBody(_)) => Err(body_failure(client, caller, upload.as_deref())),
         Err(error) => {
             tracing::debug!(upstream = %upstream.name, target = %target.label, %error, "an attempt at a target failed");
-            let (reason, why) = match error {
-                ExchangeError::InvalidResponse(error) => match ConnectError::from_response(error) {
-                    Some(error) => {
-                        connect::report(to, &pool, &error);
-                        (error.reason(), FailureKind::InvalidResponse)
-                    }
-                    None => (Reason::InvalidResponse, FailureKind::InvalidResponse),
-                },
-                _ => (Reason::TargetClosed, FailureKind::Reset),
-            };
+            let (reason, why) = classify(to, &pool, error);
             let (request, unsent) = exchange.into_request();
             Err(FailedAttempt::resendable(reason, why, request, unsent))
         }
     }
+}
+
+/// Returns why an HTTP/1.1 exchange has failed. Reports a target that speaks another protocol.
+fn classify(to: Destination<'_>, pool: &Pool, error: ExchangeError) -> (Reason, FailureKind) {
+    let ExchangeError::InvalidResponse(error) = error else {
+        return (Reason::TargetClosed, FailureKind::Reset);
+    };
+    let error = ConnectError::from_response(error).inspect(|error| connect::report(to, pool, error));
+    (error.map_or(Reason::InvalidResponse, |error| error.reason()), FailureKind::InvalidResponse)
 }
 
 /// Sends the request on a stream of an HTTP/2 connection.
