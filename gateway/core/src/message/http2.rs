@@ -15,7 +15,12 @@ pub use self::{
     transport::Transport,
     tunnel::TunnelStream,
 };
-use crate::message::{error::ErrorResponse, h1::date, headers::is_invalid_name, websocket};
+use crate::message::{
+    error::ErrorResponse,
+    h1::{date, request::ADDED_LINES},
+    headers::is_invalid_name,
+    websocket,
+};
 
 /// The first bytes that a client sends (RFC 9113, section 3.4).
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -54,6 +59,8 @@ pub fn prepare_response(headers: &mut HeaderMap, length: Option<u64>) {
 /// Converts a request to the form that it has in HTTP/1.1 (RFC 9113, section 8.3.1): `:authority`
 /// becomes `Host`, the target is only a path, and all cookies are in one header (section 8.2.3).
 pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
+    // One allocation for `Host` and the forwarding headers, instead of several.
+    head.headers.try_reserve(1 + ADDED_LINES).map_err(|_| ErrorResponse::headers_too_many())?;
     if let Some(authority) = head.uri.authority() {
         match head.headers.get(header::HOST) {
             // A second `Host` header is rejected later.

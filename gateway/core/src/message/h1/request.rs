@@ -14,7 +14,7 @@ const EMPTY_LINES_MAX: u8 = 4;
 /// The maximum length of a method. Registered methods have up to 17 bytes.
 const METHOD_BYTES_MAX: usize = 64;
 /// The number of header lines that the gateway may add before it forwards a request.
-const ADDED_LINES: usize = 6;
+pub(crate) const ADDED_LINES: usize = 6;
 
 /// A parsed head, with the framing of the body and the options of the connection.
 #[derive(Debug)]
