@@ -34,12 +34,18 @@ pub(crate) struct IdMap(Vec<u32>);
 impl IdMap {
     const UNUSED: u32 = u32::MAX;
 
+    #[inline]
     pub(crate) fn translate(&mut self, id: u32, from: &NameList, to: &mut Names) -> u32 {
-        let at = id as usize;
-        if let Some(translated) = self.0.get(at).filter(|translated| **translated != Self::UNUSED) {
-            return *translated;
+        match self.0.get(id as usize) {
+            Some(&translated) if translated != Self::UNUSED => translated,
+            _ => self.add(id, from, to),
         }
+    }
+
+    #[cold]
+    fn add(&mut self, id: u32, from: &NameList, to: &mut Names) -> u32 {
         let Some(name) = from.get(id) else { return NONE_ID };
+        let at = id as usize;
         self.0.resize(self.0.len().max(at + 1), Self::UNUSED);
         self.0[at] = to.id(name);
         self.0[at]
