@@ -48,7 +48,7 @@ pub struct WebhookSignature {
 
 // The name is for logs and metrics. Clients see only the code `denied`.
 policy::declare_reasons! {
-    SIGNATURE_INVALID "signature_invalid" "denied",
+    SIGNATURE_INVALID "signature_invalid" "denied" Client,
 }
 
 impl PolicyType for WebhookSignature {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 
-use crate::message::reason::Reason;
+use crate::message::reason::{Fault, Reason};
 
 /// How a request has ended.
 #[derive(Debug, Clone, Copy, Default)]
@@ -33,4 +33,16 @@ pub struct Outcome {
     pub duration: Duration,
     /// The cost that a policy has reported.
     pub cost: Option<u64>,
+}
+
+impl Outcome {
+    /// Returns whose fault it is, if the gateway itself has refused or failed the request.
+    #[inline]
+    fn fault(&self) -> Option<Fault> {
+        match self.reason? {
+            // The response had begun, so its status counts. Clients often don't read the body of a 5xx.
+            Reason::ClientGone if self.status != StatusCode::REQUEST_TIMEOUT => None,
+            reason => Some(reason.fault()),
+        }
+    }
 }

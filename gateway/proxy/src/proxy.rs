@@ -261,6 +261,8 @@ impl<'a> Flow<'a> {
             self.drop_punctuated(matched, &mut head);
         }
         if route.https_redirect && self.connection.arrival().scheme(&head.headers) == Scheme::Http {
+            let client = client_address(self.services, self.connection, &head.headers);
+            self.ending.record.trail.client = Some(client.nearest());
             let to_https = &CompiledRedirect::TO_HTTPS;
             let response = build_redirect(self.connection, matched, to_https, &head, &target, None)?;
             return Ok(self.finish_route_response(route, response));

@@ -50,7 +50,7 @@ pub use judge::{
 };
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Row, Sum};
-pub use record::{Record, Variant, Verdict};
+pub use record::{Fault, Record, Variant, Verdict};
 pub use recorder::{Batch, Recorder};
 pub use stats::{RequestStats, Tally, Totals};
 pub use summary::{InvalidSummary, Parts, Summary};

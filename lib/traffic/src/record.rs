@@ -1,5 +1,7 @@
 //! The record of a request.
 
+use std::net::IpAddr;
+
 use crate::names::{NONE_ID, OTHERS_ID};
 
 /// Whether the gateway has served a request.
@@ -13,6 +15,17 @@ pub enum Verdict {
     /// The gateway has answered with a 5xx of its own, for example because no target responded, or
     /// because a policy could not use the response.
     Failed,
+}
+
+/// Whose fault it is that the gateway has refused or failed a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// The client's: its request is invalid or not allowed, or exceeds the client's share of a limit.
+    Client,
+    /// A server's, or the gateway's. A request may have provoked it, such as a timeout or a crash.
+    Server,
+    /// A server can't be reached at all. No request can cause that.
+    Unreachable,
 }
 
 /// The upstream that served a request of a route with a canary.
@@ -47,8 +60,15 @@ pub struct Record {
     pub consumer: u32,
     /// The upstream that the route has chosen.
     pub upstream: u32,
-    /// The policy that has refused the request.
+    /// The policy that has refused or failed the request. For a request that succeeds, the policy that has
+    /// taken most of its time, if one has.
     pub policy: u32,
+    /// The client's IPv4 address, or the /64 network of its IPv6 address.
+    pub address: Option<IpAddr>,
+    /// Set if the gateway itself has refused or failed the request.
+    pub fault: Option<Fault>,
+    /// True for the method OPTIONS, with which browsers prepare a request to another origin.
+    pub is_preflight: bool,
     /// Whether the gateway has served the request.
     pub verdict: Verdict,
     /// The side of the route's canary to which the request was sent.
@@ -70,9 +90,11 @@ impl Record {
     /// True for 5xx and incomplete responses, and for the gRPC statuses that count as server errors: unknown,
     /// internal, unavailable, data loss, and deadline exceeded unless it was the client's deadline.
     /// Unlike in OpenTelemetry, "unimplemented" is a client error: any client can call an unknown method.
+    /// For the same reason, a 5xx is no error if it is the [client's fault](Fault::Client).
     #[must_use]
     pub fn is_error(&self) -> bool {
         match self.grpc_status {
+            _ if self.fault == Some(Fault::Client) => false,
             2 | 13..=15 => true,
             4 if !self.is_past_deadline => true,
             _ => self.status >= 500 || self.is_incomplete,
@@ -84,9 +106,9 @@ impl Record {
         if self.code == 0 { NONE_ID } else { u32::from(self.code) + OTHERS_ID }
     }
 
-    /// True for 4xx responses and failed gRPC calls that are not server errors.
+    /// True for the failed requests and gRPC calls that are not server errors.
     pub(crate) fn is_client_error(&self) -> bool {
-        ((400..500).contains(&self.status) || self.grpc_status != 0) && !self.is_error()
+        (self.status >= 400 || self.grpc_status != 0 || self.is_incomplete) && !self.is_error()
     }
 }
 

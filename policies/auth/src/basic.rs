@@ -170,7 +170,7 @@ impl Basic {
         }
         let Some(checking) = users.check_hash(user.clone(), password, exchange.client.single()) else {
             let text = "Too many passwords are being checked. Try again later.";
-            return Err(identity::unavailable(Reason::AuthUnavailable, text));
+            return Err(identity::unavailable(Reason::OverBudget, text));
         };
         let (identity, users) = (self.identity.clone(), users.clone());
         Ok(Verdict::wait(async move {

@@ -186,6 +186,7 @@ impl Introspect {
             let last = last.filter(|_| matches!(answer, Err(ProviderFailure::Unreachable)));
             move |exchange: &mut Exchange<'_>| match answer {
                 Ok(answer) => policy.finish(exchange, &answer),
+                Err(ProviderFailure::Busy) => Err(token::refusal(Reason::OverBudget)),
                 Err(_) => policy.finish_without_provider(exchange, last.as_deref()),
             }
         }))

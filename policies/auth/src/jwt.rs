@@ -185,7 +185,7 @@ impl Jwt {
                 // The token may use a new key that isn't fetched yet, so don't make the client
                 // discard it.
                 let is_newer = self.is_newer_than_keys(exchange, provider);
-                let too_soon = if is_newer { Reason::KeysUnavailable } else { reasons::TOKEN_KEY_UNKNOWN };
+                let too_soon = if is_newer { reasons::TOKEN_KEY_NEW } else { reasons::TOKEN_KEY_UNKNOWN };
                 (provider, seen, too_soon, Reason::KeysUnavailable)
             }
             (Problem::WrongSignature(seen), Keys::Provider(provider))

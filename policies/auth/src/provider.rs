@@ -277,12 +277,6 @@ impl Provider {
         self.fetched_s.load(Relaxed)
     }
 
-    /// True if the last fetch has ended, and was successful.
-    pub(super) fn is_up_to_date(&self) -> bool {
-        let state = self.fetches.borrow();
-        !state.is_running && !state.has_failed
-    }
-
     /// Marks the start of a fetch.
     pub(crate) fn start_fetch(&self) {
         self.fetches.send_modify(|state| state.is_running = true);

@@ -115,6 +115,24 @@ mod tests {
     }
 
     #[test]
+    fn each_reason_is_the_fault_that_its_code_suggests_or_a_known_exception() {
+        standard();
+        let of_client = ["over_budget", "token_key_new"];
+        let unreachable = ["isolated", "cut_off", "no_target", "connect_refused", "connect_timeout"];
+        for reason in policy::Reason::all() {
+            let expected = match reason.code() {
+                _ if of_client.contains(&reason.as_str()) => "Client",
+                _ if unreachable.contains(&reason.as_str()) => "Unreachable",
+                "unavailable" | "bad_gateway" | "timeout" | "internal" | "overflow" | "fault" => "Server",
+                "transform_failed" | "soap_fault" | "grpc_error" | "step_failed" => "Server",
+                "response_incomplete" => "Server",
+                _ => "Client",
+            };
+            assert_eq!(format!("{:?}", reason.fault()), expected, "{}", reason.as_str());
+        }
+    }
+
+    #[test]
     #[should_panic(expected = "two policy types have the name added")]
     fn a_name_can_be_registered_only_once() {
         let _ = Catalog::default().with::<Added>().with::<Added>();

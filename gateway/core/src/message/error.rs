@@ -161,7 +161,7 @@ impl ErrorResponse {
     pub const OVER_BUDGET: Self = Self::new(
         StatusCode::SERVICE_UNAVAILABLE,
         Code::Unavailable,
-        Reason::Overloaded,
+        Reason::OverBudget,
         "The gateway has too many open requests",
     );
     /// The upstream has reached its limit of requests or connections.

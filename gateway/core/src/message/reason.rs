@@ -3,33 +3,36 @@
 
 use std::sync::OnceLock;
 
+pub use traffic::Fault;
+
 /// The maximum number of reasons that policy types can add.
 const ADDED_MAX: usize = 128;
 /// The reasons that policy types have added in this process.
 static ADDED: [OnceLock<Reason>; ADDED_MAX] = [const { OnceLock::new() }; ADDED_MAX];
 
 /// Declares reasons of a policy type as constants, and `ALL` with all of them for [`Reason::add`].
-/// Each row has the constant, the name in logs and metrics, and the `code` that clients get.
+/// Each row has the constant, the name in logs and metrics, the `code` that clients get, and the
+/// [`Fault`].
 #[macro_export]
 macro_rules! declare_reasons {
-    ($($constant:ident $name:literal $code:literal,)*) => {
+    ($($constant:ident $name:literal $code:literal $fault:ident,)*) => {
         $(pub(crate) const $constant: $crate::message::reason::Reason =
-            $crate::message::reason::Reason::Added(&($name, $code));)*
+            $crate::message::reason::Reason::Added(&($name, $code, $crate::message::reason::Fault::$fault));)*
         pub(crate) const ALL: &[$crate::message::reason::Reason] = &[$($constant),*];
     };
 }
 
-/// Defines [`Reason`]. Each row has a variant, its name in logs and metrics, and the `code` that
-/// clients get.
+/// Defines [`Reason`]. Each row has a variant, its name in logs and metrics, the `code` that
+/// clients get, and its [`Fault`].
 macro_rules! reasons {
-    ($($variant:ident $word:literal $code:literal,)*) => {
+    ($($variant:ident $word:literal $code:literal $fault:ident,)*) => {
         /// The reason why the gateway itself rejected a request or failed to serve it.
         /// `docs/reference/monitoring.md` explains each reason.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Reason {
             $(#[doc = concat!("`", $word, "`")] $variant,)*
-            /// A reason of a policy type, with its name and its `code`. See `declare_reasons!`.
-            Added(&'static (&'static str, &'static str)),
+            /// A reason of a policy type, with its name, `code` and fault. See `declare_reasons!`.
+            Added(&'static (&'static str, &'static str, Fault)),
         }
 
         impl Reason {
@@ -47,9 +50,9 @@ macro_rules! reasons {
                 }
             }
 
-            fn texts(self) -> (&'static str, &'static str) {
+            fn row(self) -> (&'static str, &'static str, Fault) {
                 match self {
-                    $(Self::$variant => ($word, $code),)*
+                    $(Self::$variant => ($word, $code, Fault::$fault),)*
                     Self::Added(added) => *added,
                 }
             }
@@ -59,53 +62,54 @@ macro_rules! reasons {
 
 reasons! {
     // Problems with the request.
-    Invalid "invalid" "invalid",
-    TargetTooLong "target_too_long" "target_too_long",
-    HeadersTooLarge "headers_too_large" "headers_too_large",
-    BodyTooLarge "body_too_large" "body_too_large",
-    HttpVersion "http_version" "http_version",
-    Expectation "expectation" "expectation",
-    Misdirected "misdirected" "misdirected",
-    Loop "loop" "loop",
-    ClientGone "client_gone" "client_gone",
+    Invalid "invalid" "invalid" Client,
+    TargetTooLong "target_too_long" "target_too_long" Client,
+    HeadersTooLarge "headers_too_large" "headers_too_large" Client,
+    BodyTooLarge "body_too_large" "body_too_large" Client,
+    HttpVersion "http_version" "http_version" Client,
+    Expectation "expectation" "expectation" Client,
+    Misdirected "misdirected" "misdirected" Client,
+    Loop "loop" "loop" Client,
+    ClientGone "client_gone" "client_gone" Client,
+    OverBudget "over_budget" "unavailable" Client,
     // Problems with the route.
-    NoRoute "no_route" "no_route",
-    RedirectLoop "redirect_loop" "redirect_loop",
+    NoRoute "no_route" "no_route" Client,
+    RedirectLoop "redirect_loop" "redirect_loop" Client,
     // Rejected by a policy.
-    OriginDenied "origin_denied" "denied",
-    KeysUnavailable "keys_unavailable" "unavailable",
-    ConsumerDisabled "consumer_disabled" "denied",
-    ConsumerDiffers "consumer_differs" "denied",
-    AccessEnded "access_ended" "denied",
-    RuleDenied "rule_denied" "denied",
-    ScopeMissing "scope_missing" "denied",
-    AuthUnavailable "auth_unavailable" "unavailable",
-    TransformFailed "transform_failed" "transform_failed",
-    SoapFault "soap_fault" "soap_fault",
-    GrpcError "grpc_error" "grpc_error",
-    Overloaded "overloaded" "unavailable",
-    Isolated "isolated" "unavailable",
-    PolicyTimeout "policy_timeout" "timeout",
+    OriginDenied "origin_denied" "denied" Client,
+    KeysUnavailable "keys_unavailable" "unavailable" Server,
+    ConsumerDisabled "consumer_disabled" "denied" Client,
+    ConsumerDiffers "consumer_differs" "denied" Client,
+    AccessEnded "access_ended" "denied" Client,
+    RuleDenied "rule_denied" "denied" Client,
+    ScopeMissing "scope_missing" "denied" Client,
+    AuthUnavailable "auth_unavailable" "unavailable" Server,
+    TransformFailed "transform_failed" "transform_failed" Server,
+    SoapFault "soap_fault" "soap_fault" Server,
+    GrpcError "grpc_error" "grpc_error" Server,
+    Overloaded "overloaded" "unavailable" Server,
+    Isolated "isolated" "unavailable" Unreachable,
+    PolicyTimeout "policy_timeout" "timeout" Server,
     // Problems with the upstream.
-    NoTarget "no_target" "unavailable",
-    Overflow "overflow" "overflow",
-    NoUpgrade "no_upgrade" "no_upgrade",
-    ConnectRefused "connect_refused" "bad_gateway",
-    ConnectTimeout "connect_timeout" "bad_gateway",
-    TargetCertificate "target_certificate" "bad_gateway",
-    TargetTls "target_tls" "bad_gateway",
-    WrongProtocol "wrong_protocol" "bad_gateway",
-    OutOfSockets "out_of_sockets" "bad_gateway",
-    TargetClosed "target_closed" "bad_gateway",
-    InvalidResponse "invalid_response" "bad_gateway",
-    ResponseTimeout "response_timeout" "timeout",
-    RequestTimeout "request_timeout" "timeout",
-    ResponseIncomplete "response_incomplete" "response_incomplete",
-    StepFailed "step_failed" "step_failed",
+    NoTarget "no_target" "unavailable" Unreachable,
+    Overflow "overflow" "overflow" Server,
+    NoUpgrade "no_upgrade" "no_upgrade" Client,
+    ConnectRefused "connect_refused" "bad_gateway" Unreachable,
+    ConnectTimeout "connect_timeout" "bad_gateway" Unreachable,
+    TargetCertificate "target_certificate" "bad_gateway" Server,
+    TargetTls "target_tls" "bad_gateway" Server,
+    WrongProtocol "wrong_protocol" "bad_gateway" Server,
+    OutOfSockets "out_of_sockets" "bad_gateway" Server,
+    TargetClosed "target_closed" "bad_gateway" Server,
+    InvalidResponse "invalid_response" "bad_gateway" Server,
+    ResponseTimeout "response_timeout" "timeout" Server,
+    RequestTimeout "request_timeout" "timeout" Server,
+    ResponseIncomplete "response_incomplete" "response_incomplete" Server,
+    StepFailed "step_failed" "step_failed" Server,
     // Problems of the gateway itself.
-    PolicyRemoved "policy_removed" "unavailable",
-    Internal "internal" "unavailable",
-    Panic "panic" "internal",
+    PolicyRemoved "policy_removed" "unavailable" Server,
+    Internal "internal" "unavailable" Server,
+    Panic "panic" "internal" Server,
 }
 
 impl Reason {
@@ -143,13 +147,19 @@ impl Reason {
 
     /// Returns the name in the access log, the metrics and `route explain`.
     pub fn as_str(self) -> &'static str {
-        self.texts().0
+        self.row().0
     }
 
     /// Returns the `code` in problem documents. It is less precise than the reason if the reason would
     /// help an attacker or reveal details of the upstream.
     pub fn code(self) -> &'static str {
-        self.texts().1
+        self.row().1
+    }
+
+    /// Returns whose fault the reason is. Traffic statistics, guards and canaries count a 5xx that is
+    /// the client's fault as a client error.
+    pub fn fault(self) -> Fault {
+        self.row().2
     }
 }
 
@@ -179,12 +189,13 @@ mod tests {
     #[test]
     fn an_added_reason_has_one_index_after_the_built_in_ones() {
         declare_reasons! {
-            UNKNOWN "tenant_unknown" "denied",
-            BLOCKED "tenant_blocked" "denied",
+            UNKNOWN "tenant_unknown" "denied" Client,
+            BLOCKED "tenant_blocked" "denied" Client,
         }
         Reason::add(ALL);
         Reason::add(ALL);
         assert_eq!((UNKNOWN.as_str(), UNKNOWN.code()), ("tenant_unknown", "denied"));
+        assert_eq!(UNKNOWN.fault(), Fault::Client);
         assert_eq!(Reason::all().filter(|reason| *reason == UNKNOWN).count(), 1);
         assert_ne!(BLOCKED.index(), UNKNOWN.index());
         assert_eq!(Reason::all().nth(UNKNOWN.index()), Some(UNKNOWN));
@@ -193,7 +204,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "two reasons have the name rule_denied")]
     fn a_name_can_be_added_only_once() {
-        Reason::add(&[Reason::Added(&("rule_denied", "denied"))]);
+        Reason::add(&[Reason::Added(&("rule_denied", "denied", Fault::Client))]);
     }
 
     #[test]

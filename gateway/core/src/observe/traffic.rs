@@ -9,7 +9,7 @@ use std::{
 };
 
 use ahash::HashMap;
-use base::clock;
+use base::{address, clock};
 use http::StatusCode;
 use model::Name;
 use traffic::{Batch, Epoch, RESPOND, Record, Recorder};
@@ -122,6 +122,9 @@ impl Traffic {
                 consumer: trail.get(&trail.consumer).map_or(0, |name| recorder.consumer_id(name)),
                 upstream: trail.get(&trail.upstream).map_or(0, |name| recorder.key_id(name)),
                 policy: trail.get(&trail.policy).map_or(0, |name| recorder.key_id(name)),
+                address: trail.client.map(address::network),
+                fault: outcome.fault(),
+                is_preflight: trail.text(&trail.method) == "OPTIONS",
                 verdict: trail.verdict,
                 side: trail.side,
                 status: status.as_u16(),
@@ -222,6 +225,25 @@ mod tests {
         sum.add_batch(&receiver.recv().unwrap());
         let figures = sum.route("orders").unwrap();
         assert_eq!((figures.tally.requests, figures.tally.errors, figures.tally.bytes), (3, 3, 9));
+    }
+
+    #[test]
+    fn a_5xx_is_an_error_unless_a_client_can_cause_it_at_will() {
+        let of_client = [Reason::Loop, Reason::HttpVersion, Reason::OverBudget, Reason::NoUpgrade];
+        // A client that leaves does not excuse the 5xx that it has got.
+        let of_server = [Reason::Overloaded, Reason::ConnectRefused, Reason::Panic, Reason::ClientGone];
+        for (reasons, expected) in [(of_client, (0, 4)), (of_server, (4, 0))] {
+            let (sender, receiver) = sync_channel(1);
+            let traffic = Traffic::new(Some(sender));
+            for reason in reasons {
+                traffic.count(&Trail::default(), &outcome(Some(reason)), Duration::ZERO);
+            }
+            drop(traffic);
+            let mut sum = Counts::default();
+            sum.add_batch(&receiver.recv().unwrap());
+            let tally = sum.totals().stats.tally;
+            assert_eq!((tally.errors, tally.client_errors), expected, "{reasons:?}");
+        }
     }
 
     #[test]

@@ -315,7 +315,7 @@ fn respond_to_failed_step(
         detail: failure.detail(name).into(),
         headers: failure.headers.clone(),
         form: Some(Box::new(form)),
-        ..Refusal::new(failure.code(), Reason::StepFailed, "")
+        ..Refusal::new(failure.code(), failure.reason(), "")
     };
     Err(Rejection::Refusal(refusal))
 }

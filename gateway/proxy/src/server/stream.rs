@@ -157,7 +157,7 @@ impl OpenStream {
         tracing::debug!(peer = %self.connection.peer, %error, "a response could not be sent completely");
         match error {
             SendError::Body(_) => write_before_reset(sender).await,
-            SendError::OverBudget => body.record_truncation(Reason::Overloaded),
+            SendError::OverBudget => body.record_truncation(Reason::OverBudget),
             SendError::Closed => {}
         }
         // Never the code of the target: clients take NO_ERROR and CANCEL for the end of the body.

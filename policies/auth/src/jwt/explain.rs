@@ -54,8 +54,7 @@ impl Jwt {
             }
             reasons::TOKEN_EXPIRED | reasons::TOKEN_TOO_EARLY => explain_times(&claims, exchange.now_s()),
             reasons::TOKEN_KEY_UNKNOWN | reasons::TOKEN_SIGNATURE => explain_signature(&head, reason),
-            Reason::KeysUnavailable if matches!(&self.rules.keys, Keys::Provider(one) if one.is_up_to_date()) =>
-            {
+            reasons::TOKEN_KEY_NEW => {
                 let unknown = explain_signature(&head, reasons::TOKEN_KEY_UNKNOWN);
                 format!("{unknown}. If the key is new, the token passes within 30 s")
             }

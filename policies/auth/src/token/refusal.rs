@@ -15,7 +15,7 @@ pub(crate) fn refusal(reason: Reason) -> Refusal {
             let text = "The request has more than one access token. Send one.";
             (Code::Invalid, text, r#"Bearer error="invalid_request""#)
         }
-        Reason::KeysUnavailable => {
+        Reason::KeysUnavailable | Reason::OverBudget | reasons::TOKEN_KEY_NEW => {
             let text = "Access tokens can't be checked at the moment. Try again later.";
             return identity::unavailable(reason, text);
         }

@@ -76,6 +76,7 @@ impl Failure {
                 let is_error = Record {
                     status,
                     grpc_status,
+                    fault: self.outcome.fault(),
                     is_past_deadline: self.trail.is_past_deadline,
                     ..Record::default()
                 }

@@ -82,9 +82,11 @@ impl StepFailure {
                 _ => StatusCode::BAD_GATEWAY,
             },
             Cause::Gateway(reason) | Cause::Policy(reason) => match reason {
-                Reason::NoTarget | Reason::Overflow | Reason::Overloaded | Reason::Internal => {
-                    StatusCode::SERVICE_UNAVAILABLE
-                }
+                Reason::NoTarget
+                | Reason::Overflow
+                | Reason::Overloaded
+                | Reason::OverBudget
+                | Reason::Internal => StatusCode::SERVICE_UNAVAILABLE,
                 Reason::ResponseTimeout | Reason::RequestTimeout | Reason::PolicyTimeout => {
                     StatusCode::GATEWAY_TIMEOUT
                 }
@@ -93,6 +95,15 @@ impl StepFailure {
             },
             Cause::Request { .. } => StatusCode::BAD_REQUEST,
             Cause::Response(_) | Cause::TooLarge | Cause::Expression(_) => StatusCode::BAD_GATEWAY,
+        }
+    }
+
+    /// The reason of the request if the step is required. A failure that any client can cause keeps its
+    /// reason, so that it counts as a client error.
+    pub(super) fn reason(&self) -> Reason {
+        match self.cause {
+            Cause::Gateway(reason @ (Reason::Loop | Reason::OverBudget)) => reason,
+            _ => Reason::StepFailed,
         }
     }
 
@@ -162,6 +173,13 @@ impl StepFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failure_that_any_client_can_cause_keeps_its_reason() {
+        let reason = |reason| StepFailure::from(Cause::Gateway(reason)).reason();
+        assert_eq!(reason(Reason::Loop), Reason::Loop);
+        assert_eq!(reason(Reason::TargetClosed), Reason::StepFailed);
+    }
 
     #[test]
     fn the_client_gets_a_status_that_tells_who_must_act() {
