@@ -12,6 +12,7 @@ use policy::{
 use crate::{
     parts::PartFilter,
     protocol::{Direction, changes::Changes},
+    reasons::PROCESSOR_FAILED,
     response,
     session::{Session, Stop},
     spec::{Mode, Processor},
@@ -180,7 +181,9 @@ fn end(session: &Session, stop: Stop) -> Decision {
             Ok(Verdict::respond(session.response(*immediate)))
         }
         Stop::Respond(immediate) => {
-            Ok(Verdict::Deny(Reason::RuleDenied, Box::new(session.response(*immediate))))
+            let reason =
+                if immediate.status.is_server_error() { PROCESSOR_FAILED } else { Reason::RuleDenied };
+            Ok(Verdict::Deny(reason, Box::new(session.response(*immediate))))
         }
     }
 }

@@ -121,7 +121,7 @@ impl Traffic {
                 route: trail.route_label.id,
                 consumer: trail.get(&trail.consumer).map_or(0, |name| recorder.consumer_id(name)),
                 upstream: trail.get(&trail.upstream).map_or(0, |name| recorder.key_id(name)),
-                policy: trail.get(&trail.policy).map_or(0, |name| recorder.key_id(name)),
+                policy: trail.responsible_policy(outcome, latency).map_or(0, |name| recorder.key_id(name)),
                 address: trail.client.map(address::network),
                 fault: outcome.fault(),
                 is_preflight: trail.text(&trail.method) == "OPTIONS",
@@ -244,6 +244,17 @@ mod tests {
             let tally = sum.totals().stats.tally;
             assert_eq!((tally.errors, tally.client_errors), expected, "{reasons:?}");
         }
+    }
+
+    #[test]
+    fn a_success_names_the_policy_that_has_waited_for_most_of_its_latency() {
+        let (mut trail, ms) = (Trail::default(), Duration::from_millis);
+        for (policy, wait) in [("quota", 5), ("auth", 30), ("auth", 30), ("waf", 10)] {
+            trail.add_wait(&Name::new(policy).unwrap(), ms(wait));
+        }
+        assert_eq!(trail.responsible_policy(&outcome(None), ms(119)), Some("auth"));
+        assert_eq!(trail.responsible_policy(&outcome(None), ms(120)), None);
+        assert_eq!(trail.responsible_policy(&outcome(Some(Reason::TargetClosed)), ms(80)), None);
     }
 
     #[test]

@@ -26,7 +26,9 @@ pub struct Hooks {
     /// See [`add_personal_header`](Self::add_personal_header).
     personal_headers: Vec<(HeaderName, HeaderValue)>,
     /// In the order in which they were registered.
-    responses: Vec<Box<dyn ResponseHook>>,
+    responses: Vec<OwnedHook>,
+    /// The id of the policy that has run last, or whose hook has. Only the host sets it.
+    pub running: usize,
     /// See [`on_target_response`](Self::on_target_response).
     target: Option<Box<TargetHooks>>,
     /// The number of hooks whose charges are final, because the request caused work after them.
@@ -48,10 +50,13 @@ pub struct Hooks {
     cost: Option<CostReport>,
 }
 
+/// A hook, and the id of the policy that has registered it.
+type OwnedHook = (Box<dyn ResponseHook>, usize);
+
 /// The hooks that see the response before all others.
 #[derive(Debug, Default)]
 struct TargetHooks {
-    responses: Vec<Box<dyn ResponseHook>>,
+    responses: Vec<OwnedHook>,
     delivery: Delivery,
 }
 
@@ -143,7 +148,7 @@ impl Hooks {
 
     /// Registers a hook for the response.
     pub fn on_response(&mut self, hook: impl ResponseHook + 'static) {
-        self.responses.push(Box::new(hook));
+        self.responses.push((Box::new(hook), self.running));
     }
 
     /// Registers a hook that reads the response as the target has sent it, before other hooks change
@@ -153,7 +158,7 @@ impl Hooks {
     /// leaves. `hook` creates it from the handle that says whether a target has got the request.
     pub fn on_target_response<H: ResponseHook + 'static>(&mut self, hook: impl FnOnce(Delivery) -> H) {
         let target = self.target.get_or_insert_default();
-        target.responses.push(Box::new(hook(target.delivery.clone())));
+        target.responses.push((Box::new(hook(target.delivery.clone())), self.running));
     }
 
     /// Records that the response is shared with other callers, as changed by the hooks registered
@@ -195,6 +200,6 @@ impl Hooks {
     pub(crate) fn refund(&mut self, rates: &RateLimits) {
         self.headers.clear();
         self.guards.clear();
-        self.responses.iter_mut().skip(self.settled).for_each(|hook| hook.refund(rates));
+        self.responses.iter_mut().skip(self.settled).for_each(|(hook, _)| hook.refund(rates));
     }
 }

@@ -1,11 +1,11 @@
 //! The authorization phase, which runs a route's policies on a request.
 
-use std::{borrow::Cow, cell::Cell, future::poll_fn, time::Duration};
+use std::{borrow::Cow, cell::Cell, future::poll_fn, ptr, time::Duration};
 
 use gateway_core::{
     client::{client_address::ClientAddress, upload::Content},
     message::{body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal},
-    support::timer::Deadlines,
+    support::timer::{self, Deadlines},
 };
 use http::{Response, request::Parts};
 use model::{Code, Name};
@@ -18,7 +18,10 @@ use policy::{
 };
 use upstream::retry::ClientMethod;
 
-use super::{Flow, Rejection, Start, Target, background::RouteChain, decoded_size, owned_streams::CallerId};
+use super::{
+    Flow, Rejection, Start, Target, background::RouteChain, client_body::Ending, decoded_size,
+    owned_streams::CallerId,
+};
 use crate::plan::{Action, Matched, Plan};
 
 /// How long one policy may wait.
@@ -83,7 +86,11 @@ impl Flow<'_> {
         (exchange.remaining, exchange.caller) = (&remaining, start.caller.map(|caller| *caller));
         exchange.received = remaining.received.as_deref();
         let policies = policies_to_run(self.plan, matched, start.after.as_ref(), &exchange);
-        let outcome = run_policies(&self.services.deadlines, policies, &mut exchange, |_, _, _| ()).await;
+        let outcome =
+            run_policies(&self.services.deadlines, policies, &mut exchange, |policy, decided, _| {
+                record_decision(&mut self.ending, self.plan, policy.name(), decided);
+            })
+            .await;
         self.side = remaining.side.get();
         if let Err(Refused { policy: Some(policy), .. }) = &outcome {
             self.ending.record.trail.set_policy(policy);
@@ -121,6 +128,39 @@ impl Flow<'_> {
             head.extensions.insert(ClientMethod(std::mem::replace(&mut head.method, method)));
         }
         Ok(Authorized { response: outcome?, changed_query, new_path, caller, hidden })
+    }
+
+    /// Records that the policy that has run last, or its hook, has refused or failed the request.
+    #[cold]
+    pub(super) fn blame_running_policy(&mut self) {
+        let (plan, running) = (self.plan, self.hooks.running);
+        let mut names = self.matched.into_iter().flat_map(Matched::policies);
+        if let Some(name) = names.find(|name| plan.policies.get(*name).is_some_and(|one| id(one) == running))
+        {
+            self.ending.record.trail.set_policy(name);
+        }
+    }
+}
+
+/// Returns the id of a policy in its Plan. A clone of the name would contend on its reference count.
+fn id(policy: &GroupedPolicy) -> usize {
+    ptr::from_ref(policy).addr()
+}
+
+/// Records a result of a policy, and how long the policy has waited for it.
+#[inline]
+fn record_decision(ending: &mut Ending, plan: &Plan, policy: &Name, decided: &Result<Verdict, Refusal>) {
+    if let Some(began) = ending.wait_began.take() {
+        ending.record.trail.add_wait(policy, timer::refresh().saturating_duration_since(began));
+    }
+    ending.denial = None;
+    match decided {
+        Ok(Verdict::Deny(reason, _)) => ending.denial = Some(*reason),
+        // A cache waits for the target.
+        Ok(Verdict::Wait(_)) if plan.policies.get(policy).is_some_and(|one| one.stage != Stage::Cache) => {
+            ending.wait_began = Some(timer::last());
+        }
+        _ => {}
     }
 }
 
@@ -178,6 +218,7 @@ pub(crate) async fn run_policies<'p, 'e>(
             let text = "The gateway can't serve this route. Try again later.";
             Refused { policy: None, refusal: Refusal::new(Code::Unavailable, Reason::Internal, text) }
         })?;
+        exchange.hooks.running = id(policy);
         let policy = policy.for_groups(exchange.groups());
         let name = || policy.name().as_str();
         let snapshot = policy.snapshot(exchange);

@@ -45,6 +45,10 @@ pub(crate) struct Ending {
     pub(crate) status: StatusCode,
     /// Why the gateway itself refused or failed the request, if it did.
     pub(crate) reason: Option<Reason>,
+    /// Set if the last policy that has run wants to refuse the request with a response of its own.
+    pub(super) denial: Option<Reason>,
+    /// When the running policy began to wait.
+    pub(super) wait_began: Option<Instant>,
     pub(crate) record: ExchangeRecord,
     /// How much of the request's body has arrived.
     pub(crate) upload: Option<Rc<Progress>>,
@@ -93,6 +97,8 @@ impl Ending {
             stream,
             status: StatusCode::REQUEST_TIMEOUT,
             reason: has_client.then_some(Reason::ClientGone),
+            denial: None,
+            wait_began: None,
             record: ExchangeRecord::default(),
             upload: None,
             guards: Vec::new(),

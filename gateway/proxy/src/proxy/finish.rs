@@ -31,6 +31,10 @@ impl Flow<'_> {
         let (mut response, mut reason, mut problem) = self.outcome_to_response(outcome, form);
         if reason.is_some() {
             self.ending.record.trail.verdict = if is_refused { Verdict::Refused } else { Verdict::Failed };
+        } else if let Some(denial) = self.ending.denial.filter(|_| self.is_from_policy) {
+            reason = Some(denial);
+            self.ending.replace_verdict(response.status(), denial);
+            self.blame_running_policy();
         }
         self.ending.guards = self.hooks.take_guards();
         while let Some(hook) = self.hooks.next(&mut response) {
@@ -48,6 +52,9 @@ impl Flow<'_> {
                 caught.unwrap_or_else(|panic| Err(self.ending.fail(panic.label("hook", name), self.id)));
             if let Err(error) = changed {
                 self.ending.replace_verdict(error.status, error.reason);
+                if !error.reason.is_reported_by_target() {
+                    self.blame_running_policy();
+                }
                 (response, reason, problem) = self.outcome_to_response(Err(error.into()), form);
                 self.hooks.add_headers_again(&mut response);
             } else if facts.has_recovered.get() {

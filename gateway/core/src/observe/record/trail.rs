@@ -48,8 +48,11 @@ pub struct Trail {
     is_https: bool,
     pub(crate) route: Span,
     pub(crate) consumer: Span,
-    /// The policy that has refused the request.
+    /// The policy that has refused or failed the request.
     pub(crate) policy: Span,
+    /// The policy that has waited longest, and the time of its waits.
+    slowest_policy: Span,
+    policy_wait: Duration,
     pub(crate) upstream: Span,
     /// The attempts at targets. Hedges follow the attempt that they race against.
     pub(crate) attempts: Vec<Attempt>,
@@ -237,9 +240,28 @@ impl Trail {
         self.consumer = self.push(consumer.as_str());
     }
 
-    /// Records the policy that has refused the request.
+    /// Records the policy that has refused or failed the request.
     pub fn set_policy(&mut self, policy: &Name) {
         self.policy = self.push(policy.as_str());
+    }
+
+    /// Records a wait of a policy, such as for the answer of its service.
+    pub fn add_wait(&mut self, policy: &Name, wait: Duration) {
+        if self.text(&self.slowest_policy) == policy.as_str() {
+            self.policy_wait += wait;
+        } else if wait > self.policy_wait {
+            (self.slowest_policy, self.policy_wait) = (self.push(policy.as_str()), wait);
+        }
+    }
+
+    /// Returns the policy that has refused or failed the request. For a success, returns the policy
+    /// that has waited for more than half of the latency.
+    #[inline]
+    pub(crate) fn responsible_policy(&self, outcome: &Outcome, latency: Duration) -> Option<&str> {
+        if self.has_failed(outcome) {
+            return self.get(&self.policy);
+        }
+        self.get(&self.slowest_policy).filter(|_| self.policy_wait > latency / 2)
     }
 
     /// Records the upstream that the route has chosen.

@@ -31,7 +31,7 @@ impl DerefMut for HookQueue {
 impl HookQueue {
     /// Registers a hook that is already in a box.
     pub fn on_boxed_response(&mut self, hook: Box<dyn ResponseHook>) {
-        self.responses.push(hook);
+        self.0.responses.push((hook, self.0.running));
     }
 
     /// Returns the handle for the attempts, if a hook [reads](Hooks::on_target_response) the target's
@@ -44,7 +44,7 @@ impl HookQueue {
     /// True if [any hook](ResponseHook::needs_whole_body) needs the whole body.
     #[inline]
     pub fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
-        self.responses.iter().any(|hook| hook.needs_whole_body(partial))
+        self.responses.iter().any(|(hook, _)| hook.needs_whole_body(partial))
     }
 
     /// True if other callers also get the response.
@@ -68,7 +68,8 @@ impl HookQueue {
     /// Takes the next hook. The registered headers are added to the response just before the first
     /// hook that applies only to this caller's copy.
     pub fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
-        if let Some(hook) = self.target.as_mut().and_then(|target| target.responses.pop()) {
+        if let Some((hook, owner)) = self.target.as_mut().and_then(|target| target.responses.pop()) {
+            self.running = owner;
             return Some(hook);
         }
         let is_shared = self.per_caller_hooks.is_some_and(|own| own < self.responses.len());
@@ -82,7 +83,9 @@ impl HookQueue {
             }
             changed_body::make_private(response);
         }
-        self.responses.pop()
+        let (hook, owner) = self.responses.pop()?;
+        self.running = owner;
+        Some(hook)
     }
 
     /// Returns the headers that the response gets.
