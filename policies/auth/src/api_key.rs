@@ -4,7 +4,11 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, header};
-use model::{Code, Name, key, policy::CredentialUse};
+use model::{
+    Code, Name,
+    key::{self, StoredKey},
+    policy::CredentialUse,
+};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
     Violations,
@@ -139,10 +143,11 @@ pub(super) fn refusal(reason: Reason, text: &'static str, challenge: HeaderValue
 
 impl ApiKey {
     /// Returns the consumer who owns the request's key, if the policy permits the consumer.
-    fn caller<'a>(&self, exchange: &Exchange<'a>) -> Result<Caller<'a>, Reason> {
+    fn caller<'a>(&self, exchange: &mut Exchange<'a>) -> Result<Caller<'a>, Reason> {
         let credential =
             credential_source::find(&self.sources, exchange).map_err(|problem| problem.with_key())?;
-        check_allowed(owner(exchange, &credential)?, self.allow.as_ref())
+        let key = find_key(exchange, &credential)?;
+        check_allowed(owner(exchange, key)?, self.allow.as_ref())
     }
 }
 
@@ -153,23 +158,28 @@ pub(super) fn check_allowed<'a>(caller: Caller<'a>, allow: Option<&Allow>) -> Re
     if allow.is_none_or(is_named) { Ok(caller) } else { Err(reasons::CONSUMER_NOT_ALLOWED) }
 }
 
-/// Returns the owner of an API key.
-///
-/// # Errors
-/// If the key is not valid, or its owner may not send requests.
-pub(super) fn owner<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<Caller<'a>, Reason> {
+/// Returns the API key with this credential.
+pub(super) fn find_key<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<&'a StoredKey, Reason> {
     if !key::FOREIGN_BYTES.contains(&credential.len()) {
         return Err(reasons::KEY_MALFORMED);
     }
     // The checksum is only verified for unknown keys; a known key is well-formed.
-    let key = exchange.directory.key(credential).ok_or_else(|| {
+    exchange.directory.key(credential).ok_or_else(|| {
         let has_form = key::is_well_formed(credential) || key::is_foreign(credential);
         if has_form { reasons::KEY_UNKNOWN } else { reasons::KEY_MALFORMED }
-    })?;
+    })
+}
+
+/// Returns the owner of an API key.
+///
+/// # Errors
+/// If the key has expired, or its owner may not send requests.
+pub(super) fn owner<'a>(exchange: &mut Exchange<'a>, key: &StoredKey) -> Result<Caller<'a>, Reason> {
+    let (name, consumer) = exchange.directory.consumer(key.consumer.as_str()).ok_or(reasons::KEY_UNKNOWN)?;
+    exchange.verified_consumer = Some(name);
     if key.is_expired(exchange.now_s()) {
         return Err(reasons::KEY_EXPIRED);
     }
-    let (name, consumer) = exchange.directory.consumer(key.consumer.as_str()).ok_or(reasons::KEY_UNKNOWN)?;
     let mut caller = exchange.caller.clone().unwrap_or_default();
     caller.identify(name, consumer)?;
     caller.key = Some(key.id().into());

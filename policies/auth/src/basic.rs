@@ -145,11 +145,12 @@ impl Basic {
     /// Looks up the consumer by user name, and checks that the password is one of its API keys.
     fn find_consumer<'a>(
         &self,
-        exchange: &Exchange<'a>,
+        exchange: &mut Exchange<'a>,
         user: &str,
         password: &str,
     ) -> Result<Caller<'a>, Reason> {
-        let caller = api_key::owner(exchange, password)?;
+        let key = api_key::find_key(exchange, password)?;
+        let caller = api_key::owner(exchange, key)?;
         let named = exchange.directory.consumer(user).map(|(name, _)| name);
         if named != caller.consumer.as_ref() {
             return Err(reasons::USER_DIFFERS);

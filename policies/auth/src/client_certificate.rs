@@ -182,6 +182,7 @@ impl Policy for ClientCertificatePolicy {
             directory.consumer(text).or_else(|| directory.consumer(&text.to_ascii_lowercase()))
         });
         let (name, consumer) = found.ok_or_else(|| refuse(reasons::CONSUMER_UNKNOWN))?;
+        exchange.verified_consumer = Some(name);
         let mut caller = exchange.caller.clone().unwrap_or_default();
         caller.identify(name, consumer).map_err(refuse)?;
         exchange.set_caller(caller, &self.name);

@@ -114,6 +114,7 @@ impl Identity {
             Some(ConsumerClaim::Unreadable) => return Err(reasons::CONSUMER_UNKNOWN),
             Some(ConsumerClaim::Named(text)) => {
                 let (name, consumer) = directory.consumer(text).ok_or(reasons::CONSUMER_UNKNOWN)?;
+                exchange.verified_consumer = Some(name);
                 caller.identify(name, consumer)?;
             }
         }

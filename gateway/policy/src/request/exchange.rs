@@ -78,6 +78,9 @@ pub struct Exchange<'a> {
     pub remaining: &'a dyn RemainingChain,
     /// The caller, once a policy has identified it.
     pub caller: Option<Caller<'a>>,
+    /// The consumer whose credential a policy has verified, even if it then refuses the request. Only
+    /// logs and statistics read it. Never set it from a claim that anybody can forge.
+    pub verified_consumer: Option<&'a Name>,
     /// The response hooks, and guards that are held until the exchange ends.
     pub hooks: &'a mut Hooks,
     /// The body as JSON, once a policy has [loaded](Self::load_body) it.

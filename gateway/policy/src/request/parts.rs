@@ -87,6 +87,7 @@ impl<'a> Exchange<'a> {
             outbound: environment.outbound,
             remaining: &EmptyChain,
             caller: None,
+            verified_consumer: None,
             hooks,
             parsed_body: None,
             counting: Counting::Own,

@@ -108,7 +108,8 @@ impl Flow<'_> {
         if let Some(facts) = route.expression_facts() {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
         }
-        if let Some(consumer) = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref()) {
+        let consumer = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref());
+        if let Some(consumer) = consumer.or(exchange.verified_consumer.filter(|_| outcome.is_err())) {
             self.ending.record.trail.set_consumer(consumer);
         }
         let mut outcome = outcome.map_err(|refused| Rejection::Refusal(refused.refusal));

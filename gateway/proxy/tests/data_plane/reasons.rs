@@ -1,9 +1,14 @@
 //! The access log and the metrics say why the gateway itself refused or failed a request.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use crate::support::{Origin, TestGateway, settings, start, status, unused_address, with_timeout};
-use model::Kind;
+use crate::{
+    any_of::{PEPPER, issued_key, key_of},
+    support::{
+        Origin, TestGateway, settings, start, start_config, status, unused_address, with, with_timeout,
+    },
+};
+use model::{Config, Kind, config::Secrets};
 use serde_json::{Value, json};
 use tokio::{io::AsyncWriteExt, net::TcpListener};
 
@@ -105,6 +110,59 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
     ] {
         assert!(text.contains(line), "{line} is not in\n{text}");
     }
+}
+
+#[tokio::test]
+async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
+    let origin = Origin::with_body("hello").await;
+    let auth = target(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n").await;
+    let upstream = |address: SocketAddr| json!({"targets": [{"address": address.to_string()}]});
+    let route = |policy: &str| json!({"match": [{"path": {"exact": format!("/{policy}")}}], "policies": [policy], "upstream": "u"});
+    let mut expired = key_of("acme", &issued_key(1));
+    expired["expires_at_s"] = json!(2);
+    let mapping = json!({"type": "transform", "response": {"body": "body"}});
+    let objects = [
+        (Kind::Upstream, "u", upstream(origin.address)),
+        (Kind::Upstream, "auth", upstream(auth)),
+        (Kind::Consumer, "acme", json!({})),
+        (Kind::Consumer, "off", json!({"disabled": true})),
+        (Kind::Consumer, "other", json!({})),
+        (Kind::Key, "k1", expired),
+        (Kind::Key, "k2", key_of("off", &issued_key(2))),
+        (Kind::Key, "k3", key_of("other", &issued_key(3))),
+        (Kind::Policy, "keys", json!({"type": "api-key", "allow": {"consumers": ["acme"]}})),
+        (Kind::Policy, "ask", json!({"type": "forward-auth", "upstream": "auth"})),
+        (Kind::Policy, "map", mapping),
+        (Kind::Route, "keys", route("keys")),
+        (Kind::Route, "ask", route("ask")),
+        (Kind::Route, "map", route("map")),
+    ];
+    let mut config = with(&Config::default(), &objects);
+    config.cluster_secrets = Some(Arc::new(Secrets::single(PEPPER)));
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("access.log");
+    let mut settings = settings();
+    let to = gateway::Destination::File(path.clone());
+    settings.access_log = Some(gateway::AccessLog { to, json: true });
+    let gateway = start_config(settings, config);
+    let cases = [
+        ("keys", 1, "key_expired", Some("acme")),
+        ("keys", 2, "consumer_disabled", Some("off")),
+        ("keys", 3, "consumer_not_allowed", Some("other")),
+        ("keys", 4, "key_unknown", None),
+        ("ask", 4, "rule_denied", None),
+        ("map", 4, "transform_failed", None),
+    ];
+    for (policy, seed, ..) in cases {
+        let key = issued_key(seed);
+        let head = format!("GET /{policy} HTTP/1.1\r\nHost: a\r\nX-Api-Key: {key}\r\n");
+        gateway.send(format!("{head}Connection: close\r\n\r\n")).await;
+    }
+    with_timeout(gateway.inner.drain(Duration::from_secs(60))).await;
+    let log = std::fs::read_to_string(&path).unwrap();
+    let lines = log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let logged: Vec<_> = lines.map(|one| json!([one["policy"], one["reason"], one["consumer"]])).collect();
+    assert_eq!(logged, cases.map(|(policy, _, reason, consumer)| json!([policy, reason, consumer])));
 }
 
 #[tokio::test]
