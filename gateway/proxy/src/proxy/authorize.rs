@@ -92,25 +92,9 @@ impl Flow<'_> {
             })
             .await;
         self.side = remaining.side.get();
-        if let Err(Refused { policy: Some(policy), .. }) = &outcome {
-            self.ending.record.trail.set_policy(policy);
-        }
-        if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref())
-            && let Some(details) = &mut self.ending.record.details
-        {
-            details.auth = Some(policy.as_str().into());
-        }
-        self.ending.record.take_policy_fields(&mut exchange.hooks.log_fields);
-        self.ending.cost = exchange.hooks.cost().cloned();
-        for id in exchange.hooks.notes.get::<AcceptedIds>().into_iter().flat_map(|ids| &ids.0) {
-            self.ending.record.trail.add_id(id);
-        }
+        record_chain(&mut self.ending, &mut exchange, outcome.as_ref().err());
         if let Some(facts) = route.expression_facts() {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
-        }
-        let consumer = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref());
-        if let Some(consumer) = consumer.or(exchange.verified_consumer.filter(|_| outcome.is_err())) {
-            self.ending.record.trail.set_consumer(consumer);
         }
         let mut outcome = outcome.map_err(|refused| Rejection::Refusal(refused.refusal));
         if let Some(conditions) = route.conditions().filter(|_| matches!(outcome, Ok(None))) {
@@ -162,6 +146,28 @@ fn record_decision(ending: &mut Ending, plan: &Plan, policy: &Name, decided: &Re
             ending.wait_began = Some(timer::last());
         }
         _ => {}
+    }
+}
+
+/// Records what the policies have found out about a request.
+#[inline]
+fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Option<&Refused<'_>>) {
+    if let Some(policy) = refused.and_then(|refused| refused.policy) {
+        ending.record.trail.set_policy(policy);
+    }
+    if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref())
+        && let Some(details) = &mut ending.record.details
+    {
+        details.auth = Some(policy.as_str().into());
+    }
+    ending.record.take_policy_fields(&mut exchange.hooks.log_fields);
+    ending.cost = exchange.hooks.cost().cloned();
+    for id in exchange.hooks.notes.get::<AcceptedIds>().into_iter().flat_map(|ids| &ids.0) {
+        ending.record.trail.add_id(id);
+    }
+    let consumer = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref());
+    if let Some(consumer) = consumer.or(exchange.verified_consumer.filter(|_| refused.is_some())) {
+        ending.record.trail.set_consumer(consumer);
     }
 }
 

@@ -114,15 +114,19 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
 
 #[tokio::test]
 async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
-    let origin = Origin::with_body("hello").await;
+    let not_json = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 1\r\n\r\n{";
+    let origin = target(not_json).await;
     let auth = target(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n").await;
     let upstream = |address: SocketAddr| json!({"targets": [{"address": address.to_string()}]});
-    let route = |policy: &str| json!({"match": [{"path": {"exact": format!("/{policy}")}}], "policies": [policy], "upstream": "u"});
+    let route = |policy: &str| {
+        let path = format!("/{policy}");
+        json!({"match": [{"path": {"exact": path}}], "policies": [policy], "upstream": "u"})
+    };
     let mut expired = key_of("acme", &issued_key(1));
     expired["expires_at_s"] = json!(2);
-    let mapping = json!({"type": "transform", "response": {"body": "body"}});
+    let mapping = json!({"type": "transform", "response": {"body": "body.a"}});
     let objects = [
-        (Kind::Upstream, "u", upstream(origin.address)),
+        (Kind::Upstream, "u", upstream(origin)),
         (Kind::Upstream, "auth", upstream(auth)),
         (Kind::Consumer, "acme", json!({})),
         (Kind::Consumer, "off", json!({"disabled": true})),
