@@ -1,10 +1,11 @@
-//! Operations that can only revoke access. They are allowed while the config is frozen.
+//! Operations that can only revoke access. They are allowed while the config is frozen, get no
+//! default guard, and wait briefly for all nodes.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{Config, Consumer, Kind, Op, Policy, expressions::SECRET_CALL};
+use crate::{Config, Consumer, Kind, Name, Op, Policy, expressions::SECRET_CALL};
 
 impl Config {
     /// True if this operation is part of revoking access, and can't grant any. `now_s` is the
@@ -25,7 +26,7 @@ impl Config {
             Op::Put { kind: Kind::Consumer, name, doc } => {
                 let both = self.consumers.get(name).zip(serde_json::from_slice::<Consumer>(doc).ok());
                 both.is_some_and(|(old, new)| {
-                    new.disabled
+                    (new.disabled || self.only_loses_grants(&old.spec, &new))
                         && is_subset(&new.groups, &old.spec.groups)
                         && is_subset(&new.aliases, &old.spec.aliases)
                         && new.labels == old.spec.labels
@@ -37,6 +38,25 @@ impl Config {
             }
             _ => false,
         }
+    }
+
+    /// True if an enabled consumer leaves groups, and none of them can restrict it. A group can
+    /// restrict its members by overriding a policy, in a `deny` rule, or in an expression.
+    fn only_loses_grants(&self, old: &Consumer, new: &Consumer) -> bool {
+        let may_restrict = |group: &&Name| {
+            let rules = self.policies.values().filter_map(|policy| policy.spec.body.get("deny")?.as_array());
+            let mut denied = rules.flatten().filter_map(|rule| rule["groups"].as_array()).flatten();
+            self.groups.get(group.as_str()).is_some_and(|entry| !entry.spec.policies.is_empty())
+                || denied.any(|name| name.as_str() == Some(group.as_str()))
+        };
+        let routes = self.routes.values().map(|route| &route.doc);
+        let mut docs = self.policies.values().map(|policy| &policy.doc).chain(routes);
+        !old.disabled
+            && new.aliases == old.aliases
+            && new.groups.len() < old.groups.len()
+            // The order matters, because the first group with an override wins.
+            && new.groups.iter().filter(may_restrict).eq(old.groups.iter().filter(may_restrict))
+            && !docs.any(|doc| String::from_utf8_lossy(doc).contains("caller.groups"))
     }
 }
 
@@ -61,7 +81,7 @@ fn is_subset<T: Ord>(part: &[T], whole: &[T]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Change, Name};
+    use crate::Change;
 
     fn put(kind: Kind, name: &str, doc: &str) -> Op {
         Op::Put { kind, name: Name::new(name).unwrap(), doc: doc.as_bytes().into() }
@@ -107,6 +127,35 @@ mod tests {
             assert!(!config.only_revokes_access(&op, 99), "{op:?}");
         }
         assert!(config.only_revokes_access(&delete(Kind::Revocation, "a"), 100));
+    }
+
+    #[test]
+    fn leaving_a_group_revokes_access_unless_the_group_can_restrict() {
+        let rules = r#"{"type":"authorize","allow":[{"groups":["ops"]}],"deny":[{"groups":["banned"]}]}"#;
+        let ops = vec![
+            put(Kind::Policy, "rules", rules),
+            put(Kind::Group, "ops", "{}"),
+            put(Kind::Group, "slow", r#"{"policies":{"rate":{"limit":1}}}"#),
+            put(Kind::Group, "fast", r#"{"policies":{"rate":{"limit":9}}}"#),
+            put(Kind::Consumer, "eve", r#"{"groups":["ops","banned","slow","fast"],"aliases":["e"]}"#),
+            put(Kind::Consumer, "off", r#"{"groups":["ops"],"disabled":true}"#),
+        ];
+        let mut config = Config::default();
+        config.apply(&Change { base: config.revision, ops });
+        let leaves_ops = r#"{"groups":["banned","slow","fast"],"aliases":["e"]}"#;
+        assert!(config.only_revokes_access(&put(Kind::Consumer, "eve", leaves_ops), 0));
+        for (name, doc) in [
+            ("eve", r#"{"groups":["ops","slow","fast"],"aliases":["e"]}"#),
+            ("eve", r#"{"groups":["ops","banned","fast"],"aliases":["e"]}"#),
+            ("eve", r#"{"groups":["banned","fast","slow"],"aliases":["e"]}"#),
+            ("eve", r#"{"groups":["banned","slow","fast"]}"#),
+            ("off", "{}"),
+        ] {
+            assert!(!config.only_revokes_access(&put(Kind::Consumer, name, doc), 0), "{doc}");
+        }
+        let expression = r#"{"type":"authorize","allow":[{"when":"!('ops' in caller.groups)"}]}"#;
+        config.apply(&Change { base: config.revision, ops: vec![put(Kind::Policy, "when", expression)] });
+        assert!(!config.only_revokes_access(&put(Kind::Consumer, "eve", leaves_ops), 0));
     }
 
     #[test]

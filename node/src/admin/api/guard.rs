@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use cluster_proto::{codec, command};
 use model::{
-    Change, Config, Kind, Name, NodeId, Op, Violation,
+    Change, Config, Name, NodeId, Op, Violation,
     api::{GuardChoice, Reroute},
     cluster::Cluster,
     duration,
@@ -134,13 +134,9 @@ fn choose(
     Ok(Some((duration, first)))
 }
 
-/// True if the operations can be reverted, and do more than revoke keys, or disable or delete consumers.
+/// True if the operations can be reverted, and do more than revoke access.
 fn takes_default(config: &Config, ops: &[Op]) -> bool {
-    let takes_access = |op: &Op| match op {
-        Op::Put { kind: Kind::Consumer, .. } => config.only_revokes_access(op, 0),
-        op => matches!(op, Op::Delete { kind: Kind::Key | Kind::Consumer, .. }),
-    };
-    history::check_reversible("", ops).is_ok() && !ops.iter().all(takes_access)
+    history::check_reversible("", ops).is_ok() && !ops.iter().all(|op| config.only_revokes_access(op, 0))
 }
 
 /// Finds a member by its name as `gwctl` prints it, or by its id.
@@ -283,6 +279,7 @@ fn group_moves(reroutes: &[Reroute]) -> Vec<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
+    use model::Kind;
     use serde_json::json;
 
     use super::*;
@@ -309,11 +306,17 @@ mod tests {
         let put = |kind, doc: &str| Op::Put { kind, name: Name::min(), doc: doc.as_bytes().into() };
         let delete = |kind| Op::Delete { kind, name: Name::min() };
         let mut config = Config::default();
-        config.apply(&Change { base: config.revision, ops: vec![put(Kind::Consumer, "{}")] });
+        let ops = vec![
+            put(Kind::Consumer, r#"{"groups":["ops"]}"#),
+            put(Kind::Policy, r#"{"type":"ip","deny":["::1"]}"#),
+        ];
+        config.apply(&Change { base: config.revision, ops });
         let disable = || put(Kind::Consumer, r#"{"disabled":true}"#);
         for (ops, is_guarded) in [
             (vec![disable(), delete(Kind::Key)], false),
             (vec![delete(Kind::Consumer)], false),
+            (vec![put(Kind::Consumer, "{}")], false),
+            (vec![put(Kind::Policy, r#"{"type":"ip","deny":["::1","::2"]}"#)], false),
             (vec![put(Kind::Secret, "{}")], false),
             (vec![put(Kind::Consumer, r#"{"disabled":true,"groups":["a"]}"#)], true),
             (vec![disable(), delete(Kind::Route)], true),

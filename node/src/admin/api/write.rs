@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, StatusCode, header};
 use model::{
-    Consumer, Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
+    Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
     api::{CommonParameters, WaitFor, WriteResult},
     event::{self, Action},
     revocation::REVOCATION_WAIT,
@@ -165,7 +165,9 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
         edit.ops.iter().take(8).map(|op| format!("{} {}", op.target().0, op.target().1)).collect();
     let base = edit.base;
     let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);
-    let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(revokes_access);
+    let before = member.consensus.config().borrow().clone();
+    let waits_briefly =
+        call.common.wait.is_none() && edit.ops.iter().any(|op| before.only_revokes_access(op, 0));
     let edit = Edit {
         author: call.caller.label.clone(),
         idempotency_key: options.idempotency_key.clone(),
@@ -260,18 +262,6 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
     Ok(())
 }
 
-/// True if an operation revokes a credential, or disables a consumer.
-fn revokes_access(op: &Op) -> bool {
-    match op {
-        Op::Delete { kind: Kind::Key | Kind::Consumer | Kind::RotatingKey, .. }
-        | Op::Put { kind: Kind::Revocation, .. } => true,
-        Op::Put { kind: Kind::Consumer, doc, .. } => {
-            serde_json::from_slice::<Consumer>(doc).is_ok_and(|consumer| consumer.disabled)
-        }
-        _ => false,
-    }
-}
-
 /// Waits until the nodes that the client named have reached the goal. Returns the late nodes.
 pub(crate) async fn wait_for(member: &Member, options: &WriteOptions, goal: Goal) -> Vec<NodeId> {
     match options.wait {
@@ -282,29 +272,6 @@ pub(crate) async fn wait_for(member: &Member, options: &WriteOptions, goal: Goal
             let voters = member.consensus.status().voters;
             let majority = voters.len() / 2 + 1;
             wait::for_members(member, voters, majority, goal, options.timeout).await
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_changes_that_take_access_away_wait_for_all_nodes() {
-        let name = || Name::new("a").unwrap();
-        let put = |kind, doc: &str| Op::Put { kind, name: name(), doc: doc.as_bytes().into() };
-        let delete = |kind| Op::Delete { kind, name: name() };
-        for (op, waits) in [
-            (delete(Kind::Key), true),
-            (delete(Kind::RotatingKey), true),
-            (put(Kind::Revocation, "{}"), true),
-            (put(Kind::Consumer, r#"{"disabled":true}"#), true),
-            (put(Kind::Consumer, "{}"), false),
-            (put(Kind::Key, "{}"), false),
-            (delete(Kind::Revocation), false),
-        ] {
-            assert_eq!(revokes_access(&op), waits, "{op:?}");
         }
     }
 }
