@@ -66,7 +66,7 @@ fn format_unprotected(unprotected: &[Unprotected]) -> String {
     if unprotected.is_empty() {
         return String::new();
     }
-    let mut text = "Requests that would no longer need a credential:\n".to_owned();
+    let mut text = "Requests that would lose a protection:\n".to_owned();
     for Unprotected { from, to, policies, share, examples } in unprotected {
         let noun = if policies.len() == 1 { "policy" } else { "policies" };
         let policies = join(policies.iter().map(Name::to_string), ", ");
@@ -161,7 +161,7 @@ mod tests {
             "unprotected": [{"from": "pay", "to": "cards", "policies": ["keys"], "share": 0.021, "examples": ["GET a/pay"]}],
             "reroutes": [{"from": "legacy", "to": null, "samples": 2, "share": 0.004, "examples": ["GET a/v1", "GET a/v2"]}],
         });
-        let want = "Requests that would no longer need a credential:
+        let want = "Requests that would lose a protection:
   pay -> cards loses the policy keys: 2.1 % of recent requests, such as GET a/pay
 Recent requests that would get another route:
   legacy -> (no route): 0.4 %, such as GET a/v1

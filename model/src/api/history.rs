@@ -223,14 +223,14 @@ pub struct Reroute {
     pub examples: Vec<String>,
 }
 
-/// Requests that need a credential now, and that a route would take without one after a change.
+/// Requests that would lose a protection: the need for a credential, or an `allow` or `deny` list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Unprotected {
     /// The route that takes the requests now.
     pub from: Name,
     /// The route that would take them. It equals `from` if the route only loses its policies.
     pub to: Name,
-    /// The policies that require a caller for these requests now.
+    /// The policies that give this protection now.
     pub policies: Vec<Name>,
     /// Their share of all requests of the last one to two hours, from 0 to 1. It is 0 for paths that
     /// nobody has called.

@@ -263,7 +263,7 @@ function review(dialog, plan, back) {
     plan.unprotected?.map(({ from, to, policies, share, examples }) =>
       notice(
         "warn",
-        `Requests would no longer need a credential: ${from} → ${to} loses ${policies.join(", ")}. `,
+        `Requests would lose a protection: ${from} → ${to} loses ${policies.join(", ")}. `,
         `They are ${percent(share)} of recent requests:`,
         h("ul", {}, examples.map((request) => h("li", {}, h("code", {}, request)))),
       )

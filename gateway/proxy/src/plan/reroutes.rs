@@ -1,5 +1,5 @@
-//! Finds the requests that would match a different route after a config change, or that would no
-//! longer need a credential.
+//! Finds the requests that would match a different route after a config change, or that would
+//! lose a protection.
 
 pub(super) mod invented;
 
@@ -13,6 +13,7 @@ use model::{
     Config, Name,
     api::{Reroute, Unprotected},
 };
+use policy::Stage;
 
 use crate::plan::{Matched, Plan, affected::Affected, route::PolicyKinds};
 
@@ -23,7 +24,7 @@ const EXAMPLES_MAX: usize = 3;
 
 impl Plan {
     /// Routes these requests by both configs. Returns the requests that get another route, and the
-    /// requests that no longer need a caller, each with the most frequent first. The second list also
+    /// requests that lose a protection, each with the most frequent first. The second list also
     /// has invented requests for the routes that the change touches.
     ///
     /// Only access policies, and routes that differ from this Plan, are compiled. Nothing is started.
@@ -48,11 +49,12 @@ impl Plan {
                 moved.entry(names).or_default().add(request, is_real);
             }
             let Some((from, to)) = from.zip(to) else { return };
-            let lost = requiring_caller(&old_policies, from);
-            if !lost.is_empty() && requiring_caller(&new_policies, to).is_empty() {
+            let (mut lost, kept) = (protections(&old_policies, from), protections(&new_policies, to));
+            lost.retain(|protection, _| !kept.contains_key(protection));
+            if !lost.is_empty() {
                 let (policies, tally) =
                     opened.entry((from.route.name.clone(), to.route.name.clone())).or_default();
-                policies.extend(lost);
+                policies.extend(lost.into_values().flatten());
                 tally.add(request, is_real);
             }
         };
@@ -91,14 +93,32 @@ fn most_frequent<T>(mut pairs: Vec<T>, share: fn(&T) -> f64) -> Vec<T> {
     pairs
 }
 
-/// Returns the policies that require a caller for a request.
-fn requiring_caller(policies: &Affected<'_>, matched: Matched<'_>) -> Vec<Name> {
-    // A missing or invalid policy lets no request pass.
-    let requires_caller = |name: &&Name| {
-        policies.kinds.get(name).is_none_or(|kind| kind.stage.controls_access())
-            && policies.policy(name).is_none_or(|policy| policy.declaration().requires_caller())
-    };
-    matched.policies().filter(requires_caller).cloned().collect()
+/// A way to keep clients out. Policies with the same protection can replace each other.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Protection {
+    /// Anonymous requests are refused.
+    Caller,
+    /// A policy of this stage has entries in this field: `allow` or `deny`.
+    List(Stage, &'static str),
+}
+
+/// Returns the protections of a request, each with the policies that give it.
+fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> BTreeMap<Protection, Vec<Name>> {
+    let mut found = BTreeMap::<Protection, Vec<Name>>::new();
+    for name in matched.policies() {
+        let stage = policies.kinds.enforcing_stage(name).filter(|stage| stage.controls_access());
+        let Some((stage, entry)) = stage.zip(policies.kinds.config.policies.get(name)) else { continue };
+        // An invalid policy lets no request pass.
+        if policies.policy(name).is_none_or(|policy| policy.declaration().requires_caller()) {
+            found.entry(Protection::Caller).or_default().push(name.clone());
+        }
+        for field in ["allow", "deny"] {
+            if entry.spec.body.get(field).is_some_and(|list| list.get(0).is_some()) {
+                found.entry(Protection::List(stage, field)).or_default().push(name.clone());
+            }
+        }
+    }
+    found
 }
 
 /// The requests of one pair of routes.

@@ -1,5 +1,5 @@
 //! Finds the requests, on all nodes, that would match another route after a planned change, or that
-//! would no longer need a credential.
+//! would lose a protection.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Effects {
     /// The recent requests that would get another route.
     pub(crate) reroutes: Vec<Reroute>,
-    /// The requests that would no longer need a credential.
+    /// The requests that would lose a protection.
     pub(crate) unprotected: Vec<Unprotected>,
 }
 

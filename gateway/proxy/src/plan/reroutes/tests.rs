@@ -91,6 +91,26 @@ fn a_policy_that_lets_anonymous_requests_pass_is_a_loss() {
 }
 
 #[test]
+fn the_last_allow_or_deny_list_of_a_stage_is_a_loss() {
+    let document = |policies: &[&str]| {
+        let mut document = with_keys(json!({"pay": route("/pay", policies)}));
+        document["policies"]["office"] = json!({"type": "ip", "allow": ["10.0.0.0/8"]});
+        document["policies"]["vpn"] = json!({"type": "ip", "allow": ["10.8.0.0/16"]});
+        document["policies"]["trial"] = json!({"type": "ip", "allow": ["10.8.0.0/16"], "shadow": true});
+        document["policies"]["blocked"] = json!({"type": "ip", "deny": ["10.0.0.1"]});
+        document["policies"]["reads"] = json!({"type": "authorize", "allow": [{"methods": ["GET"]}]});
+        document
+    };
+    let lost = |before: &[&str], after: &[&str]| unprotected(&document(before), &document(after));
+    for other in ["keys", "trial", "blocked", "reads"] {
+        assert_eq!(lost(&["office", other], &[other]), ["pay pay office GET any.invalid/pay"]);
+    }
+    assert_eq!(lost(&["keys", "reads"], &["keys"]), ["pay pay reads GET any.invalid/pay"]);
+    assert_eq!(lost(&["blocked"], &[]), ["pay pay blocked GET any.invalid/pay"]);
+    assert!(lost(&["office"], &["vpn"]).is_empty());
+}
+
+#[test]
 fn requirements_count_for_each_request() {
     let open = with_keys(json!({"all": route("/", &[])}));
     let mut required = open.clone();
