@@ -257,7 +257,7 @@ async fn find_moves(node: &Node, ops: Vec<Op>) -> Result<Vec<Vec<String>>, Vec<V
     if !violations.is_empty() {
         return Err(violations);
     }
-    Ok(group_moves(&reroutes::find(node, &config, ops).await.reroutes))
+    Ok(group_moves(&reroutes::find(node, &config, ops).await.unwrap_or_default().reroutes))
 }
 
 /// Returns the sets of routes that these moves connect.

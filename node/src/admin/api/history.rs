@@ -249,8 +249,9 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
         undo.check_keys(&past.config, &ops, revision)?;
         let (counts, steps) = steps::compare(View::new(node, &call.caller, &past.config), &differences);
         if dry_run {
+            // Each node must be able to revert a change that is on one node first.
             let super::reroutes::Effects { reroutes, unprotected } =
-                super::reroutes::find(node, &past.config, ops).await;
+                super::reroutes::find(node, &past.config, ops).await.unwrap_or_default();
             let planned = WriteResult {
                 revision: current,
                 counts,

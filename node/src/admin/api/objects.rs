@@ -266,7 +266,7 @@ async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -
     }
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
     let warnings = warnings::bypasses(node, config, warnings::routing_ops(&change.ops)).await;
-    let reroutes::Effects { reroutes, unprotected } = reroutes::find(node, config, change.ops).await;
+    let reroutes::Effects { reroutes, unprotected } = reroutes::find(node, config, change.ops).await?;
     let revision = config.revision;
     reply::json(&WriteResult {
         revision,

@@ -9,7 +9,10 @@ use model::{
     api::{Reroute, Unprotected},
 };
 
-use crate::node::{Node, questions::GetRecentRequests};
+use crate::{
+    admin::server::Refusal,
+    node::{Node, questions::GetRecentRequests},
+};
 
 /// How long a plan waits for the requests of other nodes. Late nodes are left out.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -23,22 +26,26 @@ pub(crate) struct Effects {
     pub(crate) unprotected: Vec<Unprotected>,
 }
 
-/// Returns the effects on requests if `ops` were applied to `config`.
-pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Effects {
+/// Returns the effects on requests if `ops` were applied to `config`. Fails while another node serves
+/// a change first, because only that node may compile the change.
+pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<Effects, Refusal> {
     if !ops.iter().any(|op| matches!(op.target().0, Kind::Route | Kind::Policy | Kind::Requirement)) {
-        return Effects::default();
+        return Ok(Effects::default());
     }
     let mut after = config.clone();
     after.apply(&Change { base: config.revision, ops });
     let names = MatchedNames::new(&[config, &after]);
-    let Some(member) = node.member.get() else { return Effects::default() };
+    let Some(member) = node.member.get() else { return Ok(Effects::default()) };
     let answers = member.ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT).await.answers;
     let requests: Vec<RecentRequest> = answers.into_values().flatten().collect();
-    let Ok(plan) = node.with_gateway(Gateway::plan) else { return Effects::default() };
-    // Only the first node may compile the open change.
-    if plan.config().held_back.is_some() {
-        return Effects::default();
+    let plan = node.with_gateway(Gateway::plan).map_err(|_| Refusal::draining())?;
+    if let Some(open) = plan.config().held_back {
+        let detail = format!(
+            "revision {open} is on one node first, and only that node can preview a change. Ask that node, \
+             or wait: see `gwctl rollout status`"
+        );
+        return Err(raft::Error::Unconfirmed(detail).into());
     }
     let (reroutes, unprotected) = plan.effects(config, &after, &requests);
-    Effects { reroutes, unprotected }
+    Ok(Effects { reroutes, unprotected })
 }

@@ -63,6 +63,20 @@ fn the_first_phase_outlasts_the_leader_and_ends_with_a_confirmation() {
 }
 
 #[test]
+fn only_the_first_node_previews_a_change_of_routes() {
+    let shop = Shop::form();
+    let revision = change_on(&shop, FIRST);
+    let admin = shop.cluster.admin(0);
+    let preview = "/v1/routes/orders?dry_run=true";
+    until("another node refuses the preview", || {
+        let answer = admin.ask("DELETE", preview, &json!(null)).ok()?;
+        (answer.json()["code"] == "unconfirmed").then_some(())
+    });
+    shop.cluster.admin(FIRST).must("DELETE", preview, &json!(null));
+    admin.must("POST", "/v1/revert", &json!({"revision": revision, "dry_run": true}));
+}
+
+#[test]
 fn a_change_is_reverted_if_its_first_node_is_killed_restarted_or_frozen() {
     let mut shop = Shop::form();
     let traffic = shop.start_traffic();
