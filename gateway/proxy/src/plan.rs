@@ -9,6 +9,7 @@ pub(crate) mod explain;
 mod idle_caches;
 pub(crate) mod install;
 mod known_keys;
+mod lost_hosts;
 pub(crate) mod metrics;
 mod needs;
 pub(crate) mod new_path;

@@ -63,7 +63,7 @@ problems! {
     CanaryFailed "The canary of a route was worse than its upstream, or was aborted.";
     LimitsCutOff "The rate limits of another node do not arrive.";
     SinkBehind "A sink does not take its data, or not fast enough.";
-    CertificateEnds "A certificate expires soon, or has expired.";
+    CertificateEnds "A certificate expires soon or has expired, or a host has lost its certificate.";
     BackupFailed "A node can't write its scheduled backup.";
     DiskFull "Little space is left on a disk.";
     DiskSlow "Writes to a disk take long.";

@@ -1,4 +1,5 @@
-//! Checks for certificates that expire soon or have expired, and for failed ACME orders.
+//! Checks for certificates that expire soon or have expired, for failed ACME orders, and for hosts that
+//! have lost their certificate.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,8 @@ use crate::tasks::acme;
 
 /// Warn if the node certificate expires within this many milliseconds. Renewal is due much earlier.
 const NODE_EXPIRY_WARNING_MS: u64 = 5 * 86_400_000;
+/// A host without its certificate is a problem for this many seconds after a client has asked for it.
+const LOST_HOST_S: u64 = 300;
 /// The maximum number of certificates that are reported.
 const REPORTED_MAX: usize = 20;
 
@@ -29,7 +32,15 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         let problem = describe_order(name, &error, is_valid, wait_s);
         Some((name, if is_valid { problem } else { add_harm(visit, name, problem) }))
     });
-    let failed: BTreeMap<&Name, FoundProblem> = failed.take(REPORTED_MAX).collect();
+    let plan = visit.node.with_gateway(Gateway::plan).ok();
+    let lost = plan.iter().flat_map(|plan| plan.lost_hosts(now_s.saturating_sub(LOST_HOST_S)));
+    let lost = lost.map(|(name, what, routes)| {
+        let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
+        let problem =
+            FoundProblem::new(ProblemKind::CertificateEnds, name, what, "can't connect with TLS", next);
+        (name, FoundProblem { routes, ..problem.critical() })
+    });
+    let failed: BTreeMap<&Name, FoundProblem> = lost.chain(failed).take(REPORTED_MAX).collect();
     let expiring = expiring.into_iter().filter(|(name, _)| !failed.contains_key(name));
     let expiring = expiring.map(|(name, days_left)| {
         let problem = describe(name.as_str(), days_left);

@@ -1,6 +1,9 @@
 //! All server certificates of a Plan, and the selection for a client.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use ahash::RandomState;
 use imbl::OrdMap;
@@ -23,6 +26,15 @@ pub const EXACT: Specificity = Specificity::MAX;
 /// The certificates for one host, sorted by latest expiry and then by name.
 type Candidates = Arc<[Arc<ServerCertificate>]>;
 
+/// A host, or a wildcard, whose last certificate was replaced or removed while this process ran.
+#[derive(Debug)]
+pub struct LostHost {
+    /// The certificate that had the host.
+    pub certificate: Name,
+    /// When a client last asked for the host, in seconds since the Unix epoch, or 0.
+    requested_s: AtomicU64,
+}
+
 /// All server certificates of a Plan. Clones share their data.
 #[derive(Clone)]
 pub struct Certificates {
@@ -33,6 +45,7 @@ pub struct Certificates {
     /// Wildcard certificates, keyed by the suffix after `*.`.
     wildcard: Map<Box<str>, Candidates>,
     default: Option<Candidates>,
+    lost: OrdMap<String, Arc<LostHost>>,
     /// The number of certificates that request a client certificate.
     requesting: usize,
 }
@@ -46,6 +59,7 @@ impl Certificates {
             exact: Map::with_hasher(hasher.clone()),
             wildcard: Map::with_hasher(hasher),
             default: None,
+            lost: OrdMap::new(),
             requesting: 0,
         }
     }
@@ -57,6 +71,7 @@ impl Certificates {
             let (map, key) = self.map_for(host);
             let candidates = add(map.get(key), &served);
             map.insert(key.into(), candidates);
+            self.lost.remove(host);
         }
         if served.default {
             self.default = Some(add(self.default.as_ref(), &served));
@@ -73,7 +88,11 @@ impl Certificates {
             let (map, key) = self.map_for(host);
             match map.get(key).and_then(|candidates| without(candidates, name)) {
                 Some(left) => drop(map.insert(key.into(), left)),
-                None => drop(map.remove(key)),
+                None => {
+                    map.remove(key);
+                    let lost = LostHost { certificate: name.clone(), requested_s: AtomicU64::new(0) };
+                    self.lost.insert(host.clone(), Arc::new(lost));
+                }
             }
         }
         self.default = self.default.take().and_then(|candidates| without(&candidates, name));
@@ -90,11 +109,28 @@ impl Certificates {
     /// otherwise the one for a matching wildcard (RFC 9525, section 6.3), otherwise the default. If
     /// there are several, it returns one with a signature algorithm that the client supports.
     pub fn for_client(&self, hello: &ClientHello<'_>) -> Option<&Arc<ServerCertificate>> {
-        let candidates = match hello.server_name() {
-            Some(name) => self.for_host(&name.to_ascii_lowercase()),
-            None => None,
-        };
+        let candidates = hello.server_name().and_then(|name| self.for_request(&name.to_ascii_lowercase()));
         choose(candidates.or(self.default.as_ref())?, hello.signature_schemes())
+    }
+
+    /// Returns the certificates for the host of a handshake. Records the time if the host is lost.
+    fn for_request(&self, host: &str) -> Option<&Candidates> {
+        let candidates = self.for_host(host);
+        let wildcard = || self.lost.get(&format!("*.{}", host.split_once('.')?.1));
+        if candidates.is_none()
+            && let Some(lost) = self.lost.get(host).or_else(wildcard)
+        {
+            lost.requested_s.store(base::clock::unix_s(), Relaxed);
+        }
+        candidates
+    }
+
+    /// Returns the lost hosts that no certificate covers, and that a client has asked for since this
+    /// time. With 0, it also returns those that nobody has asked for.
+    pub fn lost(&self, since_s: u64) -> impl Iterator<Item = (&String, &Arc<LostHost>)> {
+        self.lost.iter().filter(move |(host, lost)| {
+            lost.requested_s.load(Relaxed) >= since_s && self.for_host(host).is_none()
+        })
     }
 
     /// True if a connection with these requirements for client certificates may carry requests for
@@ -214,6 +250,27 @@ mod tests {
             Some("exact"),
             "an earlier Plan does not change"
         );
+    }
+
+    #[test]
+    fn a_host_is_lost_until_a_certificate_covers_it_again() {
+        let mut all = Certificates::new(Tickets::off(), RandomState::new());
+        let put = |all: &mut Certificates, hosts: &[&str]| {
+            let served = compile(&Name::new("shop").unwrap(), &self_signed(hosts, true), &Tickets::off());
+            all.insert(Arc::new(served.unwrap()));
+        };
+        let lost = |all: &Certificates, since_s: u64| -> Vec<String> {
+            all.lost(since_s).map(|(host, _)| host.clone()).collect()
+        };
+        put(&mut all, &["a.example", "*.shop.example"]);
+        put(&mut all, &["b.example"]);
+        assert_eq!(lost(&all, 0), ["*.shop.example", "a.example"]);
+        assert!(all.for_request("scanned.example").is_none());
+        assert!(lost(&all, 1).is_empty(), "no client has asked for a lost host");
+        assert!(all.for_request("eu.shop.example").is_none());
+        assert_eq!(lost(&all, 1), ["*.shop.example"]);
+        put(&mut all, &["*.example", "*.shop.example"]);
+        assert!(lost(&all, 0).is_empty());
     }
 
     #[test]

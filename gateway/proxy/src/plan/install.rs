@@ -380,7 +380,11 @@ impl Plan {
     }
 
     /// Returns the names of new and changed certificates.
-    fn install_certificates(&mut self, config: &Config, violations: &mut Violations) -> BTreeSet<Name> {
+    pub(super) fn install_certificates(
+        &mut self,
+        config: &Config,
+        violations: &mut Violations,
+    ) -> BTreeSet<Name> {
         let mut renewed = BTreeSet::new();
         for item in self.config.certificates.diff(&config.certificates) {
             match item {

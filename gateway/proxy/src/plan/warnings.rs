@@ -1,11 +1,14 @@
-//! Warns about changes that expose an operation at a second, less protected address, and about
-//! requirements that miss their requests.
+//! Warns about changes that expose an operation at a second, less protected address, about
+//! requirements that miss their requests, and about hosts that lose their certificate.
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
-use gateway_core::message::{
-    matcher::{Arrival, Head},
-    pattern::Address,
+use gateway_core::{
+    message::{
+        matcher::{Arrival, Head},
+        pattern::Address,
+    },
+    support::violations::Violations,
 };
 use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{Config, Kind, Name, Op, Requirement, Route};
@@ -51,6 +54,11 @@ impl Plan {
             let is_new = |kind: Kind, name: &Name| is_all_new || changed.contains(&(kind, name));
             // These come first, because callers show only the first warnings.
             warnings = [bypasses::warnings(&routed, &is_new), warnings].concat();
+        }
+        if changed.iter().any(|(kind, _)| *kind == Kind::Certificate) {
+            let mut changed_plan = self.clone();
+            changed_plan.install_certificates(after, &mut Violations::default());
+            warnings.extend(changed_plan.lost_hosts(0).take(HOSTS_MAX).map(|(_, what, _)| what));
         }
         // These matter least.
         for (name, entry) in &after.requirements {

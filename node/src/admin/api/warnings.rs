@@ -12,8 +12,8 @@ const WARNINGS_MAX: usize = 10;
 /// Returns the operations of a change that can cause warnings about routes, or that their policies
 /// need to compile.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
-    use Kind::{Group, Policy, Requirement, Route, Schema, Secret, TcpRoute, Upstream};
-    let kinds = [Route, TcpRoute, Upstream, Policy, Schema, Requirement, Group, Secret];
+    use Kind::{Certificate, Group, Policy, Requirement, Route, Schema, Secret, TcpRoute, Upstream};
+    let kinds = [Route, TcpRoute, Upstream, Policy, Schema, Requirement, Group, Secret, Certificate];
     ops.iter().filter(|op| kinds.contains(&op.target().0)).cloned().collect()
 }
 

@@ -1,0 +1,72 @@
+//! Finds the hosts of routes that have lost their certificate.
+
+use model::{Name, Route};
+
+use crate::plan::Plan;
+
+impl Plan {
+    /// Returns the hosts of routes that had a certificate in this process and have none now: the former
+    /// certificate, a sentence about the host, and the routes. With `since_s` above 0, a client must have
+    /// asked for the host since that time, in seconds since the Unix epoch.
+    pub fn lost_hosts(&self, since_s: u64) -> impl Iterator<Item = (&Name, String, Vec<Name>)> {
+        self.certificates.lost(since_s).filter_map(move |(host, lost)| {
+            let is_affected = |own: &String| {
+                (includes(own, host) || includes(host, own)) && self.certificates.specificity(own).is_none()
+            };
+            let has_host = |route: &Route| route.hosts.is_empty() || route.hosts.iter().any(is_affected);
+            let routes = self.config.routes.iter().filter(|(_, route)| has_host(&route.spec));
+            let routes: Vec<Name> = routes.map(|(name, _)| name.clone()).collect();
+            let (route, former) = (routes.first()?, &lost.certificate);
+            let what =
+                format!("host {host} of route {route} has lost certificate {former}, and no other covers it");
+            Some((former, what, routes))
+        })
+    }
+}
+
+/// True if `pattern` is this host, or a wildcard above it.
+fn includes(pattern: &str, host: &str) -> bool {
+    pattern == host || pattern.strip_prefix('*').is_some_and(|suffix| host.ends_with(suffix))
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Change, Config, Kind, Op, document};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn put(kind: Kind, spec: &Value) -> Op {
+        Op::Put { kind, name: Name::new("shop").unwrap(), doc: document::canonical(spec) }
+    }
+
+    fn certificate(hosts: &[&str]) -> Op {
+        let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
+        let made = rcgen::generate_simple_self_signed(hosts).unwrap();
+        put(Kind::Certificate, &json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()}))
+    }
+
+    #[test]
+    fn a_change_warns_if_the_host_of_a_route_loses_its_certificate() {
+        let route = json!({"hosts": ["a.example", "plain.example"], "respond": {"status": 200}});
+        let ops = vec![put(Kind::Route, &route), certificate(&["a.example", "unused.example"])];
+        let mut before = Config::default();
+        before.apply(&Change { base: before.revision, ops });
+        let plan = Plan::empty().install(&before).unwrap();
+        let warning = "host a.example of route shop has lost certificate shop, and no other covers it";
+        for (op, expected) in [
+            (certificate(&["b.example"]), vec![warning]),
+            (Op::Delete { kind: Kind::Certificate, name: Name::new("shop").unwrap() }, vec![warning]),
+            (certificate(&["a.example"]), vec![]),
+            (certificate(&["*.example"]), vec![]),
+        ] {
+            let (mut after, change) = (before.clone(), Change { base: before.revision, ops: vec![op] });
+            after.apply(&change);
+            assert_eq!(plan.warnings(&after, &change.ops), expected);
+            // The node may have installed the change before it looks for warnings.
+            let installed = plan.install(&after).unwrap();
+            assert_eq!(installed.warnings(&after, &change.ops), expected);
+            assert_eq!(installed.lost_hosts(1).count(), 0, "no client has asked");
+        }
+    }
+}
