@@ -116,7 +116,7 @@ impl Traffic {
         };
         let mut report = client.call(&traffic).await?;
         let names = names.with_former(&report.former);
-        if report.by == "node" && matches!(global.output, Format::Table | Format::Csv) {
+        if report.by == "node" {
             for key in report.rows.iter_mut().flat_map(|row| &mut row.keys) {
                 if let Ok(id) = key.parse() {
                     *key = names.name(NodeId(id));
