@@ -56,8 +56,13 @@ impl Config {
             && new.groups.len() < old.groups.len()
             // The order matters, because the first group with an override wins.
             && new.groups.iter().filter(may_restrict).eq(old.groups.iter().filter(may_restrict))
-            && !docs.any(|doc| String::from_utf8_lossy(doc).contains("caller.groups"))
+            && !docs.any(|doc| may_read_groups(&String::from_utf8_lossy(doc)))
     }
+}
+
+/// True if an expression may read `caller.groups`, in any spelling. Fields named `groups` don't count.
+fn may_read_groups(doc: &str) -> bool {
+    doc.contains("caller") && doc.matches("groups").count() > doc.matches("\"groups\":").count()
 }
 
 /// True if the only change is additional entries in `deny`, which is a deny list in every policy
@@ -153,7 +158,7 @@ mod tests {
         ] {
             assert!(!config.only_revokes_access(&put(Kind::Consumer, name, doc), 0), "{doc}");
         }
-        let expression = r#"{"type":"authorize","allow":[{"when":"!('ops' in caller.groups)"}]}"#;
+        let expression = r#"{"type":"authorize","allow":[{"when":"!('ops' in caller['groups'])"}]}"#;
         config.apply(&Change { base: config.revision, ops: vec![put(Kind::Policy, "when", expression)] });
         assert!(!config.only_revokes_access(&put(Kind::Consumer, "eve", leaves_ops), 0));
     }
