@@ -145,6 +145,7 @@ Examples:
   gwctl audit --refused")]
     Audit(audit::Audit),
     /// Check the cluster for problems, and suggest fixes.
+    #[command(before_help = "Examples:\n  gwctl doctor\n  gwctl doctor --accept orders")]
     Doctor(doctor::Doctor),
     /// Keep a change that was made with `--confirm-within` or `--guard`.
     Confirm(undo::ConfirmChange),
@@ -395,6 +396,7 @@ mod tests {
             "route explain GET https://api.example/x -H a:b -H c:d",
             "route try POST https://api.example/x -H a:b -d {} --response a.json --response user=b.json --write -f -",
             "route set a --respond 404:no",
+            "doctor --accept orders",
             "upstream delete a --if-match 3",
             "policy add auth --type api-key --set header=\"x-key\"",
             "key create --consumer acme --ttl 30d",

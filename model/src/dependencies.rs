@@ -49,7 +49,7 @@ impl<'c> Dependencies<'c> {
     }
 
     /// Like [`objects_of`](Self::objects_of), for an object of any kind.
-    pub(crate) fn used_by(&mut self, kind: Kind, name: &Name) -> Vec<(Kind, Name)> {
+    pub fn used_by(&mut self, kind: Kind, name: &Name) -> Vec<(Kind, Name)> {
         let (config, catalog) = (self.config, self.catalog);
         let mut open = check::references_of(config, kind, name, catalog);
         if let Some(route) = config.routes.get(name).filter(|_| kind == Kind::Route) {

@@ -24,8 +24,10 @@ pub const REQUESTS_MIN: u64 = 100;
 pub enum Reason {
     /// More server errors.
     Errors,
-    /// More 4xx responses in place of other responses.
+    /// More 4xx responses in place of successes.
     ClientErrors,
+    /// More redirects or preflights in place of successes.
+    Redirects,
     /// More slow responses.
     Slow,
     /// The node that went first has failed.
@@ -43,6 +45,12 @@ pub struct ResponseCounts {
     pub errors: u64,
     /// 4xx responses, from the gateway or from a target.
     pub client_errors: u64,
-    /// Responses that took twice the usual p95, and at least 50 ms more.
+    /// Redirects, and responses to preflights.
+    #[serde(default)]
+    pub redirects: u64,
+    /// Successes that took twice the usual p95, and at least 50 ms more.
     pub slow: u64,
+    /// The time in which these requests arrived, in seconds. 0 if it is not known.
+    #[serde(default)]
+    pub seconds: u64,
 }

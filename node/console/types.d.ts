@@ -68,6 +68,8 @@ export type CanaryState = "running" | "passed" | "failed";
 
 export type CanaryStatus = {
   canary: ResponseCounts;
+  left_ms: number | null;
+  note: string | null;
   percent: number;
   reason: RolloutReason | null;
   route: string;
@@ -518,7 +520,10 @@ export type OpenChange = {
   author: string;
   guard_ms: number | null;
   left_ms: number;
+  message: string;
   node: string | null;
+  note: string | null;
+  objects: Array<string>;
   phase: RolloutPhase;
   revision: Revision;
   rows: Array<GuardRow>;
@@ -554,7 +559,7 @@ export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "FloatingIpDown" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "FloatingIpDown" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
 
 export type ProblemReport = {
   checks: number;
@@ -704,7 +709,9 @@ export type ResponseChanges = {
 export type ResponseCounts = {
   client_errors: number;
   errors: number;
+  redirects: number;
   requests: number;
+  seconds: number;
   slow: number;
 };
 
@@ -720,7 +727,7 @@ export type Role = "viewer" | "operator" | "admin";
 
 export type RolloutPhase = "one_node" | "all_nodes";
 
-export type RolloutReason = "errors" | "client_errors" | "slow" | "node" | "person";
+export type RolloutReason = "errors" | "client_errors" | "redirects" | "slow" | "node" | "person";
 
 export type RolloutStatus = {
   canaries: Array<CanaryStatus>;
@@ -1074,6 +1081,10 @@ export type Worse = {
     to: number;
   };
   errors?: {
+    from: number;
+    to: number;
+  };
+  redirects?: {
     from: number;
     to: number;
   };

@@ -38,7 +38,11 @@ use raft::{Fault, Followers};
 use serde::{Deserialize, Serialize};
 use traffic::SLICE_S;
 
-pub(crate) use self::{cluster::report, routes::percent, sinks::FailingWebhooks};
+pub(crate) use self::{
+    cluster::report,
+    routes::{Accept, percent},
+    sinks::FailingWebhooks,
+};
 use self::{config::Lag, disk::SyncWindow, outages::Outages, routes::Incidents};
 use crate::{
     cluster::{
@@ -111,6 +115,7 @@ impl Question for Examine {
 pub(crate) fn add_responders(responders: &mut Responders, doctor: &Arc<Doctor>, node: &Arc<Node>) {
     responders.add(&(doctor.clone(), node.clone()), respond);
     responders.add(&node.traffic, routes::respond);
+    responders.add(&(doctor.clone(), node.clone()), routes::accept);
 }
 
 async fn respond((doctor, node): (Arc<Doctor>, Arc<Node>), _: Examine) -> Result<CheckReport, String> {
@@ -130,6 +135,8 @@ pub(crate) struct Doctor {
     lag: Mutex<Lag>,
     syncs: Mutex<SyncWindow>,
     pub(crate) webhooks: FailingWebhooks,
+    /// The overdue steps that this node found when it last judged as the leader.
+    pub(crate) waiting_canaries: Mutex<Vec<FoundProblem>>,
 }
 
 impl Doctor {
@@ -161,6 +168,7 @@ impl Doctor {
             lag: Mutex::default(),
             syncs: Mutex::default(),
             webhooks: FailingWebhooks::default(),
+            waiting_canaries: Mutex::default(),
         })
     }
 
@@ -171,9 +179,9 @@ impl Doctor {
         let evidence = routes::collect(node, member, watched, now_s).await;
         let mut incidents = self.incidents.lock();
         if let Some(evidence) = evidence {
-            incidents.judge(&evidence, &node.traffic.history(), member, now_s);
+            incidents.judge(&evidence, node, member, now_s);
         }
-        incidents.expire(now_s);
+        incidents.expire(&node.config.borrow(), now_s);
         was_open || !incidents.watched().is_empty()
     }
 
@@ -231,7 +239,7 @@ async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Opti
 }
 
 /// Returns the time until all nodes have counted the current slice.
-pub(crate) fn until_next_slice() -> Duration {
+fn until_next_slice() -> Duration {
     const SLICE_MS: u64 = SLICE_S * 1_000;
     let wait_ms = SLICE_MS - (clock::unix_ms() + SLICE_MS - JUDGE_DELAY_MS) % SLICE_MS;
     // A timer can fire just before that time.

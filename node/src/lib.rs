@@ -11,6 +11,7 @@
 //! | `floating_ips` | takes and hands over floating IPs, with the announcer |
 //! | `notify` | notifications to webhooks |
 //! | `doctor` | the checks of `gwctl doctor` |
+//! | `blame` | whether a revision can be the cause of harm |
 //! | `node` | the state of a running node, as the admin API and the doctor see it |
 //! | `backup` | the content of backups, and scheduled backups |
 //! | `tasks`, `traffic` | background tasks; traffic statistics |
@@ -27,6 +28,7 @@ mod admin;
 mod auth_failures;
 mod background;
 mod backup;
+mod blame;
 mod cli;
 mod cluster;
 mod doctor;

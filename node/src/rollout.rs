@@ -1,35 +1,45 @@
-//! Guards and canaries (docs/adr/0119).
+//! Guards and canaries (docs/adr/0119, docs/adr/0135).
 //!
-//! Each node decides which config its data plane serves, and counts the responses since a guarded change
-//! or a step of a canary began. The leader adds up these counts, judges them, and commits the result.
+//! Each node decides which config its data plane serves, and keeps a trial for each row of a guarded change
+//! and each step of a canary. The leader adds up these trials, judges them, and commits the result.
 
 mod canary;
-mod counter;
 mod guard;
 mod rows;
 mod serving;
+mod trials;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use base::clock;
-use model::{Config, Revision, rollout::Reason};
+use model::{
+    Config, Name, Revision,
+    api::{CanaryStatus, OpenChange},
+    rollout::{Reason, ResponseCounts},
+};
 use parking_lot::Mutex;
 use raft::Past;
+use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
-use traffic::{SLICE_S, Symptom};
+use traffic::{Doubt, Harm, Responses, SLICE_S, Symptom};
 
-use self::{canary::StepCounters, guard::ChangeCounters};
+use self::{
+    canary::StepWatches,
+    guard::PhaseWatch,
+    trials::{LocalTrials, Reports},
+};
 pub(crate) use self::{
-    canary::{canary_statuses, lead::lead_canaries, next_step},
-    guard::{lead::lead_guards, open_change},
+    canary::{find_unreachable, next_step},
     serving::serve,
 };
-use crate::{cluster::questions::Responders, doctor::JUDGE_DELAY_MS, node::Node};
+use crate::{
+    cluster::{member::Member, questions::Responders},
+    doctor::{Doctor, JUDGE_DELAY_MS},
+    node::Node,
+};
 
 /// How often the leader judges.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Time limit for the nodes to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The judge needs three whole slices, so no phase or step ends before them.
 const JUDGED_MIN_S: u64 = 3 * SLICE_S;
 /// The maximum time for which a phase or step waits for these slices. A clock may have been set back.
@@ -44,13 +54,28 @@ pub(crate) struct Rollouts {
 
 #[derive(Default)]
 struct LocalState {
-    /// `None` if this process has not seen a guarded change begin.
-    change: Option<ChangeCounters>,
-    steps: StepCounters,
+    trials: LocalTrials,
     /// Why this process has stopped serving a revision as its first node.
     fault: Option<(Revision, String)>,
-    /// On the leader: when the phase of this revision ends.
-    phase_end: Option<(Revision, Instant)>,
+    /// What this node found when it last judged as the leader.
+    findings: Findings,
+}
+
+/// The state of the phase and of each step, as the leader sees it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Findings {
+    phase: Option<(Revision, Finding)>,
+    steps: BTreeMap<Name, Finding>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Finding {
+    /// The time until the phase or step may end, in milliseconds.
+    left_ms: u64,
+    /// What else it waits for.
+    note: Option<String>,
+    /// The indexes of the rows that are worse.
+    worse: Vec<usize>,
 }
 
 impl Rollouts {
@@ -65,16 +90,45 @@ impl Rollouts {
     }
 }
 
-/// Adds the responders for the questions about rollouts.
+/// Adds the responder for the question about rollouts.
 pub(crate) fn add_responders(responders: &mut Responders, rollouts: &Arc<Rollouts>, node: &Arc<Node>) {
-    let handles = (rollouts.clone(), node.clone());
-    responders.add(&handles, guard::respond);
-    responders.add(&handles, canary::respond);
+    responders.add(&(rollouts.clone(), node.clone()), trials::respond);
 }
 
-/// Returns the time up to which all nodes have counted their requests, in Unix seconds.
-fn counted_until_s() -> u64 {
-    clock::unix_ms().saturating_sub(JUDGE_DELAY_MS) / 1_000
+/// Judges the guarded change and the canaries while this node is the leader. A new leader begins the time of
+/// each phase and step again.
+pub(crate) async fn lead(
+    (rollouts, doctor): (Arc<Rollouts>, Arc<Doctor>),
+    node: Arc<Node>,
+    member: Arc<Member>,
+) {
+    let (rollouts, doctor, node, member) = (&rollouts, &doctor, &*node, &*member);
+    let round = |(phase, mut steps): (Option<PhaseWatch>, StepWatches)| async move {
+        let (config, mut findings) = (member.consensus.config().borrow().clone(), Findings::default());
+        let mut phase = PhaseWatch::current(member, phase);
+        steps.follow(&config);
+        if phase.is_some() || !steps.is_empty() {
+            // All nodes have counted their requests up to this time.
+            let now_s = clock::unix_ms().saturating_sub(JUDGE_DELAY_MS) / 1_000;
+            let reports = Reports::collect(member).await;
+            if let Some(phase) = &mut phase {
+                findings.phase = Some((phase.revision, phase.advance(node, member, &reports, now_s).await));
+            }
+            findings.steps = steps.advance(node, member, &reports, now_s).await;
+        }
+        *doctor.waiting_canaries.lock() = steps.find_overdue(&findings.steps);
+        rollouts.local.lock().findings = findings;
+        (phase, steps)
+    };
+    member.while_leader(|| INTERVAL, round).await;
+}
+
+/// Describes the open change and all canaries, with the traffic of the nodes that answer.
+pub(crate) async fn status(member: &Member) -> (Option<OpenChange>, Vec<CanaryStatus>) {
+    let config = member.consensus.config().borrow().clone();
+    let is_judged = member.consensus.unconfirmed().is_some() || canary::running(&config).next().is_some();
+    let reports = if is_judged { Reports::collect(member).await } else { Reports::default() };
+    (guard::describe(member, &reports), canary::describe_all(&config, &reports))
 }
 
 /// True if a phase or step has lasted for `duration`, and the slices from `from_s` to `now_s` were enough
@@ -89,7 +143,39 @@ fn describe(symptom: Symptom) -> (Reason, &'static str) {
     match symptom {
         Symptom::Errors => (Reason::Errors, "errors"),
         Symptom::ClientErrors => (Reason::ClientErrors, "client errors"),
+        Symptom::Redirects => (Reason::Redirects, "redirects"),
         Symptom::Slow => (Reason::Slow, "slow responses"),
+    }
+}
+
+/// Says why harm decides nothing, as the end of a sentence. `others` names the side that is no better.
+fn explain(doubt: &Doubt, others: &str) -> String {
+    match doubt {
+        Doubt::OneClient(client) => format!("only for {client}"),
+        Doubt::Burst => "only for some seconds".to_owned(),
+        Doubt::Earlier => "traffic was already as bad before".to_owned(),
+        Doubt::Alike => format!("{others} no better now"),
+    }
+}
+
+/// Returns the responses without those to a client that alone is harmed.
+fn without_own_harm<'h>(responses: &Responses, harms: impl Iterator<Item = &'h Harm>) -> Responses {
+    harms.fold(responses.clone(), |rest, harm| match &harm.doubt {
+        Some(Doubt::OneClient(client)) => rest.without(client),
+        _ => rest,
+    })
+}
+
+/// Returns the numbers that users see.
+fn counts(responses: &Responses) -> ResponseCounts {
+    let sum = responses.sum();
+    ResponseCounts {
+        requests: sum.requests(),
+        errors: sum.bad(Symptom::Errors),
+        client_errors: sum.bad(Symptom::ClientErrors),
+        redirects: sum.bad(Symptom::Redirects),
+        slow: sum.bad(Symptom::Slow),
+        seconds: responses.seconds,
     }
 }
 

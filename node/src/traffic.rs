@@ -26,7 +26,7 @@ use gateway::{Installed, Samples};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use prometheus::IntGauge;
 use tokio::sync::{Semaphore, watch};
-use traffic::{Batch, Counts, History, Parts, SLICE_S, Summary};
+use traffic::{Batch, Counts, History, Parts, Summary};
 
 use self::{
     copies::Copies,
@@ -47,7 +47,7 @@ pub(crate) use store::{HOUR_S, MINUTE_S};
 pub(crate) const FOLDER: &str = "traffic";
 /// The folder of the other nodes' days in [`FOLDER`].
 pub(crate) const COPIES_FOLDER: &str = "copies";
-/// The capacity of the batch queue, which takes up to 16 MiB. While it is full, workers aggregate
+/// The capacity of the batch queue, which takes up to 28 MiB. While it is full, workers aggregate
 /// their requests locally.
 pub(crate) const WAITING_MAX: usize = 128;
 /// The maximum number of revisions that are recorded in one tick. A node that catches up skips many
@@ -81,14 +81,11 @@ pub(crate) struct Traffic {
 struct CurrentStep {
     from_s: u64,
     counts: Counts,
-    /// The newest requests, which are not yet in `counts` or in the history. They belong to one slice.
-    newest: Counts,
-    newest_from_s: u64,
 }
 
 impl CurrentStep {
     fn new(from_s: u64) -> Self {
-        Self { from_s, counts: Counts::default(), newest: Counts::default(), newest_from_s: from_s }
+        Self { from_s, counts: Counts::default() }
     }
 }
 
@@ -152,6 +149,7 @@ impl Traffic {
         // The first revision was installed before this start.
         let mut revision = installed.borrow().revision;
         let mut closed_hour = None;
+        drop(panics::catch(|| self.restore_history()));
         loop {
             let received = from_workers.recv_timeout(TICK);
             let has_ended = matches!(received, Err(RecvTimeoutError::Disconnected));
@@ -193,30 +191,25 @@ impl Traffic {
         let mut current = self.current.lock();
         revisions.for_each(|revision| current.counts.install(revision, now_s));
         if let Some(batch) = batch {
-            current.newest.add_batch(batch);
+            current.counts.add_batch(batch);
         }
         current.counts.sampled.merge(&self.samples.take_counts());
         let is_due = is_last || now_s / STEP_S != current.from_s / STEP_S;
-        if is_due || now_s / SLICE_S != current.newest_from_s / SLICE_S {
-            self.add_to_history(&mut current, now_s);
-        }
         drop(current);
+        self.history().add(now_s, batch);
         if is_due {
             self.end_step(now_s, is_last);
         }
     }
 
-    fn add_to_history(&self, current: &mut CurrentStep, now_s: u64) {
-        let newest = std::mem::take(&mut current.newest);
-        current.counts.merge(&newest);
-        self.history().add(std::mem::replace(&mut current.newest_from_s, now_s), &newest);
-    }
-
-    /// Adds the requests of the unfinished slice to the history. Returns the time in Unix seconds.
-    pub(crate) fn update_history(&self) -> u64 {
-        let (mut current, now_s) = (self.current.lock(), clock::unix_s());
-        self.add_to_history(&mut current, now_s);
-        now_s
+    /// Gives each route the baseline that it had before this process started.
+    fn restore_history(&self) {
+        let now_s = clock::unix_s();
+        for length_s in [10 * MINUTE_S, DAY_S] {
+            let parts = Parts { consumers: true, ..Parts::ROUTES };
+            let (counts, first_s) = self.sum(&(now_s.saturating_sub(length_s)..now_s), parts);
+            self.history().restore(&counts, now_s.saturating_sub(first_s.unwrap_or(now_s)), now_s);
+        }
     }
 
     /// Returns the number of requests in about the last minute.
@@ -243,7 +236,7 @@ impl Traffic {
         }
     }
 
-    /// Returns the last minutes of each route, for the judge.
+    /// Returns the responses of each route, for the judge.
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock()
     }
@@ -272,10 +265,9 @@ impl Traffic {
         let current = self.current.lock();
         let to_s = clock::unix_s().max(current.from_s);
         if current.from_s < times_s.end && times_s.start <= to_s {
-            let present =
-                [&current.counts, &current.newest].map(|counts| counts.summary(current.from_s, to_s, parts));
+            let present = current.counts.summary(current.from_s, to_s, parts);
             drop(current);
-            present.iter().for_each(each);
+            each(&present);
         }
     }
 }

@@ -3,8 +3,8 @@
 use base::clock;
 use clap::Args;
 use model::{
-    NodeId,
-    api::{FoundProblem, ListProblems, ProblemKind, ProblemReport, Severity},
+    Name, NodeId,
+    api::{AcceptTraffic, FoundProblem, ListProblems, ProblemKind, ProblemReport, Severity},
 };
 
 use crate::{
@@ -18,14 +18,23 @@ use crate::{
     text::{join, paragraph},
 };
 
-/// The command has no options.
+/// The options of `gwctl doctor`.
 #[derive(Debug, Args)]
-pub(crate) struct Doctor {}
+pub(crate) struct Doctor {
+    /// End the problem of this route's traffic. Its present traffic counts as usual from now on.
+    #[arg(long, value_name = "ROUTE")]
+    accept: Option<Name>,
+}
 
 impl Doctor {
     /// Runs the command. Exits with [`crate::failure::FOUND`] if there is a problem.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
+        if let Some(route) = self.accept {
+            client.call(&AcceptTraffic { route: route.clone() }).await?;
+            output::note(&format!("The present traffic of route {route} counts as usual from now on."));
+            return Ok(());
+        }
         let (report, names) = (client.call(&ListProblems {}).await?, client.node_names().await);
         output::print(global.output, &report, |report| {
             describe(report, |id| names.name(id), clock::unix_ms(), line_width())

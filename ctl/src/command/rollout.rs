@@ -52,6 +52,7 @@ impl Command {
             Self::Restart(action) => action.into_call(|route| RestartCanary { route }),
         };
         let canary = global.client()?.send(call).await?;
+        output::warn(canary.note.as_slice());
         output::print(global.output, &canary, |canary| format::canary_states(std::slice::from_ref(canary)))
     }
 }

@@ -3,7 +3,7 @@
 use ahash::HashMap;
 
 use crate::{
-    ROWS_MAX, Record, RequestStats, Sampled, Tally, Totals, Variant,
+    ROWS_MAX, Record, RequestStats, Sampled, Tally, Totals,
     epoch::{ByKind, Epoch, IdMap},
     grid::Grid,
     histogram,
@@ -17,8 +17,6 @@ use crate::{
 pub struct Counts {
     pub(crate) totals: Totals,
     pub(crate) routes: Table<RequestStats>,
-    /// The stable side and the canary of routes with a canary, by route id. Summaries leave them out.
-    pub(crate) sides: HashMap<u32, [RequestStats; 2]>,
     pub(crate) consumers: Names,
     /// Keyed by route id and consumer id.
     pub(crate) callers: HashMap<(u32, u32), Caller>,
@@ -102,10 +100,6 @@ impl Counts {
         self.totals.stats.count(&tally, bucket, record.status, code);
         let route = self.routes.names.known(record.route);
         self.routes.row(route).count(&tally, bucket, record.status, code);
-        if record.side != Variant::None {
-            let side = usize::from(record.side == Variant::Canary);
-            self.sides.entry(route).or_default()[side].count(&tally, bucket, record.status, code);
-        }
         let caller = Caller { tally, last_s: record.ended_ms / 1_000 };
         let consumer = self.consumers.known(record.consumer);
         self.add_caller(route, consumer, &caller);
@@ -139,10 +133,6 @@ impl Counts {
                 self.routes.row(*route).merge_with(stats, &codes);
             }
         }
-        for (route, sides) in &other.sides {
-            let sums = self.sides.entry(routes[*route as usize]).or_default();
-            sums.iter_mut().zip(sides).for_each(|(sum, stats)| sum.merge_with(stats, &codes));
-        }
         let consumers: Vec<u32> = other.consumers.iter().map(|name| self.consumers.id(name)).collect();
         for ((route, consumer), caller) in &other.callers {
             self.add_caller(routes[*route as usize], consumers[*consumer as usize], caller);
@@ -172,15 +162,14 @@ impl Counts {
         &self.totals
     }
 
+    /// Returns the routes with requests.
+    pub fn routes(&self) -> impl Iterator<Item = &str> {
+        self.routes.iter().filter(|(_, stats)| stats.tally.requests > 0).map(|(name, _)| name)
+    }
+
     /// The statistics of a route. `None` if it had no requests.
     #[must_use]
     pub fn route(&self, name: &str) -> Option<&RequestStats> {
         self.routes.find(name).filter(|stats| stats.tally.requests > 0)
-    }
-
-    /// Returns the upstreams that a route has chosen for its requests, in any order.
-    pub(crate) fn upstreams_of(&self, route: &str) -> impl Iterator<Item = (&str, &Tally)> {
-        let rows = self.upstreams.iter(&self.keys).filter(move |(names, _)| names[0] == route);
-        rows.map(|([_, upstream], row)| (upstream, &row.tally))
     }
 }

@@ -4,9 +4,8 @@
 //! - [`Counts`] adds up batches, and the summaries of other minutes and nodes.
 //! - A [`Summary`] is what a node stores of a minute, an hour or a day, and sends to other nodes.
 //! - A [`Query`] returns the rows of `gwctl traffic`, for example the errors of each route.
-//! - A [`History`] has the last minutes of each route, in which [`Regression::find`] detects that it has
-//!   become worse. [`compare`] shows what a revision has changed.
-//! - [`judge_change`] and [`judge_canary`] decide whether a guarded change or a canary is harmful.
+//! - A [`History`] has the recent [`Responses`] of each route, in which [`Regression::find`] detects that it
+//!   has become worse. A [`Trial`] judges a guarded change or a canary by the same comparison.
 //!
 //! ```
 //! use traffic::{Counts, Parts, Query, Record, Sum, Summary};
@@ -45,8 +44,8 @@ pub use epoch::Epoch;
 pub use frequent::{Frequent, Sampled, path_shape, shape_segments};
 pub use histogram::Histogram;
 pub use judge::{
-    Baseline, Comparison, Failure, History, Regression, Rise, SLICE_S, Series, Side, Slice, Symptom, compare,
-    judge_canary, judge_canary_totals, judge_change,
+    Client, Doubt, Failure, Harm, History, Outcomes, Regression, Responses, SLICE_S, Symptom, Trial, Watcher,
+    compare_stored,
 };
 pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Row, Sum};

@@ -35,8 +35,8 @@ impl NameList {
         }
     }
 
-    pub(crate) fn get(&self, id: u32) -> Option<&str> {
-        Some(self.0.get(id as usize / CHUNK_NAMES)?.get(id as usize % CHUNK_NAMES)?)
+    pub(crate) fn get(&self, id: u32) -> Option<&Arc<str>> {
+        self.0.get(id as usize / CHUNK_NAMES)?.get(id as usize % CHUNK_NAMES)
     }
 }
 
@@ -84,7 +84,7 @@ impl Names {
     }
 
     pub(crate) fn name(&self, id: u32) -> &str {
-        self.list.get(id).unwrap_or(NONE)
+        self.list.get(id).map_or(NONE, |name| name)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {

@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::names::{NONE_ID, OTHERS_ID};
 
 /// Whether the gateway has served a request.
@@ -29,7 +31,7 @@ pub enum Fault {
 }
 
 /// The upstream that served a request of a route with a canary.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Variant {
     /// The route has no canary, or the request was not sent to an upstream.
     #[default]

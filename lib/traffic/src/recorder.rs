@@ -10,7 +10,7 @@ use crate::{
     names::{NONE_ID, NameList, Names, OTHERS_ID},
 };
 
-/// The number of requests or attempts at which a batch is full. Such a batch has 176 KiB.
+/// The number of requests or attempts at which a batch is full. Such a batch has about 220 KiB.
 const BATCH_RECORDS_MAX: usize = 2_048;
 
 /// A request that was sent to a target.
@@ -28,8 +28,15 @@ struct Attempt {
 #[derive(Debug)]
 pub struct Batch {
     epoch: Epoch,
-    names: ByKind<NameList>,
+    pub(crate) names: ByKind<NameList>,
     records: Records,
+}
+
+impl Batch {
+    /// Returns the requests, except those of batches that were put back.
+    pub(crate) fn requests(&self) -> &[Record] {
+        &self.records.requests
+    }
 }
 
 #[derive(Debug, Default)]

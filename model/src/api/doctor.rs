@@ -8,6 +8,11 @@ use crate::{Name, NodeId, Revision};
 crate::operations! {
     /// List the problems of the cluster, each with the next step.
     ListProblems: GET "/v1/problems", Viewer => 200 ProblemReport;
+    /// End the problem of a route's traffic: its present traffic counts as usual from now on.
+    AcceptTraffic {
+        /// The name of the route.
+        pub route: Name,
+    }: POST "/v1/problems/{route}/accept", Operator => 204;
 
     /// Send a test notification to a sink of the type `webhook`.
     TestSink {
@@ -59,8 +64,9 @@ problems! {
     NameUnresolved "The DNS name of a target has no address, or the name server fails.";
     TargetsOut "Targets of an upstream are ejected or unhealthy, or their requests fail.";
     ProviderDown "An identity provider can't be reached, or refuses the gateway.";
-    ErrorsUp "Errors, 4xx or slow responses have replaced the successful responses of routes.";
+    ErrorsUp "Errors, 4xx, redirects or slow responses have replaced the successful responses of routes.";
     CanaryFailed "The canary of a route was worse than its upstream, or was aborted.";
+    CanaryWaits "A step of a canary has lasted three times as long as planned.";
     LimitsCutOff "The rate limits of another node do not arrive.";
     SinkBehind "A sink does not take its data, or not fast enough.";
     CertificateEnds "A certificate expires soon or has expired, or a host has lost its certificate.";

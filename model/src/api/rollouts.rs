@@ -103,6 +103,10 @@ pub struct OpenChange {
     pub revision: Revision,
     /// The author of the change.
     pub author: String,
+    /// The author's message. It may be empty.
+    pub message: String,
+    /// The first objects of the change, such as `policy plan`.
+    pub objects: Vec<String>,
     /// Which nodes serve the change.
     pub phase: RolloutPhase,
     /// The name of the first node. `null` once all nodes serve the change.
@@ -112,7 +116,9 @@ pub struct OpenChange {
     pub guard_ms: Option<u64>,
     /// The time until the phase ends, in milliseconds. Without a guard: the time until the revert.
     pub left_ms: u64,
-    /// The traffic so far: at most 10 rows, the busiest first.
+    /// Why the change is not reverted although traffic is worse. `null` if it is not worse.
+    pub note: Option<String>,
+    /// The traffic so far: at most 10 rows, the worse ones first, then the busiest.
     pub rows: Vec<GuardRow>,
 }
 
@@ -133,6 +139,10 @@ pub struct CanaryStatus {
     pub stable: ResponseCounts,
     /// The responses of the canary, in the same step.
     pub canary: ResponseCounts,
+    /// The minimum time until the step ends, in milliseconds. `null` unless the canary is running.
+    pub left_ms: Option<u64>,
+    /// What else the step waits for. After an abort: a warning if the route's `upstream` is down.
+    pub note: Option<String>,
 }
 
 impl CanaryProgress {
@@ -146,6 +156,8 @@ impl CanaryProgress {
             reason: self.failure,
             stable: self.stable,
             canary: self.canary,
+            left_ms: None,
+            note: None,
         }
     }
 }

@@ -170,6 +170,13 @@ pub enum Worse {
         /// The share now.
         to: f64,
     },
+    /// Redirects have replaced successful responses.
+    Redirects {
+        /// The share before, from 0 to 1.
+        from: f64,
+        /// The share now.
+        to: f64,
+    },
     /// Many more requests take over twice the earlier p95. The values are the p99 latencies.
     Slower {
         /// The duration before.

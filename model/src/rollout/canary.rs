@@ -13,9 +13,9 @@ use crate::{Name, Objects, Route, route::Canary};
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum CanaryState {
-    /// It gets a part of the requests.
+    /// The cluster judges it. In the last step, it gets all requests.
     Running,
-    /// It gets all requests.
+    /// It has completed all steps, and gets all requests.
     Passed,
     /// It gets no requests.
     Failed,
@@ -28,7 +28,7 @@ pub struct CanaryProgress {
     pub spec: Canary,
     /// The number of writes since the field was set.
     pub version: u64,
-    /// The index of the current step.
+    /// The index of the current step, or the number of steps if the canary has passed.
     pub step: usize,
     /// Why the canary has failed.
     pub failure: Option<Reason>,
@@ -47,15 +47,15 @@ impl CanaryProgress {
 
     /// The percentage of the clients that go to the canary.
     pub fn percent(&self) -> u8 {
-        self.spec.steps.get(self.step).copied().filter(|_| self.failure.is_none()).unwrap_or(0)
+        if self.failure.is_some() { 0 } else { self.spec.steps.get(self.step).copied().unwrap_or(100) }
     }
 
     /// The state of the canary.
     pub fn state(&self) -> CanaryState {
-        match (self.failure, self.percent()) {
-            (Some(_), _) => CanaryState::Failed,
-            (None, 100) => CanaryState::Passed,
-            (None, _) => CanaryState::Running,
+        match self.failure {
+            Some(_) => CanaryState::Failed,
+            None if self.step < self.spec.steps.len() => CanaryState::Running,
+            None => CanaryState::Passed,
         }
     }
 }
@@ -113,6 +113,9 @@ mod tests {
         let mut canaries = Canaries::default();
         assert_eq!(canaries.progress(&route, &spec).percent(), 5);
         canaries.insert(route.clone(), CanaryProgress { step: 3, ..CanaryProgress::start(&spec) });
+        assert_eq!(canaries.progress(&route, &spec).state(), CanaryState::Running);
+        canaries.insert(route.clone(), CanaryProgress { step: 4, ..CanaryProgress::start(&spec) });
+        assert_eq!(canaries.percent(&route, &spec), 100);
         assert_eq!(canaries.progress(&route, &spec).state(), CanaryState::Passed);
         let slower = Canary { every: std::time::Duration::from_secs(3_600), ..spec };
         assert_eq!(canaries.progress(&route, &slower).percent(), 5);

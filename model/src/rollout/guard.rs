@@ -59,7 +59,7 @@ pub enum Verdict {
     Reverted,
     /// The change stays: traffic was not worse.
     Passed,
-    /// The change stays: there were too few requests to judge it.
+    /// The change stays: there were too few requests, or it has not caused the harm.
     Undecided,
     /// The change stays: somebody has confirmed it.
     Confirmed,
@@ -97,7 +97,7 @@ impl GuardReport {
 pub struct GuardRow {
     /// At most 10 routes. `(no route)` stands for requests that match none.
     pub routes: Vec<String>,
-    /// The 5 minutes before the change.
+    /// The last 5 to 10 minutes with requests before the change.
     pub before: ResponseCounts,
     /// The time since the change.
     pub after: ResponseCounts,

@@ -1,4 +1,4 @@
-//! Finds canaries that have failed.
+//! Finds canaries that have failed, or that wait too long.
 
 use model::{
     api::{FoundProblem, ProblemKind},
@@ -15,6 +15,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         let cause = match progress.failure? {
             Reason::Errors => "had more errors than the stable version",
             Reason::ClientErrors => "had more 4xx responses than the stable version",
+            Reason::Redirects => "had more redirects than the stable version",
             Reason::Slow => "was slower than the stable version",
             Reason::Node | Reason::Person => "was aborted",
         };
@@ -30,5 +31,6 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         );
         Some(FoundProblem { routes: vec![route.clone()], ..problem })
     });
-    failed.collect()
+    let waiting = visit.member.leading_term().map(|_| visit.doctor.waiting_canaries.lock().clone());
+    failed.chain(waiting.unwrap_or_default()).collect()
 }

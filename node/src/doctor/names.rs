@@ -86,14 +86,13 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Returns the number of recent errors by upstream.
 fn count_errors(history: &History, now_s: u64) -> BTreeMap<String, u64> {
-    let times_s = now_s.saturating_sub(RECENT_S)..now_s;
-    let of_routes = history.routes().filter_map(|route| {
-        let upstream = history.failure(route, Symptom::Errors)?.upstream.clone()?;
-        Some((upstream, history.series(route)?.sum(&times_s).bad(Symptom::Errors)))
-    });
-    let mut errors = BTreeMap::<String, u64>::new();
-    for (upstream, count) in of_routes {
-        *errors.entry(upstream).or_default() += u64::from(count);
+    let (times_s, mut errors) = (now_s.saturating_sub(RECENT_S)..now_s, BTreeMap::<String, u64>::new());
+    for series in history.routes(times_s.start).filter_map(|route| history.series(route)) {
+        for (failure, count) in series.during(&times_s).with_symptom(Symptom::Errors).failures() {
+            if let Some(upstream) = &failure.upstream {
+                *errors.entry(upstream.to_string()).or_default() += u64::from(count);
+            }
+        }
     }
     errors
 }

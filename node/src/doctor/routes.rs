@@ -1,7 +1,6 @@
 //! Watches the traffic of routes. A node that suspects a regression adds up the traffic of all nodes,
 //! and judges the sum.
 
-mod blame;
 mod describe;
 mod outliers;
 mod steps;
@@ -9,20 +8,24 @@ mod steps;
 mod tests;
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::Arc,
     time::Duration,
 };
 
-use model::{NodeId, api::FoundProblem};
+use base::clock;
+use model::{Config, Dependencies, NodeId, api::FoundProblem};
+use raft::Past;
 use serde::{Deserialize, Serialize};
-use traffic::{Failure, History, NONE, OTHERS, Regression, SLICE_S, Series, Slice, Symptom};
+use traffic::{Harm, NONE, OTHERS, Regression, Responses, SLICE_S, Symptom};
 
-use self::blame::Change;
 pub(crate) use self::describe::percent;
 pub(super) use self::outliers::find_outliers;
+use super::Doctor;
 use crate::{
+    blame::Change,
     cluster::{member::Member, questions::Question},
     node::Node,
     traffic::Traffic,
@@ -37,10 +40,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_MAX_S: u64 = 30;
 /// How long an incident is listed after its end, in seconds.
 pub(super) const LISTED_S: u64 = 15 * 60;
-/// After this time in seconds, client errors and slow responses count as normal. Errors never do.
-const ACCEPTED_S: u64 = 3_600;
-/// The number of slices in the baseline of a row's own routes: 5 minutes.
-const BASELINE_SLICES: u64 = 100;
+/// The maximum time from a revision to its effect on a busy route, in seconds. A rate limit first uses up its
+/// burst.
+const DELAY_MAX_S: u64 = 120;
+/// How long the judge can need to find a regression, in seconds.
+const DETECTION_MAX_S: u64 = 90;
+/// The maximum number of recent revisions that are examined.
+const REVISIONS_MAX: usize = 64;
 
 /// Asks a node for the recent traffic of routes.
 #[derive(Serialize, Deserialize)]
@@ -48,23 +54,49 @@ pub(super) struct RecentTraffic(BTreeSet<String>);
 
 impl Question for RecentTraffic {
     const NAME: &'static str = "recent_traffic";
-    type Answer = BTreeMap<String, Series>;
+    type Answer = BTreeMap<String, Responses>;
 }
 
 pub(super) async fn respond(
     traffic: Arc<Traffic>,
     asked: RecentTraffic,
-) -> Result<BTreeMap<String, Series>, String> {
+) -> Result<BTreeMap<String, Responses>, String> {
     let history = traffic.history();
     let routes = asked.0.into_iter().take(ROUTES_MAX);
     Ok(routes.filter_map(|route| history.series(&route).map(|series| (route, series))).collect())
+}
+
+/// Tells a node that the present traffic of a route is as it should be. The answer says whether the node had
+/// an open incident.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Accept(pub(crate) String);
+
+impl Question for Accept {
+    const NAME: &'static str = "accept_traffic";
+    type Answer = bool;
+}
+
+pub(super) async fn accept(
+    (doctor, node): (Arc<Doctor>, Arc<Node>),
+    Accept(route): Accept,
+) -> Result<bool, String> {
+    let (mut incidents, mut had_incident) = (doctor.incidents.lock(), false);
+    for incident in incidents.0.iter_mut().filter(|incident| incident.row.routes.contains(&route)) {
+        incident.is_accepted |= incident.regression.ended_s.is_none();
+        had_incident |= incident.regression.ended_s.is_none();
+        incident.regression.ended_s.get_or_insert(clock::unix_s());
+    }
+    if had_incident {
+        node.traffic.history().accept(&route);
+    }
+    Ok(had_incident)
 }
 
 /// The recent traffic of some routes on all nodes that have answered.
 struct ClusterTraffic {
     /// The routes in the query. The traffic of other routes is unknown.
     asked: BTreeSet<String>,
-    nodes: BTreeMap<NodeId, BTreeMap<String, Series>>,
+    nodes: BTreeMap<NodeId, BTreeMap<String, Responses>>,
 }
 
 /// Routes whose traffic is judged as a sum.
@@ -80,14 +112,14 @@ impl Row {
         self.routes.iter().chain(&self.receivers)
     }
 
-    fn add_up<'a>(&self, nodes: impl IntoIterator<Item = &'a BTreeMap<String, Series>>) -> Series {
-        let mut sum = Series::default();
+    fn add_up<'a>(&self, nodes: impl IntoIterator<Item = &'a BTreeMap<String, Responses>>) -> Responses {
+        let mut sum = Responses::default();
         for node in nodes {
             self.routes.iter().filter_map(|route| node.get(route)).for_each(|series| sum.merge(series));
             self.receivers
                 .iter()
                 .filter_map(|route| node.get(route))
-                .for_each(|series| sum.merge_client_errors(series));
+                .for_each(|series| sum.merge(&series.with_symptom(Symptom::ClientErrors)));
         }
         sum
     }
@@ -100,7 +132,14 @@ struct Incident {
     regression: Regression,
     /// The usual share of the row's routes, if the regression also counts the 4xx of receivers.
     own_usual: Option<f64>,
-    failure: Failure,
+    /// The upstream that is slow too, if the regression has another symptom.
+    slow_upstream: Option<Arc<str>>,
+    /// What the config says about the policy and the consumer of the failure.
+    details: String,
+    /// True if the failures come from the route's canary.
+    is_of_canary: bool,
+    /// True if a person has ended the incident. It is not listed, because it has not recovered.
+    is_accepted: bool,
     /// The harmed requests per second above the baseline, in the last minute of the regression.
     harmed_per_s: f64,
     /// The nodes that had harmed requests at `measured_s`.
@@ -110,7 +149,7 @@ struct Incident {
     only_node: Option<String>,
     /// The targets that have the symptom, if the other targets of the upstream work well.
     only_targets: Vec<String>,
-    change: Option<Change>,
+    change: Option<Arc<Change>>,
     /// The problem that explains the regression, such as targets that are down.
     dependency: Option<FoundProblem>,
 }
@@ -122,8 +161,8 @@ pub(super) struct Incidents(Vec<Incident>);
 /// What a node has collected to judge its suspects.
 pub(super) struct Evidence {
     suspects: Vec<String>,
-    /// The recent changes, the newest first.
-    changes: Vec<Change>,
+    /// The recent changes with their time and their routes, the newest first.
+    changes: Vec<(u64, Arc<Change>, Vec<String>)>,
     traffic: ClusterTraffic,
 }
 
@@ -134,14 +173,18 @@ pub(super) async fn collect(
     watched: BTreeSet<String>,
     now_s: u64,
 ) -> Option<Evidence> {
-    let suspects: Vec<String> = node.traffic.history().suspects(now_s).map(str::to_owned).collect();
+    let mut suspects: Vec<String> = node.traffic.history().suspects(now_s).map(str::to_owned).collect();
+    let changes =
+        if suspects.is_empty() { Vec::new() } else { recent_changes(node, &member.consensus.past(), now_s) };
+    // Requests without a route are only of interest if they have just lost it.
+    suspects.retain(|route| {
+        route != OTHERS && (route != NONE || changes.iter().any(|one| one.1.moves_requests()))
+    });
     if suspects.is_empty() && watched.is_empty() {
         return None;
     }
-    let active: Vec<String> = node.traffic.history().routes().map(str::to_owned).collect();
-    let changes = blame::recent_changes(&node.catalog, &member.consensus.past(), &active, now_s);
     let mut asked = watched;
-    for route in suspects.iter().chain(changes.iter().flat_map(|change| &change.routes)) {
+    for route in suspects.iter().chain(changes.iter().flat_map(|(.., routes)| routes)) {
         if asked.len() < ROUTES_MAX {
             asked.insert(route.clone());
         }
@@ -149,6 +192,59 @@ pub(super) async fn collect(
     let question = RecentTraffic(asked);
     let nodes = member.ask_within(&question, ANSWER_TIMEOUT).await.answers;
     Some(Evidence { suspects, changes, traffic: ClusterTraffic { asked: question.0, nodes } })
+}
+
+/// Returns the newest revisions, each with its time in seconds since the Unix epoch.
+fn revisions(past: &Past) -> impl Iterator<Item = (u64, model::Revision)> {
+    past.history.events().filter_map(|event| Some((event.at_ms / 1_000, event.revision?))).take(REVISIONS_MAX)
+}
+
+/// Returns the recent changes of routes that have requests.
+fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<(u64, Arc<Change>, Vec<String>)> {
+    let from_s = now_s.saturating_sub(DELAY_MAX_S + DETECTION_MAX_S);
+    let used = LazyCell::new(|| {
+        let active: Vec<String> = node.traffic.history().routes(from_s).map(str::to_owned).collect();
+        let mut dependencies = Dependencies::new(&past.config, &node.catalog);
+        active.into_iter().map(|route| (dependencies.objects_of(&route), route)).collect::<Vec<_>>()
+    });
+    let change = |(at_s, revision)| {
+        let change = Change::new(past, revision)?;
+        let routes =
+            used.iter().filter(|(objects, _)| change.is_among(objects)).map(|(_, route)| route.clone());
+        let routes: Vec<String> = routes.collect();
+        (!routes.is_empty()).then(|| (at_s, Arc::new(change), routes))
+    };
+    revisions(past).take_while(|(at_s, _)| *at_s >= from_s).filter_map(change).collect()
+}
+
+/// True if hardly any of the harmed clients were served between a revision and the regression.
+fn is_just_before(at_s: u64, regression: &Regression, series: &Responses) -> bool {
+    let (since_s, series) = (regression.since_s, regression.harm.select(series));
+    // On a quiet route, the series reaches back to older revisions.
+    let is_known =
+        at_s + DELAY_MAX_S >= since_s || series.times_s().first().is_some_and(|first_s| *first_s <= at_s);
+    at_s <= since_s + SLICE_S && is_known && series.during(&(at_s + SLICE_S..since_s)).sum().requests() < 10
+}
+
+/// Returns the newest revision that has come just before the regression of a route, and can have caused it.
+fn find_change(
+    node: &Node,
+    past: &Past,
+    route: &str,
+    regression: &Regression,
+    series: &Responses,
+) -> Option<Change> {
+    let Regression { harm, since_s, .. } = regression;
+    let is_limit = harm.failure.policy.is_some() && harm.failure.status == Some(429);
+    let timely = revisions(past).filter(|(at_s, _)| {
+        is_just_before(*at_s, regression, series)
+            || (is_limit && (*at_s..=at_s + DELAY_MAX_S).contains(since_s))
+    });
+    let mut changes = timely.filter_map(|(_, revision)| Change::new(past, revision));
+    changes.find(|change| {
+        // The revert would delete a route that has served its clients.
+        !(is_limit && change.has_created(route)) && change.can_cause(&past.config, &node.catalog, route, harm)
+    })
 }
 
 impl Incidents {
@@ -182,125 +278,135 @@ impl Incidents {
     }
 
     /// Updates the open incidents, and opens new ones.
-    pub(super) fn judge(&mut self, evidence: &Evidence, history: &History, member: &Member, now_s: u64) {
-        let Evidence { suspects, changes, traffic } = evidence;
+    pub(super) fn judge(&mut self, evidence: &Evidence, node: &Node, member: &Member, now_s: u64) {
+        let (Evidence { suspects, changes, traffic }, past) = (evidence, member.consensus.past());
         for incident in self.measurable(traffic, now_s) {
-            incident.regression.update(&incident.row.add_up(traffic.nodes.values()), now_s);
-        }
-        let config = member.consensus.config().borrow().clone();
-        for route in suspects.iter().filter(|route| ![NONE, OTHERS].contains(&route.as_str())) {
-            let row = Row { routes: vec![route.clone()], receivers: Vec::new() };
-            let Some((regression, series)) = self.find(&row, traffic, now_s) else { continue };
-            // A maintenance page answers 503 on purpose.
-            let responds =
-                config.routes.get(route.as_str()).is_some_and(|route| route.spec.respond.is_some());
-            if regression.usual.is_some() || !responds {
-                let failure = history.failure(route, regression.symptom).cloned().unwrap_or_default();
-                let change = blame::find(changes, route, &regression, &failure, &series).cloned();
-                self.0.retain(|known| known.regression.ended_s.is_some() || known.row.routes != row.routes);
-                self.0.push(Incident::new(row, regression, change));
+            let regression = &mut incident.regression;
+            regression.update(&incident.row.add_up(traffic.nodes.values()), now_s);
+            // The other consumers still form a good baseline.
+            for route in incident.row.routes.iter().filter(|_| regression.harm.consumer.is_none()) {
+                let times_s = regression.since_s.saturating_sub(SLICE_S)..regression.ended_s.unwrap_or(now_s);
+                node.traffic.history().exclude(route, times_s);
             }
         }
-        for change in changes {
-            self.judge_change(change, evidence, now_s);
+        for route in suspects.iter().filter(|route| *route != NONE) {
+            self.judge_route(route, traffic, node, &past, now_s);
+        }
+        for (at_s, change, routes) in changes {
+            self.judge_change((*at_s, change, routes), evidence, now_s);
         }
         let cluster = member.consensus.cluster().borrow().clone();
         for incident in self.measurable(traffic, now_s) {
-            let only_node = incident.measure(traffic, history, now_s);
+            let only_node = incident.measure(traffic, now_s);
             incident.only_node = only_node.and_then(|id| Some(cluster.nodes.get(&id)?.name.to_string()));
         }
-        self.find_upstreams_of_steps(|route| steps::called_upstreams(&config, route));
+        self.find_upstreams_of_steps(|route| steps::called_upstreams(&past.config, route));
+    }
+
+    fn judge_route(&mut self, route: &str, traffic: &ClusterTraffic, node: &Node, past: &Past, now_s: u64) {
+        let row = Row { routes: vec![route.to_owned()], receivers: Vec::new() };
+        let Some((regression, series)) = self.find(&row, traffic, now_s) else { return };
+        // The revert of a repair would lead back to a worse incident.
+        let (harm, since_s) = (&regression.harm, regression.since_s);
+        let follows_worse = self.0.iter().filter(|known| known.shares_route(&row)).any(|known| {
+            known.harm().symptom < harm.symptom
+                && known.regression.ended_s.is_some_and(|end_s| end_s + 3 * SLICE_S >= since_s)
+        });
+        let is_repair = follows_worse && (harm.symptom == Symptom::Slow || harm.share < 0.5);
+        let change = find_change(node, past, route, &regression, &series).filter(|_| !is_repair);
+        let spec = past.config.routes.get(route).map(|route| &route.spec);
+        let is_problem = match harm.symptom {
+            Symptom::Redirects => change.is_some() && spec.is_none_or(|spec| spec.redirect.is_none()),
+            // Small consumers use up their quotas all the time.
+            _ if harm.is_minor => change.is_some(),
+            // A maintenance page answers 503 on purpose.
+            _ => regression.has_baseline || spec.is_none_or(|spec| spec.respond.is_none()),
+        };
+        if is_problem {
+            self.0.retain(|known| !known.is_open_for(&row, harm) || known.row.routes != row.routes);
+            let details = describe::details(&past.config, &node.catalog, harm, now_s);
+            let canary = spec.and_then(|spec| Some(spec.canary.as_ref()?.upstream.as_str()));
+            let is_of_canary = canary.is_some() && canary == harm.failure.upstream.as_deref();
+            self.0.push(Incident {
+                details,
+                is_of_canary,
+                ..Incident::new(row, regression, change.map(Arc::new))
+            });
+        }
     }
 
     /// Judges the routes of a change together. This finds requests that have lost their route, and a lockout
     /// of many quiet routes.
-    fn judge_change(&mut self, change: &Change, Evidence { suspects, traffic, .. }: &Evidence, now_s: u64) {
+    fn judge_change(
+        &mut self,
+        (at_s, change, routes): (u64, &Arc<Change>, &[String]),
+        evidence: &Evidence,
+        now_s: u64,
+    ) {
         if self.0.iter().any(|known| known.change.as_ref().is_some_and(|own| own.revision == change.revision))
         {
             return;
         }
+        let Evidence { suspects, traffic, .. } = evidence;
         // A row must fit into one query, or its incident could never end.
         let is_free = |route: &&String| {
             traffic.asked.contains(*route) && !self.open().any(|incident| incident.row.routes.contains(route))
         };
-        let row = Row {
-            routes: change.routes.iter().filter(is_free).cloned().collect(),
-            receivers: suspects
-                .iter()
-                .filter(is_free)
-                .filter(|route| !change.routes.contains(*route))
-                .cloned()
-                .collect(),
-        };
-        if let Some((regression, series)) = self.find(&row, traffic, now_s)
-            && regression.symptom == Symptom::ClientErrors
-            && change.is_just_before(regression.since_s, &series)
+        let receivers = suspects.iter().filter(is_free).filter(|route| !routes.contains(*route));
+        let receivers = receivers.filter(|_| change.moves_requests()).cloned().collect();
+        let row = Row { routes: routes.iter().filter(is_free).cloned().collect(), receivers };
+        if row.all_routes().count() > 1
+            && let Some((regression, series)) = self.find(&row, traffic, now_s)
+            && regression.harm.symptom == Symptom::ClientErrors
+            && regression.harm.consumer.is_none()
+            && is_just_before(at_s, &regression, &series)
         {
-            let own_usual = self.find_own_usual(&row, &regression, traffic);
+            // The steady 4xx of the receivers often come from scanners.
+            let own =
+                Row { routes: row.routes.clone(), receivers: Vec::new() }.add_up(traffic.nodes.values());
+            let own = own.during(&(0..regression.since_s.saturating_sub(SLICE_S))).sum();
+            let own_usual = own.bad(Symptom::ClientErrors) as f64 / own.requests().max(1) as f64;
+            let own_usual = (!row.receivers.is_empty()).then_some(own_usual);
             self.0.push(Incident { own_usual, ..Incident::new(row, regression, Some(change.clone())) });
         }
     }
 
-    /// Returns the usual share of a row without its receivers, whose steady 4xx often come from
-    /// scanners. Returns `None` if the row has no receivers.
-    fn find_own_usual(&self, row: &Row, regression: &Regression, traffic: &ClusterTraffic) -> Option<f64> {
-        if row.receivers.is_empty() {
-            return None;
-        }
-        let series = Row { routes: row.routes.clone(), receivers: Vec::new() }.add_up(traffic.nodes.values());
-        let (earlier, mut sum) = (self.earlier_times_s(row), Slice::default());
-        // The slice before a regression can have its first failures.
-        for from_s in (2..=BASELINE_SLICES).filter_map(|back| regression.since_s.checked_sub(back * SLICE_S))
-        {
-            if !earlier.iter().any(|times_s| times_s.contains(&from_s)) {
-                sum += series.sum(&(from_s..from_s + SLICE_S));
-            }
-        }
-        Some(f64::from(sum.bad(regression.symptom)) / f64::from(sum.requests.max(1)))
-    }
-
-    /// Returns the regressions that share a route with the row.
-    fn related(&self, row: &Row) -> impl Iterator<Item = &Regression> {
-        let related =
-            self.0.iter().filter(|known| known.row.routes.iter().any(|route| row.routes.contains(route)));
-        related.map(|known| &known.regression)
-    }
-
-    /// Returns the times of the row's ended regressions, which are no part of a baseline.
-    fn earlier_times_s(&self, row: &Row) -> Vec<Range<u64>> {
-        // The slice before a regression can have its first failures.
-        let times_s = |known: &Regression| Some(known.since_s.saturating_sub(SLICE_S)..known.ended_s?);
-        self.related(row).filter_map(times_s).collect()
-    }
-
     /// Returns a new regression of a row, and the row's traffic. It must be worse than the row's open incidents.
-    fn find(&self, row: &Row, traffic: &ClusterTraffic, now_s: u64) -> Option<(Regression, Series)> {
+    fn find(&self, row: &Row, traffic: &ClusterTraffic, now_s: u64) -> Option<(Regression, Responses)> {
+        // Ended regressions are no part of a baseline. The slice before one can have its first failures.
+        let times_s = |known: &Regression| Some(known.since_s.saturating_sub(SLICE_S)..known.ended_s?);
+        let related = self.0.iter().filter(|known| known.shares_route(row));
+        let earlier: Vec<Range<u64>> = related.filter_map(|known| times_s(&known.regression)).collect();
         let series = row.add_up(traffic.nodes.values());
-        let regression = Regression::find(&series, now_s, &self.earlier_times_s(row))?;
-        let is_worse = self
-            .related(row)
-            .filter(|known| known.ended_s.is_none())
-            .all(|open| regression.symptom < open.symptom);
+        let regression = Regression::find(&series, now_s, &earlier)?;
+        let mut open = self.0.iter().filter(|known| known.is_open_for(row, &regression.harm));
+        let is_worse = open.all(|known| regression.harm.symptom < known.regression.harm.symptom);
         (is_worse && self.open().count() < ROUTES_MAX).then_some((regression, series))
     }
 
-    /// Forgets old incidents.
-    pub(super) fn expire(&mut self, now_s: u64) {
-        self.0.retain(|Incident { regression, .. }| match regression.ended_s {
+    /// Forgets incidents some time after their end, and those whose routes were deleted since.
+    pub(super) fn expire(&mut self, config: &Config, now_s: u64) {
+        self.0.retain(|Incident { row, regression, .. }| match regression.ended_s {
             Some(ended_s) => now_s < ended_s + LISTED_S,
-            None => regression.symptom == Symptom::Errors || now_s < regression.since_s + ACCEPTED_S,
+            None => {
+                !row.receivers.is_empty()
+                    || row.routes.iter().any(|route| config.routes.get(route.as_str()).is_some())
+            }
         });
     }
 }
 
 impl Incident {
-    fn new(row: Row, regression: Regression, change: Option<Change>) -> Self {
+    fn new(row: Row, regression: Regression, change: Option<Arc<Change>>) -> Self {
         Self {
             row,
             regression,
             change,
             own_usual: None,
-            failure: Failure::default(),
+            slow_upstream: None,
+            details: String::new(),
+            is_of_canary: false,
+            is_accepted: false,
             harmed_per_s: 0.0,
             harmed_nodes: Vec::new(),
             measured_s: 0,
@@ -310,30 +416,44 @@ impl Incident {
         }
     }
 
-    /// Updates the rate and the kind of harmed requests. Returns the node that has nearly all of them, if
-    /// the other nodes have enough requests to tell.
-    fn measure(&mut self, traffic: &ClusterTraffic, history: &History, now_s: u64) -> Option<NodeId> {
-        let Regression { symptom, since_s, usual, .. } = self.regression;
-        let times_s = since_s.max(now_s.saturating_sub(60))..now_s;
-        let bad_on_this_node =
-            |route: &&String| history.series(route).map(|series| series.sum(&times_s).bad(symptom));
-        let worst = self.row.all_routes().max_by_key(bad_on_this_node);
-        if let Some(failure) = worst.and_then(|route| history.failure(route, symptom)) {
-            self.failure.clone_from(failure);
-        }
-        let all = self.row.add_up(traffic.nodes.values()).sum(&times_s);
-        // The shares of errors and of slow requests leave out the 4xx.
-        let left_out = if symptom == Symptom::ClientErrors { 0 } else { all.bad(Symptom::ClientErrors) };
-        let usual_bad = usual.unwrap_or_default() * f64::from(all.requests.saturating_sub(left_out));
+    fn harm(&self) -> &Harm {
+        &self.regression.harm
+    }
+
+    fn shares_route(&self, row: &Row) -> bool {
+        self.row.routes.iter().any(|route| row.routes.contains(route))
+    }
+
+    /// True if the incident is open, and includes the clients of this harm.
+    fn is_open_for(&self, row: &Row, harm: &Harm) -> bool {
+        let consumer = &self.harm().consumer;
+        self.regression.ended_s.is_none()
+            && self.shares_route(row)
+            && (consumer.is_none() || *consumer == harm.consumer)
+    }
+
+    /// Updates the rate of harmed requests. Returns the node that has nearly all of them, if the other nodes
+    /// have enough requests to tell.
+    fn measure(&mut self, traffic: &ClusterTraffic, now_s: u64) -> Option<NodeId> {
+        let (harm, times_s) =
+            (&self.regression.harm, self.regression.since_s.max(now_s.saturating_sub(60))..now_s);
+        let recent = harm.select(&self.row.add_up(traffic.nodes.values())).during(&times_s);
+        let (all, symptom) = (recent.sum(), harm.symptom);
+        let usual_bad = harm.usual * (all.bad(symptom) + all.good(symptom)) as f64;
         let seconds = now_s.saturating_sub(times_s.start).max(1);
-        self.harmed_per_s = (f64::from(all.bad(symptom)) - usual_bad).max(0.0) / seconds as f64;
-        let sums = traffic.nodes.iter().map(|(id, node)| (*id, self.row.add_up([node]).sum(&times_s)));
-        self.harmed_nodes = sums.clone().filter(|(_, sum)| sum.bad(symptom) > 0).map(|(id, _)| id).collect();
+        self.harmed_per_s = (all.bad(symptom) as f64 - usual_bad).max(0.0) / seconds as f64;
+        let slow = recent.with_symptom(Symptom::Slow);
+        let slowest =
+            slow.failures().max_by_key(|(_, count)| *count).filter(|(failure, _)| failure.policy.is_none());
+        let is_slow_too = symptom != Symptom::Slow && all.bad(Symptom::Slow) > all.good(Symptom::Slow);
+        self.slow_upstream =
+            slowest.filter(|_| is_slow_too).and_then(|(failure, _)| failure.upstream.clone());
+        let of_node = |node| harm.select(&self.row.add_up([node])).during(&times_s).sum();
+        let sums: Vec<_> = traffic.nodes.iter().map(|(id, node)| (*id, of_node(node))).collect();
+        self.harmed_nodes = sums.iter().filter(|(_, sum)| sum.bad(symptom) > 0).map(|(id, _)| *id).collect();
         self.measured_s = now_s;
-        let (id, own) = sums.max_by_key(|(_, sum)| sum.bad(symptom))?;
-        let others = u64::from(all.requests.saturating_sub(own.requests));
-        let expected = others * u64::from(own.bad(symptom)) / u64::from(own.requests.max(1));
-        (expected >= 20 && u64::from(all.bad(symptom).saturating_sub(own.bad(symptom))) * 10 <= expected)
-            .then_some(id)
+        let (id, own) = sums.into_iter().max_by_key(|(_, sum)| sum.bad(symptom))?;
+        let expected = (all.requests() - own.requests()) * own.bad(symptom) / own.requests().max(1);
+        (expected >= 20 && (all.bad(symptom) - own.bad(symptom)) * 10 <= expected).then_some(id)
     }
 }

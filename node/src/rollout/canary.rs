@@ -1,164 +1,285 @@
-//! The traffic of canaries: each node counts its own, and any node can add it up.
+//! Judges canaries: moves them to their next step, or lets them fail.
 
-pub(super) mod lead;
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use std::{collections::BTreeMap, sync::Arc};
-
+use base::clock;
+use gateway::Gateway;
 use model::{
-    Config, Name, Objects, Route,
-    api::CanaryStatus,
-    rollout::{Canaries, CanaryProgress, CanaryState},
-    route::Canary,
+    Config, Name,
+    api::{CanaryStatus, FoundProblem, ProblemKind},
+    cluster::ClusterChange,
+    event::Action,
+    rollout::{CanaryProgress, CanaryState, REQUESTS_MIN},
 };
-use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+use traffic::{Doubt, Trial, Variant};
 
-use super::{
-    ANSWER_TIMEOUT, Rollouts,
-    counter::{Counter, Responses, counts, next_slice_s},
-};
-use crate::{
-    cluster::{member::Member, questions::Question},
-    node::Node,
-    traffic::Traffic,
-};
+use super::{Finding, counts, describe, explain, is_over, trials::Reports, without_own_harm};
+use crate::{cluster::member::Member, doctor::percent, node::Node};
+
+/// Time limit for each step of a probe of a stable target, and the number of targets that are tried.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const TRIED_MAX: usize = 16;
+/// A step that lasts this many times its `every` is a problem.
+const OVERDUE_FACTOR: u32 = 3;
 
 /// Returns each route that has a canary, with its progress.
-fn all_canaries(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
+fn all(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
     let routes = config.routes.iter();
     routes.filter_map(|(name, route)| {
         Some((name, config.canaries.progress(name, route.spec.canary.as_deref()?)))
     })
 }
 
-fn running_canaries(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
-    all_canaries(config).filter(|(_, progress)| progress.state() == CanaryState::Running)
+pub(super) fn running(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
+    all(config).filter(|(_, progress)| progress.state() == CanaryState::Running)
 }
 
-/// The counters of the running canaries on this node.
+/// The step of each running canary, and when this leader first saw it.
 #[derive(Default)]
-pub(super) struct StepCounters {
-    /// The parts of the config for which the counters were started.
-    followed: (Objects<Route>, Canaries),
-    counters: BTreeMap<Name, StepCounter>,
+pub(super) struct StepWatches(BTreeMap<Name, (CanaryProgress, Instant)>);
+
+/// What becomes of a step.
+#[derive(Debug, PartialEq)]
+enum Decision {
+    /// It continues, and may wait for something besides its time.
+    Hold(Option<String>),
+    /// The next progress, and the end of a sentence.
+    Move(Box<CanaryProgress>, String),
 }
 
-struct StepCounter {
-    progress: CanaryProgress,
-    from_s: u64,
-    stable: Counter,
-    canary: Counter,
-}
-
-impl StepCounters {
-    /// Starts a counter for each step that begins with this config.
-    pub(super) fn follow(&mut self, config: &Config, traffic: &Traffic) {
-        if self.followed.0.ptr_eq(&config.routes) && self.followed.1 == config.canaries {
-            return;
-        }
-        self.followed = (config.routes.clone(), config.canaries.clone());
-        let (mut old, mut now_s) = (std::mem::take(&mut self.counters), None);
-        for (route, progress) in running_canaries(config) {
-            let counter = old.remove(route).filter(|old| old.progress == progress).unwrap_or_else(|| {
-                let now_s = *now_s.get_or_insert_with(|| traffic.update_history());
-                let (stable, canary) = traffic.history().canary_series(route.as_str()).unwrap_or_default();
-                let (stable, canary) = (Counter::start(&stable, now_s), Counter::start(&canary, now_s));
-                StepCounter { progress, from_s: next_slice_s(now_s), stable, canary }
-            });
-            self.counters.insert(route.clone(), counter);
+impl StepWatches {
+    pub(super) fn follow(&mut self, config: &Config) {
+        let mut old = std::mem::take(&mut self.0);
+        for (route, progress) in running(config) {
+            let known = old.remove(route).filter(|(known, _)| *known == progress);
+            self.0.insert(route.clone(), known.unwrap_or((progress, Instant::now())));
         }
     }
 
-    fn read(&mut self, traffic: &Traffic) -> BTreeMap<Name, NodeStep> {
-        let now_s = traffic.update_history();
-        let steps = self.counters.iter_mut().filter_map(|(route, step)| {
-            let (stable, canary) = traffic.history().canary_series(route.as_str()).unwrap_or_default();
-            let (stable, canary) = (step.stable.read(&stable, now_s), step.canary.read(&canary, now_s));
-            let has_requests = stable.total.requests > 0 || canary.total.requests > 0;
-            let traffic = StepTraffic { from_s: step.from_s, stable, canary };
-            let CanaryProgress { spec, version, .. } = &step.progress;
-            has_requests.then(|| (route.clone(), NodeStep { spec: spec.clone(), version: *version, traffic }))
-        });
-        steps.collect()
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Judges the newest traffic of each canary, and commits the decisions.
+    pub(super) async fn advance(
+        &self,
+        node: &Node,
+        member: &Member,
+        reports: &Reports,
+        now_s: u64,
+    ) -> BTreeMap<Name, Finding> {
+        let is_blocked =
+            member.consensus.unconfirmed().is_some() || member.consensus.cluster().borrow().freeze.is_some();
+        let mut findings = BTreeMap::new();
+        for (route, (progress, began)) in &self.0 {
+            let trial = reports.step(route, progress);
+            let is_due = is_over(*began, progress.spec.every, trial.from_s, now_s);
+            let note = match judge(progress, &trial, is_due, now_s) {
+                Decision::Hold(note) => note,
+                Decision::Move(next, _) if next.failure.is_none() && is_blocked => {
+                    Some("the config is frozen, or a change is open".to_owned())
+                }
+                Decision::Move(next, _)
+                    if next.failure.is_some()
+                        && let Some(down) = find_unreachable(node, route).await =>
+                {
+                    Some(format!("it is worse than the stable version was, but {down}"))
+                }
+                Decision::Move(next, detail) => {
+                    commit(member, route, next, &detail).await;
+                    continue;
+                }
+            };
+            let left_ms = clock::millis(progress.spec.every.saturating_sub(began.elapsed()));
+            findings.insert(route.clone(), Finding { left_ms, note, worse: Vec::new() });
+        }
+        findings
+    }
+
+    /// Returns a problem for each step that has waited too long.
+    pub(super) fn find_overdue(&self, findings: &BTreeMap<Name, Finding>) -> Vec<FoundProblem> {
+        let overdue = self
+            .0
+            .iter()
+            .filter(|(_, (progress, began))| began.elapsed() >= progress.spec.every * OVERDUE_FACTOR);
+        let describe = |(route, (progress, _)): (&Name, &(CanaryProgress, Instant))| {
+            let (upstream, at, note) =
+                (&progress.spec.upstream, progress.percent(), findings.get(route)?.note.as_ref()?);
+            let what = format!("the canary {upstream} of route {route} stays at {at} %: {note}");
+            let next = format!("gwctl rollout status. Then `gwctl rollout promote {route}` or `abort`");
+            let problem =
+                FoundProblem::new(ProblemKind::CanaryWaits, route, what, "stay on their version", next);
+            Some(FoundProblem { routes: vec![route.clone()], ..problem })
+        };
+        overdue.filter_map(describe).collect()
     }
 }
 
-/// The traffic in the current step of a canary.
-#[derive(Default, Serialize, Deserialize)]
-struct StepTraffic {
-    /// The start of the first whole slice of the step.
-    from_s: u64,
-    stable: Responses,
-    canary: Responses,
-}
-
-/// The step in which one node is.
-#[derive(Serialize, Deserialize)]
-pub(super) struct NodeStep {
-    spec: Canary,
-    version: u64,
-    traffic: StepTraffic,
-}
-
-/// Asks a node for the traffic of its running canaries.
-#[derive(Serialize, Deserialize)]
-pub(super) struct GetCanaryTraffic;
-
-impl Question for GetCanaryTraffic {
-    const NAME: &'static str = "canary_traffic";
-    type Answer = BTreeMap<Name, NodeStep>;
-}
-
-pub(super) async fn respond(
-    (rollouts, node): (Arc<Rollouts>, Arc<Node>),
-    _: GetCanaryTraffic,
-) -> Result<BTreeMap<Name, NodeStep>, String> {
-    let reading = node.traffic.run_blocking(move |traffic| rollouts.local.lock().steps.read(traffic));
-    reading.await.map_err(|error| error.to_string())
-}
-
-/// Returns the traffic of each running canary of `config`, from the nodes that are in the same step.
-async fn collect(member: &Member, config: &Config) -> BTreeMap<Name, (CanaryProgress, StepTraffic)> {
-    let running =
-        running_canaries(config).map(|(route, progress)| (route.clone(), (progress, StepTraffic::default())));
-    let mut sums: BTreeMap<_, _> = running.collect();
-    if sums.is_empty() {
-        return sums;
+async fn commit(member: &Member, route: &Name, progress: Box<CanaryProgress>, detail: &str) {
+    let message = format!("the canary {} of route {route} {detail}", progress.spec.upstream);
+    let verb = if progress.failure.is_some() { "abort" } else { "promote" };
+    let action = Action::of_cluster(&format!("POST /v1/rollouts/{route}/{verb}"), message.clone());
+    match member.consensus.decide(ClusterChange::SetCanary { route: route.clone(), progress }, action).await {
+        Ok(()) => tracing::info!(target: "audit", "{message}"),
+        Err(error) => tracing::debug!(%error, "a canary is judged again"),
     }
-    let answers = member.ask_within(&GetCanaryTraffic, ANSWER_TIMEOUT).await.answers;
-    for (route, step) in answers.into_values().flatten() {
-        if let Some((progress, sum)) = sums.get_mut(&route)
-            && (&progress.spec, progress.version) == (&step.spec, step.version)
-        {
-            // A node that restarts begins later, and must not delay the verdict of the others.
-            sum.from_s =
-                if sum.from_s == 0 { step.traffic.from_s } else { sum.from_s.min(step.traffic.from_s) };
-            sum.stable.merge(&step.traffic.stable);
-            sum.canary.merge(&step.traffic.canary);
+}
+
+/// `is_due` says that the time of the step is over.
+fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> Decision {
+    let (at, canary) = (progress.percent(), trial.after.of_side(Variant::Canary));
+    let mut harms = trial.judge_canary(at == 100, Some(now_s));
+    if is_due && canary.sum().requests() >= REQUESTS_MIN {
+        harms.extend(trial.judge_canary(at == 100, None));
+    }
+    let next = end_step(progress, trial);
+    let is_own = |doubt: &Doubt| matches!(doubt, Doubt::OneClient(_));
+    let worst = harms.iter().min_by_key(|harm| harm.doubt.as_ref().map(is_own));
+    let note = match worst {
+        None => None,
+        Some(harm) => {
+            let ((reason, symptom), share, usual) =
+                (describe(harm.symptom), percent(harm.share), percent(harm.usual));
+            let comparison = format!("it had {share} {symptom}, and the stable version {usual}");
+            let Some(doubt) = &harm.doubt else {
+                let failed = CanaryProgress { failure: Some(reason), ..next };
+                return Decision::Move(Box::new(failed), format!("has failed at {at} %: {comparison}"));
+            };
+            let note = format!("{comparison}, but {}", explain(doubt, "the stable version does"));
+            if !is_own(doubt) {
+                return Decision::Hold(Some(note));
+            }
+            Some(note)
+        }
+    };
+    let tested = without_own_harm(&canary, harms.iter());
+    let requests = tested.sum().requests();
+    if requests < REQUESTS_MIN {
+        let all = trial.after.sum().requests();
+        let hint = if requests == 0 && all >= REQUESTS_MIN {
+            ". Its `by` may have too few different values"
+        } else {
+            ""
+        };
+        let waits = format!(
+            "the canary needs {REQUESTS_MIN} requests, and has had {requests} of the route's {all}{hint}"
+        );
+        return Decision::Hold(note.or(Some(waits)));
+    }
+    // An outage of both versions says nothing good about the canary, and one that has just begun is not judged yet.
+    if [1, 27].into_iter().any(|slices| tested.last(slices).is_failing()) {
+        return Decision::Hold(Some("most requests to the canary fail".to_owned()));
+    }
+    if !is_due {
+        return Decision::Hold(note);
+    }
+    let next = CanaryProgress { step: next.step + 1, ..next };
+    let (stable, canary) = (next.stable, next.canary);
+    let result = if at == 100 { "has passed".to_owned() } else { format!("goes to {} %", next.percent()) };
+    let detail = format!(
+        "{result}: it had {} errors in {} requests, and the stable version {} in {}",
+        canary.errors, canary.requests, stable.errors, stable.requests
+    );
+    Decision::Move(Box::new(next), detail)
+}
+
+/// Says so if no healthy target of a route's `upstream` is available. That side may have had no requests for a
+/// while, so only a probe shows it.
+pub(crate) async fn find_unreachable(node: &Node, route: &Name) -> Option<String> {
+    let plan = node.with_gateway(Gateway::plan).ok()?;
+    let name = plan.config().routes.get(route)?.spec.upstream.as_ref()?;
+    let upstream = plan.upstream(name)?;
+    let failing = upstream.failing_targets();
+    let is_healthy = |label: &str| !failing.iter().any(|target| target.is_unhealthy && target.label == label);
+    let endpoints = upstream.endpoints.all().iter().filter(|one| one.weight > 0 && is_healthy(&one.label));
+    let mut attempts: JoinSet<_> =
+        endpoints.take(TRIED_MAX).map(|one| is_available(one.address, one.authority.clone())).collect();
+    while let Some(attempt) = attempts.join_next().await {
+        if matches!(attempt, Ok(true)) {
+            return None;
         }
     }
-    sums
+    Some(format!("the targets of upstream {name} are down"))
 }
 
-/// Returns the progress that follows this one, with the traffic of the step that ends.
-fn end_step(progress: &CanaryProgress, traffic: Option<&StepTraffic>) -> CanaryProgress {
-    let ended = traffic.map(|traffic| (counts(traffic.stable.total), counts(traffic.canary.total)));
-    let (stable, canary) = ended.unwrap_or((progress.stable, progress.canary));
-    CanaryProgress { version: progress.version + 1, stable, canary, ..progress.clone() }
+/// True if a target accepts a connection, and does not answer like a load balancer without backends. Targets
+/// that need TLS or HTTP/2 answer something else.
+async fn is_available(address: SocketAddr, authority: Box<str>) -> bool {
+    let Ok(Ok(mut stream)) = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await else { return false };
+    let (request, mut start) =
+        (format!("GET / HTTP/1.1\r\nhost: {authority}\r\nconnection: close\r\n\r\n"), [0; 12]);
+    let asking = async {
+        stream.write_all(request.as_bytes()).await?;
+        stream.read_exact(&mut start).await
+    };
+    timeout(PROBE_TIMEOUT, asking).await.ok().and_then(Result::ok).is_none()
+        || !matches!(&start[8..], b" 502" | b" 503" | b" 504")
+}
+
+/// Returns the progress that follows this one, with the traffic of the step that ends. In the last step, the
+/// stable side keeps its counts of the step before.
+fn end_step(progress: &CanaryProgress, trial: &Trial) -> CanaryProgress {
+    let mut next = CanaryProgress { version: progress.version + 1, ..progress.clone() };
+    if progress.state() == CanaryState::Running {
+        next.canary = counts(&trial.after.of_side(Variant::Canary));
+        if progress.percent() < 100 {
+            next.stable = counts(&trial.after.of_side(Variant::Stable));
+        }
+    }
+    next
 }
 
 /// Returns the next version of a route's progress, for the caller to change and propose. It has the
 /// traffic of the current step. `None` if the route has no canary.
 pub(crate) async fn next_step(member: &Member, config: &Config, route: &Name) -> Option<CanaryProgress> {
     let progress = config.canaries.progress(route, config.routes.get(route)?.spec.canary.as_deref()?);
-    Some(end_step(&progress, collect(member, config).await.get(route).map(|(_, traffic)| traffic)))
+    Some(end_step(&progress, &Reports::collect(member).await.step(route, &progress)))
 }
 
-/// Describes all canaries, with the traffic of the nodes that answer.
-pub(crate) async fn canary_statuses(member: &Member) -> Vec<CanaryStatus> {
-    let config = member.consensus.config().borrow().clone();
-    let running = collect(member, &config).await;
+/// Describes all canaries.
+pub(super) fn describe_all(config: &Config, reports: &Reports) -> Vec<CanaryStatus> {
     let status = |(route, progress): (&Name, CanaryProgress)| {
-        end_step(&progress, running.get(route).map(|(_, traffic)| traffic)).status(route)
+        let status = end_step(&progress, &reports.step(route, &progress)).status(route);
+        let finding = reports.findings().and_then(|found| found.steps.get(route));
+        let left_ms = finding.map_or(clock::millis(progress.spec.every), |finding| finding.left_ms);
+        match status.state {
+            CanaryState::Running => CanaryStatus {
+                left_ms: Some(left_ms),
+                note: finding.and_then(|one| one.note.clone()),
+                ..status
+            },
+            _ => status,
+        }
     };
-    all_canaries(&config).map(status).collect()
+    all(config).map(status).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_load_balancer_without_backends_is_not_available() {
+        for (response, expected) in
+            [("HTTP/1.1 404 Not Found", true), ("HTTP/1.1 503 No Backend", false), ("", true)]
+        {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let answering = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
+                stream.shutdown().await.unwrap();
+                stream
+            };
+            let probing = is_available(listener.local_addr().unwrap(), "a".into());
+            assert_eq!(tokio::join!(probing, answering).0, expected, "{response}");
+        }
+    }
 }

@@ -1,212 +1,317 @@
-//! The traffic of a guarded change: each node counts its own, and any node can add it up.
+//! Judges the guarded change, and ends its phases.
 
-pub(super) mod lead;
-
-use std::{cmp::Reverse, collections::BTreeMap, ops::Range, sync::Arc};
+use std::{cell::LazyCell, cmp::Reverse, time::Duration};
 
 use base::clock;
 use model::{
-    NodeId, Revision,
+    Code, Revision,
     api::{OpenChange, RolloutPhase},
-    rollout::{GuardRow, NO_ROUTE},
+    cluster::ClusterChange,
+    duration,
+    event::Action,
+    rollout::{Guard, GuardReport, GuardRow, REQUESTS_MIN, Reason, Verdict},
     usage::NodeProcess,
 };
-use serde::{Deserialize, Serialize};
+use raft::Error;
 use tokio::time::Instant;
-use traffic::{Baseline, NONE, Series};
+use traffic::{Doubt, Harm};
 
 use super::{
-    ANSWER_TIMEOUT, Rollouts,
-    counter::{Counter, Responses, counts, next_slice_s},
-    serving::includes,
+    Finding, counts, explain, is_over,
+    trials::{LISTED_MAX, Phase, Reports, Rows},
+    without_own_harm,
 };
-use crate::{
-    cluster::{member::Member, questions::Question},
-    node::Node,
-    traffic::Traffic,
-};
+use crate::{blame::Change, cluster::member::Member, doctor::percent, node::Node};
 
-/// The maximum number of rows in a report, and of routes in each. The report must fit into one record.
-const LISTED_MAX: usize = 10;
-/// The length of the baseline, in seconds.
-const BASELINE_S: u64 = 300;
+/// A change is reverted if its first node does not answer for this time.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// How long a change without any traffic waits for silent nodes, which may have had requests.
+const IDLE_WAIT: Duration = Duration::from_secs(3);
+/// The maximum number of routes in a sentence.
+const NAMED_MAX: usize = 3;
 
-/// The counters of a guarded change on this node.
-pub(super) struct ChangeCounters {
+/// A phase of a guard, as one leader watches it.
+pub(super) struct PhaseWatch {
     pub(super) revision: Revision,
-    /// The start of the first whole slice with the change.
-    pub(super) from_s: u64,
-    rows: Vec<RowCounter>,
+    guard: Guard,
+    began: Instant,
+    /// When the first node last answered.
+    heard: Instant,
 }
 
-struct RowCounter {
-    routes: Vec<String>,
-    /// `None` if the routes had no request in the last 5 minutes.
-    baseline: Option<Baseline>,
-    after: Counter,
+/// How a phase ends.
+#[derive(Debug, PartialEq)]
+enum Decision {
+    ServeOnAllNodes,
+    /// The verdict, the reason for a revert, and the end of the sentence.
+    End(Verdict, Option<Reason>, String),
 }
 
-/// Adds up the recent traffic of routes on this node.
-fn series_of(routes: &[String], traffic: &Traffic) -> Series {
-    let mut sum = Series::default();
-    for route in routes {
-        let is_route = route != NO_ROUTE;
-        let series = traffic.history().series(if is_route { route } else { NONE }).unwrap_or_default();
-        // Any client can cause a 5xx before routing, for example with an unknown HTTP version.
-        if is_route { sum.merge(&series) } else { sum.merge_client_errors(&series) }
+/// What the harm of a row means for the change. The most serious meaning comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Meaning {
+    /// The change has caused it.
+    Caused,
+    /// It continues, but has another cause.
+    Outage,
+    /// The totals have it, but it is over or has another cause.
+    Unclear,
+    /// It concerns only one client, or is intended.
+    Tolerated,
+}
+
+struct RowHarm {
+    meaning: Meaning,
+    index: usize,
+    harm: Harm,
+    sentence: String,
+}
+
+impl PhaseWatch {
+    /// Returns the watch of the current phase, which is `old` unless the phase is new.
+    pub(super) fn current(member: &Member, old: Option<Self>) -> Option<Self> {
+        let (open, _) = member.consensus.unconfirmed()?;
+        let (revision, guard, now) = (open.revision, open.guard?, Instant::now());
+        let old = old.filter(|old| old.revision == revision && old.guard == guard);
+        Some(old.unwrap_or(Self { revision, guard, began: now, heard: now }))
     }
-    sum
-}
 
-impl ChangeCounters {
-    /// Takes the baseline of each row, without the times in `ignored_s`.
-    pub(super) fn start(
-        revision: Revision,
-        rows: Vec<Vec<String>>,
-        traffic: &Traffic,
-        ignored_s: &[Range<u64>],
-    ) -> Self {
-        let now_s = traffic.update_history();
-        let start = |routes: Vec<String>| {
-            let series = series_of(&routes, traffic);
-            let had_requests = series.sum(&(now_s.saturating_sub(BASELINE_S)..u64::MAX)).requests > 0;
-            let baseline = had_requests.then(|| Baseline::new(&series, now_s, ignored_s));
-            RowCounter { routes, baseline, after: Counter::start(&series, now_s) }
-        };
-        Self { revision, from_s: next_slice_s(now_s), rows: rows.into_iter().map(start).collect() }
-    }
-
-    fn read(&mut self, traffic: &Traffic) -> ChangeTraffic {
-        let now_s = traffic.update_history();
-        let rows = self.rows.iter_mut().enumerate().filter_map(|(index, row)| {
-            let after = row.after.read(&series_of(&row.routes, traffic), now_s);
-            let routes = row.routes.iter().take(LISTED_MAX).cloned().collect();
-            let has_requests = row.baseline.is_some() || after.total.requests > 0;
-            has_requests.then(|| {
-                (index, RowTraffic { routes, baseline: row.baseline.clone().unwrap_or_default(), after })
-            })
+    /// Judges the newest traffic, and commits the decision if there is one.
+    pub(super) async fn advance(
+        &mut self,
+        node: &Node,
+        member: &Member,
+        reports: &Reports,
+        now_s: u64,
+    ) -> Finding {
+        let phase =
+            Phase { revision: self.revision, is_first: self.guard.first_node.is_some(), is_serving: true };
+        let (rows, control) = (reports.rows(phase), reports.rows(Phase { is_serving: false, ..phase }));
+        let duration = Duration::from_millis(self.guard.duration_ms).min(duration::MAX);
+        let from_s = rows.iter().flat_map(Rows::values).map(|(_, trial)| trial.from_s).max();
+        let is_over = is_over(self.began, duration, from_s.unwrap_or_default(), now_s);
+        let times_s = [Some(now_s), None];
+        let times_s = &times_s[..=usize::from(is_over)];
+        let harms = rows.as_ref().map(|rows| self.find_harms(node, member, rows, control.as_ref(), times_s));
+        let harms = harms.unwrap_or_default();
+        let fault = self.guard.first_node.and_then(|first| {
+            let fault = self.find_fault(member, first, reports)?;
+            Some(format!("node {}, which went first, {fault}", member.name_of(first.node)))
         });
-        ChangeTraffic { from_s: self.from_s, rows: rows.collect() }
-    }
-}
-
-/// The traffic of a guarded change on one or several nodes.
-#[derive(Default, Serialize, Deserialize)]
-struct ChangeTraffic {
-    /// The start of the first whole slice in which these nodes served the change.
-    from_s: u64,
-    /// The rows with requests, by their index.
-    rows: BTreeMap<usize, RowTraffic>,
-}
-
-#[derive(Default, Serialize, Deserialize)]
-struct RowTraffic {
-    routes: Vec<String>,
-    baseline: Baseline,
-    after: Responses,
-}
-
-impl ChangeTraffic {
-    /// Adds up the traffic of nodes. Returns `None` if none of them has counted.
-    fn add_up(reports: &BTreeMap<NodeId, NodeReport>) -> Option<Self> {
-        let mut sum = None;
-        for traffic in reports.values().filter_map(|report| report.traffic.as_ref()) {
-            let sum: &mut Self = sum.get_or_insert_default();
-            sum.from_s = sum.from_s.max(traffic.from_s);
-            for (index, row) in &traffic.rows {
-                let known = sum.rows.entry(*index).or_default();
-                known.routes = row.routes.iter().take(LISTED_MAX).cloned().collect();
-                known.baseline += &row.baseline;
-                known.after.merge(&row.after);
+        let decision = match (harms.first().filter(|worst| worst.meaning == Meaning::Caused), fault) {
+            (Some(RowHarm { harm, sentence, .. }), _) => Some(Decision::End(
+                Verdict::Reverted,
+                Some(super::describe(harm.symptom).0),
+                sentence.clone(),
+            )),
+            (None, Some(fault)) => Some(Decision::End(Verdict::Reverted, Some(Reason::Node), fault)),
+            (None, None) => self.decide_by_time(reports, rows.as_ref(), &harms, is_over),
+        };
+        let worse: Vec<usize> = harms.iter().map(|one| one.index).collect();
+        if let Some(decision) = decision {
+            match self.commit(member, decision, list(&rows.unwrap_or_default(), &worse)).await {
+                // A person was faster, or the next round tries again.
+                Ok(()) | Err(Error::NoQuorum | Error::TimedOut(_) | Error::Conflict { .. }) => {}
+                Err(Error::Refused { code: Code::Conflict, .. }) => {}
+                Err(error) => {
+                    tracing::error!(revision = %self.revision, %error, "a guard can't end. Run `gwctl confirm` and correct the config");
+                }
             }
         }
-        sum
+        let left_ms = clock::millis(duration.saturating_sub(self.began.elapsed()));
+        Finding { left_ms, note: harms.into_iter().next().map(|worst| worst.sentence), worse }
     }
 
-    /// Returns the rows for users: those with an index in `worse`, and then the busiest.
-    fn list(&self, worse: &[usize]) -> Vec<GuardRow> {
-        let mut rows: Vec<(&usize, &RowTraffic)> = self.rows.iter().collect();
-        rows.sort_by_key(|(index, row)| {
-            let requests = row.baseline.total().requests.saturating_add(row.after.total.requests);
-            (!worse.contains(index), Reverse(requests))
-        });
-        let list = |(_, row): (_, &RowTraffic)| GuardRow {
-            routes: row.routes.clone(),
-            before: counts(row.baseline.total()),
-            after: counts(row.after.total),
-        };
-        rows.into_iter().take(LISTED_MAX).map(list).collect()
-    }
-}
-
-/// Asks a node how it serves the guarded change of this revision.
-#[derive(Serialize, Deserialize)]
-pub(super) struct GetGuardState(Revision);
-
-/// The part of one node in a guarded change.
-#[derive(Serialize, Deserialize)]
-pub(super) struct NodeReport {
-    process: NodeProcess,
-    /// True if the data plane has got the change.
-    is_serving: bool,
-    /// Why the node has given up as the first node.
-    fault: Option<String>,
-    /// `None` if the node has no baseline: it doesn't serve the change, or has restarted since.
-    traffic: Option<ChangeTraffic>,
-    /// On the leader: the time until the phase ends, in milliseconds.
-    left_ms: Option<u64>,
-}
-
-impl Question for GetGuardState {
-    const NAME: &'static str = "guard_state";
-    type Answer = NodeReport;
-}
-
-pub(super) async fn respond(
-    (rollouts, node): (Arc<Rollouts>, Arc<Node>),
-    GetGuardState(revision): GetGuardState,
-) -> Result<NodeReport, String> {
-    let member = node.member.require()?;
-    let (process, is_leader) = (member.process(), member.leading_term().is_some());
-    let reading = node.traffic.run_blocking(move |traffic| {
-        let is_serving = includes(&rollouts.served.borrow(), revision);
-        let mut local = rollouts.local.lock();
-        let left = local
-            .phase_end
-            .filter(|(of, _)| is_leader && *of == revision)
-            .map(|(_, end)| end - Instant::now().min(end));
-        NodeReport {
-            process,
-            is_serving,
-            fault: local.fault.clone().filter(|(of, _)| *of == revision).map(|(_, fault)| fault),
-            traffic: local
-                .change
-                .as_mut()
-                .filter(|one| one.revision == revision)
-                .map(|one| one.read(traffic)),
-            left_ms: left.map(clock::millis),
+    /// Returns the harm of all rows, the most serious first. `control` has the rows of the nodes without the
+    /// change. A time of `None` stands for the totals.
+    fn find_harms(
+        &self,
+        node: &Node,
+        member: &Member,
+        rows: &Rows,
+        control: Option<&Rows>,
+        times_s: &[Option<u64>],
+    ) -> Vec<RowHarm> {
+        let past = member.consensus.past();
+        let (change, mut found) = (LazyCell::new(|| Change::new(&past, self.revision)), Vec::new());
+        for ((index, (row, trial)), now_s) in
+            rows.iter().flat_map(|row| times_s.iter().map(move |now_s| (row, *now_s)))
+        {
+            let control = control.and_then(|rows| rows.get(index)).map(|(_, trial)| trial);
+            for harm in trial.judge_change(control, now_s) {
+                let any_route = |test: &dyn Fn(&Change, &str) -> bool| {
+                    change.iter().any(|change| row.routes.iter().any(|route| test(change, route)))
+                };
+                let other = if now_s.is_some() { Meaning::Outage } else { Meaning::Unclear };
+                let (meaning, excuse) = match &harm.doubt {
+                    _ if any_route(&|change, route| change.intends(&past.config, route, &harm)) => {
+                        (Meaning::Tolerated, "the change intends that".to_owned())
+                    }
+                    Some(doubt @ Doubt::OneClient(_)) => (Meaning::Tolerated, explain(doubt, "")),
+                    Some(doubt) => (other, explain(doubt, "the nodes without the change do")),
+                    None if any_route(&|change, route| {
+                        change.can_cause(&past.config, &node.catalog, route, &harm)
+                    }) =>
+                    {
+                        (Meaning::Caused, String::new())
+                    }
+                    // Consumers use up their quotas, and keys expire.
+                    None => (if harm.is_minor { Meaning::Tolerated } else { other }, other_cause(&harm)),
+                };
+                let sentence = describe_harm(&row.routes, &harm, &excuse);
+                found.push(RowHarm { meaning, index: *index, harm, sentence });
+            }
         }
-    });
-    reading.await.map_err(|error| error.to_string())
+        found.sort_by(|one, other| other.harm.share.total_cmp(&one.harm.share));
+        found.sort_by_key(|one| (one.meaning, one.harm.consumer.is_some(), one.harm.symptom));
+        found
+    }
+
+    /// Returns what is wrong with the first node, as the end of a sentence.
+    fn find_fault(&mut self, member: &Member, first: NodeProcess, reports: &Reports) -> Option<String> {
+        let is_serving = member.consensus.cluster().borrow().serving().any(|id| id == first.node);
+        match reports.nodes.get(&first.node) {
+            Some(report) if report.process != first => Some("has restarted".to_owned()),
+            Some(report) => {
+                self.heard = Instant::now();
+                let fault = report.fault.as_ref().filter(|(revision, _)| *revision == self.revision);
+                fault.map(|(_, fault)| fault.chars().take(100).collect())
+            }
+            None if !is_serving => Some("has stopped or left the cluster".to_owned()),
+            None => (self.heard.elapsed() >= SILENCE_MAX).then(|| "has not answered for 5s".to_owned()),
+        }
+    }
+
+    /// Ends a phase in which the change has caused no harm.
+    fn decide_by_time(
+        &self,
+        reports: &Reports,
+        rows: Option<&Rows>,
+        harms: &[RowHarm],
+        is_over: bool,
+    ) -> Option<Decision> {
+        let serves = |id| reports.nodes.get(id).is_some_and(|report| report.serves == Some(self.revision));
+        if let Some(first) = &self.guard.first_node {
+            // An outage hides what the change does.
+            let is_held = harms.iter().any(|one| one.meaning == Meaning::Outage);
+            return (is_over && serves(&first.node) && !is_held).then_some(Decision::ServeOnAllNodes);
+        }
+        let undecided = |why: &str| Some(Decision::End(Verdict::Undecided, None, why.to_owned()));
+        let is_complete = reports.nodes.keys().all(serves)
+            && (!reports.has_silent_nodes || self.began.elapsed() >= IDLE_WAIT);
+        let mut own_rows = rows.into_iter().flatten().filter(|(_, (row, _))| !row.is_neighbour).peekable();
+        if rows.is_some() && own_rows.peek().is_none() && is_complete {
+            return undecided("its routes have had no requests");
+        }
+        let is_tested = own_rows.any(|(index, (_, trial))| {
+            let own_harms = harms.iter().filter(|one| one.index == *index).map(|one| &one.harm);
+            trial.before.sum().requests().min(without_own_harm(&trial.after, own_harms).sum().requests())
+                >= REQUESTS_MIN
+        });
+        let passed = |detail: String| Some(Decision::End(Verdict::Passed, None, detail));
+        match harms.first() {
+            _ if !is_over => None,
+            Some(worst) if worst.meaning < Meaning::Tolerated || !is_tested => undecided(&worst.sentence),
+            Some(worst) => passed(worst.sentence.clone()),
+            None if is_tested => passed("traffic was not worse".to_owned()),
+            None => undecided("none of its routes had 100 requests both before and after the change"),
+        }
+    }
+
+    async fn commit(&self, member: &Member, decision: Decision, rows: Vec<GuardRow>) -> Result<(), Error> {
+        let revision = self.revision;
+        let message = match decision {
+            Decision::ServeOnAllNodes => {
+                let message =
+                    format!("revision {revision} has passed on its first node, and all nodes serve it");
+                let action = Action::of_cluster("POST /v1/confirm", message.clone());
+                member.consensus.decide(ClusterChange::ServeOnAllNodes { revision }, action).await?;
+                message
+            }
+            Decision::End(verdict, reason, detail) => {
+                let message = sentence(member, revision, verdict, &detail);
+                let report = GuardReport { verdict, reason, message: message.clone(), rows };
+                member.consensus.end_guard(revision, report).await?;
+                message
+            }
+        };
+        tracing::info!(target: "audit", "{message}");
+        Ok(())
+    }
 }
 
-/// Describes the open change, with the traffic of the nodes that answer.
-pub(crate) async fn open_change(member: &Member) -> Option<OpenChange> {
-    let (open, left) = member.consensus.unconfirmed()?;
+/// Says that a change can't have caused this harm, as the end of a sentence.
+fn other_cause(Harm { failure, .. }: &Harm) -> String {
+    match (&failure.policy, &failure.upstream) {
+        (Some(policy), _) => format!("they come from policy {policy}, which the change does not affect"),
+        (_, Some(upstream)) if failure.is_unreachable => {
+            format!("the targets of upstream {upstream} are down")
+        }
+        _ => "the change can't have caused that".to_owned(),
+    }
+}
+
+fn describe_harm(routes: &[String], harm: &Harm, excuse: &str) -> String {
+    let more = if routes.len() > NAMED_MAX { " and others" } else { "" };
+    let consumer = harm.consumer.as_ref().map(|name| format!(" for consumer {name}")).unwrap_or_default();
+    let (routes, symptom) =
+        (routes[..routes.len().min(NAMED_MAX)].join(", "), super::describe(harm.symptom).1);
+    let (usual, share, but) =
+        (percent(harm.usual), percent(harm.share), if excuse.is_empty() { "" } else { ", but " });
+    format!("{symptom} of {routes}{more}{consumer} rose from {usual} to {share}{but}{excuse}")
+}
+
+fn sentence(member: &Member, revision: Revision, verdict: Verdict, detail: &str) -> String {
+    let made_ms = member.consensus.past().history.event_of(revision).map_or(u64::MAX, |event| event.at_ms);
+    let age =
+        duration::format(Duration::from_secs((clock::unix_ms().saturating_sub(made_ms) / 1_000).max(1)));
+    match verdict {
+        Verdict::Reverted => format!("revision {revision} was reverted after {age}: {detail}"),
+        Verdict::Undecided => format!("revision {revision} stays undecided: {detail}"),
+        Verdict::Passed | Verdict::Confirmed => {
+            format!("revision {revision} has passed after {age}: {detail}")
+        }
+    }
+}
+
+/// Returns the rows for users: those with an index in `worse`, and then the busiest.
+fn list(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
+    let mut listed: Vec<_> = rows.iter().collect();
+    listed.sort_by_cached_key(|(index, (row, trial))| {
+        let rank = worse.iter().position(|one| one == *index).unwrap_or(usize::MAX);
+        (rank, row.is_neighbour, Reverse(trial.before.sum().requests() + trial.after.sum().requests()))
+    });
+    let rows = listed.into_iter().take(LISTED_MAX).map(|(_, (row, trial))| GuardRow {
+        routes: row.routes.clone(),
+        before: counts(&trial.before),
+        after: counts(&trial.after),
+    });
+    rows.collect()
+}
+
+/// Describes the open change.
+pub(super) fn describe(member: &Member, reports: &Reports) -> Option<OpenChange> {
+    let ((open, left), past) = (member.consensus.unconfirmed()?, member.consensus.past());
+    let (revision, event) = (open.revision, past.history.event_of(open.revision));
     let node = open.first_node().map(|first| member.name_of(first.node));
-    let mut change = OpenChange {
-        revision: open.revision,
+    let guard_ms = open.guard.map(|guard| guard.duration_ms);
+    let found = reports.findings().and_then(|found| found.phase.clone());
+    let unjudged = Finding { left_ms: guard_ms.unwrap_or(clock::millis(left)), ..Finding::default() };
+    let finding =
+        found.filter(|(own, _)| *own == revision && guard_ms.is_some()).map_or(unjudged, |(_, one)| one);
+    let rows =
+        reports.rows(Phase { revision, is_first: node.is_some(), is_serving: true }).unwrap_or_default();
+    let objects = event.iter().flat_map(|event| &event.objects).take(NAMED_MAX);
+    Some(OpenChange {
+        revision,
         author: open.author,
+        message: event.map(|event| event.action.message.clone()).unwrap_or_default(),
+        objects: objects.map(|object| format!("{} {}", object.kind, object.name)).collect(),
         phase: if node.is_some() { RolloutPhase::OneNode } else { RolloutPhase::AllNodes },
         node,
-        guard_ms: open.guard.map(|guard| guard.duration_ms),
-        left_ms: clock::millis(left),
-        rows: Vec::new(),
-    };
-    if let Some(guard_ms) = change.guard_ms {
-        let reports = member.ask_within(&GetGuardState(change.revision), ANSWER_TIMEOUT).await.answers;
-        change.left_ms = reports.values().find_map(|report| report.left_ms).unwrap_or(guard_ms);
-        change.rows = ChangeTraffic::add_up(&reports).unwrap_or_default().list(&[]);
-    }
-    Some(change)
+        guard_ms,
+        left_ms: finding.left_ms,
+        rows: list(&rows, &finding.worse),
+        note: finding.note,
+    })
 }

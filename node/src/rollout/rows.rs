@@ -4,9 +4,22 @@ use std::collections::BTreeSet;
 
 use model::{Dependencies, Kind, Name, PolicyCatalog, Revision};
 use raft::Past;
+use serde::{Deserialize, Serialize};
 
-/// The maximum number of rows for routes without moves. Further routes share these rows.
+use crate::blame::Change;
+
+/// The maximum number of rows for touched routes without moves, and for neighbours. Further routes share these
+/// rows.
 const ROWS_MAX: usize = 300;
+const NEIGHBOUR_ROWS_MAX: usize = 50;
+
+/// Routes whose traffic is judged as a sum.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Row {
+    pub(super) routes: Vec<String>,
+    /// True for routes that only share an upstream with the change.
+    pub(super) is_neighbour: bool,
+}
 
 /// Returns the rows of the change that has made `revision`. All nodes find the same rows.
 pub(super) fn find(
@@ -14,24 +27,38 @@ pub(super) fn find(
     catalog: &dyn PolicyCatalog,
     revision: Revision,
     moves: &[Vec<String>],
-) -> Vec<Vec<String>> {
-    let (Ok(changes), Ok(before)) = (past.changes_of(revision), past.at(Revision(revision.0 - 1))) else {
-        return moves.to_vec();
-    };
-    let changed = changes.iter().map(|one| (one.kind, one.name.clone())).collect();
-    let touched = Dependencies::affected(Kind::Route, changed, [&before, &past.config], catalog);
-    group(touched.iter().map(Name::to_string).collect(), moves)
+) -> Vec<Row> {
+    let mut touched = BTreeSet::new();
+    if let (Ok(changes), Ok(before)) = (past.changes_of(revision), past.at(Revision(revision.0 - 1))) {
+        let changed = changes.iter().map(|one| (one.kind, one.name.clone())).collect();
+        let affected = Dependencies::affected(Kind::Route, changed, [&before, &past.config], catalog);
+        touched.extend(affected.iter().map(Name::to_string));
+    }
+    let loaded = Change::new(past, revision).map(|change| change.loaded_upstreams(&past.config, catalog));
+    let loaded = loaded.unwrap_or_default();
+    let sharing = past.config.routes.iter().filter(|(name, route)| {
+        !touched.contains(name.as_str())
+            && route.spec.calls().any(|(_, upstream)| loaded.contains(upstream.as_str()))
+    });
+    let neighbours = group(sharing.map(|(name, _)| name.to_string()).collect(), moves, NEIGHBOUR_ROWS_MAX);
+    let own = moves
+        .iter()
+        .cloned()
+        .chain(group(touched, moves, ROWS_MAX))
+        .map(|routes| Row { routes, is_neighbour: false });
+    own.chain(neighbours.into_iter().map(|routes| Row { routes, is_neighbour: true })).collect()
 }
 
-fn group(mut touched: BTreeSet<String>, moves: &[Vec<String>]) -> Vec<Vec<String>> {
+/// Divides the routes that are not in `moves` into at most `rows_max` rows.
+fn group(mut routes: BTreeSet<String>, moves: &[Vec<String>], rows_max: usize) -> Vec<Vec<String>> {
     for route in moves.iter().flatten() {
-        touched.remove(route);
+        routes.remove(route);
     }
-    let mut rows = vec![Vec::new(); touched.len().min(ROWS_MAX)];
-    for (index, route) in touched.into_iter().enumerate() {
-        rows[index % ROWS_MAX].push(route);
+    let mut rows = vec![Vec::new(); routes.len().min(rows_max)];
+    for (index, route) in routes.into_iter().enumerate() {
+        rows[index % rows_max].push(route);
     }
-    [moves.to_vec(), rows].concat()
+    rows
 }
 
 #[cfg(test)]
@@ -89,7 +116,7 @@ mod tests {
     #[test]
     fn each_route_is_in_one_row_and_the_rows_are_limited() {
         let moves = [vec!["r1".to_owned(), "old".to_owned()]];
-        let rows = group((0..1_000).map(|number| format!("r{number}")).collect(), &moves);
-        assert_eq!((rows.len(), rows.concat().len(), &rows[0]), (ROWS_MAX + 1, 1_001, &moves[0]));
+        let rows = group((0..1_000).map(|number| format!("r{number}")).collect(), &moves, ROWS_MAX);
+        assert_eq!((rows.len(), rows.concat().len()), (ROWS_MAX, 999));
     }
 }

@@ -115,8 +115,8 @@ impl Runner {
         let (outputs, rollouts) = (self.floating.clone(), self.rollouts.clone());
         let (doctor, notifier) = (self.doctor.clone(), self.notifier.clone());
         tasks.spawn(restarted(member, certificates::watch));
-        tasks.spawn(restarted(member, rollout::lead_canaries));
-        tasks.spawn(restarted(member, move |member| rollout::lead_guards(rollouts.clone(), member)));
+        let shared = (rollouts, doctor.clone());
+        tasks.spawn(restarted(both, move |(node, member)| rollout::lead(shared.clone(), node, member)));
         tasks.spawn(restarted(both, move |(node, member)| floating_ips::run(outputs.clone(), node, member)));
         tasks.spawn(restarted(both, move |(node, member)| doctor::watch(doctor.clone(), node, member)));
         tasks.spawn(restarted(both, move |(node, member)| notify::run(notifier.clone(), node, member)));

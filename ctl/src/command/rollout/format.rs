@@ -24,21 +24,32 @@ pub(super) fn status(status: &RolloutStatus) -> String {
         canaries => {
             let sides = canaries.iter().map(|one| (one.route.to_string(), [one.stable, one.canary]));
             let traffic = comparison(["ROUTE", "VERSION"], ["stable", "canary"], sides);
-            format!("{}\n{traffic}", canary_states(canaries))
+            let notes: String =
+                canaries.iter().map(|one| detail(one.route.as_str(), one.note.as_deref())).collect();
+            format!("{}{notes}\n{traffic}", canary_states(canaries))
         }
     };
     format!("{change}\n{canaries}\n{}", default_guard(status.default_guard))
 }
 
 fn open_change(change: &OpenChange) -> String {
-    let OpenChange { revision, author, .. } = change;
+    let OpenChange { revision, author, message, objects, note, .. } = change;
     let (place, left) = (place(change), format_time(change.left_ms));
     let state = match change.guard_ms {
         Some(_) => format!("is guarded on {place}: {left} left"),
         None => format!("is reverted in {left}, unless somebody confirms it"),
     };
-    let head = paragraph("", &format!("Revision {revision} by {author} {state}"), line_width());
-    format!("{head}{}To keep it: gwctl confirm. To undo it: gwctl revert {revision}\n", rows(&change.rows))
+    paragraph("", &format!("Revision {revision} by {author} {state}"), line_width())
+        + &detail("Message", Some(message.as_str()))
+        + &detail("Objects", Some(objects.join(", ").as_str()))
+        + &detail("Note", note.as_deref())
+        + &format!("{}To keep it: gwctl confirm. To undo it: gwctl revert {revision}\n", rows(&change.rows))
+}
+
+/// Formats an indented line with a label. Returns nothing if the text is missing or empty.
+fn detail(label: &str, text: Option<&str>) -> String {
+    let text = text.filter(|text| !text.is_empty());
+    optional(text.map(|text| paragraph("  ", &format!("{label}: {text}"), line_width())))
 }
 
 /// Announces a phase of a guard. Has no statistics, because the line is never updated.
@@ -47,7 +58,7 @@ pub(super) fn phase(change: &OpenChange) -> String {
     sanitize(&format!("Guard on {} for {time}", place(change)))
 }
 
-/// Describes the progress of a guard in one line, with the busiest row.
+/// Describes the progress of a guard in one line, with the first row: a worse one, or the busiest.
 pub(super) fn progress(change: &OpenChange) -> String {
     let mut line = format!("Guard on {}: {} left", place(change), format_time(change.left_ms));
     if let Some(row @ GuardRow { after, .. }) = change.rows.first().filter(|row| row.after.requests > 0) {
@@ -95,11 +106,12 @@ fn comparison(
     sides: [&str; 2],
     items: impl Iterator<Item = (String, [ResponseCounts; 2])>,
 ) -> String {
-    let mut table = Table::new(&[key, side, "REQUESTS", "ERRORS", "4XX", "SLOW"]).with_numbers(2..6);
+    let head = [key, side, "REQUESTS", "ERRORS", "4XX", "REDIRECTS", "SLOW"];
+    let mut table = Table::new(&head).with_numbers(2..7);
     for (name, counts) in items {
-        for (side, ResponseCounts { requests, errors, client_errors, slow }) in sides.into_iter().zip(counts)
-        {
-            let shares = [errors, client_errors, slow].map(|some| part(some, requests));
+        for (side, counts) in sides.into_iter().zip(counts) {
+            let ResponseCounts { requests, errors, client_errors, redirects, slow, .. } = counts;
+            let shares = [errors, client_errors, redirects, slow].map(|some| part(some, requests));
             table.row([name.clone(), side.to_owned(), count(requests)].into_iter().chain(shares));
         }
     }
@@ -113,6 +125,7 @@ pub(super) fn canary_states(canaries: &[CanaryStatus]) -> String {
         .column("STATE", |canary| canary.state)
         .column("CLIENTS", |canary| format!("{} %", canary.percent))
         .column("CANARY", |canary| &canary.upstream)
+        .column("LEFT", |canary| optional(canary.left_ms.map(format_time)))
         .column("REASON", |canary| optional(canary.reason))
         .text()
 }
@@ -143,17 +156,20 @@ pub(crate) fn verdict(event: &Event) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use model::rollout::CanaryState;
     use serde_json::json;
 
     use super::*;
 
     fn example() -> RolloutStatus {
         let good = json!({"requests": 4000, "errors": 4, "client_errors": 40, "slow": 0});
-        let bad = json!({"requests": 1000, "errors": 380, "client_errors": 0, "slow": 0});
+        let bad = json!({"requests": 1000, "errors": 380, "client_errors": 0, "redirects": 20, "slow": 0});
         serde_json::from_value(json!({
             "change": {
                 "revision": 42, "author": "ana", "phase": "one_node", "node": "gw-2", "guard_ms": 60_000,
                 "left_ms": 48_200, "rows": [{"routes": ["orders"], "before": good, "after": bad}],
+                "message": "Raise the free plan", "objects": ["policy plan", "route orders"],
+                "note": "the other nodes fail alike",
             },
             "canaries": [{
                 "route": "shop", "upstream": "shop-v2", "state": "failed", "percent": 0, "reason": "errors",
@@ -168,21 +184,40 @@ mod tests {
     fn the_status_has_the_change_the_canaries_and_the_default() {
         let want = "\
 Revision 42 by ana is guarded on node gw-2: 49s left
-ROUTES  WHEN    REQUESTS  ERRORS    4XX   SLOW
-orders  before     4,000   0.1 %  1.0 %  0.0 %
-orders  after      1,000  38.0 %  0.0 %  0.0 %
+  Message: Raise the free plan
+  Objects: policy plan, route orders
+  Note: the other nodes fail alike
+ROUTES  WHEN    REQUESTS  ERRORS    4XX  REDIRECTS   SLOW
+orders  before     4,000   0.1 %  1.0 %      0.0 %  0.0 %
+orders  after      1,000  38.0 %  0.0 %      2.0 %  0.0 %
 To keep it: gwctl confirm. To undo it: gwctl revert 42
 
-ROUTE  STATE   CLIENTS  CANARY   REASON
-shop   failed  0 %      shop-v2  errors
+ROUTE  STATE   CLIENTS  CANARY   LEFT  REASON
+shop   failed  0 %      shop-v2  -     errors
 
-ROUTE  VERSION  REQUESTS  ERRORS    4XX   SLOW
-shop   stable      4,000   0.1 %  1.0 %  0.0 %
-shop   canary      1,000  38.0 %  0.0 %  0.0 %
+ROUTE  VERSION  REQUESTS  ERRORS    4XX  REDIRECTS   SLOW
+shop   stable      4,000   0.1 %  1.0 %      0.0 %  0.0 %
+shop   canary      1,000  38.0 %  0.0 %      2.0 %  0.0 %
 
 Default guard: 5m on one node, then 5m on all nodes
 ";
         assert_eq!(status(&example()), want);
+    }
+
+    #[test]
+    fn a_running_canary_says_what_its_step_waits_for() {
+        let mut rollouts = example();
+        let canary = &mut rollouts.canaries[0];
+        (canary.state, canary.percent, canary.reason) = (CanaryState::Running, 100, None);
+        (canary.left_ms, canary.note) = (Some(90_000), Some("too few requests".to_owned()));
+        let text = status(&rollouts);
+        assert!(text.contains("running  100 %    shop-v2  1m30s  -\n  shop: too few requests\n"), "{text}");
+    }
+
+    #[test]
+    fn empty_details_of_a_change_are_left_out() {
+        let change = OpenChange { message: String::new(), note: None, ..example().change.unwrap() };
+        assert!(open_change(&change).contains(" left\n  Objects: policy plan, route orders\nROUTES"));
     }
 
     #[test]
@@ -192,7 +227,7 @@ Default guard: 5m on one node, then 5m on all nodes
     }
 
     #[test]
-    fn progress_has_the_node_the_time_and_the_busiest_row() {
+    fn progress_has_the_node_the_time_and_the_first_row() {
         let change = example().change.unwrap();
         assert_eq!(
             progress(&change),

@@ -197,9 +197,6 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
         0 if routes.iter().all(|route| route.after.requests == 0) => {
             text.push_str("no requests to compare yet; they count from the next full minute\n");
         }
-        0 if routes.iter().any(has_error_rate_risen) => {
-            text.push_str("there are more errors, but too few requests to be sure\n");
-        }
         0 => text.push_str("no route has become worse\n"),
         1 => text.push_str("1 route has become worse\n"),
         worse => text.push_str(&format!("{worse} routes have become worse\n")),
@@ -216,12 +213,6 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
     text + &format_silent_nodes(&compared.silent, names)
 }
 
-/// True if the error rate rose by more than 10 points. With few requests, this may be noise.
-fn has_error_rate_risen(ComparedRoute { before, after, .. }: &ComparedRoute) -> bool {
-    let errors = |side: &ComparedSide| side.errors as f64 / side.requests.max(1) as f64;
-    errors(after) > errors(before) + 0.1
-}
-
 fn compared_row(compared: &ComparedRoute) -> [String; 10] {
     let ComparedRoute { route, before, after, worse } = compared;
     let errors = |side: &ComparedSide| part(side.errors, side.requests);
@@ -229,6 +220,7 @@ fn compared_row(compared: &ComparedRoute) -> [String; 10] {
     let worse = worse.map(|worse| match worse {
         Worse::Errors { .. } => "errors",
         Worse::ClientErrors { .. } => "4xx",
+        Worse::Redirects { .. } => "redirects",
         Worse::Slower { .. } => "slower",
     });
     [
@@ -241,7 +233,7 @@ fn compared_row(compared: &ComparedRoute) -> [String; 10] {
         errors(after),
         p99(before),
         p99(after),
-        worse.or(has_error_rate_risen(compared).then_some("maybe")).unwrap_or_default().to_owned(),
+        worse.unwrap_or_default().to_owned(),
     ]
 }
 
@@ -373,16 +365,11 @@ mod tests {
     }
 
     #[test]
-    fn a_few_requests_that_all_fail_are_no_all_clear() {
+    fn only_the_cluster_says_what_is_worse() {
         let side = |requests, errors| ComparedSide { requests, client_errors: 0, errors, p99_ms: None };
-        let routes =
-            vec![ComparedRoute { route: "a".into(), before: side(44, 0), after: side(3, 3), worse: None }];
-        let text = comparison(&TrafficComparison {
-            revision: Revision(6),
-            installed_s: 0,
-            routes,
-            silent: Vec::new(),
-        });
-        assert!(text.contains("too few requests to be sure") && text.contains("  maybe\n"), "{text}");
+        let route = ComparedRoute { route: "a".into(), before: side(44, 0), after: side(3, 3), worse: None };
+        assert_eq!(compared_row(&route)[9], "");
+        let worse = Some(Worse::Redirects { from: 0.0, to: 1.0 });
+        assert_eq!(compared_row(&ComparedRoute { worse, ..route })[9], "redirects");
     }
 }

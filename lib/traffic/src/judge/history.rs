@@ -1,215 +1,313 @@
-//! The recent slices of each route on one node.
+//! The responses of each route on one node.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, net::IpAddr, ops::Range, sync::Arc};
 
 use ahash::HashMap;
 
 use super::{
-    SLICE_S, SLICES_MAX, Series, Slice, Symptom, is_suspect, packed::PackedSeries, slice::slow_bucket,
+    Failure, Responses, SLICE_S, Symptom, Trial,
+    regression::is_suspect,
+    responses::{CONSUMERS_MAX, Key},
+    stored,
 };
-use crate::{Counts, Histogram, NONE, RequestStats, Tally, names::NONE_ID};
+use crate::{
+    Batch, Counts, Fault, Histogram, NONE, Record, Variant, histogram,
+    names::{NONE_ID, NameList},
+};
 
-/// The maximum number of routes. Each takes 1 to 3 KiB while it has requests.
+/// The maximum number of routes. A route with one client takes 2 KiB.
 const ROUTES_MAX: usize = 10_000;
-/// The number of requests from which a route's usual latency is known.
+/// A route without requests is forgotten after this many seconds.
+const IDLE_MAX_S: u64 = 7 * 86_400;
+/// The interval in seconds at which older responses lose half of their weight.
+const HALF_LIFE_S: u64 = 300;
+/// The number of addresses of each outcome that a slice keeps.
+const SLICE_ADDRESSES_MAX: usize = 2;
+/// The number of successes from which a route's usual latency is known.
 const TIMED_MIN: u64 = 20;
 /// How often the usual latency is updated, in seconds.
-const LEARNING_S: u64 = 60;
-/// After this time in seconds, a higher latency is the usual one.
-const SLOW_MAX_S: u64 = 3_600;
+const LEARNING_S: u64 = 120;
 
-/// What most requests with a symptom have in common.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Failure {
-    /// The status. `None` for slow requests, incomplete responses and errors of gRPC.
-    pub status: Option<u32>,
-    /// The reason, if the gateway itself has refused or failed the requests.
-    pub reason: Option<String>,
-    /// The upstream to which the requests were sent.
-    pub upstream: Option<String>,
+/// The owner of trials. A route can have one trial for each.
+#[derive(Debug, Clone, Copy)]
+pub enum Watcher {
+    /// The guard of a change.
+    Guard,
+    /// The route's canary.
+    Canary,
 }
 
-/// The traffic of the last minutes, by route.
+/// The recent and the usual responses of each route. A quiet route keeps its last minutes with requests.
 #[derive(Debug, Default)]
-pub struct History(HashMap<String, RouteHistory>);
+pub struct History {
+    routes: HashMap<Arc<str>, RouteHistory>,
+    /// The trials of each [`Watcher`], by route.
+    trials: [HashMap<String, Trial>; 2],
+    /// The start of the unfinished slice, in seconds since the Unix epoch.
+    open_s: u64,
+}
 
 #[derive(Debug, Default)]
 struct RouteHistory {
-    series: PackedSeries,
-    latency: UsualLatency,
-    /// `None` unless the route has recently had a canary.
-    sides: Option<Box<Sides>>,
-    /// The most frequent failure of each symptom, with a count that decays (Boyer and Moore's majority vote).
-    /// `None` until the route has a bad response.
-    failures: Option<Box<[(Failure, u32); 3]>>,
-}
-
-/// The traffic of a route with a canary.
-#[derive(Debug, Default)]
-struct Sides {
-    stable: PackedSeries,
-    canary: PackedSeries,
-    /// The latency of the stable side. A slow canary must not raise its own limit.
+    series: Responses,
+    /// The responses that are not yet in `series`.
+    open: HashMap<Key, u32>,
+    /// The start of the last slice with requests, and of the last slice with a symptom.
+    last_s: u64,
+    last_bad_s: u64,
+    /// The time of an incident, which must not become the baseline.
+    excluded_s: Range<u64>,
+    /// Slices that begin before this time still have responses of a change that was undone.
+    undone_s: u64,
     latency: UsualLatency,
 }
 
-/// Learns from which duration a response is slow.
+/// Learns from which duration a success is slow.
 #[derive(Debug, Default)]
 struct UsualLatency {
-    /// The first histogram bucket that is slow, and when it was set.
-    slow_from: Option<(usize, u64)>,
-    /// The durations since `learning_s`.
-    durations: Histogram,
+    /// The first histogram bucket that is slow.
+    slow_from: Option<usize>,
+    /// The durations since `learning_s`, and the part of them that is not from the busiest address.
+    durations: [Histogram; 2],
+    /// That address, with its lead (Boyer and Moore's majority vote).
+    busiest: (Option<IpAddr>, u32),
     learning_s: u64,
+    /// True if the route forwards requests. Then cache hits say nothing about its targets.
+    has_upstream: bool,
 }
 
 impl History {
-    /// Adds requests that have ended in the slice of `at_s`, and forgets old slices.
-    pub fn add(&mut self, at_s: u64, counts: &Counts) {
-        let first_s = at_s.saturating_sub((SLICES_MAX + 1) * SLICE_S);
-        self.0.retain(|_, route| {
-            route.series.remove_before(first_s);
-            route.sides.take_if(|sides| {
-                sides.stable.remove_before(first_s);
-                sides.canary.remove_before(first_s);
-                sides.stable.is_empty() && sides.canary.is_empty()
+    /// Takes the stored statistics of `seconds` as the baseline of the routes that have none.
+    pub fn restore(&mut self, counts: &Counts, seconds: u64, now_s: u64) {
+        for (name, series) in stored::responses(counts, seconds, None).into_iter().take(ROUTES_MAX) {
+            self.routes.entry(name.into()).or_insert(RouteHistory {
+                series,
+                last_s: now_s,
+                ..RouteHistory::default()
             });
-            !route.series.is_empty()
-        });
-        for (name, stats) in counts.routes.iter().filter(|(_, stats)| stats.tally.requests > 0) {
-            if self.0.len() >= ROUTES_MAX && !self.0.contains_key(name) {
-                continue;
-            }
-            let new = || RouteHistory { latency: UsualLatency::new(at_s), ..RouteHistory::default() };
-            let route = self.0.entry(name.to_owned()).or_insert_with(new);
-            let slice = route.latency.slice(stats);
-            route.series.add(at_s, slice);
-            route.latency.learn(at_s, &stats.durations);
-            if route.failures.is_none() && Symptom::ALL.into_iter().all(|symptom| slice.bad(symptom) == 0) {
-                continue;
-            }
-            let failures = route.failures.get_or_insert_default();
-            for (symptom, (known, votes)) in Symptom::ALL.into_iter().zip(failures.iter_mut()) {
-                *votes -= votes.div_ceil(4);
-                let (failure, count) = match slice.bad(symptom) {
-                    0 => continue,
-                    count => (describe(counts, name, stats, symptom), count),
-                };
-                *votes = if failure == *known {
-                    votes.saturating_add(count)
-                } else if count >= *votes {
-                    *known = failure;
-                    count - *votes
-                } else {
-                    *votes - count
-                };
-            }
-        }
-        self.add_sides(at_s, counts);
-    }
-
-    fn add_sides(&mut self, at_s: u64, counts: &Counts) {
-        for (id, [stable, canary]) in &counts.sides {
-            let Some(route) = self.0.get_mut(counts.routes.names.name(*id)) else { continue };
-            let new = || Box::new(Sides { latency: UsualLatency::new(at_s), ..Sides::default() });
-            let sides = route.sides.get_or_insert_with(new);
-            sides.stable.add(at_s, sides.latency.slice(stable));
-            sides.canary.add(at_s, sides.latency.slice(canary));
-            sides.latency.learn(at_s, &stable.durations);
         }
     }
 
-    /// Returns the routes with recent requests. [`NONE`] stands for requests without a route.
-    pub fn routes(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str)
+    /// Adds the requests that have ended at about `now_s`. Call this also without any, so that slices end.
+    pub fn add(&mut self, now_s: u64, batch: Option<&Batch>) {
+        if now_s / SLICE_S != self.open_s / SLICE_S {
+            self.flush();
+            self.open_s = now_s / SLICE_S * SLICE_S;
+            let idle_max_s = if self.routes.len() < ROUTES_MAX { IDLE_MAX_S } else { HALF_LIFE_S };
+            self.routes.retain(|_, route| route.last_s + idle_max_s >= now_s);
+        }
+        let Some(batch) = batch else { return };
+        for record in batch.requests() {
+            let Some(name) = batch.names.routes.get(record.route) else { continue };
+            if let Some(route) = self.routes.get_mut(name) {
+                route.count(self.open_s, record, batch);
+            } else if self.routes.len() < ROUTES_MAX {
+                self.routes.entry(name.clone()).or_default().count(self.open_s, record, batch);
+            }
+        }
     }
 
-    /// Returns the routes that may be worse at `now_s`, by the traffic of this node alone. Those with most
+    /// Makes the requests of the unfinished slice visible.
+    pub fn flush(&mut self) {
+        for (name, route) in self.routes.iter_mut().filter(|(_, route)| !route.open.is_empty()) {
+            let mut slice =
+                Responses { rows: std::mem::take(&mut route.open).into_iter().collect(), seconds: 0 };
+            slice.keep_busiest(SLICE_ADDRESSES_MAX, CONSUMERS_MAX);
+            if !(self.open_s + 1..=self.open_s + 2 * SLICE_S).contains(&route.undone_s) {
+                route.push(self.open_s, &slice);
+            }
+            for trial in self.trials.iter_mut().filter_map(|trials| trials.get_mut(&**name)) {
+                trial.push(self.open_s, &slice);
+            }
+        }
+    }
+
+    /// Returns the routes with requests since `from_s`. [`NONE`] stands for requests without a route.
+    pub fn routes(&self, from_s: u64) -> impl Iterator<Item = &str> {
+        self.routes.iter().filter(move |(_, route)| route.last_s >= from_s).map(|(name, _)| &**name)
+    }
+
+    /// Returns the routes that may just have become worse, by the traffic of this node alone. Those with most
     /// errors come first, and then the busiest.
     pub fn suspects(&self, now_s: u64) -> impl Iterator<Item = &str> {
         let mut found = Vec::new();
-        for (name, route) in self.0.iter().filter(|(_, route)| route.failures.is_some()) {
-            let series = route.series.unpack();
-            if is_suspect(&series, now_s) {
-                let recent = series.sum(&(now_s.saturating_sub(LEARNING_S)..now_s));
-                found.push((Reverse((recent.errors, recent.requests)), name.as_str()));
+        for (name, route) in self.routes.iter().filter(|(_, route)| route.last_bad_s + 3 * SLICE_S > now_s) {
+            if &**name == NONE || is_suspect(&route.series) {
+                let recent = route.series.last(20).sum();
+                found.push((Reverse((recent.bad(Symptom::Errors), recent.requests())), &**name));
             }
         }
         found.sort_unstable();
         found.into_iter().map(|(_, name)| name)
     }
 
-    /// Returns the slices of a route.
+    /// Returns the responses of a route, with only the consumers that a comparison may name.
     #[must_use]
-    pub fn series(&self, route: &str) -> Option<Series> {
-        self.0.get(route).map(|route| route.series.unpack())
+    pub fn series(&self, route: &str) -> Option<Responses> {
+        let mut series = self.routes.get(route)?.series.clone();
+        series.keep_consumers(&series.notable_consumers());
+        Some(series)
     }
 
-    /// Returns the slices of a route's stable side and of its canary. `None` if neither has recent requests.
-    #[must_use]
-    pub fn canary_series(&self, route: &str) -> Option<(Series, Series)> {
-        let sides = self.0.get(route)?.sides.as_ref()?;
-        Some((sides.stable.unpack(), sides.canary.unpack()))
+    /// Keeps the slices of an incident out of the route's baseline. Replaces the earlier time.
+    pub fn exclude(&mut self, route: &str, times_s: Range<u64>) {
+        if let Some(route) = self.routes.get_mut(route) {
+            route.excluded_s = times_s;
+        }
     }
 
-    /// Returns what most of a route's recent requests with this symptom have in common.
-    #[must_use]
-    pub fn failure(&self, route: &str, symptom: Symptom) -> Option<&Failure> {
-        static UNKNOWN: Failure = Failure { status: None, reason: None, upstream: None };
-        let failures = self.0.get(route)?.failures.as_ref();
-        Some(failures.map_or(&UNKNOWN, |failures| &failures[symptom as usize].0))
+    /// Makes the present traffic of a route its baseline.
+    pub fn accept(&mut self, route: &str) {
+        self.flush();
+        if let Some(route) = self.routes.get_mut(route) {
+            let mut series = route.series.last(4);
+            series.age(u64::MAX, &[]);
+            *route = RouteHistory { series, last_s: route.last_s, ..RouteHistory::default() };
+        }
     }
+
+    /// Begins a trial for each of these routes, in place of an earlier trial.
+    pub fn begin_trials<'r>(&mut self, watcher: Watcher, routes: impl Iterator<Item = &'r str>) {
+        self.flush();
+        for name in routes {
+            let mut before = Responses::default();
+            if let Some(RouteHistory { series, excluded_s, .. }) = self.routes.get(name) {
+                before.clone_from(series);
+                // An incident that has ended would excuse the change.
+                if excluded_s.end + 3 * SLICE_S < self.open_s {
+                    before.remove(excluded_s);
+                }
+            }
+            let trial = Trial { before, after: Responses::default(), from_s: self.open_s + SLICE_S };
+            self.trials[watcher as usize].insert(name.to_owned(), trial);
+        }
+    }
+
+    /// Ends the trials of these routes. If their change is undone, its responses are forgotten: they would
+    /// excuse the next attempt.
+    pub fn end_trials<'r>(
+        &mut self,
+        watcher: Watcher,
+        routes: impl Iterator<Item = &'r str>,
+        is_undone: bool,
+    ) {
+        self.flush();
+        for name in routes {
+            let trial = self.trials[watcher as usize].remove(name).filter(|_| is_undone);
+            if let Some((trial, route)) = trial.zip(self.routes.get_mut(name)) {
+                route.series.remove(&(trial.from_s - SLICE_S..u64::MAX));
+                route.undone_s = self.open_s + 2 * SLICE_S;
+            }
+        }
+    }
+
+    /// Returns the sum of the trials of these routes, with only the consumers that a comparison may name.
+    pub fn trial<'r>(&self, watcher: Watcher, routes: impl Iterator<Item = &'r str>) -> Trial {
+        let mut sum = Trial::default();
+        routes.filter_map(|name| self.trials[watcher as usize].get(name)).for_each(|trial| sum.merge(trial));
+        let mut consumers = sum.after.notable_consumers();
+        consumers.extend(sum.before.notable_consumers());
+        sum.before.keep_consumers(&consumers);
+        sum.after.keep_consumers(&consumers);
+        sum
+    }
+}
+
+impl RouteHistory {
+    fn count(&mut self, at_s: u64, record: &Record, batch: &Batch) {
+        let symptom = match record.status {
+            _ if record.is_error() => Some(Symptom::Errors),
+            _ if record.is_client_error() => Some(Symptom::ClientErrors),
+            status if record.is_preflight || is_redirect(status.into()) => Some(Symptom::Redirects),
+            _ => self.latency.is_slow(record).then_some(Symptom::Slow),
+        };
+        let name = |names: &NameList, id| names.get(id).filter(|_| id != NONE_ID).cloned();
+        let failure = symptom.map(|_| Failure {
+            status: Some(record.status).filter(|status| *status >= 300),
+            reason: name(&batch.names.codes, record.code_id()),
+            policy: name(&batch.names.keys, record.policy),
+            upstream: name(&batch.names.keys, record.upstream),
+            is_unreachable: record.fault == Some(Fault::Unreachable),
+        });
+        let (address, consumer) = (record.address, name(&batch.names.consumers, record.consumer));
+        let key = Key { at_s, address, consumer, side: record.side, symptom, failure: failure.map(Arc::new) };
+        *self.open.entry(key).or_default() += 1;
+    }
+
+    fn push(&mut self, at_s: u64, slice: &Responses) {
+        if at_s / HALF_LIFE_S != self.last_s / HALF_LIFE_S && at_s > self.excluded_s.end + HALF_LIFE_S {
+            self.series.fade();
+        }
+        self.series.push(at_s, slice);
+        if let Some(end_s) = self.series.find_aged() {
+            self.series.remove(&(self.excluded_s.start..self.excluded_s.end.min(end_s)));
+            self.series.age(end_s, &[]);
+        }
+        self.last_s = at_s;
+        if slice.failures().next().is_some() {
+            self.last_bad_s = at_s;
+        }
+        self.latency.learn(at_s, self.excluded_s.end);
+    }
+}
+
+/// 304 says that the client already has the response, so it is a success.
+pub(super) fn is_redirect(status: u32) -> bool {
+    (300..400).contains(&status) && status != 304
+}
+
+/// Returns the first histogram bucket that is [slow](Symptom::Slow), compared with these durations.
+pub(super) fn slow_bucket(usual: &Histogram) -> Option<usize> {
+    let p95_us = usual.percentile(95)?;
+    let slow_us = (2.0 * p95_us).max(p95_us + 50_000.0);
+    (0..histogram::BUCKETS).find(|bucket| histogram::bucket_midpoint(*bucket) > slow_us)
 }
 
 impl UsualLatency {
-    fn new(at_s: u64) -> Self {
-        Self { learning_s: at_s, ..Self::default() }
+    /// Counts the duration of a success. A slow canary must not raise its own limit.
+    fn is_slow(&mut self, record: &Record) -> bool {
+        let (bucket, is_forwarded) = (histogram::bucket(record.duration_us), record.upstream != NONE_ID);
+        self.has_upstream |= is_forwarded;
+        if is_forwarded == self.has_upstream && record.side != Variant::Canary {
+            self.durations[0].add(bucket, 1);
+            self.busiest = match self.busiest {
+                (address, lead) if address == record.address || lead == 0 => {
+                    (record.address, lead.saturating_add(1))
+                }
+                (address, lead) => {
+                    self.durations[1].add(bucket, 1);
+                    (address, lead - 1)
+                }
+            };
+        }
+        self.slow_from.is_some_and(|slow_from| bucket >= slow_from)
     }
 
-    fn slice(&self, stats: &RequestStats) -> Slice {
-        Slice::new(stats, self.slow_from.map(|(bucket, _)| bucket))
-    }
-
-    fn learn(&mut self, at_s: u64, durations: &Histogram) {
-        self.durations.merge(durations);
-        let wait_s = if self.slow_from.is_some() { LEARNING_S } else { SLICE_S };
-        if self.durations.count() < TIMED_MIN || at_s < self.learning_s + wait_s {
+    /// The limit rises by one bucket (9 %) at a time, so a creeping latency overtakes it. It ignores the time
+    /// of an incident, which has lasted until `incident_s`.
+    fn learn(&mut self, at_s: u64, incident_s: u64) {
+        if self.durations[0].count() < TIMED_MIN
+            || self.slow_from.is_some() && at_s < self.learning_s + LEARNING_S
+        {
             return;
         }
-        let durations = std::mem::take(&mut self.durations);
+        // One client must not lower the limit with many fast requests.
+        let found = std::mem::take(&mut self.durations).iter().filter_map(slow_bucket).max();
+        self.busiest.1 = self.busiest.1.min(100);
+        self.slow_from = match self.slow_from {
+            Some(old) if incident_s > self.learning_s => Some(old),
+            Some(old) => found.map(|new| new.min(old + 1)),
+            None => found,
+        };
         self.learning_s = at_s;
-        // A slowdown must not become its own baseline.
-        let is_slow = self.slow_from.is_some_and(|(bucket, since_s)| {
-            durations.count_from(bucket) * 20 > durations.count() && at_s < since_s + SLOW_MAX_S
-        });
-        if !is_slow {
-            self.slow_from = slow_bucket(&durations).map(|bucket| (bucket, at_s));
-        }
     }
 }
 
-/// Returns what most of the requests with this symptom have in common.
-fn describe(counts: &Counts, route: &str, stats: &RequestStats, symptom: Symptom) -> Failure {
-    let (statuses, weight): (_, fn(&Tally) -> u64) = match symptom {
-        Symptom::Errors => (500..600, |tally| tally.errors),
-        Symptom::ClientErrors => (400..500, |tally| tally.client_errors),
-        Symptom::Slow => (0..0, |tally| tally.duration_us / tally.requests.max(1)),
-    };
-    let status =
-        stats.statuses.iter().filter(|(status, _)| statuses.contains(status)).max_by_key(|one| one.1);
-    // Reasons are not counted by status, so this takes the reason with about the same count.
-    let count = status.map_or_else(|| stats.tally.errors, |(_, count)| count);
-    let code = Some(count).filter(|_| symptom != Symptom::Slow).and_then(|count| {
-        let near = stats.codes.iter().filter(|(_, other)| other.abs_diff(count) <= count / 2);
-        near.min_by_key(|(_, other)| other.abs_diff(count)).filter(|(code, _)| *code != NONE_ID)
-    });
-    let upstream = counts
-        .upstreams_of(route)
-        .filter(|(_, tally)| weight(tally) > 0)
-        .max_by_key(|(_, tally)| weight(tally));
-    Failure {
-        status: status.map(|(status, _)| status),
-        reason: code.map(|(code, _)| counts.codes.name(code).to_owned()),
-        upstream: upstream.filter(|(name, _)| *name != NONE).map(|(name, _)| name.to_owned()),
+#[cfg(test)]
+impl History {
+    /// Adds many equal responses to the unfinished slice, for simulations.
+    pub(super) fn add_row(&mut self, route: &str, key: Key, count: u32) {
+        let open = &mut self.routes.entry(route.into()).or_default().open;
+        *open.entry(Key { at_s: self.open_s, ..key }).or_default() += count;
     }
 }

@@ -1,5 +1,7 @@
 //! Compares proportions of bad requests.
 
+use super::Symptom;
+
 /// The number of bad requests and of all requests in an interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Proportion {
@@ -24,6 +26,13 @@ impl Proportion {
     /// Returns the fraction of bad requests, or 0 if there were no requests.
     pub(super) fn share(self) -> f64 {
         if self.all == 0 { 0.0 } else { self.bad as f64 / self.all as f64 }
+    }
+
+    /// True if the share is above the `usual` share by the symptom's margin, and by `z_score_min` standard
+    /// deviations.
+    pub(super) fn has_risen(self, symptom: Symptom, usual: Self, z_score_min: f64) -> bool {
+        self.share() >= usual.share() + symptom.margin(usual.share())
+            && self.z_score_above(usual) >= z_score_min
     }
 
     /// Returns by how many standard deviations the fraction of bad requests exceeds that of

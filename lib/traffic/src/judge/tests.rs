@@ -1,122 +1,102 @@
 mod rollout;
 mod simulation;
 
+use std::net::IpAddr;
+
 use super::*;
-use crate::{Counts, Record};
+use crate::{Counts, Fault, Record, Recorder, Variant};
 
-/// Random numbers (SplitMix64).
-struct Random(u64);
+const ROUTE: &str = "a";
+const START_S: u64 = 1_800_000_000;
 
-impl Random {
-    /// A number between 0 and 1.
-    fn share(&mut self) -> f64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) >> 11) as f64 / (1_u64 << 53) as f64
+fn address(number: u8) -> IpAddr {
+    [192, 0, 2, number].into()
+}
+
+/// The requests of one client in a second.
+#[derive(Debug, Clone, Copy)]
+struct Load {
+    count: u32,
+    status: u16,
+    ms: u64,
+    address: u8,
+    consumer: Option<&'static str>,
+    side: Variant,
+    is_preflight: bool,
+}
+
+/// The gateway itself makes the statuses 401, 403, 429 and 508, and 502 for a refused connection.
+const fn load(count: u32, status: u16) -> Load {
+    Load { count, status, ms: 5, address: 1, consumer: None, side: Variant::None, is_preflight: false }
+}
+
+impl Load {
+    const fn from(self, address: u8) -> Self {
+        Self { address, ..self }
     }
 
-    /// The number of events in a time in which `mean` events happen on average (Poisson).
-    fn events(&mut self, mean: f64) -> u64 {
-        if mean > 50.0 {
-            // The normal distribution, from the sum of 12 random numbers.
-            let deviations: f64 = (0..12).map(|_| self.share()).sum::<f64>() - 6.0;
-            #[allow(clippy::cast_possible_truncation, reason = "the number is small")]
-            return (mean + deviations * mean.sqrt()).round().max(0.0) as u64;
+    const fn by(self, consumer: &'static str) -> Self {
+        Self { consumer: Some(consumer), ..self }
+    }
+
+    const fn taking(self, ms: u64) -> Self {
+        Self { ms, ..self }
+    }
+
+    fn record(self, route: u32, consumer: u32) -> Record {
+        let (code, fault) = match self.status {
+            401 | 403 | 429 | 508 => (1, Some(Fault::Client)),
+            502 => (2, Some(Fault::Unreachable)),
+            _ => (0, None),
+        };
+        let Self { status, side, is_preflight, .. } = self;
+        let (duration_us, address) = (self.ms * 1_000, Some(address(self.address)));
+        Record {
+            route,
+            consumer,
+            status,
+            code,
+            fault,
+            side,
+            is_preflight,
+            duration_us,
+            address,
+            ..Record::default()
         }
-        let (mut events, mut chance, mut left) = (0, (-mean).exp(), self.share());
-        while left > chance && events < 1_000 {
-            left -= chance;
-            events += 1;
-            chance *= mean / events as f64;
-        }
-        events
     }
 }
 
-/// Simulates a week of a route with a daily rhythm, random failures, scanners and bursts of errors. Returns
-/// the number of alarms.
-fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
-    const WEEK_S: u64 = 7 * 86_400;
-    let (mut random, mut slices, mut alarms) = (Random(seed), Vec::new(), 0);
-    let (mut scanner, mut burst_s) = ((0, 0.0), 0.0..0.0);
-    for from_s in (0..WEEK_S).step_by(3) {
-        let time = from_s as f64;
-        // A burst of 2 s begins every 10 minutes on average, and a scanner every hour.
-        let spilled_s = (burst_s.end - time).max(0.0);
-        if random.share() < 3.0 / 600.0 {
-            let start = time + 3.0 * random.share();
-            burst_s = start..start + 2.0;
-        }
-        let own_s = if burst_s.start >= time { burst_s.end.min(time + 3.0) - burst_s.start } else { 0.0 };
-        if random.share() < 3.0 / 3_600.0 {
-            scanner = (from_s + 300, 3.0 * requests_per_s * 10.0_f64.powf(2.0 * random.share() - 1.0));
-        }
-        let mean = 3.0 * requests_per_s * (1.0 + 0.8 * (time / 86_400.0 * std::f64::consts::TAU).sin());
-        let working = mean * (1.0 - (spilled_s + own_s) / 3.0).max(0.0);
-        let scanned = if from_s < scanner.0 { scanner.1 } else { 0.0 };
-        let means = [
-            working * (1.0 - 3.0 * failures),
-            mean - working * (1.0 - failures),
-            working * failures + scanned,
-            working * failures,
-        ];
-        let [fast, errors, client_errors, slow] =
-            means.map(|mean| u32::try_from(random.events(mean)).unwrap());
-        let requests = fast + errors + client_errors + slow;
-        slices.push((from_s, Slice { requests, errors, client_errors, timed: requests, slow }));
-        let recent = &slices[slices.len().saturating_sub(127)..];
-        if Regression::find_any(recent).is_some() {
-            alarms += 1;
-            slices.truncate(slices.len().saturating_sub(27));
-        }
-    }
-    alarms
-}
-
-#[test]
-fn harmless_traffic_raises_at_most_one_alarm_in_a_week() {
-    for (seed, (requests_per_s, failures)) in
-        (1..).zip([(0.5, 0.01), (5.0, 0.0), (20.0, 0.03), (500.0, 0.002)])
-    {
-        let alarms = false_alarms(requests_per_s, failures, seed);
-        println!("{requests_per_s} requests/s: {alarms} alarms");
-        assert!(alarms <= 1, "{requests_per_s} requests/s: {alarms} alarms");
-    }
-}
+const GOOD: &[Load] = &[load(10, 200)];
 
 /// The traffic of one route, with a clock.
-#[derive(Default)]
 struct Route {
     history: History,
     now_s: u64,
 }
 
 impl Route {
-    /// Adds `seconds` of traffic. In each second, it has these numbers of requests, with their status and
-    /// their duration in milliseconds.
-    fn serve(&mut self, seconds: u64, requests: &[(u32, u16, u64)]) -> &mut Self {
+    fn new() -> Self {
+        Self { history: History::default(), now_s: START_S }
+    }
+
+    fn serve(&mut self, seconds: u64, loads: &[Load]) -> &mut Self {
+        let mut recorder = Recorder::new(&["refused", "connect_refused"]);
         for _ in 0..seconds {
-            let mut counts = Counts::new(&["key_missing"]);
-            let route = counts.route_id("a");
-            for (count, status, ms) in requests.iter().copied() {
-                let record = Record {
-                    route,
-                    status,
-                    duration_us: ms * 1_000,
-                    code: (status == 401).into(),
-                    ..Record::default()
-                };
-                (0..count).for_each(|_| counts.count(&record));
+            for load in loads {
+                let consumer = load.consumer.map_or(0, |name| recorder.consumer_id(name));
+                let policy = if matches!(load.status, 401 | 403 | 429) { recorder.key_id("keys") } else { 0 };
+                let record = Record { policy, ..load.record(recorder.route_id(ROUTE), consumer) };
+                (0..load.count).for_each(|_| recorder.record(recorder.epoch(), record));
             }
-            self.history.add(self.now_s, &counts);
+            self.history.add(self.now_s, Some(&recorder.take()));
             self.now_s += 1;
         }
+        self.history.add(self.now_s, None);
         self
     }
 
-    fn series(&self) -> Series {
-        self.history.series("a").unwrap()
+    fn series(&self) -> Responses {
+        self.history.series(ROUTE).unwrap()
     }
 
     fn judge(&self) -> Option<Regression> {
@@ -124,90 +104,163 @@ impl Route {
         assert_eq!(self.history.suspects(self.now_s).count(), 1);
         Some(found)
     }
-}
 
-const GOOD: &[(u32, u16, u64)] = &[(10, 200, 5)];
+    /// Serves as the doctor watches: the incident is updated, and kept out of the baseline.
+    fn watch(&mut self, found: &mut Regression, seconds: u64, loads: &[Load]) -> &mut Self {
+        for _ in 0..seconds / SLICE_S {
+            self.history.exclude(ROUTE, found.since_s..self.now_s);
+            self.serve(SLICE_S, loads);
+            found.update(&self.series(), self.now_s);
+        }
+        self
+    }
+}
 
 #[test]
 fn whatever_replaces_the_successes_is_found_within_18_seconds() {
     for (bad, symptom) in [
-        (&[(10, 502, 5)][..], Symptom::Errors),
-        (&[(5, 200, 5), (5, 500, 5)], Symptom::Errors),
-        (&[(10, 401, 1)], Symptom::ClientErrors),
-        (&[(4, 200, 5), (6, 429, 1)], Symptom::ClientErrors),
-        (&[(10, 200, 400)], Symptom::Slow),
+        (&[load(10, 502)][..], Symptom::Errors),
+        (&[load(5, 200), load(5, 500)], Symptom::Errors),
+        (&[load(10, 401)], Symptom::ClientErrors),
+        (&[load(10, 508)], Symptom::ClientErrors),
+        (&[load(4, 200), load(6, 429)], Symptom::ClientErrors),
+        (&[load(50, 308)], Symptom::Redirects),
+        (&[load(10, 200).taking(400)], Symptom::Slow),
     ] {
-        let found = Route::default().serve(30, GOOD).serve(18, bad).judge().unwrap();
-        assert_eq!((found.symptom, found.since_s, found.usual), (symptom, 30, Some(0.0)), "{bad:?}");
+        let found = Route::new().serve(30, GOOD).serve(18, bad).judge().unwrap();
+        assert_eq!(
+            (found.harm.symptom, found.since_s, found.harm.usual),
+            (symptom, START_S + 30, 0.0),
+            "{bad:?}"
+        );
     }
 }
 
 #[test]
 fn a_scanner_and_a_steady_share_of_client_errors_are_harmless() {
-    assert_eq!(Route::default().serve(60, GOOD).serve(30, &[(10, 200, 5), (90, 401, 1)]).judge(), None);
-    assert_eq!(Route::default().serve(90, &[(5, 200, 5), (5, 404, 1)]).judge(), None);
+    assert_eq!(Route::new().serve(60, GOOD).serve(30, &[load(10, 200), load(90, 401)]).judge(), None);
+    assert_eq!(Route::new().serve(90, &[load(5, 200), load(5, 404)]).judge(), None);
+    assert_eq!(
+        Route::new().serve(60, GOOD).serve(30, &[load(10, 200), load(7, 401).taking(300)]).judge(),
+        None
+    );
 }
 
 #[test]
-fn a_scanner_fakes_no_lockout_and_no_slowdown() {
-    let pause = &[(10, 401, 1)];
-    assert_eq!(Route::default().serve(60, &[(10, 200, 5), (10, 401, 1)]).serve(30, pause).judge(), None);
-    assert_eq!(Route::default().serve(60, GOOD).serve(30, &[(10, 200, 5), (7, 401, 300)]).judge(), None);
-}
-
-#[test]
-fn a_new_scanner_hides_no_partial_lockout() {
-    let found = Route::default().serve(300, GOOD).serve(30, &[(6, 200, 5), (10, 401, 1)]).judge();
-    assert_eq!(found.unwrap().symptom, Symptom::ClientErrors);
+fn scanners_fake_no_lockout_while_the_clients_pause() {
+    let scanners = [load(5, 401).from(2), load(5, 401).from(3)];
+    assert_eq!(Route::new().serve(60, &[GOOD, &scanners].concat()).serve(90, &scanners).judge(), None);
+    assert_eq!(Route::new().serve(60, GOOD).serve(90, &[load(15, 404).from(2)]).judge(), None);
 }
 
 #[test]
 fn a_scanner_hides_neither_a_lockout_nor_its_end() {
-    let (good, bad) = (&[(10, 200, 5), (990, 401, 1)], &[(1_000, 401, 1)]);
-    let mut route = Route::default();
-    let mut found = route.serve(60, good).serve(18, bad).judge().unwrap();
-    assert_eq!((found.symptom, found.since_s), (Symptom::ClientErrors, 60));
-    route.serve(15, good);
-    found.update(&route.series(), route.now_s);
-    assert_eq!(found.ended_s, Some(78));
+    let scanner = load(990, 401).from(2);
+    let mut route = Route::new();
+    let mut found =
+        route.serve(60, &[load(10, 200), scanner]).serve(18, &[load(10, 401), scanner]).judge().unwrap();
+    assert_eq!((found.harm.symptom, found.since_s), (Symptom::ClientErrors, START_S + 60));
+    route.watch(&mut found, 15, &[load(10, 200), load(2_000, 401).from(3)]);
+    assert_eq!(found.ended_s, Some(START_S + 78));
 }
 
 #[test]
 fn a_route_that_fails_from_its_start_is_found() {
-    let found = Route::default().serve(15, &[(5, 200, 5), (5, 500, 5)]).judge().unwrap();
-    assert_eq!((found.usual, found.share), (None, 0.5));
+    let found = Route::new().serve(15, &[load(5, 200), load(5, 500)]).judge().unwrap();
+    assert_eq!((found.has_baseline, found.harm.share), (false, 0.5));
 }
 
 #[test]
 fn a_regression_lasts_until_the_recovery_and_is_no_baseline() {
-    for (bad, reason) in [(&[(10, 401, 1)], Some("key_missing")), (&[(10, 200, 400)], None)] {
-        let mut route = Route::default();
+    for (bad, reason) in [(&[load(10, 401)], Some("refused")), (&[load(10, 200).taking(400)], None)] {
+        let mut route = Route::new();
         let mut found = route.serve(60, GOOD).serve(15, bad).judge().unwrap();
-        assert_eq!(route.history.failure("a", found.symptom).unwrap().reason.as_deref(), reason);
-        route.serve(600, bad);
-        found.update(&route.series(), route.now_s);
-        assert_eq!((found.share, found.ended_s), (1.0, None));
-        route.serve(15, GOOD);
-        found.update(&route.series(), route.now_s);
-        assert_eq!((found.share, found.peak(), found.ended_s), (0.0, 1.0, Some(675)));
+        assert_eq!(found.harm.failure.reason.as_deref(), reason);
+        route.watch(&mut found, 7_200, bad).watch(&mut found, 600, &[]);
+        assert_eq!((found.harm.share, found.ended_s), (1.0, None));
+        route.watch(&mut found, 15, GOOD);
+        assert_eq!((found.harm.share, found.peak(), found.ended_s), (0.0, 1.0, Some(START_S + 7_275)));
+        route.history.exclude(ROUTE, found.since_s..START_S + 7_275);
         route.serve(15, bad);
-        let again = Regression::find(&route.series(), route.now_s, std::slice::from_ref(&(60..675)));
-        assert_eq!(again.map(|again| again.since_s), Some(690));
+        let earlier = found.since_s..START_S + 7_275;
+        let again = Regression::find(&route.series(), route.now_s, &[earlier]).unwrap();
+        assert_eq!((again.since_s, again.harm.usual), (START_S + 7_890, 0.0));
     }
 }
 
 #[test]
-fn a_comparison_has_the_same_rules() {
-    let minute = |requests: &[(u32, u16)]| {
-        let mut counts = Counts::default();
-        let route = counts.route_id("a");
-        for (count, status) in requests.iter().copied() {
-            (0..count).for_each(|_| counts.count(&Record { route, status, ..Record::default() }));
-        }
-        counts
+fn accepted_traffic_is_the_new_baseline() {
+    for bad in [&[load(10, 500)], &[load(10, 401)], &[load(10, 200).taking(400)]] {
+        let mut route = Route::new();
+        route.serve(60, GOOD).serve(15, bad).history.accept(ROUTE);
+        assert!((0..40).all(|_| route.serve(3, bad).judge().is_none()), "{bad:?}");
+    }
+}
+
+#[test]
+fn a_quiet_night_keeps_the_baseline() {
+    let found = Route::new().serve(60, GOOD).serve(8 * 3_600, &[]).serve(18, &[load(10, 401)]).judge();
+    assert_eq!(found.unwrap().harm.symptom, Symptom::ClientErrors);
+}
+
+#[test]
+fn a_creeping_latency_is_found() {
+    let mut route = Route::new();
+    route.serve(120, &[load(10, 200).taking(50)]);
+    let found = (0..120).find(|number| {
+        #[allow(clippy::cast_possible_truncation, reason = "the number is small")]
+        let ms = (50.0 * 1.5_f64.powf(f64::from(*number) / 20.0)) as u64;
+        route.serve(3, &[load(10, 200).taking(ms)]).judge().is_some()
+    });
+    assert!(found.is_some_and(|slices| slices < 60), "{found:?}");
+}
+
+#[test]
+fn a_locked_out_consumer_is_named() {
+    let others = load(40, 200).by("big");
+    let mut route = Route::new();
+    let found =
+        route.serve(60, &[others, load(1, 200).by("small")]).serve(27, &[others, load(1, 403).by("small")]);
+    let harm = found.judge().unwrap().harm;
+    assert_eq!((harm.consumer.as_deref(), harm.is_minor, harm.share), (Some("small"), true, 1.0));
+}
+
+fn stored(seconds: u32, loads: &[Load]) -> Counts {
+    let mut counts = Counts::new(&["refused", "connect_refused"]);
+    for load in loads {
+        let record = load.record(counts.route_id(if load.status == 410 { crate::NONE } else { ROUTE }), 0);
+        (0..load.count * seconds).for_each(|_| counts.count(&record));
+    }
+    counts
+}
+
+#[test]
+fn stored_statistics_are_the_baseline_after_a_restart() {
+    let mut route = Route::new();
+    route.history.restore(&stored(600, GOOD), 600, START_S);
+    assert_eq!(route.serve(18, &[load(10, 401)]).judge().unwrap().harm.symptom, Symptom::ClientErrors);
+}
+
+#[test]
+fn stored_statistics_are_compared_by_the_same_rules() {
+    let worse = |after: &[Load]| {
+        let found = compare_stored((&stored(60, GOOD), 60), (&stored(60, after), 60));
+        found.get(ROUTE).map(|harm| harm.symptom)
     };
-    let worse = |after: &[(u32, u16)]| compare((&minute(&[(600, 200)]), 60), (&minute(after), 60))[0].worse;
-    assert_eq!(worse(&[(570, 200), (30, 502)]), Some(Symptom::Errors));
-    assert_eq!(worse(&[(600, 401)]), Some(Symptom::ClientErrors));
-    assert_eq!([worse(&[(600, 200), (600, 401)]), worse(&[])], [None, None]);
+    assert_eq!(worse(&[load(9, 200), load(1, 502)]), Some(Symptom::Errors));
+    assert_eq!(worse(&[load(10, 401)]), Some(Symptom::ClientErrors));
+    assert_eq!(worse(&[load(10, 410)]), Some(Symptom::ClientErrors), "the route was deleted");
+    assert_eq!(worse(&[load(10, 308)]), Some(Symptom::Redirects));
+    assert_eq!(worse(&[load(10, 200).taking(400)]), Some(Symptom::Slow));
+    assert_eq!([worse(&[load(10, 200), load(10, 401)]), worse(&[])], [None, None]);
+}
+
+#[test]
+fn many_addresses_take_little_memory() {
+    let loads: Vec<Load> =
+        (0..=255).flat_map(|number| [200, 404].map(|status| load(1, status).from(number))).collect();
+    let series = Route::new().serve(900, &loads).series();
+    assert!(series.rows.len() < 250, "{} rows", series.rows.len());
+    let rate = series.sum().requests() / series.seconds;
+    assert!((480..=530).contains(&rate), "{rate}");
 }

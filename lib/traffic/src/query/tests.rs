@@ -203,6 +203,4 @@ fn each_part_has_only_its_own_requests() {
         });
         assert_eq!(rows.collect::<Vec<_>>().join(", "), expected, "{query:?}");
     }
-    let upstreams = sum.counts().upstreams_of("search").map(|(name, tally)| (name, tally.requests));
-    assert_eq!(upstreams.collect::<Vec<_>>(), [("stable", 3)]);
 }

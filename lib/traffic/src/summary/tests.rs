@@ -43,8 +43,8 @@ fn use_summary(summary: &Summary) {
     ] {
         Query::new(by).answer(&sum, |_| None).unwrap();
     }
-    let _ = crate::compare((&counts(), 60), (sum.counts(), 60));
-    crate::History::default().add(60, sum.counts());
+    let _ = crate::compare_stored((&counts(), 60), (sum.counts(), 60));
+    crate::History::default().restore(sum.counts(), 60, 60);
     let again = sum.counts().summary(summary.from_s, summary.to_s, Parts::ALL);
     Summary::decode(&again.encode(), Parts::ALL).unwrap();
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::api::{ListProblems, ProblemReport, SinkTestResult, TestSink};
+use model::api::{AcceptTraffic, ListProblems, ProblemReport, SinkTestResult, TestSink};
 
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
@@ -11,11 +11,23 @@ use crate::{
     notify,
 };
 
-endpoints!(list, test_sink);
+endpoints!(list, accept, test_sink);
 
 async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
     let member = &*node.member()?;
     reply::json(&doctor::report(&node, member).await)
+}
+
+async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
+    let route = call.parameters.route;
+    let answers = node.member()?.ask(&doctor::Accept(route.to_string())).await.answers;
+    if !answers.into_values().any(|had_problem| had_problem) {
+        return Err(Refusal::not_found(format!(
+            "the traffic of route {route} has no open problem: see `gwctl doctor`"
+        )));
+    }
+    tracing::info!(target: "audit", "the present traffic of route {route} was accepted as usual");
+    Ok(reply::empty())
 }
 
 async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResult> {

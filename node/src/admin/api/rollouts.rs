@@ -27,7 +27,7 @@ const RETRIES: usize = 4;
 
 async fn status(node: Arc<Node>, _: Call<GetRollouts>) -> Answer<RolloutStatus> {
     let member = &*node.member()?;
-    let (change, canaries) = tokio::join!(rollout::open_change(member), rollout::canary_statuses(member));
+    let (change, canaries) = rollout::status(member).await;
     let default_guard = member.consensus.cluster().borrow().default_guard;
     reply::json(&RolloutStatus { change, canaries, default_guard })
 }
@@ -37,7 +37,7 @@ async fn promote(node: Arc<Node>, call: Call<PromoteCanary>) -> Answer<CanarySta
     // No retry: the leader may just have taken the same step.
     move_canary(&node, context, &route, 0, |progress| match progress.state() {
         CanaryState::Running => Ok(CanaryProgress { step: progress.step + 1, ..progress }),
-        CanaryState::Passed => Err(format!("the canary of route {route} already gets all requests")),
+        CanaryState::Passed => Err(format!("the canary of route {route} has already passed")),
         CanaryState::Failed => Err(format!(
             "the canary of route {route} has failed. To try again: gwctl rollout restart {route}"
         )),
@@ -76,7 +76,7 @@ async fn move_canary(
             });
         };
         let progress = change(progress).map_err(|detail| Refusal::from_code(Code::Conflict, detail))?;
-        let status = progress.status(route);
+        let (status, has_failed) = (progress.status(route), progress.failure.is_some());
         match cluster::propose(
             member,
             &call,
@@ -86,7 +86,8 @@ async fn move_canary(
         {
             Ok(()) => {
                 wait::until_served(member).await;
-                return reply::json(&status);
+                let note = if has_failed { rollout::find_unreachable(node, route).await } else { None };
+                return reply::json(&CanaryStatus { note, ..status });
             }
             Err(refusal) if refusal.is_conflict() && retries > 0 => {
                 retries -= 1;

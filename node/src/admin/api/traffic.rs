@@ -3,7 +3,13 @@
 mod admitted;
 mod names;
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
 
 use base::clock;
 use model::{
@@ -15,7 +21,7 @@ use model::{
     },
 };
 use raft::Past;
-use traffic::{Columns, Comparison, Counts, Parts, Query, Row, Side, Sum, Symptom, Tally};
+use traffic::{Columns, Counts, Harm, Parts, Query, Row, Sum, Symptom, Tally};
 
 use self::{
     admitted::admitted_requests,
@@ -24,6 +30,7 @@ use self::{
 use super::{history, limits, search};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
+    blame::Change,
     cluster::{member::Member, questions::Answers},
     node::Node,
     traffic::{
@@ -254,51 +261,48 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
         minute_s.saturating_sub(COMPARISON_WINDOW_S)..minute_s,
         minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARISON_WINDOW_S,
     ];
-    let sums = sides.clone().into_iter().map(|side| Span::new(side, Parts::ROUTES)).collect();
+    let parts = Parts { consumers: true, ..Parts::ROUTES };
+    let sums = sides.clone().into_iter().map(|side| Span::new(side, parts)).collect();
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
     // The cluster may be younger than the first side, and the second side may not have ended.
     let before = (&add_up(&answers, 0), minute_s.saturating_sub(first_s(&answers).unwrap_or(minute_s)));
     let after = (&add_up(&answers, 1), sides[1].end.min(clock::unix_s()).saturating_sub(sides[1].start));
-    let mut routes: Vec<ComparedRoute> = traffic::compare(before, after).into_iter().map(compared).collect();
-    // Only refusals can come from an object that a route does not name, such as a group or a key.
-    for route in routes
-        .iter_mut()
-        .filter(|route| matches!(route.worse, Some(Worse::Errors { .. } | Worse::Slower { .. })))
-    {
-        let objects = Dependencies::new(&past.config, &node.catalog).objects_of(&route.route);
-        if past.history.can_undo(Revision(revision))
-            && !history::is_listed(&past, Revision(revision), Some(&objects))
-        {
-            route.worse = None;
-        }
+    let mut harms = traffic::compare_stored(before, after);
+    if let Some(change) = Change::new(&past, Revision(revision)).filter(|change| change.can_revert) {
+        harms.retain(|route, harm| {
+            (after.0.route(route).is_some() || change.moves_requests())
+                && change.can_cause(&past.config, &node.catalog, route, harm)
+        });
     }
+    let names: BTreeSet<&str> = before.0.routes().chain(after.0.routes()).collect();
+    let compare = |route: &str| compared(route, [before.0, after.0], harms.get(route));
+    let mut routes: Vec<ComparedRoute> = names.into_iter().map(compare).collect();
+    routes.sort_by_key(|one| {
+        (one.worse.is_none(), Reverse(one.before.requests.saturating_add(one.after.requests)))
+    });
     let comparison = TrafficComparison { revision: Revision(revision), installed_s, routes, silent };
     reply::json(&comparison)
 }
 
-fn compared(Comparison { route, before, after, worse }: Comparison) -> ComparedRoute {
-    let [before, after] = [before, after].map(|Side { requests, client_errors, errors, p99_us }| {
-        ComparedSide { requests, client_errors, errors, p99_ms: p99_us.map(|us| us / 1e3) }
+fn compared(route: &str, sides: [&Counts; 2], harm: Option<&Harm>) -> ComparedRoute {
+    let [before, after] = sides.map(|counts| {
+        let stats = counts.route(route);
+        let Tally { requests, client_errors, errors, .. } =
+            stats.map(|stats| stats.tally).unwrap_or_default();
+        let p99_ms = stats.and_then(|stats| stats.durations.percentile(99)).map(|us| us / 1e3);
+        ComparedSide { requests, client_errors, errors, p99_ms }
     });
-    let shares = |bad: fn(ComparedSide) -> u64| {
-        [before, after].map(|side| bad(side) as f64 / side.requests.max(1) as f64)
-    };
-    let worse = worse.map(|symptom| match symptom {
-        Symptom::Errors => {
-            let [from, to] = shares(|side| side.errors);
-            Worse::Errors { from, to }
-        }
-        Symptom::ClientErrors => {
-            let [from, to] = shares(|side| side.client_errors);
-            Worse::ClientErrors { from, to }
-        }
+    let worse = harm.map(|&Harm { symptom, usual: from, share: to, .. }| match symptom {
+        Symptom::Errors => Worse::Errors { from, to },
+        Symptom::ClientErrors => Worse::ClientErrors { from, to },
+        Symptom::Redirects => Worse::Redirects { from, to },
         Symptom::Slow => Worse::Slower {
             from_ms: before.p99_ms.unwrap_or_default(),
             to_ms: after.p99_ms.unwrap_or_default(),
         },
     });
-    ComparedRoute { route, before, after, worse }
+    ComparedRoute { route: route.to_owned(), before, after, worse }
 }
 
 /// Returns the length of a chart's steps. A chart has at most about 400 steps, and none is shorter

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use gateway::Reason;
+use gateway::{Catalog, Reason};
 use model::{
-    Name,
+    Config, Dependencies, Kind, Name,
     api::{FoundProblem, Impact, ProblemKind, Severity},
+    credential::hide_in_urls,
 };
-use traffic::{Failure, Symptom};
+use serde_json::Value;
+use traffic::{Failure, Harm, Symptom};
 
-use super::{Incident, Incidents, blame::Change};
-use crate::doctor::list_names;
+use super::{Incident, Incidents};
+use crate::{blame::Change, doctor::list_names};
 
 /// A warning that was known this long before a regression does not explain it.
 const WARNING_AGE_MAX_MS: u64 = 30_000;
@@ -20,7 +22,7 @@ impl Incidents {
     /// own only if none of these explains it.
     pub(in crate::doctor) fn add_to(&mut self, found: &mut Vec<FoundProblem>) {
         let mut by_cause = BTreeMap::<_, Vec<&Incident>>::new();
-        for incident in &mut self.0 {
+        for incident in self.0.iter_mut().filter(|incident| !incident.is_accepted) {
             if incident.regression.ended_s.is_none()
                 && let Some(dependency) = incident.find_dependency(found)
             {
@@ -50,7 +52,7 @@ impl Incident {
     fn find_dependency<'a>(&self, found: &'a [FoundProblem]) -> Option<&'a FoundProblem> {
         let explains = |problem: &&FoundProblem| {
             let is_new = problem.since_ms + WARNING_AGE_MAX_MS >= self.regression.since_s * 1_000;
-            self.regression.symptom != Symptom::ClientErrors
+            matches!(self.harm().symptom, Symptom::Errors | Symptom::Slow)
                 && (problem.severity == Severity::Critical || is_new)
                 && self.row.routes.iter().all(|route| problem.routes.iter().any(|own| own.as_str() == route))
         };
@@ -60,7 +62,7 @@ impl Incident {
     /// Returns the impact on the incident's own routes.
     fn impact(&self) -> Impact {
         let Self { regression, own_usual, harmed_per_s, .. } = self;
-        let pooled = regression.usual.unwrap_or_default();
+        let pooled = regression.harm.usual;
         // Only the row's own routes add successes, so their share falls by the same factor in both sums.
         let own = |share: f64| match *own_usual {
             Some(usual) => (1.0 - (1.0 - usual) * (1.0 - share) / (1.0 - pooled).max(0.01)).max(0.0),
@@ -68,7 +70,7 @@ impl Incident {
         };
         Impact {
             usual: own_usual.unwrap_or(pooled),
-            share: own(regression.share),
+            share: own(regression.harm.share),
             peak: own(regression.peak()),
             harmed_per_s: *harmed_per_s,
         }
@@ -76,12 +78,17 @@ impl Incident {
 
     /// Returns the kind and the subject of the incident's problem.
     fn cause(&self) -> (ProblemKind, String) {
-        let subject = match (&self.dependency, &self.change, &self.only_node, &self.failure.upstream) {
+        let Harm { consumer, failure, .. } = self.harm();
+        let subject = match (&self.dependency, &self.change, &self.only_node) {
             (Some(dependency), ..) => return (dependency.problem, dependency.subject.clone()),
-            (_, Some(change), ..) => format!("revision {}", change.revision),
-            (_, _, Some(node), _) => format!("node {node}"),
-            (.., Some(upstream)) => format!("upstream {upstream}"),
-            _ => format!("route {}", self.row.routes.join(", ")),
+            (_, Some(change), _) => format!("revision {}", change.revision),
+            (.., Some(node)) => format!("node {node}"),
+            _ => match (consumer, &failure.policy, &failure.upstream) {
+                (Some(consumer), ..) => format!("consumer {consumer}"),
+                (_, Some(policy), _) => format!("policy {policy}"),
+                (.., Some(upstream)) => format!("upstream {upstream}"),
+                _ => format!("route {}", self.row.routes.join(", ")),
+            },
         };
         (ProblemKind::ErrorsUp, subject)
     }
@@ -115,44 +122,15 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
     };
     let rise = format!(
         "{which}: {} rose from {} to {}",
-        symptom(first),
+        symptom(first.harm()),
         percent(impact.usual),
         percent(impact.peak)
     );
     let rise =
         rise + &first.only_node.as_ref().map(|node| format!(", only on node {node}")).unwrap_or_default();
-    let mut problem = match (&first.dependency, &first.change) {
-        (Some(dependency), _) => FoundProblem { clients: rise, ..dependency.clone() },
-        (None, change) => {
-            let (what, next) = match change {
-                Some(change) => (
-                    format!("{rise}, just after {}{}", revision(change), outliers(first).unwrap_or_default()),
-                    format!("gwctl diff {}", change.revision),
-                ),
-                None => (
-                    format!(
-                        "{rise}{}. No revision has caused this",
-                        outliers(first).unwrap_or_else(|| source(first))
-                    ),
-                    format!("gwctl requests --route {route}"),
-                ),
-            };
-            let clients = match first.regression.symptom {
-                Symptom::Errors => "requests fail",
-                Symptom::ClientErrors => "requests that succeeded before get a 4xx status",
-                Symptom::Slow => "requests take much longer",
-            };
-            let next = match first.regression.symptom {
-                Symptom::Slow if change.is_none() => format!("gwctl traffic --route {route} --by target"),
-                _ if change.is_none()
-                    && first.failure.reason.as_deref() == Some(Reason::NoTarget.as_str()) =>
-                {
-                    "gwctl targets shows drains, and gwctl upstream undrain ends them".to_owned()
-                }
-                _ => next,
-            };
-            FoundProblem::new(ProblemKind::ErrorsUp, first.cause().1, what, clients, next)
-        }
+    let mut problem = match &first.dependency {
+        Some(dependency) => FoundProblem { clients: rise, ..dependency.clone() },
+        None => describe_own(first, route, &rise),
     };
     // The check of a broken dependency has better evidence about revisions than their time.
     let is_explained = problem.revision.is_some() || problem.severity == Severity::Critical;
@@ -162,6 +140,9 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         }
         problem.next += &format!(". To undo it: gwctl revert {}", change.revision);
         problem.revision = Some(change.revision);
+    }
+    if first.is_of_canary {
+        problem.next += &format!(". To return to the stable version: gwctl rollout abort {route}");
     }
     let regressions = || incidents.iter().map(|incident| &incident.regression);
     Some(FoundProblem {
@@ -174,6 +155,60 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         impact: Some(impact),
         ..problem.critical()
     })
+}
+
+/// Describes an incident that no other problem explains.
+fn describe_own(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
+    let Harm { symptom, failure, consumer, .. } = incident.harm();
+    let source = outliers(incident).unwrap_or_else(|| source(incident));
+    let what = match &incident.change {
+        Some(change) => {
+            format!("{rise}, just after {}{}", revision(change), outliers(incident).unwrap_or_default())
+        }
+        None => format!("{rise}{source}. No revision has caused this"),
+    };
+    let clients = match symptom {
+        Symptom::Errors => "requests fail",
+        Symptom::ClientErrors => "requests that succeeded before get a 4xx status",
+        Symptom::Redirects => {
+            "requests that succeeded before only get a redirect, or end after their preflight"
+        }
+        Symptom::Slow => "requests take much longer",
+    };
+    let next = match (&incident.change, consumer, &failure.policy) {
+        (Some(change), ..) => format!("gwctl diff {}", change.revision),
+        (_, Some(consumer), _) => format!("gwctl requests --consumer {consumer}"),
+        (.., Some(policy)) if *symptom == Symptom::Slow => format!("gwctl policy get {policy}"),
+        _ if *symptom == Symptom::Slow => format!("gwctl traffic --route {route} --by target"),
+        _ if failure.reason.as_deref() == Some(Reason::NoTarget.as_str()) => {
+            "gwctl targets shows drains, and gwctl upstream undrain ends them".to_owned()
+        }
+        _ => format!("gwctl requests --route {route}"),
+    };
+    let next = format!("{next}. If this is intended: gwctl doctor --accept {route}");
+    FoundProblem::new(ProblemKind::ErrorsUp, incident.cause().1, what, clients, next)
+}
+
+/// Names the servers of the harm's policy, and the expired keys of its consumer, as the end of a sentence.
+pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u64) -> String {
+    let Some(policy) = harm.failure.policy.as_deref().and_then(|name| Name::new(name).ok()) else {
+        return String::new();
+    };
+    let used = Dependencies::new(config, catalog).used_by(Kind::Policy, &policy);
+    let upstreams =
+        used.iter().filter(|(kind, _)| *kind == Kind::Upstream).map(|(_, name)| format!("upstream {name}"));
+    let spec = config
+        .get(Kind::Policy, &policy)
+        .and_then(|object| serde_json::from_slice::<Value>(&object.doc).ok());
+    let issuer =
+        spec.and_then(|spec| Some(format!("provider {}", hide_in_urls(spec.get("issuer")?.as_str()?))));
+    let mut names: Vec<String> = upstreams.chain(issuer).collect();
+    if let Some(consumer) = harm.consumer.as_deref().filter(|_| harm.failure.status == Some(401)) {
+        let expired =
+            config.keys.iter().filter(|key| key.consumer.as_str() == consumer && key.is_expired(now_s));
+        names.extend(expired.map(|key| format!("expired key {}", key.id())));
+    }
+    if names.is_empty() { String::new() } else { format!(" ({})", list_names(&names)) }
 }
 
 /// Formats a share from 0 to 1.
@@ -190,43 +225,56 @@ pub(super) fn is_abandoned(reason: Option<&str>) -> bool {
 }
 
 /// Names the bad responses, for example `refusals (401 key_missing)`.
-fn symptom(Incident { regression, failure: Failure { status, reason, .. }, .. }: &Incident) -> String {
-    let kind = match (regression.symptom, reason) {
+fn symptom(Harm { symptom, failure: Failure { status, reason, .. }, consumer, .. }: &Harm) -> String {
+    let kind = match (symptom, reason) {
         (Symptom::Slow, _) => return "slow responses".to_owned(),
         _ if is_abandoned(reason.as_deref()) => return "requests that clients abandon".to_owned(),
         (Symptom::Errors, _) => "errors",
         (Symptom::ClientErrors, Some(_)) => "refusals",
         (Symptom::ClientErrors, None) => "client errors",
+        (Symptom::Redirects, _) if status.is_none() => "preflights",
+        (Symptom::Redirects, _) => "redirects",
     };
+    let consumer = consumer.as_ref().map(|name| format!(" of consumer {name}")).unwrap_or_default();
     match (status, reason) {
-        (Some(status), Some(reason)) => format!("{kind} ({status} {reason})"),
+        (Some(status), Some(reason)) => format!("{kind} ({status} {reason}){consumer}"),
         (Some(status), None) => format!("{kind} ({status})"),
-        (None, Some(reason)) => format!("{kind} ({reason})"),
+        (None, Some(reason)) => format!("{kind} ({reason}){consumer}"),
         (None, None) => kind.to_owned(),
     }
 }
 
 /// Names the targets from which the bad responses come, as the end of a sentence.
-fn outliers(Incident { only_targets, failure, .. }: &Incident) -> Option<String> {
-    let upstream = failure.upstream.as_ref().filter(|_| !only_targets.is_empty())?;
+fn outliers(Incident { only_targets, regression, .. }: &Incident) -> Option<String> {
+    let upstream = regression.harm.failure.upstream.as_ref().filter(|_| !only_targets.is_empty())?;
     let noun = if only_targets.len() == 1 { "target" } else { "targets" };
     Some(format!(": they come from {noun} {} of upstream {upstream}", list_names(only_targets)))
 }
 
 /// Says where the bad responses come from, as the end of a sentence.
-fn source(Incident { regression, failure, .. }: &Incident) -> String {
-    let Some(upstream) = &failure.upstream else { return String::new() };
-    match (regression.symptom, &failure.reason) {
-        (Symptom::Slow, _) => format!(": the targets of upstream {upstream} are slow"),
-        (_, reason) if is_abandoned(reason.as_deref()) => {
+fn source(incident @ Incident { details, slow_upstream, .. }: &Incident) -> String {
+    let Harm { symptom, failure, .. } = incident.harm();
+    let source = match (&failure.policy, &failure.upstream, failure.reason.as_deref()) {
+        (Some(policy), ..) => format!(": they come from policy {policy}{details}"),
+        (_, None, _) => String::new(),
+        (_, Some(upstream), _) if *symptom == Symptom::Slow => {
+            format!(": the targets of upstream {upstream} are slow")
+        }
+        (_, Some(upstream), reason) if is_abandoned(reason) => {
             format!(": targets of upstream {upstream} don't respond in time")
         }
-        (_, Some(reason)) if reason == Reason::NoTarget.as_str() => {
+        (_, Some(upstream), Some(reason)) if reason == Reason::NoTarget.as_str() => {
             format!(": upstream {upstream} has no available target, for example after a drain")
         }
-        (_, Some(_)) => format!(": requests to the targets of upstream {upstream} fail"),
-        (_, None) => format!(": they come from the targets of upstream {upstream}"),
-    }
+        (_, Some(upstream), Some(reason)) if reason == Reason::Overflow.as_str() => {
+            format!(": upstream {upstream} has reached its `limits`")
+        }
+        (_, Some(upstream), Some(_)) => format!(": requests to the targets of upstream {upstream} fail"),
+        (_, Some(upstream), None) => format!(": they come from the targets of upstream {upstream}"),
+    };
+    let slow =
+        slow_upstream.as_ref().map(|upstream| format!(", and the targets of upstream {upstream} are slow"));
+    source + &slow.unwrap_or_default()
 }
 
 fn revision(Change { revision, author, message, .. }: &Change) -> String {

@@ -50,12 +50,15 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
     let mut sum = Sum::default();
     summaries(&answers, 0).for_each(|(_, summary)| sum.add("", summary));
     for incident in doctor.incidents.lock().0.iter_mut().filter(|one| one.needs_outliers()) {
-        let (route, upstream) = (incident.row.routes.first().cloned(), incident.failure.upstream.clone());
+        let (route, upstream) = (
+            incident.row.routes.first().cloned(),
+            incident.harm().failure.upstream.as_deref().map(str::to_owned),
+        );
         let query = Query { route, upstream, top: usize::MAX, ..Query::new(By::Target) };
         let Ok(answer) = query.answer(&sum, |_| None) else { continue };
-        let is_late = is_abandoned(incident.failure.reason.as_deref());
+        let is_late = is_abandoned(incident.harm().failure.reason.as_deref());
         incident.only_targets =
-            select(answer.rows, if is_late { Symptom::Slow } else { incident.regression.symptom });
+            select(answer.rows, if is_late { Symptom::Slow } else { incident.harm().symptom });
     }
 }
 
@@ -64,9 +67,10 @@ impl Incident {
     fn needs_outliers(&self) -> bool {
         let regression = &self.regression;
         regression.ended_s.is_none()
-            && regression.share * 2.0 >= regression.peak()
+            && regression.harm.share * 2.0 >= regression.peak()
             && self.row.routes.len() == 1
-            && self.failure.upstream.is_some()
+            && self.harm().failure.upstream.is_some()
+            && self.harm().failure.policy.is_none()
             && self.dependency.is_none()
     }
 }

@@ -22,12 +22,13 @@ impl Incidents {
             let incident = &self.0[index];
             if let [route] = &incident.row.routes[..]
                 && incident.regression.ended_s.is_none()
-                && incident.regression.symptom != Symptom::ClientErrors
-                && incident.failure.upstream.is_none()
-                && (incident.failure.reason.is_none() || incident.has_failed_steps())
+                && incident.harm().symptom != Symptom::ClientErrors
+                && incident.harm().failure.upstream.is_none()
+                && incident.harm().failure.policy.is_none()
+                && (incident.harm().failure.reason.is_none() || incident.has_failed_steps())
             {
                 let upstream = self.choose_upstream(incident, &called(route));
-                self.0[index].failure.upstream = upstream;
+                self.0[index].regression.harm.failure.upstream = upstream.map(Into::into);
             }
         }
     }
@@ -38,16 +39,19 @@ impl Incidents {
             return called.first().cloned();
         }
         let alike = self.0.iter().filter(|other| {
-            other.regression.symptom == incident.regression.symptom
+            other.harm().symptom == incident.harm().symptom
                 && other.regression.ended_s.is_none_or(|ended_s| ended_s > incident.regression.since_s)
         });
-        alike.filter_map(|other| other.failure.upstream.as_ref()).find(|name| called.contains(*name)).cloned()
+        alike
+            .filter_map(|other| other.harm().failure.upstream.as_deref())
+            .find(|name| called.contains(*name))
+            .map(str::to_owned)
     }
 }
 
 impl Incident {
     /// True if most bad responses come from a failed step. They don't say why it has failed.
     pub(super) fn has_failed_steps(&self) -> bool {
-        self.failure.reason.as_deref() == Some(Reason::StepFailed.as_str())
+        self.harm().failure.reason.as_deref() == Some(Reason::StepFailed.as_str())
     }
 }

@@ -1,5 +1,5 @@
 use model::api::Impact;
-use serde_json::json;
+use traffic::{Failure, History, Record, Recorder};
 
 use super::*;
 
@@ -7,18 +7,25 @@ use super::*;
 const SINCE_S: u64 = 3_000;
 const NOW_S: u64 = SINCE_S + 15;
 
-/// Returns 5 minutes of traffic before [`SINCE_S`], and 15 s after it. The arguments are the
+/// Returns a minute of traffic before [`SINCE_S`], and 15 s after it. The arguments are the
 /// requests, errors and client errors of each slice.
-fn series(before: [u32; 3], after: [u32; 3]) -> Series {
-    let slices = (SINCE_S - 300..NOW_S).filter(|from_s| from_s.is_multiple_of(SLICE_S)).map(|from_s| {
+fn series(before: [u32; 3], after: [u32; 3]) -> Responses {
+    let (mut history, mut recorder) = (History::default(), Recorder::new(&[]));
+    for from_s in (SINCE_S - 60..NOW_S).step_by(3) {
         let [requests, errors, client_errors] = if from_s < SINCE_S { before } else { after };
-        (from_s.to_string(), json!([requests, errors, client_errors, 0, 0]))
-    });
-    serde_json::from_value(serde_json::Value::Object(slices.collect())).unwrap()
+        for (status, count) in [(200, requests - errors - client_errors), (500, errors), (404, client_errors)]
+        {
+            (0..count)
+                .for_each(|_| recorder.record(recorder.epoch(), Record { status, ..Record::default() }));
+        }
+        history.add(from_s, Some(&recorder.take()));
+    }
+    history.flush();
+    history.series(NONE).unwrap()
 }
 
 /// Returns the answers with these nodes, routes and series.
-fn answers(all: &[(u16, &str, &Series)]) -> ClusterTraffic {
+fn answers(all: &[(u16, &str, &Responses)]) -> ClusterTraffic {
     let mut traffic = ClusterTraffic { asked: BTreeSet::new(), nodes: BTreeMap::new() };
     for &(node, route, series) in all {
         traffic.asked.insert(route.to_owned());
@@ -35,7 +42,7 @@ fn row(routes: &[&str], receivers: &[&str]) -> Row {
 fn open_incident(row: Row, traffic: &ClusterTraffic) -> Incident {
     let (regression, _) = Incidents::default().find(&row, traffic, NOW_S).unwrap();
     let mut incident = Incident::new(row, regression, None);
-    incident.measure(traffic, &History::default(), NOW_S);
+    incident.measure(traffic, NOW_S);
     incident
 }
 
@@ -60,7 +67,7 @@ fn the_shares_of_a_moved_route_leave_out_a_scanner() {
     let (old, unrouted) = (series([300, 0, 30], [150, 0, 15]), series([100, 0, 100], [250, 0, 250]));
     let traffic = answers(&[(1, "old", &old), (1, NONE, &unrouted)]);
     let mut incident = open_incident(row(&["old"], &[NONE]), &traffic);
-    incident.own_usual = Incidents::default().find_own_usual(&incident.row, &incident.regression, &traffic);
+    incident.own_usual = Some(0.1);
     assert_impact(incident, [0.1, 0.55, 45.0]);
 }
 
@@ -95,9 +102,11 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
     let find_problems = |called: &[&str]| {
         let incident = |route: &str, errors: u32, reason: &str, upstream: Option<&str>| {
             let traffic = answers(&[(1, route, &series([100, 0, 0], [100, errors, 0]))]);
-            let (reason, upstream) = (Some(reason.to_owned()), upstream.map(str::to_owned));
-            let failure = Failure { status: Some(503), reason, upstream };
-            Incident { failure, ..open_incident(row(&[route], &[]), &traffic) }
+            let (reason, upstream) = (Some(reason.into()), upstream.map(Into::into));
+            let mut incident = open_incident(row(&[route], &[]), &traffic);
+            incident.regression.harm.failure =
+                Failure { status: Some(503), reason, upstream, ..Failure::default() };
+            incident
         };
         let mut incidents = Incidents(vec![
             incident("overview", 100, "step_failed", None),

@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, net::SocketAddr, thread, time::Instant};
 use phalanx_tests::{Node, until};
 use serde_json::{Value, json};
 
-use super::{NEW, OLD, Shop, rollouts, traffic::fetch};
+use super::{
+    NEW, OLD, Shop, rollouts,
+    traffic::{fetch, fetch_with},
+};
 
 const USERS: usize = 400;
 /// How many users send a request at the same time.
@@ -76,7 +79,9 @@ fn users_move_to_a_canary_in_steps_and_never_return() {
         users = expect_step(&shop, percent, &users);
     }
     assert_eq!(users.len(), USERS);
-    assert_eq!(shop.json("rollout status")["canaries"][0]["state"], "passed");
+    assert_eq!(shop.json("rollout status")["canaries"][0]["state"], "running");
+    shop.must("rollout promote orders");
+    assert_eq!(wait_for_status(&shop, "state", &json!("passed"))["percent"], 100);
     let admin = shop.cluster.admin(0);
     let promote = |route: &str| {
         admin.ask("POST", &format!("/v1/rollouts/{route}/promote"), &Value::Null).unwrap().status
@@ -136,4 +141,48 @@ fn a_good_canary_passes_and_a_bad_one_fails_by_itself() {
         let is_wanted = |found: &Value| found["problem"] == "CanaryFailed" && found["subject"] == "orders";
         report["problems"].as_array()?.iter().any(is_wanted).then_some(())
     });
+}
+
+#[test]
+fn a_canary_fails_in_its_last_step_but_not_without_a_stable_side_or_requests() {
+    let mut shop = Shop::form_single();
+    let canary = |upstream: &str, every: &str| {
+        let by = json!({"header": "x-user"});
+        json!({"canary": {"upstream": upstream, "steps": [50, 100], "every": every, "by": by}})
+    };
+    let weak = shop.add_upstream("weak");
+    shop.add_route("peak", canary("weak", "1h"));
+    let stable = shop.add_route("catalog", canary("v2", "1h"));
+    shop.add_route("idle", canary("v2", "10s"));
+    shop.apply();
+    let status_of = |route: &str| {
+        let status = rollouts(shop.cluster.admin(0));
+        status["canaries"].as_array().unwrap().iter().find(|one| one["route"] == route).unwrap().clone()
+    };
+
+    let peak = shop.send(20, |proxy, user| fetch_with(proxy, user, "/peak", &[]));
+    // A side that has stopped has no 404s any more, so the other side has more of them.
+    let _catalog = shop.send(20, |proxy, user| {
+        fetch_with(proxy, user, if user.is_multiple_of(3) { "/catalog?status=404" } else { "/catalog" }, &[])
+    });
+    peak.wait_for_responses(240);
+    stable.stop();
+    shop.must("rollout promote peak");
+    weak.set_status(503);
+
+    let failed =
+        until("the last step ends", || Some(status_of("peak")).filter(|now| now["state"] != "running"));
+    assert_eq!((&failed["state"], &failed["reason"]), (&json!("failed"), &json!("errors")), "{failed}");
+    drop(peak);
+    until("the stable side has been down for five slices", || {
+        let status = status_of("catalog");
+        assert_eq!(status["state"], "running", "{status}");
+        (status["stable"]["errors"].as_u64()? >= 150).then_some(())
+    });
+
+    until("the doctor reports the canary without requests", || {
+        shop.problems_of("idle").iter().any(|found| found["problem"] == "CanaryWaits").then_some(())
+    });
+    let idle = status_of("idle");
+    assert!(idle["percent"] == 50 && idle["note"].is_string() && idle["left_ms"].is_u64(), "{idle}");
 }

@@ -46,11 +46,11 @@ fn harmless_changes_stay() {
     let traffic = shop.start_traffic();
     let admin = shop.cluster.admin(0);
 
-    // Nobody calls `private`, so the command does not wait for the hour.
-    let idle = shop.json("route set private --set upstream=v2 --guard 1h");
-    assert_eq!(idle["guard"]["verdict"], "undecided", "{idle}");
+    // Nobody calls `private` or its upstreams, so the guard does not wait for the hour.
+    let idle = shop.open_change("route set private --set upstream=v2");
+    expect_verdict(admin, idle, "undecided", None);
     let revision = shop.revision() + 1;
-    shop.must("route set private --set upstream=v1 --guard 10s --confirm-within 1h");
+    shop.must("route set private --set upstream=private --guard 10s --confirm-within 1h");
     expect_verdict(admin, revision, "undecided", None);
     let change = &shop.json("rollout status")["change"];
     assert_eq!((&change["revision"], &change["guard_ms"]), (&json!(revision), &Value::Null), "{change}");

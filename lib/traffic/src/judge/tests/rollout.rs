@@ -1,133 +1,335 @@
 use super::*;
-use crate::{Recorder, Variant};
 
-type Requests<'a> = &'a [(u32, u16, u64)];
+const BUSY: &[Load] = &[load(20, 200)];
 
-const BUSY: Requests<'_> = &[(20, 200, 5)];
+impl Route {
+    fn begin(&mut self, watcher: Watcher) -> &mut Self {
+        self.history.begin_trials(watcher, [ROUTE].into_iter());
+        self
+    }
 
-/// Makes a change at the route's present time, and judges `seconds` of whole slices after it.
-fn change(route: &mut Route, seconds: u64, after: Requests<'_>) -> Option<Rise> {
-    let baseline = Baseline::new(&route.history.series("a").unwrap_or_default(), route.now_s, &[]);
-    let from_s = route.now_s.next_multiple_of(SLICE_S);
-    route.serve(from_s - route.now_s + seconds, after);
-    judge_change(&baseline, &route.series().since(from_s), from_s, route.now_s)
+    fn trial(&mut self, watcher: Watcher) -> Trial {
+        self.history.flush();
+        self.history.trial(watcher, [ROUTE].into_iter())
+    }
+
+    /// Makes a change, and judges `seconds` of whole slices after it.
+    fn change(&mut self, seconds: u64, after: &[Load]) -> Option<Harm> {
+        let unfinished_s = SLICE_S - self.now_s % SLICE_S;
+        self.begin(Watcher::Guard).serve(unfinished_s + seconds, after);
+        self.trial(Watcher::Guard).judge_change(None, Some(self.now_s)).into_iter().next()
+    }
+
+    fn totals(&mut self) -> Option<(Symptom, Option<Doubt>)> {
+        verdict(self.trial(Watcher::Guard).judge_change(None, None).into_iter().next())
+    }
+}
+
+fn verdict(harm: Option<Harm>) -> Option<(Symptom, Option<Doubt>)> {
+    harm.map(|harm| (harm.symptom, harm.doubt))
+}
+
+fn one_client(number: u8) -> Option<Doubt> {
+    Some(Doubt::OneClient(Client::Address(address(number))))
 }
 
 #[test]
 fn a_broken_route_is_found_after_three_slices() {
     for (bad, symptom) in [
-        (&[(20, 502, 5)], Symptom::Errors),
-        (&[(20, 401, 1)], Symptom::ClientErrors),
-        (&[(400, 404, 1)], Symptom::ClientErrors),
-        (&[(3, 429, 1)], Symptom::ClientErrors),
-        (&[(20, 200, 400)], Symptom::Slow),
+        (&[load(20, 502)], Symptom::Errors),
+        (&[load(20, 401)], Symptom::ClientErrors),
+        (&[load(400, 404)], Symptom::ClientErrors),
+        (&[load(3, 429)], Symptom::ClientErrors),
+        (&[load(200, 308)], Symptom::Redirects),
+        (&[load(20, 200).taking(400)], Symptom::Slow),
     ] {
-        for (start_s, before_s) in [(0, 400), (1_000, 10), (1_001, 10), (1_002, 10)] {
-            let new = || Route { now_s: start_s, ..Route::default() };
-            assert_eq!(change(new().serve(before_s, BUSY), 8, bad), None);
-            let found = change(new().serve(before_s, BUSY), 9, bad);
-            assert_eq!(found, Some(Rise { symptom, usual: 0.0, share: 1.0 }), "{bad:?} from {start_s}");
+        for (start_s, before_s) in [(0, 400), (0, 10), (1, 10), (2, 10)] {
+            let new = || Route { now_s: START_S + start_s, ..Route::new() };
+            assert_eq!(new().serve(before_s, BUSY).change(8, bad), None);
+            let found = new().serve(before_s, BUSY).change(9, bad).unwrap();
+            assert_eq!(
+                (found.symptom, found.usual, found.share, found.doubt),
+                (symptom, 0.0, 1.0, None),
+                "{bad:?}"
+            );
         }
     }
+}
+
+#[test]
+fn preflights_that_no_request_follows_are_no_successes() {
+    let preflights: Vec<Load> =
+        (1..=30).map(|at| Load { is_preflight: true, ..load(1, 204).from(at) }).collect();
+    // The browsers after the change are other ones.
+    let found = Route::new()
+        .serve(60, &[Load { is_preflight: true, ..load(30, 204).from(99) }, load(30, 200).from(99)])
+        .change(9, &preflights);
+    assert_eq!(verdict(found), Some((Symptom::Redirects, None)));
+}
+
+#[test]
+fn a_redirect_loop_is_no_repair_of_the_usual_failures() {
+    let found = Route::new().serve(60, &[load(18, 200), load(2, 404)]).change(9, &[load(100, 308)]);
+    assert_eq!(verdict(found), Some((Symptom::Redirects, None)));
+}
+
+#[test]
+fn redirects_or_client_errors_that_become_errors_are_no_repair() {
+    for status in [302, 404] {
+        let (before, after) = ([load(12, 200), load(8, status)], [load(12, 200), load(8, 500)]);
+        assert_eq!(verdict(Route::new().serve(60, &before).change(9, &after)), Some((Symptom::Errors, None)));
+        let mut route = Route::new();
+        let trial = route
+            .serve(0, &[])
+            .begin(Watcher::Canary)
+            .serve(30, &sides(&before, &after))
+            .trial(Watcher::Canary);
+        assert_eq!(
+            verdict(trial.judge_canary(false, Some(route.now_s)).pop()),
+            Some((Symptom::Errors, None))
+        );
+    }
+}
+
+#[test]
+fn one_address_does_not_lower_the_limit_for_slow_responses() {
+    let (clients, flood) = (load(2, 200).taking(150), load(80, 200).from(2));
+    let mut route = Route::new();
+    route.serve(30, &[clients]).serve(210, &[clients, flood]);
+    assert_eq!(route.change(150, &[clients, flood]), None);
+}
+
+#[test]
+fn the_bursts_of_one_address_delay_no_revert() {
+    let (mut route, harmed) =
+        (Route::new(), [1, 2].map(|at| [load(4, 200).from(at), load(1, 500).from(at)]).concat());
+    route.serve(60, &[1, 2].map(|at| load(5, 200).from(at))).begin(Watcher::Guard);
+    for _ in 0..4 {
+        route.serve(1, &[&harmed[..], &[load(400, 500).from(9)]].concat()).serve(8, &harmed);
+    }
+    let found = route.trial(Watcher::Guard).judge_change(None, Some(route.now_s));
+    assert_eq!(verdict(found.into_iter().next()), Some((Symptom::Errors, None)));
+}
+
+#[test]
+fn a_newcomer_does_not_excuse_the_harm_to_the_only_client() {
+    let newcomer = load(1, 200).from(2);
+    let mut route = Route::new();
+    let found = route.serve(60, GOOD).serve(3, &[GOOD[0], newcomer]).change(9, &[load(10, 500), newcomer]);
+    assert_eq!(verdict(found), Some((Symptom::Errors, None)));
+}
+
+#[test]
+fn one_address_does_not_make_a_route_fail_unless_it_is_alone() {
+    let is_failing = |loads: &[Load]| Route::new().serve(3, loads).series().is_failing();
+    assert!(is_failing(&[load(9, 500)]) && is_failing(&[load(9, 500), load(2, 500).from(2)]));
+    assert!(!is_failing(&[load(9, 500), load(2, 200).from(2)]) && !is_failing(&[load(9, 404)]));
 }
 
 #[test]
 fn a_partial_lockout_is_found() {
-    let found = change(Route::default().serve(60, BUSY), 27, &[(13, 200, 5), (7, 401, 1)]);
-    assert_eq!(found.unwrap().symptom, Symptom::ClientErrors);
+    let found = Route::new().serve(60, BUSY).change(27, &[load(13, 200), load(7, 401)]);
+    assert_eq!(verdict(found), Some((Symptom::ClientErrors, None)));
 }
 
 #[test]
-fn a_flood_and_a_pause_of_the_clients_revert_nothing() {
+fn a_flood_from_the_address_of_the_clients_reverts_nothing() {
     for before_s in [4, 10, 300] {
-        let flood = &[(20, 200, 5), (200, 401, 1)];
-        assert_eq!(change(Route::default().serve(before_s, BUSY), 81, flood), None);
+        for status in [401, 508, 308] {
+            let mut route = Route::new();
+            assert_eq!(route.serve(before_s, BUSY).change(81, &[load(20, 200), load(200, status)]), None);
+            assert_eq!(route.totals(), None);
+        }
     }
-    let scanned = &[(20, 200, 5), (10, 401, 1)];
-    assert_eq!(change(Route::default().serve(60, scanned), 81, &[(10, 401, 1)]), None);
+}
+
+#[test]
+fn harm_to_one_client_decides_nothing() {
+    let before = [load(15, 200), load(5, 200).from(2)];
+    for (own, symptom) in [
+        (load(2, 500), Symptom::Errors),
+        (load(5, 403), Symptom::ClientErrors),
+        (load(5, 200).taking(900), Symptom::Slow),
+    ] {
+        let mut route = Route::new();
+        let found = route.serve(60, &before).change(81, &[load(15, 200), own.from(2)]);
+        assert_eq!(
+            (verdict(found), route.totals()),
+            (Some((symptom, one_client(2))), Some((symptom, one_client(2))))
+        );
+    }
+    let from_many: Vec<Load> = (2..12).map(|number| load(1, 500).from(number).by("eve")).collect();
+    let found = Route::new().serve(60, BUSY).change(27, &[BUSY, &from_many].concat());
+    assert_eq!(found.unwrap().doubt, Some(Doubt::OneClient(Client::Consumer("eve".into()))));
+}
+
+#[test]
+fn scanners_that_stop_hide_no_lockout() {
+    for scanners in
+        [&[load(15, 401).from(2)][..], &[load(15, 401)], &[2, 3, 4].map(|at| load(5, 401).from(at))]
+    {
+        let before = [&[load(10, 200).by("acme")], scanners].concat();
+        let found = Route::new().serve(60, &before).change(9, &[load(10, 401)]);
+        assert_eq!(verdict(found), Some((Symptom::ClientErrors, None)), "{scanners:?}");
+    }
+}
+
+#[test]
+fn an_attacker_does_not_choose_the_failure_that_is_named() {
+    let clients = |status| [1, 2].map(|number| load(5, status).from(number));
+    let found = Route::new()
+        .serve(60, &clients(200))
+        .change(9, &[&clients(404)[..], &[load(100, 401).from(9)]].concat());
+    assert_eq!(found.unwrap().failure.status, Some(404));
+}
+
+#[test]
+fn a_small_consumer_among_many_counts_only_if_it_was_served() {
+    let names: Vec<&'static str> = (0..50).map(|number| &*format!("c{number}").leak()).collect();
+    let others: Vec<Load> = names.iter().map(|name| load(2, 200).by(name)).collect();
+    let with = |own: Load| [&others[..], &[own.by("small")]].concat();
+    let found = Route::new().serve(400, &with(load(1, 200))).change(9, &with(load(1, 403))).unwrap();
+    assert_eq!((found.consumer.as_deref(), found.doubt), (Some("small"), None));
+    assert_eq!(Route::new().serve(60, &others).change(81, &with(load(1, 403))), None);
+    assert_eq!(Route::new().serve(60, &with(load(1, 200))).change(81, &with(load(1, 508))), None);
+    let flooding = [with(load(1, 200)), vec![load(3, 429).by("small")]].concat();
+    assert_eq!(Route::new().serve(60, &with(load(1, 200))).change(81, &flooding), None);
+}
+
+#[test]
+fn a_job_that_runs_once_a_minute_is_judged_by_its_totals() {
+    for status in [500, 401] {
+        let mut route = Route::new();
+        route.serve(1, &[load(120, 200)]).serve(40, &[]).begin(Watcher::Guard);
+        route.serve(19, &[]).serve(1, &[load(120, status)]).serve(30, &[]);
+        assert!(matches!(route.totals(), Some((_, None))), "{status}");
+    }
+}
+
+#[test]
+fn a_burst_in_the_totals_decides_nothing() {
+    let mut route = Route::new();
+    route.serve(60, BUSY).begin(Watcher::Guard).serve(11, BUSY).serve(2, &[load(20, 500)]).serve(150, BUSY);
+    assert_eq!(route.totals(), Some((Symptom::Errors, Some(Doubt::Burst))));
 }
 
 #[test]
 fn an_outage_that_has_just_begun_is_not_blamed_on_the_change() {
-    let bad = &[(20, 502, 5)];
-    for outage_s in [3, 5, 10, 60] {
-        assert_eq!(change(Route::default().serve(300, BUSY).serve(outage_s, bad), 81, bad), None);
+    let bad = &[load(20, 500)];
+    for outage_s in [1, 3, 5, 10, 60] {
+        let found = Route::new().serve(300, BUSY).serve(outage_s, bad).change(81, bad);
+        assert_eq!(verdict(found), Some((Symptom::Errors, Some(Doubt::Earlier))), "{outage_s}");
     }
+    let found = Route::new().serve(300, BUSY).serve(30, &[load(15, 200), load(5, 500)]).change(9, bad);
+    assert_eq!(verdict(found), Some((Symptom::Errors, None)), "the change makes it worse");
+}
+
+#[test]
+fn a_slowdown_that_began_earlier_is_not_blamed_on_the_change() {
+    let slow = &[load(20, 200).taking(900)];
+    let found = Route::new().serve(120, BUSY).serve(12, slow).change(9, slow);
+    assert_eq!(verdict(found), Some((Symptom::Slow, Some(Doubt::Earlier))));
+}
+
+#[test]
+fn the_repair_of_an_outage_is_no_harm() {
+    for ms in [200, 900] {
+        let mut route = Route::new();
+        route.serve(60, &[load(20, 200).taking(200)]).serve(135, &[load(20, 503).taking(1)]);
+        assert_eq!((route.change(30, &[load(20, 200).taking(ms)]), route.totals()), (None, None), "{ms}");
+    }
+}
+
+#[test]
+fn a_slow_change_is_a_repair_only_if_the_errors_before_it_have_lasted() {
+    let slow = &[load(100, 200).taking(400)];
+    let mut route = Route::new();
+    route.serve(20, &[load(100, 200)]).serve(1, &[load(100, 500)]).serve(9, &[load(100, 200)]);
+    assert_eq!(verdict(route.change(9, slow)), Some((Symptom::Slow, None)));
+    assert_eq!(Route::new().serve(60, &[load(97, 200), load(3, 500)]).change(9, slow), None);
+}
+
+#[test]
+fn a_reverted_change_does_not_excuse_the_next_attempt() {
+    let (mut route, bad) = (Route::new(), &[load(20, 500)]);
+    route.serve(60, BUSY).change(9, bad);
+    route.history.end_trials(Watcher::Guard, [ROUTE].into_iter(), true);
+    // These requests were on their way.
+    assert_eq!(verdict(route.serve(2, bad).change(9, bad)), Some((Symptom::Errors, None)));
+}
+
+#[test]
+fn an_incident_that_has_ended_excuses_no_change() {
+    let mut route = Route::new();
+    route.serve(30, BUSY).serve(30, &[load(20, 500)]).serve(15, BUSY);
+    route.history.exclude(ROUTE, START_S + 30..START_S + 60);
+    assert_eq!(verdict(route.change(9, &[load(20, 200).taking(400)])), Some((Symptom::Slow, None)));
 }
 
 #[test]
 fn only_the_errors_of_a_new_route_are_judged() {
-    let found = change(&mut Route::default(), 9, &[(10, 200, 5), (10, 502, 5)]);
-    assert_eq!(found, Some(Rise { symptom: Symptom::Errors, usual: 0.0, share: 0.5 }));
-    assert_eq!(change(&mut Route::default(), 9, &[(20, 401, 1)]), None);
+    let found = Route::new().serve(0, &[]).change(9, &[load(10, 200), load(10, 500)]);
+    assert_eq!(verdict(found), Some((Symptom::Errors, None)));
+    assert_eq!(Route::new().serve(0, &[]).change(9, &[load(20, 401)]), None);
 }
 
 #[test]
-fn a_baseline_has_5_minutes_and_the_unfinished_slice_without_ignored_times() {
-    let series = Route::default().serve(400, BUSY).serve(6, &[(20, 502, 5)]).serve(6, BUSY).series();
-    assert_eq!(Baseline::new(&series, 411, &[]).total().requests, 301 * 20);
-    let total = Baseline::new(&series, 411, std::slice::from_ref(&(400..406))).total();
-    assert_eq!((total.requests, total.errors), (292 * 20, 0));
+fn the_rates_of_nodes_add_up() {
+    let mut sum = Route::new().serve(30, BUSY).series();
+    sum.merge(&Route::new().serve(90, GOOD).series());
+    assert_eq!(sum.sum().requests() / sum.seconds, 30);
+}
+
+fn sides(stable: &[Load], canary: &[Load]) -> Vec<Load> {
+    let on = |side, loads: &[Load]| loads.iter().map(|load| Load { side, ..*load }).collect::<Vec<_>>();
+    [on(Variant::Stable, stable), on(Variant::Canary, canary)].concat()
 }
 
 #[test]
-fn the_rates_of_new_traffic_add_up_over_nodes() {
-    for start_s in 1_000..1_003 {
-        let series = Route { now_s: start_s, ..Route::default() }.serve(10, BUSY).series();
-        let mut sum = Baseline::default();
-        (0..2).for_each(|_| sum += &Baseline::new(&series, start_s + 9, &[]));
-        assert_eq!((sum.minute.sum.requests, sum.minute.seconds), (400, 10));
-    }
-}
-
-/// Returns the two series of 30 s of a route with a canary. The batches take all ways into the history.
-fn sides(stable: Requests<'_>, canary: Requests<'_>) -> (Series, Series) {
-    let (mut recorder, mut history) = (Recorder::new(&[]), History::default());
-    let (other, route) = (recorder.route_id("b"), recorder.route_id("a"));
-    for at_s in 0..30 {
-        for (side, requests) in [(Variant::Stable, stable), (Variant::Canary, canary)] {
-            let undelivered = recorder.take();
-            recorder.put_back(undelivered);
-            for (count, status, ms) in requests.iter().copied() {
-                let record = Record { route, side, status, duration_us: ms * 1_000, ..Record::default() };
-                (0..count).for_each(|_| recorder.record(recorder.epoch(), record));
-            }
-        }
-        recorder.record(recorder.epoch(), Record { route: other, ..Record::default() });
-        let mut counts = Counts::default();
-        counts.add_batch(&recorder.take());
-        history.add(at_s, &counts);
-    }
-    assert_eq!(history.canary_series("b"), None);
-    history.canary_series("a").unwrap()
-}
-
-#[test]
-fn a_canary_fails_only_if_it_is_worse_than_the_stable_side() {
-    let judge = |stable: Requests<'_>, canary: Requests<'_>| {
-        let (stable, canary) = sides(stable, canary);
-        assert_eq!(judge_canary(&stable, &canary, 24, 30), None);
-        judge_canary(&stable, &canary, 0, 30).map(|rise| rise.symptom)
+fn a_canary_fails_only_if_it_has_fewer_successes_than_the_stable_side() {
+    let judge = |stable: &[Load], canary: &[Load]| {
+        let mut route = Route::new();
+        let trial = route
+            .serve(0, &[])
+            .begin(Watcher::Canary)
+            .serve(30, &sides(stable, canary))
+            .trial(Watcher::Canary);
+        verdict(
+            [Some(route.now_s), None].into_iter().flat_map(|now_s| trial.judge_canary(false, now_s)).next(),
+        )
     };
-    assert_eq!(judge(BUSY, &[(2, 502, 5)]), Some(Symptom::Errors));
-    assert_eq!(judge(BUSY, &[(20, 200, 400)]), Some(Symptom::Slow));
-    assert_eq!(judge(BUSY, &[(70, 200, 5), (30, 404, 1)]), Some(Symptom::ClientErrors));
-    assert_eq!(judge(BUSY, &[(85, 200, 5), (15, 404, 1)]), None);
-    assert_eq!(judge(&[(20, 502, 5)], &[(20, 502, 5)]), None);
-    assert_eq!(judge(&[(20, 200, 400)], &[(20, 200, 400)]), None);
+    assert_eq!(judge(BUSY, &[load(2, 500)]), Some((Symptom::Errors, None)));
+    assert_eq!(judge(BUSY, &[load(20, 200).taking(400)]), Some((Symptom::Slow, None)));
+    assert_eq!(judge(BUSY, &[load(12, 200), load(2, 404)]), Some((Symptom::ClientErrors, None)));
+    assert_eq!(judge(&[load(20, 502)], &[load(20, 502)]), None);
+    assert_eq!(judge(&[load(20, 502)], &[load(14, 200).taking(400), load(6, 404)]), None);
+    assert_eq!(judge(&[], &[load(20, 500)]), Some((Symptom::Errors, None)));
+    let slow_client = [load(10, 200), load(5, 200).taking(900).from(2)];
+    assert_eq!(judge(BUSY, &slow_client), Some((Symptom::Slow, one_client(2))));
+    // The only client of a canary can't have made its target unreachable.
+    assert_eq!(judge(BUSY, &[load(2, 502).from(2)]), Some((Symptom::Errors, None)));
 }
 
 #[test]
-fn the_totals_of_a_quiet_canary_must_be_clearly_worse() {
-    let slice = |requests, errors| Slice { requests, errors, ..Slice::default() };
-    let found = judge_canary_totals(slice(2_000, 20), slice(100, 25));
-    assert_eq!(found, Some(Rise { symptom: Symptom::Errors, usual: 0.01, share: 0.25 }));
-    assert_eq!(judge_canary_totals(slice(2_000, 20), slice(100, 5)), None);
+fn a_canary_does_not_fail_back_to_a_side_that_has_just_died() {
+    let (mut route, flawed) = (Route::new(), &[load(18, 200), load(2, 500)]);
+    route
+        .serve(0, &[])
+        .begin(Watcher::Canary)
+        .serve(300, &sides(BUSY, flawed))
+        .serve(3, &sides(&[load(20, 502)], flawed));
+    let found = route.trial(Watcher::Canary).judge_canary(false, None).into_iter().next();
+    assert_eq!(verdict(found), Some((Symptom::Errors, Some(Doubt::Alike))));
 }
 
 #[test]
-fn the_errors_of_a_canary_are_judged_without_stable_requests() {
-    let slice = |requests, errors| Slice { requests, errors, ..Slice::default() };
-    assert!(judge_canary_totals(slice(0, 0), slice(100, 100)).is_some());
-    assert_eq!(judge_canary_totals(slice(0, 0), slice(100, 2)), None);
+fn the_last_step_is_compared_with_the_stable_side_of_the_step_before() {
+    let judge = |canary: &[Load]| {
+        let mut route = Route::new();
+        route.serve(30, &sides(GOOD, GOOD)).begin(Watcher::Canary).serve(12, &sides(&[], canary));
+        verdict(route.trial(Watcher::Canary).judge_canary(true, Some(route.now_s)).into_iter().next())
+    };
+    assert_eq!(judge(BUSY), None);
+    assert_eq!(judge(&[load(20, 503)]), Some((Symptom::Errors, None)));
+    assert_eq!(judge(&[load(20, 404)]), Some((Symptom::ClientErrors, None)));
 }

@@ -1,0 +1,137 @@
+//! Decides whether the traffic of a route has become worse, since when, and whether it has recovered.
+
+use std::ops::Range;
+
+use super::{
+    Client, Harm, Outcomes, Responses, SLICE_S, Symptom,
+    compare::{BASELINE_REQUESTS_MIN, Baseline, compare, find_failure},
+    proportion::Proportion,
+};
+
+/// How many slices form a period, and how many periods must be worse. Busy routes are judged after 15 s, and
+/// quiet routes after 9 or 27 slices with requests.
+const WINDOWS: [(usize, usize); 3] = [(1, 5), (3, 3), (9, 3)];
+/// The significance threshold for each period, in standard deviations.
+const Z_SCORE_MIN: f64 = 3.5;
+
+/// A time in which traffic is worse than its baseline.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Regression {
+    /// The harm, with its share now.
+    pub harm: Harm,
+    /// The start of the first bad slice, in seconds since the Unix epoch.
+    pub since_s: u64,
+    /// The end of the last bad slice, once the traffic has recovered.
+    pub ended_s: Option<u64>,
+    /// False for a route that has failed from its start.
+    pub has_baseline: bool,
+    /// The requests at the time of the highest share.
+    worst: Proportion,
+}
+
+impl Regression {
+    /// Judges the slices that have ended at `now_s`. Ignores the times of `earlier` regressions.
+    #[must_use]
+    pub fn find(series: &Responses, now_s: u64, earlier: &[Range<u64>]) -> Option<Self> {
+        let mut ended = series.during(&(0..now_s / SLICE_S * SLICE_S));
+        earlier.iter().for_each(|times_s| ended.remove(times_s));
+        let windows = WINDOWS.into_iter().filter_map(|window| ended.last_periods(window));
+        let found = windows.filter_map(|periods| Self::find_in(&ended, &periods));
+        let mut found = found.min_by_key(|one| (one.harm.consumer.is_some(), one.harm.symptom))?;
+        found.update(series, now_s);
+        found.ended_s.is_none().then_some(found)
+    }
+
+    fn find_in(series: &Responses, periods: &[Range<u64>]) -> Option<Self> {
+        let from_s = periods.first()?.start;
+        let (before, window) = (series.during(&(0..from_s)), series.during(&(from_s..u64::MAX)));
+        let harms = compare((&before, Baseline::Earlier), &window, periods, Z_SCORE_MIN);
+        let harm = harms.into_iter().find(|harm| harm.doubt.is_none())?;
+        let (series, window) = (harm.select(series), harm.select(&window));
+        let find_start = || find_start(&series.slices(), harm.symptom, harm.slice_limit());
+        let since_s = is_lasting(&harm.find_in_slices(&window)).then(find_start)?;
+        // The regression may have begun before the window.
+        let usual = series.during(&(0..since_s.min(from_s))).sum().part(harm.symptom);
+        let (worst, has_baseline) = (window.sum().part(harm.symptom), usual.all >= BASELINE_REQUESTS_MIN);
+        let harm = Harm { usual: if has_baseline { usual.share() } else { 0.0 }, ..harm };
+        Some(Self { harm, since_s, ended_s: None, has_baseline, worst })
+    }
+
+    /// The highest share so far.
+    #[must_use]
+    pub fn peak(&self) -> f64 {
+        self.worst.share()
+    }
+
+    /// Updates the harm with the slices that have ended at `now_s`, and detects the recovery. Only successes
+    /// end a regression: neither time nor a pause of the clients does.
+    pub fn update(&mut self, series: &Responses, now_s: u64) {
+        /// Fewer requests give no useful share.
+        const REQUESTS_MIN: u64 = 10;
+        let (series, symptom) = (self.harm.select(series), self.harm.symptom);
+        let since = series.during(&(self.since_s..now_s / SLICE_S * SLICE_S));
+        let last = |count| since.last(count).sum().part(symptom);
+        if let Some(now) = [3, 4, 6, 9, 27].into_iter().map(last).find(|now| now.all >= REQUESTS_MIN) {
+            self.harm.share = now.share();
+            if now.share() > self.peak() {
+                self.worst = now;
+            }
+        }
+        if self.harm.share * 2.0 >= self.peak() + self.harm.usual
+            && let Some(failure) = find_failure(&series.during(&(0..self.since_s)), &since.last(9), symptom)
+        {
+            self.harm.failure = failure;
+        }
+        // One client can't keep the regression open by failures of its own.
+        let failing = since.last(4).with_symptom(symptom).busiest(1, |key| key.address);
+        let others = failing.into_iter().map(|address| since.without(&Client::Address(address)));
+        self.ended_s = [since.clone()].into_iter().chain(others).find_map(|part| self.find_end(&part));
+    }
+
+    fn find_end(&self, since: &Responses) -> Option<u64> {
+        let Harm { symptom, usual, .. } = self.harm;
+        let limit = usual + symptom.margin(usual).max((self.peak() - usual) / 10.0);
+        let is_recovered = |count| {
+            let now = since.last(count).sum().part(symptom);
+            now.share() < limit && self.worst.z_score_above(now) >= Z_SCORE_MIN
+        };
+        [4, 9, 27].into_iter().any(is_recovered).then(|| {
+            let slices = since.slices();
+            let last_bad = slices.iter().rfind(|(_, sum)| sum.part(symptom).share() >= limit);
+            last_bad.map_or(since.start_of_last(usize::MAX), |(at_s, _)| at_s + SLICE_S)
+        })
+    }
+}
+
+/// True if bursts don't explain the bad slices. A burst can spoil two slices. So
+/// five slices must be bad without a good slice after the first, or else most slices and at least seven.
+fn is_lasting(slices: &[bool]) -> bool {
+    let from_first = slices.iter().copied().skip_while(|is_bad| !is_bad);
+    let (bad, all) = from_first.fold((0, 0), |(bad, all), is_bad| (bad + u32::from(is_bad), all + 1));
+    (bad > 6 && bad * 2 > all) || (bad >= 5 && bad == all)
+}
+
+/// Returns the start of the slice from which most requests exceed the share `limit` (Page's CUSUM).
+fn find_start(slices: &[(u64, Outcomes)], symptom: Symptom, limit: f64) -> u64 {
+    let (mut excess, mut best) = (0.0, (f64::MIN, 0));
+    for (at_s, sum) in slices.iter().rev() {
+        let Proportion { bad, all } = sum.part(symptom);
+        excess += bad as f64 - limit * all as f64;
+        if excess > best.0 {
+            best = (excess, *at_s);
+        }
+    }
+    best.1
+}
+
+/// True if one node's share of a route's traffic may be part of a regression. Only then are the responses of
+/// the other nodes needed.
+pub(super) fn is_suspect(series: &Responses) -> bool {
+    const Z_SCORE_OF_SUSPECTS: f64 = 1.5;
+    [5, 27].into_iter().any(|slices| {
+        let before = series.during(&(0..series.start_of_last(slices)));
+        before.sum().requests() < BASELINE_REQUESTS_MIN
+            || !compare((&before, Baseline::Shares), &series.last(slices), &[], Z_SCORE_OF_SUSPECTS)
+                .is_empty()
+    })
+}

@@ -1,0 +1,323 @@
+//! A table of responses by their time, their client and their outcome.
+//!
+//! Attackers can invent any number of addresses. So a table names only the clients with the most responses
+//! of each outcome, and adds up the other clients.
+
+use std::{cmp::Reverse, collections::BTreeMap, fmt, hash::Hash, net::IpAddr, ops::Range, sync::Arc};
+
+use ahash::{HashMap, HashSet};
+use serde::{Deserialize, Serialize};
+
+use super::{Outcomes, Symptom};
+use crate::Variant;
+
+/// The length of a slice in seconds. Slices begin at multiples of it.
+pub const SLICE_S: u64 = 3;
+/// The number of slices with requests that keep their time: the longest window, and the unfinished slice.
+const RECENT_SLICES: usize = 28;
+/// A longer time without requests is a pause, and counts only as this many seconds in a rate.
+const GAP_MAX_S: u64 = 60;
+/// The number of consumers of each outcome that a node remembers for a route.
+pub(super) const CONSUMERS_MAX: usize = 1_000;
+/// The number of addresses, and of consumers, of each outcome that a comparison examines.
+pub(super) const CLIENTS_MAX: usize = 3;
+/// The number of addresses of each outcome that the older responses of a route keep.
+const OLDER_ADDRESSES_MAX: usize = 8;
+
+/// The sender of requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Client {
+    /// An IPv4 address, or an IPv6 /64 network.
+    Address(IpAddr),
+    /// A consumer.
+    Consumer(Arc<str>),
+}
+
+impl fmt::Display for Client {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(address) => write!(out, "address {address}"),
+            Self::Consumer(name) => write!(out, "consumer {name}"),
+        }
+    }
+}
+
+/// Where a response with a symptom comes from.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Failure {
+    /// The status. `None` for slow requests, preflights, incomplete responses and errors of gRPC.
+    pub status: Option<u16>,
+    /// The reason, if the gateway itself has refused or failed the request.
+    pub reason: Option<Arc<str>>,
+    /// The policy that has refused, failed or delayed the request.
+    pub policy: Option<Arc<str>>,
+    /// The upstream to which the request was sent.
+    pub upstream: Option<Arc<str>>,
+    /// True if a server could not be reached. No client can cause that.
+    pub is_unreachable: bool,
+}
+
+/// All that the responses of a row have in common.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Key {
+    /// The start of the slice in seconds since the Unix epoch, or 0 for the sum of older slices.
+    pub(super) at_s: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) address: Option<IpAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) consumer: Option<Arc<str>>,
+    pub(super) side: Variant,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) symptom: Option<Symptom>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) failure: Option<Arc<Failure>>,
+}
+
+impl Key {
+    pub(super) fn is_from(&self, client: &Client) -> bool {
+        match client {
+            Client::Address(address) => self.address == Some(*address),
+            Client::Consumer(name) => self.consumer.as_ref() == Some(name),
+        }
+    }
+}
+
+/// The responses of some routes on some nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Responses {
+    /// The number of responses with each key, in the order of their time.
+    pub(super) rows: Vec<(Key, u32)>,
+    /// The time in which the responses were counted, in seconds.
+    pub seconds: u64,
+}
+
+/// Returns the seconds from the start of the first of these slices to the end of the last, without pauses.
+fn span_s(times_s: &[u64]) -> u64 {
+    let gaps_s: u64 = times_s.windows(2).map(|pair| pair[1].abs_diff(pair[0]).min(GAP_MAX_S)).sum();
+    if times_s.is_empty() { 0 } else { gaps_s + SLICE_S }
+}
+
+impl Responses {
+    /// Adds the responses of another node or route in about the same time. Their rates add up.
+    pub fn merge(&mut self, other: &Self) {
+        let [own, added] =
+            [&*self, other].map(|one| (one.sum().requests() as f64, one.seconds.max(1) as f64));
+        let seconds = (own.0 + added.0) / (own.0 / own.1 + added.0 / added.1);
+        #[expect(clippy::cast_possible_truncation, reason = "it lies between the two lengths")]
+        let seconds = seconds.round() as u64;
+        self.seconds = seconds;
+        self.rows.extend_from_slice(&other.rows);
+        self.compact();
+    }
+
+    /// Adds up the rows.
+    #[must_use]
+    pub fn sum(&self) -> Outcomes {
+        let mut sum = Outcomes::default();
+        self.rows.iter().for_each(|(key, count)| sum.add(key.symptom, *count));
+        sum
+    }
+
+    /// Returns the slices that begin in this time. The time 0 has the older responses.
+    #[must_use]
+    pub fn during(&self, times_s: &Range<u64>) -> Self {
+        let mut part = self.select(|key| times_s.contains(&key.at_s));
+        let all_s = self.times_s();
+        part.seconds = match times_s.start {
+            0 => self
+                .seconds
+                .saturating_sub(span_s(&all_s[all_s.partition_point(|at_s| *at_s < times_s.end)..])),
+            _ => span_s(&part.times_s()),
+        };
+        part
+    }
+
+    /// Returns the responses with this symptom.
+    #[must_use]
+    pub fn with_symptom(&self, symptom: Symptom) -> Self {
+        self.select(|key| key.symptom == Some(symptom))
+    }
+
+    /// Returns the responses of one side of a canary.
+    #[must_use]
+    pub fn of_side(&self, side: Variant) -> Self {
+        self.select(|key| key.side == side)
+    }
+
+    /// Returns the responses to all other clients.
+    #[must_use]
+    pub fn without(&self, client: &Client) -> Self {
+        self.select(|key| !key.is_from(client))
+    }
+
+    /// True if most requests get an error. One address can't cause that, unless it is the only one.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        let worst = self.with_symptom(Symptom::Errors).busiest(1, |key| key.address);
+        let others = worst.into_iter().map(|address| self.without(&Client::Address(address)));
+        let mut parts = [self.clone()].into_iter().chain(others).map(|part| part.sum().part(Symptom::Errors));
+        parts.all(|errors| errors.all == 0 || errors.share() > 0.5) && self.sum().bad(Symptom::Errors) > 0
+    }
+
+    /// Returns the failure of each row that has one, with the number of its responses.
+    pub fn failures(&self) -> impl Iterator<Item = (&Failure, u32)> {
+        self.rows.iter().filter_map(|(key, count)| Some((key.failure.as_deref()?, *count)))
+    }
+
+    /// Returns the start of each recent slice with requests.
+    #[must_use]
+    pub fn times_s(&self) -> Vec<u64> {
+        let mut times_s: Vec<u64> =
+            self.rows.iter().map(|(key, _)| key.at_s).filter(|at_s| *at_s > 0).collect();
+        times_s.dedup();
+        times_s
+    }
+
+    /// Returns the time from which there are this many slices with requests, or all if there are fewer.
+    pub(super) fn start_of_last(&self, slices: usize) -> u64 {
+        let times_s = self.times_s();
+        times_s.get(times_s.len().saturating_sub(slices)).copied().unwrap_or(1)
+    }
+
+    /// Returns the last slices with requests.
+    #[must_use]
+    pub fn last(&self, slices: usize) -> Self {
+        self.during(&(self.start_of_last(slices)..u64::MAX))
+    }
+
+    /// Divides the last slices with requests into `count` periods of `length` slices, if there are enough.
+    pub(super) fn last_periods(&self, (length, count): (usize, usize)) -> Option<Vec<Range<u64>>> {
+        let times_s = self.times_s();
+        let window = &times_s[times_s.len().checked_sub(length * count)?..];
+        Some(window.chunks(length).map(|period| period[0]..period[length - 1] + 1).collect())
+    }
+
+    /// Returns the sum of each recent slice, by its start.
+    pub(super) fn slices(&self) -> Vec<(u64, Outcomes)> {
+        let mut slices = BTreeMap::<u64, Outcomes>::new();
+        for (key, count) in self.rows.iter().filter(|(key, _)| key.at_s > 0) {
+            slices.entry(key.at_s).or_default().add(key.symptom, *count);
+        }
+        slices.into_iter().collect()
+    }
+
+    pub(super) fn select(&self, is_wanted: impl Fn(&Key) -> bool) -> Self {
+        Self {
+            rows: self.rows.iter().filter(|(key, _)| is_wanted(key)).cloned().collect(),
+            seconds: self.seconds,
+        }
+    }
+
+    /// Returns, for each outcome, the `top` values of a field that have the most such responses.
+    pub(super) fn busiest<T: Hash + Ord + Clone>(
+        &self,
+        top: usize,
+        field: impl Fn(&Key) -> Option<T>,
+    ) -> Vec<T> {
+        let mut sums = HashMap::<T, Outcomes>::default();
+        for (key, count) in &self.rows {
+            if let Some(value) = field(key) {
+                sums.entry(value).or_default().add(key.symptom, *count);
+            }
+        }
+        let mut found = Vec::new();
+        for outcome in 0..=Symptom::ALL.len() {
+            let counts = sums.iter().map(|(value, sum)| (Reverse(sum.0[outcome]), value));
+            let mut ranked: Vec<_> = counts.filter(|(Reverse(count), _)| *count > 0).collect();
+            ranked.sort_unstable();
+            found.extend(ranked.into_iter().take(top).map(|(_, value)| value.clone()));
+        }
+        found.sort_unstable();
+        found.dedup();
+        found
+    }
+
+    /// Adds up all clients, except the busiest addresses and consumers.
+    pub(super) fn keep_busiest(&mut self, addresses_max: usize, consumers_max: usize) {
+        let addresses = self.busiest(addresses_max, |key| key.address);
+        for (key, _) in &mut self.rows {
+            key.address.take_if(|address| addresses.binary_search(address).is_err());
+        }
+        self.keep_consumers(&self.busiest(consumers_max, |key| key.consumer.clone()).into_iter().collect());
+    }
+
+    /// Adds up all consumers except these.
+    pub(super) fn keep_consumers(&mut self, kept: &HashSet<Arc<str>>) {
+        for (key, _) in &mut self.rows {
+            key.consumer.take_if(|name| !kept.contains(name));
+        }
+        self.compact();
+    }
+
+    /// Returns the consumers that a comparison with these responses may name.
+    pub(super) fn notable_consumers(&self) -> HashSet<Arc<str>> {
+        let parts = [self.last(4), self.last(RECENT_SLICES), self.clone()];
+        let notable =
+            |part: &Self| [part.most_refused(), part.busiest(CLIENTS_MAX, |key| key.consumer.clone())];
+        parts.iter().flat_map(notable).flatten().collect()
+    }
+
+    /// Returns the consumers that policies refuse most often. Busy consumers may have more 4xx from targets.
+    pub(super) fn most_refused(&self) -> Vec<Arc<str>> {
+        let is_refusal = |key: &Key| {
+            key.symptom == Some(Symptom::ClientErrors)
+                && key.failure.as_ref().is_some_and(|one| one.policy.is_some())
+        };
+        self.busiest(CLIENTS_MAX, |key| key.consumer.clone().filter(|_| is_refusal(key)))
+    }
+
+    /// Appends the responses of the slice that begins at `at_s`. If the clock was set back, later slices are
+    /// removed.
+    pub(super) fn push(&mut self, at_s: u64, slice: &Self) {
+        self.rows.truncate(self.rows.partition_point(|(key, _)| key.at_s <= at_s));
+        let last_s = self.rows.last().map(|(key, _)| key.at_s);
+        self.seconds += last_s.map_or(SLICE_S, |last_s| (at_s - last_s).min(GAP_MAX_S));
+        self.rows.reserve_exact(slice.rows.len());
+        self.rows.extend_from_slice(&slice.rows);
+    }
+
+    /// Removes the recent slices that begin in this time.
+    pub(super) fn remove(&mut self, times_s: &Range<u64>) {
+        let times_s = times_s.start.max(1)..times_s.end;
+        self.seconds = self.seconds.saturating_sub(self.during(&times_s).seconds);
+        self.rows.retain(|(key, _)| !times_s.contains(&key.at_s));
+    }
+
+    /// Returns the start of the recent slices, once four older slices can be added up.
+    pub(super) fn find_aged(&self) -> Option<u64> {
+        (self.times_s().len() >= RECENT_SLICES + 4).then(|| self.start_of_last(RECENT_SLICES))
+    }
+
+    /// Adds the slices before `end_s` to the older responses, except the slices that begin at `kept_s`.
+    pub(super) fn age(&mut self, end_s: u64, kept_s: &[u64]) {
+        let aged = self.rows.extract_if(.., |(key, _)| key.at_s < end_s && !kept_s.contains(&key.at_s));
+        let mut older =
+            Self { rows: aged.map(|(key, count)| (Key { at_s: 0, ..key }, count)).collect(), seconds: 0 };
+        older.keep_busiest(OLDER_ADDRESSES_MAX, CONSUMERS_MAX);
+        self.rows.splice(..0, older.rows);
+    }
+
+    /// Halves the weight of the older responses, unless they are few.
+    pub(super) fn fade(&mut self) {
+        const REQUESTS_MIN: u64 = 200;
+        let older = self.during(&(0..1));
+        if older.sum().requests() >= REQUESTS_MIN {
+            self.seconds -= older.seconds / 2;
+            self.rows.iter_mut().filter(|(key, _)| key.at_s == 0).for_each(|(_, count)| *count /= 2);
+            self.rows.retain(|(_, count)| *count > 0);
+        }
+    }
+
+    /// Sorts the rows, and joins those with the same key.
+    fn compact(&mut self) {
+        self.rows.sort_by(|one, other| one.0.cmp(&other.0));
+        self.rows.dedup_by(|(key, count), (kept, sum)| {
+            let is_same = key == kept;
+            if is_same {
+                *sum = sum.saturating_add(*count);
+            }
+            is_same
+        });
+    }
+}

@@ -1,0 +1,223 @@
+//! Judges a guarded change against the traffic before it, and a canary against the stable upstream.
+
+use std::{cell::LazyCell, cmp::Reverse, ops::Range};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Doubt, Harm, Responses, SLICE_S, Symptom,
+    compare::{BASELINE_REQUESTS_MIN, Baseline, Z_SCORE_OF_TOTALS, compare, sort},
+};
+use crate::Variant;
+
+/// How many slices form a period, and how many periods must be worse. With three, a burst decides nothing.
+const WINDOWS: [(usize, usize); 3] = [(1, 3), (3, 3), (9, 3)];
+/// The significance threshold for each period, in standard deviations. It is lower than for a
+/// [`Regression`](super::Regression), because a rollout is judged for minutes, not for weeks.
+const Z_SCORE_MIN: f64 = 3.0;
+/// The threshold for evidence against acting. It is low, because waiting does less harm than a wrong revert.
+const Z_SCORE_OF_DOUBTS: f64 = 2.0;
+/// The numbers of slices before a change in which an outage may have begun.
+const OUTAGE_SLICES: [usize; 5] = [1, 2, 4, 9, 20];
+/// The maximum number of slices that count as bursts. Each burst can spoil two.
+const BURST_SLICES_MAX: usize = 6;
+
+/// The traffic before and since the start of a guard's phase, or of a canary's step.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Trial {
+    /// The responses before the start.
+    pub before: Responses,
+    /// The responses since the start.
+    pub after: Responses,
+    /// The start of the first whole slice, in seconds since the Unix epoch.
+    pub from_s: u64,
+}
+
+/// A part of the responses that is judged: a window with its periods, or the totals without any.
+struct View {
+    times_s: Range<u64>,
+    periods: Vec<Range<u64>>,
+}
+
+impl View {
+    fn compare(&self, (baseline, relation): (&Responses, Baseline), candidate: &Responses) -> Vec<Harm> {
+        let concurrent = (relation == Baseline::Concurrent).then(|| baseline.during(&self.times_s));
+        let (baseline, candidate) =
+            (concurrent.as_ref().unwrap_or(baseline), candidate.during(&self.times_s));
+        if !self.periods.is_empty() {
+            let mut harms = compare((baseline, relation), &candidate, &self.periods, Z_SCORE_MIN);
+            harms.retain(|harm| is_in_most_slices(harm, &candidate));
+            return harms;
+        }
+        let mut harms = compare((baseline, relation), &candidate, &[], Z_SCORE_OF_TOTALS);
+        for harm in harms.iter_mut().filter(|harm| harm.doubt.is_none() && harm.consumer.is_none()) {
+            // A job may have had no other requests.
+            let rest = without_bursts(&candidate, harm.symptom);
+            if rest.sum().successes() >= BASELINE_REQUESTS_MIN
+                && !confirms(&compare((baseline, relation), &rest, &[], Z_SCORE_MIN), harm.symptom)
+            {
+                harm.doubt = Some(Doubt::Burst);
+            }
+        }
+        harms
+    }
+}
+
+fn confirms(harms: &[Harm], symptom: Symptom) -> bool {
+    harms.iter().any(|harm| harm.doubt.is_none() && harm.symptom == symptom)
+}
+
+/// Leaves out the slices with the most responses of a symptom, but at most half of the slices.
+fn without_bursts(responses: &Responses, symptom: Symptom) -> Responses {
+    let mut slices = responses.slices();
+    slices.sort_by_key(|(_, sum)| Reverse(sum.bad(symptom)));
+    slices.truncate(BURST_SLICES_MAX.min(slices.len() / 2));
+    let mut rest = responses.clone();
+    slices.iter().for_each(|(at_s, _)| rest.remove(&(*at_s..at_s + 1)));
+    rest
+}
+
+impl Trial {
+    /// Appends a slice to the responses since the start.
+    pub(super) fn push(&mut self, at_s: u64, slice: &Responses) {
+        self.after.push(at_s, slice);
+        if let Some(end_s) = self.after.find_aged() {
+            let bursts_s = self.after.busiest(BURST_SLICES_MAX, |key| key.symptom.and(Some(key.at_s)));
+            self.after.age(end_s, &bursts_s.into_iter().filter(|at_s| *at_s > 0).collect::<Vec<_>>());
+        }
+    }
+
+    /// Adds the trial of another node or route. It begins when the last of them does.
+    pub fn merge(&mut self, other: &Self) {
+        self.before.merge(&other.before);
+        self.after.merge(&other.after);
+        self.from_s = self.from_s.max(other.from_s);
+    }
+
+    /// Returns the newest windows of the slices that have ended at `now_s`, or else the totals.
+    fn views(&self, candidate: &Responses, now_s: Option<u64>) -> Vec<View> {
+        let Some(now_s) = now_s else { return vec![View { times_s: 0..u64::MAX, periods: Vec::new() }] };
+        let whole = candidate.during(&(self.from_s.max(1)..now_s / SLICE_S * SLICE_S));
+        let view = |periods: Vec<Range<u64>>| {
+            Some(View { times_s: periods.first()?.start..periods.last()?.end, periods })
+        };
+        WINDOWS.into_iter().filter_map(|window| view(whole.last_periods(window)?)).collect()
+    }
+
+    /// Returns the harm since a change, the worst first. `control` is the trial of the nodes that don't serve
+    /// the change. Judges the newest slices that have ended at `now_s`, or the totals if that is `None`.
+    #[must_use]
+    pub fn judge_change(&self, control: Option<&Self>, now_s: Option<u64>) -> Vec<Harm> {
+        self.judge_against(&self.before, Baseline::Earlier, &self.after, control, now_s)
+    }
+
+    /// Like [`Self::judge_change`], for a canary. It is compared with the stable side in the same slices. In
+    /// the last step that side has no requests, so its responses in the step before count.
+    #[must_use]
+    pub fn judge_canary(&self, is_last_step: bool, now_s: Option<u64>) -> Vec<Harm> {
+        let (stable, canary) = (self.after.of_side(Variant::Stable), self.after.of_side(Variant::Canary));
+        if is_last_step {
+            // If there was no step before, the earlier requests have no side.
+            let mut sides =
+                [Variant::Stable, Variant::None].into_iter().map(|side| self.before.of_side(side));
+            let before = sides.find(|side| side.sum().requests() > 0).unwrap_or_default();
+            return self.judge_against(&before, Baseline::Shares, &canary, None, now_s);
+        }
+        let views = self.views(&canary, now_s);
+        let mut harms: Vec<Harm> =
+            views.iter().flat_map(|view| view.compare((&stable, Baseline::Concurrent), &canary)).collect();
+        // The stable side may have failed just now.
+        for slices in OUTAGE_SLICES {
+            let is_excused =
+                LazyCell::new(|| is_lesser_evil(&canary.last(slices.max(4)), &stable.last(slices)));
+            for harm in harms.iter_mut().filter(|harm| is_excused(harm)) {
+                harm.doubt.get_or_insert(Doubt::Alike);
+            }
+        }
+        sort(&mut harms);
+        harms
+    }
+
+    fn judge_against(
+        &self,
+        before: &Responses,
+        relation: Baseline,
+        after: &Responses,
+        control: Option<&Self>,
+        now_s: Option<u64>,
+    ) -> Vec<Harm> {
+        let mut harms = Vec::new();
+        for view in self.views(after, now_s) {
+            let mut found = view.compare((before, relation), after);
+            if found.is_empty() {
+                continue;
+            }
+            let candidate = after.during(&view.times_s);
+            // A revert leads back to the end of the baseline. If that was bad, the change must be worse.
+            for slices in OUTAGE_SLICES {
+                let end = before.last(slices);
+                let is_outage =
+                    find_lasting(&end, &before.during(&(0..before.start_of_last(slices)))).is_some();
+                if is_outage || slices > 2 {
+                    let is_repair = is_lesser_evil(&candidate, &end);
+                    found.retain(|harm| !is_repair(harm));
+                }
+                if is_outage {
+                    let worse = view.compare((&end, relation), after);
+                    for harm in found
+                        .iter_mut()
+                        .filter(|one| one.symptom == Symptom::Slow || !confirms(&worse, one.symptom))
+                    {
+                        harm.doubt.get_or_insert(Doubt::Earlier);
+                    }
+                }
+            }
+            for harm in &mut found {
+                if control.is_some_and(|control| control.fails_alike(after, &view, harm)) {
+                    harm.doubt.get_or_insert(Doubt::Alike);
+                }
+            }
+            harms.extend(found);
+        }
+        sort(&mut harms);
+        harms
+    }
+
+    /// True if this trial has the harm too, and `other` does not have clearly more of it.
+    fn fails_alike(&self, other: &Responses, view: &View, harm: &Harm) -> bool {
+        let (own, other) = (self.after.during(&view.times_s), other.during(&view.times_s));
+        let found = compare((&self.before, Baseline::Shares), &own, &[], Z_SCORE_OF_DOUBTS);
+        // The only client that these nodes have now is evidence too.
+        let counts = |alike: &&Harm| match &alike.doubt {
+            Some(Doubt::OneClient(client)) => {
+                own.without(client).sum().good(harm.symptom) < BASELINE_REQUESTS_MIN
+            }
+            _ => true,
+        };
+        let mut alike = found.iter().filter(|alike| alike.symptom == harm.symptom).filter(counts);
+        alike.any(|alike| {
+            alike.share * 2.0 >= harm.usual + harm.share
+                || !confirms(&compare((&own, Baseline::Shares), &other, &[], Z_SCORE_OF_TOTALS), harm.symptom)
+        })
+    }
+}
+
+/// Returns the worst symptom that most slices of `responses` seem to have more often than the baseline.
+fn find_lasting(responses: &Responses, baseline: &Responses) -> Option<Symptom> {
+    let found = compare((baseline, Baseline::Shares), responses, &[], Z_SCORE_OF_DOUBTS);
+    let mut certain = found.iter().filter(|harm| harm.doubt.is_none() && !harm.is_minor);
+    certain.find(|harm| is_in_most_slices(harm, responses)).map(|harm| harm.symptom)
+}
+
+/// Returns a test whether a harm of `candidate` is no worse than the failures that `other` has instead.
+fn is_lesser_evil(candidate: &Responses, other: &Responses) -> impl Fn(&Harm) -> bool + use<> {
+    let failing = find_lasting(other, candidate).filter(|symptom| *symptom != Symptom::Slow);
+    let is_better = candidate.sum().is_better_than(other.sum());
+    move |harm| failing.is_some_and(|symptom| is_better || symptom <= harm.symptom)
+}
+
+/// True if bursts don't explain the harm.
+fn is_in_most_slices(harm: &Harm, responses: &Responses) -> bool {
+    let slices = harm.find_in_slices(responses);
+    slices.iter().filter(|is_bad| **is_bad).count() * 2 > slices.len()
+}

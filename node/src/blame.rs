@@ -1,0 +1,273 @@
+//! Decides whether a revision can be the cause of harm, for guards, `doctor` and `traffic --compare`.
+//!
+//! Closeness in time is not enough. The revision must have changed something that leads to this failure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, config::StoredObject};
+use raft::{Difference, Past};
+use serde_json::Value;
+use traffic::{Harm, Symptom};
+
+/// The fields of a route that select its requests, as JSON pointers.
+const MATCH_FIELDS: &[&str] = &["/hosts", "/match"];
+/// The fields of a route that decide where its requests go.
+const DESTINATION_FIELDS: &[&str] = &["/hosts", "/match", "/upstream", "/upstreams", "/canary", "/compose"];
+/// The fields of an upstream that decide whether a connection to a target can be opened.
+const TARGET_FIELDS: &[&str] = &["/targets", "/health", "/panic_percent", "/timeout/connect"];
+
+/// What a revision has changed for requests.
+#[derive(Debug)]
+pub(crate) struct Change {
+    pub(crate) revision: Revision,
+    pub(crate) author: String,
+    pub(crate) message: String,
+    /// False if `gwctl revert` can't undo it, as for a secret or a key.
+    pub(crate) can_revert: bool,
+    /// The objects whose behaviour has changed, before and after. Kinds without a history have no versions.
+    objects: BTreeMap<(Kind, Name), [Option<Value>; 2]>,
+    /// True if it has changed or removed a consumer, a group or a key, or has revoked tokens.
+    affects_callers: bool,
+}
+
+impl Change {
+    /// Returns `None` if the history no longer has the revision.
+    pub(crate) fn new(past: &Past, revision: Revision) -> Option<Self> {
+        let event = past.history.event_of(revision)?;
+        let (mut objects, mut affects_callers) = (BTreeMap::new(), false);
+        for Difference { kind, name, before, after } in past.changes_of(revision).unwrap_or_default() {
+            let [old, new] = [&before, &after].map(|object| behaviour(kind, object.as_ref()));
+            if old != new {
+                affects_callers |= before.is_some() && matches!(kind, Kind::Consumer | Kind::Group);
+                objects.insert((kind, name), [old, new]);
+            }
+        }
+        for kind in [Kind::Key, Kind::Revocation, Kind::Secret, Kind::Schema, Kind::RuleSet] {
+            let subjects = event.objects.iter().filter(|subject| subject.kind == kind.singular());
+            for name in subjects.filter_map(|subject| Name::new(&subject.name).ok()) {
+                let exists = past.config.get(kind, &name).is_some();
+                affects_callers |= (kind == Kind::Key && !exists) || (kind == Kind::Revocation && exists);
+                objects.entry((kind, name)).or_default();
+            }
+        }
+        let (author, message) = (event.author.clone(), event.action.message.clone());
+        Some(Self {
+            revision,
+            author,
+            message,
+            can_revert: past.history.can_undo(revision),
+            objects,
+            affects_callers,
+        })
+    }
+
+    /// True if the change can have caused this harm on a route of `config`.
+    pub(crate) fn can_cause(
+        &self,
+        config: &Config,
+        catalog: &dyn PolicyCatalog,
+        route: &str,
+        harm: &Harm,
+    ) -> bool {
+        let mut used = Dependencies::new(config, catalog).objects_of(route);
+        // The route may have lost a requirement.
+        let had_requirement =
+            self.objects.iter().filter(|((kind, _), [old, _])| *kind == Kind::Requirement && old.is_some());
+        used.extend(had_requirement.map(|(object, _)| object.clone()));
+        let has = |kind, fields: &[&str]| {
+            used.iter().any(|object| object.0 == kind && self.differs(object, fields))
+        };
+        let connects = has(Kind::Route, DESTINATION_FIELDS) || has(Kind::Upstream, TARGET_FIELDS);
+        let failure = &harm.failure;
+        match &failure.policy {
+            Some(policy) if failure.upstream.is_none() || harm.symptom == Symptom::Slow => {
+                let own =
+                    config.routes.get(route).map(|route| route.spec.calls().map(|(_, name)| name).collect());
+                let own: Vec<&Name> = own.unwrap_or_default();
+                let decides = |object: &&(Kind, Name)| match object {
+                    (Kind::Route, _) => self.differs(object, &["/policies"]),
+                    (Kind::Upstream, name) => !own.contains(&name),
+                    // A consumer could provoke the refusals of another policy.
+                    (Kind::Policy, name) if harm.consumer.is_some() => {
+                        let parts =
+                            |policy| Dependencies::new(config, catalog).used_by(Kind::Policy, &policy);
+                        Name::new(policy)
+                            .ok()
+                            .is_none_or(|policy| parts(policy).iter().any(|(_, part)| part == name))
+                    }
+                    _ => true,
+                };
+                used.iter().filter(decides).any(|object| self.objects.contains_key(object))
+                    || has(Kind::Route, MATCH_FIELDS)
+                    || (connects && harm.consumer.is_none())
+                    || (self.affects_callers && harm.symptom == Symptom::ClientErrors)
+            }
+            _ if failure.is_unreachable => connects,
+            _ if self.is_among(&used) => true,
+            _ => {
+                let upstream = failure
+                    .upstream
+                    .as_deref()
+                    .filter(|_| matches!(harm.symptom, Symptom::Errors | Symptom::Slow));
+                upstream.is_some_and(|upstream| self.loaded_upstreams(config, catalog).contains(upstream))
+            }
+        }
+    }
+
+    /// True if the change was meant to have this effect: it names the refused consumer, or the route's own
+    /// action is to redirect.
+    pub(crate) fn intends(&self, config: &Config, route: &str, harm: &Harm) -> bool {
+        let consumer = harm.consumer.as_deref().and_then(|name| Name::new(name).ok());
+        consumer.is_some_and(|name| self.denies(&name) || self.objects.contains_key(&(Kind::Consumer, name)))
+            || (harm.symptom == Symptom::Redirects
+                && config.routes.get(route).is_some_and(|route| route.spec.redirect.is_some()))
+    }
+
+    /// True if a changed policy has this consumer in a `deny` rule.
+    fn denies(&self, consumer: &Name) -> bool {
+        let rules =
+            self.objects.values().filter_map(|[_, new]| new.as_ref()?.get("deny")?.as_array()).flatten();
+        rules
+            .filter_map(|rule| rule.get("consumers")?.as_array())
+            .flatten()
+            .any(|name| name == consumer.as_str())
+    }
+
+    /// True if the route did not exist before.
+    pub(crate) fn has_created(&self, route: &str) -> bool {
+        let versions = Name::new(route).ok().and_then(|name| self.objects.get(&(Kind::Route, name)));
+        versions.is_some_and(|[old, _]| old.is_none())
+    }
+
+    /// True if any of these objects has changed.
+    pub(crate) fn is_among(&self, used: &[(Kind, Name)]) -> bool {
+        used.iter().any(|object| self.objects.contains_key(object))
+    }
+
+    /// True if requests may now match another route, or none.
+    pub(crate) fn moves_requests(&self) -> bool {
+        self.objects.keys().any(|object| object.0 == Kind::Route && self.differs(object, MATCH_FIELDS))
+    }
+
+    /// Returns the upstreams that may now get more requests, also as a mirror.
+    pub(crate) fn loaded_upstreams<'c>(
+        &self,
+        config: &'c Config,
+        catalog: &dyn PolicyCatalog,
+    ) -> BTreeSet<&'c str> {
+        let mut dependencies = Dependencies::new(config, catalog);
+        let adds_load = |object: &(Kind, Name)| match object.0 {
+            Kind::Route => {
+                self.differs(object, DESTINATION_FIELDS) || self.differs(object, &["/mirror", "/policies"])
+            }
+            Kind::Policy => self.objects.contains_key(object),
+            _ => false,
+        };
+        let routes = config
+            .routes
+            .iter()
+            .filter(|(name, _)| dependencies.objects_of(name.as_str()).iter().any(adds_load));
+        routes.flat_map(|(_, route)| upstreams_of(&route.spec)).collect()
+    }
+
+    /// True if an object was added or removed, or if any of these fields has changed.
+    fn differs(&self, object: &(Kind, Name), fields: &[&str]) -> bool {
+        self.objects.get(object).is_some_and(|versions| match versions {
+            [Some(old), Some(new)] => fields.iter().any(|field| old.pointer(field) != new.pointer(field)),
+            _ => true,
+        })
+    }
+}
+
+fn upstreams_of(route: &Route) -> impl Iterator<Item = &str> {
+    let mirrors = route.mirror.iter().map(|mirror| &mirror.upstream);
+    route.calls().map(|(_, name)| name).chain(mirrors).map(Name::as_str)
+}
+
+/// Returns an object without the fields that can't change the status or the latency of a response.
+fn behaviour(kind: Kind, object: Option<&StoredObject>) -> Option<Value> {
+    let mut fields: serde_json::Map<String, Value> = serde_json::from_slice(&object?.doc).ok()?;
+    fields.retain(|name, _| !["labels", "access_log"].contains(&name.as_str()));
+    if kind == Kind::Route {
+        fields.remove("response");
+    }
+    Some(fields.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Op, document};
+    use serde_json::json;
+    use traffic::{Fault, History, Record, Recorder, Watcher};
+
+    use super::*;
+
+    /// Returns the harm of a route whose requests all end like this one, after they have succeeded.
+    fn harm(status: u16, policy: Option<&str>, fault: Option<Fault>) -> Harm {
+        let (mut history, mut recorder) = (History::default(), Recorder::new(&[]));
+        for at_s in 3..60 {
+            let mut record = Record { route: recorder.route_id("shop"), status: 200, ..Record::default() };
+            if at_s == 30 {
+                history.begin_trials(Watcher::Guard, ["shop"].into_iter());
+            } else if at_s > 30 {
+                let upstream = if policy.is_none() { recorder.key_id("app") } else { 0 };
+                let policy = policy.map_or(0, |name| recorder.key_id(name));
+                record = Record { status, policy, upstream, fault, ..record };
+            }
+            (0..10).for_each(|_| recorder.record(recorder.epoch(), record));
+            history.add(at_s, Some(&recorder.take()));
+        }
+        history.trial(Watcher::Guard, ["shop"].into_iter()).judge_change(None, Some(57)).remove(0)
+    }
+
+    #[test]
+    fn a_change_is_blamed_only_for_failures_to_which_it_can_lead() {
+        let objects = [
+            (Kind::Upstream, "app", json!({})),
+            (Kind::Policy, "keys", json!({"type": "api-key"})),
+            (Kind::Route, "shop", json!({"upstream": "app", "policies": ["keys"]})),
+            (Kind::Route, "news", json!({"upstream": "other", "mirror": [{"upstream": "app"}]})),
+        ];
+        let ops = objects.map(|(kind, name, spec)| Op::Put {
+            kind,
+            name: Name::new(name).unwrap(),
+            doc: document::canonical(&spec),
+        });
+        let mut config = Config::default();
+        config.apply(&model::Change { base: config.revision, ops: ops.into() });
+        let harms = [
+            ("500", harm(500, None, None)),
+            ("down", harm(502, None, Some(Fault::Unreachable))),
+            ("refused", harm(401, Some("keys"), Some(Fault::Client))),
+        ];
+        for (kind, name, new, expected) in [
+            (Kind::Route, "shop", json!({"request": {}}), "500"),
+            (Kind::Route, "shop", json!({"upstream": "app"}), "500 down refused"),
+            (Kind::Upstream, "app", json!({"timeout": {"response": "1s"}}), "500"),
+            (Kind::Upstream, "app", json!({"targets": []}), "500 down refused"),
+            (Kind::Policy, "keys", json!({"in": {}}), "500 refused"),
+            (Kind::Policy, "keys", json!({"deny": [{"consumers": ["eve"]}]}), "500 refused"),
+            (Kind::Requirement, "narrowed", json!({"for": []}), "500 refused"),
+            (Kind::Route, "news", json!({"mirror": []}), "500"),
+            (Kind::Route, "news", json!({"request": {}}), ""),
+        ] {
+            let change = Change {
+                revision: config.revision,
+                author: String::new(),
+                message: String::new(),
+                can_revert: true,
+                objects: [((kind, Name::new(name).unwrap()), [Some(json!({})), Some(new.clone())])].into(),
+                affects_callers: false,
+            };
+            assert_eq!(change.denies(&Name::new("eve").unwrap()), new.get("deny").is_some());
+            let caused = harms
+                .iter()
+                .filter(|(_, harm)| change.can_cause(&config, &policies::standard(), "shop", harm));
+            assert_eq!(
+                caused.map(|(name, _)| *name).collect::<Vec<_>>().join(" "),
+                expected,
+                "{name}: {new}"
+            );
+        }
+    }
+}

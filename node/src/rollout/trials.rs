@@ -1,0 +1,214 @@
+//! The traffic of rollouts: each node keeps its own trials, and any node can add them up.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use model::{
+    Config, Name, NodeId, Objects, Revision, Route,
+    rollout::{Canaries, CanaryProgress, NO_ROUTE, Verdict},
+    usage::NodeProcess,
+};
+use raft::Past;
+use serde::{Deserialize, Serialize};
+use traffic::{History, NONE, Trial, Watcher};
+
+use super::{
+    Findings, Rollouts, canary,
+    rows::{self, Row},
+    serving::includes,
+};
+use crate::{
+    cluster::{
+        member::Member,
+        questions::{Answers, Question},
+    },
+    node::Node,
+};
+
+/// Time limit for the nodes to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of rows in a report, and of routes in each. The report must fit into one record.
+pub(super) const LISTED_MAX: usize = 10;
+
+/// A phase of a guard, as one node takes part in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Phase {
+    pub(super) revision: Revision,
+    pub(super) is_first: bool,
+    /// True if the node's data plane has got the change.
+    pub(super) is_serving: bool,
+}
+
+/// The trials that this node keeps in its [`History`].
+#[derive(Default)]
+pub(super) struct LocalTrials {
+    /// `None` if this process has not seen a guarded change begin.
+    guard: Option<(Phase, Vec<Row>)>,
+    steps: BTreeMap<Name, CanaryProgress>,
+    /// The parts of the config from which `steps` are.
+    followed: (Objects<Route>, Canaries),
+}
+
+fn routes(rows: &[Row]) -> impl Iterator<Item = &str> {
+    rows.iter().flat_map(|row| &row.routes).map(|route| if route == NO_ROUTE { NONE } else { route })
+}
+
+/// Begins and ends trials, because the data plane is about to get the config `next`.
+pub(super) fn follow(rollouts: &Rollouts, node: &Node, past: &Past, next: &Config) {
+    let served = rollouts.served.borrow().clone();
+    let trials = &mut rollouts.local.lock().trials;
+    trials.follow_guard(node, past, [&served, next]);
+    trials.follow_steps(node, next);
+}
+
+impl LocalTrials {
+    fn follow_guard(&mut self, node: &Node, past: &Past, [served, next]: [&Config; 2]) {
+        let open = past.history.unconfirmed().and_then(|open| Some((open.revision, open.guard.as_ref()?)));
+        let phase = open.map(|(revision, guard)| Phase {
+            revision,
+            is_first: guard.first_node.is_some(),
+            is_serving: includes(next, revision),
+        });
+        if self.guard.as_ref().map(|(known, _)| *known) == phase {
+            return;
+        }
+        let ended = self.guard.take();
+        if let Some((phase, rows)) = &ended {
+            let report = past.history.event_of(phase.revision).and_then(|event| event.action.guard.as_ref());
+            let is_undone =
+                phase.is_serving && report.is_some_and(|report| report.verdict == Verdict::Reverted);
+            node.traffic.history().end_trials(Watcher::Guard, routes(rows), is_undone);
+        }
+        let Some((phase, (revision, guard))) = phase.zip(open) else { return };
+        // A node that has restarted with the change does not know the traffic before it.
+        if ended.is_some() || !includes(served, revision) {
+            let rows = rows::find(past, &node.catalog, revision, &guard.moves);
+            node.traffic.history().begin_trials(Watcher::Guard, routes(&rows));
+            self.guard = Some((phase, rows));
+        }
+    }
+
+    fn follow_steps(&mut self, node: &Node, config: &Config) {
+        if self.followed.0.ptr_eq(&config.routes) && self.followed.1 == config.canaries {
+            return;
+        }
+        self.followed = (config.routes.clone(), config.canaries.clone());
+        let running = canary::running(config).map(|(route, progress)| (route.clone(), progress)).collect();
+        let (old, new) = (std::mem::replace(&mut self.steps, running), &self.steps);
+        if old == *new {
+            return;
+        }
+        let mut history = node.traffic.history();
+        let ended = old.keys().filter(|route| !new.contains_key(*route));
+        history.end_trials(Watcher::Canary, ended.map(Name::as_str), false);
+        let begun = new.iter().filter(|(route, progress)| old.get(*route) != Some(progress));
+        history.begin_trials(Watcher::Canary, begun.map(|(route, _)| route.as_str()));
+    }
+
+    fn read_guard(&self, history: &History) -> Option<(Phase, Rows)> {
+        let (phase, rows) = self.guard.as_ref()?;
+        let read = |(index, row): (usize, &Row)| {
+            let trial = history.trial(Watcher::Guard, routes(std::slice::from_ref(row)));
+            let listed = Row { routes: row.routes.iter().take(LISTED_MAX).cloned().collect(), ..*row };
+            (trial.before.sum().requests() + trial.after.sum().requests() > 0)
+                .then_some((index, (listed, trial)))
+        };
+        Some((*phase, rows.iter().enumerate().filter_map(read).collect()))
+    }
+}
+
+/// The rows of a guard that have had requests, by their index.
+pub(super) type Rows = BTreeMap<usize, (Row, Trial)>;
+
+/// Asks a node for its part in all rollouts.
+#[derive(Serialize, Deserialize)]
+pub(super) struct GetTrials;
+
+/// The part of one node in all rollouts.
+#[derive(Serialize, Deserialize)]
+pub(super) struct NodeReport {
+    pub(super) process: NodeProcess,
+    /// The open change, if the data plane has got it.
+    pub(super) serves: Option<Revision>,
+    /// Why the node has given up as the first node of a revision.
+    pub(super) fault: Option<(Revision, String)>,
+    guard: Option<(Phase, Rows)>,
+    steps: BTreeMap<Name, (CanaryProgress, Trial)>,
+    /// Only the leader has these.
+    findings: Option<Findings>,
+}
+
+impl Question for GetTrials {
+    const NAME: &'static str = "trials";
+    type Answer = NodeReport;
+}
+
+pub(super) async fn respond(
+    (rollouts, node): (Arc<Rollouts>, Arc<Node>),
+    _: GetTrials,
+) -> Result<NodeReport, String> {
+    let member = node.member.require()?;
+    let (process, is_leader) = (member.process(), member.leading_term().is_some());
+    let open = member.consensus.unconfirmed().map(|(open, _)| open.revision);
+    let reading = node.traffic.run_blocking(move |traffic| {
+        let serves = open.filter(|revision| includes(&rollouts.served.borrow(), *revision));
+        let (local, mut history) = (rollouts.local.lock(), traffic.history());
+        history.flush();
+        let read_step = |(route, progress): (&Name, &CanaryProgress)| {
+            (route.clone(), (progress.clone(), history.trial(Watcher::Canary, [route.as_str()].into_iter())))
+        };
+        NodeReport {
+            process,
+            serves,
+            fault: local.fault.clone(),
+            guard: local.trials.read_guard(&history),
+            steps: local.trials.steps.iter().map(read_step).collect(),
+            findings: is_leader.then(|| local.findings.clone()),
+        }
+    });
+    reading.await.map_err(|error| error.to_string())
+}
+
+/// The answers of the nodes.
+#[derive(Default)]
+pub(super) struct Reports {
+    pub(super) nodes: BTreeMap<NodeId, NodeReport>,
+    pub(super) has_silent_nodes: bool,
+}
+
+impl Reports {
+    pub(super) async fn collect(member: &Member) -> Self {
+        let Answers { answers, silent } = member.ask_within(&GetTrials, ANSWER_TIMEOUT).await;
+        Self { nodes: answers, has_silent_nodes: !silent.is_empty() }
+    }
+
+    pub(super) fn findings(&self) -> Option<&Findings> {
+        self.nodes.values().find_map(|report| report.findings.as_ref())
+    }
+
+    /// Adds up the rows of the nodes in this phase. Returns `None` if there is no such node.
+    pub(super) fn rows(&self, phase: Phase) -> Option<Rows> {
+        let mut sum = None;
+        for (_, rows) in
+            self.nodes.values().filter_map(|report| report.guard.as_ref()).filter(|(own, _)| *own == phase)
+        {
+            let sum: &mut Rows = sum.get_or_insert_default();
+            for (index, (row, trial)) in rows {
+                sum.entry(*index).or_insert_with(|| (row.clone(), Trial::default())).1.merge(trial);
+            }
+        }
+        sum
+    }
+
+    /// Adds up the trials of the nodes that are in this step of a canary.
+    pub(super) fn step(&self, route: &Name, progress: &CanaryProgress) -> Trial {
+        let trials = self
+            .nodes
+            .values()
+            .filter_map(|report| report.steps.get(route))
+            .filter(|(own, _)| own == progress);
+        let mut sum = Trial::default();
+        trials.clone().for_each(|(_, trial)| sum.merge(trial));
+        // A node that restarts begins later, and must not delay the verdict of the others.
+        Trial { from_s: trials.map(|(_, trial)| trial.from_s).min().unwrap_or_default(), ..sum }
+    }
+}

@@ -1,0 +1,139 @@
+//! Guards and `doctor` find out whose fault a failure is. The simulation of the judge tests the
+//! statistics. These tests show that the judge gets its facts from real requests.
+
+use phalanx_tests::{try_until, until};
+use serde_json::{Value, json};
+
+use super::{
+    OLD, Shop, expect_verdict, find_report, rollouts,
+    traffic::{OUTSIDER, address_of, fetch, fetch_with},
+};
+
+/// Makes a harmless change of `orders` with a short guard, and returns its revision.
+fn change_header(shop: &Shop, value: &str) -> u64 {
+    let line =
+        format!("route set orders --set-request-header x-step={value} --guard 10s --detach --wait all");
+    shop.json(&line)["revision"].as_u64().unwrap()
+}
+
+fn a_redirect_loop_is_reverted(shop: &Shop) {
+    let revision = shop.open_change("route set orders --https-redirect");
+    expect_verdict(shop.cluster.admin(0), revision, "reverted", Some("redirects"));
+    shop.wait_until_all_serve(OLD);
+}
+
+fn one_address_reverts_nothing(shop: &Shop) {
+    let revision = change_header(shop, "attack");
+    let attack = shop.send(10, |proxy, turn| {
+        if turn.is_multiple_of(2) {
+            fetch_with(proxy, OUTSIDER, "/orders?status=500", &[])
+        } else {
+            fetch_with(proxy, OUTSIDER, "/orders", &[("via", "1.1 phalanx"); 9])
+        }
+    });
+    let report = until("the change has a verdict", || find_report(shop.cluster.admin(0), revision));
+    assert_ne!(report["verdict"], "reverted", "{report}");
+    assert!(report["message"].as_str().unwrap().contains(&address_of(OUTSIDER)), "{report}");
+    let responses = attack.responses_of(&[0]);
+    for status in ["500", "508"] {
+        assert!(responses.iter().any(|response| response.starts_with(status)), "{responses:?}");
+    }
+}
+
+fn the_lockout_of_a_small_consumer_is_reverted(shop: &Shop) {
+    let revision = shop.open_change("policy set keys --remove allow.consumers=acme");
+    let message = expect_verdict(shop.cluster.admin(0), revision, "reverted", Some("client_errors"));
+    assert!(message.contains("acme"), "{message}");
+}
+
+fn an_outage_is_not_blamed_on_a_header(shop: &Shop) {
+    let revision = change_header(shop, "outage");
+    shop.v1.stop();
+    let message = expect_verdict(shop.cluster.admin(0), revision, "undecided", None);
+    assert!(message.contains("v1"), "{message}");
+}
+
+fn a_slow_repair_of_the_outage_stays(shop: &Shop) {
+    // The command fails if the change is reverted.
+    let report = &shop.json("route set orders --set upstream=slow --guard 10s")["guard"];
+    let rows = report["rows"].as_array().unwrap();
+    assert!(rows.iter().any(|row| row["after"]["slow"].as_u64() > Some(0)), "{report}");
+    shop.wait_until_all_serve("200 slow");
+}
+
+/// Only one change can be open. So the situations take turns, and share the time for a baseline.
+#[test]
+fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
+    let mut shop = Shop::form_single();
+    shop.document["consumers"] = json!({"globex": {}, "acme": {}});
+    shop.document["policies"]["keys"]["allow"] = json!({"consumers": ["globex", "acme"]});
+    shop.apply();
+    // The share of `acme` is below the margin for client errors.
+    let consumers = [shop.send_as("globex", 40, "/private"), shop.send_as("acme", 2, "/private")];
+    let traffic = shop.send(20, fetch);
+    traffic.wait_for_responses(140);
+
+    a_redirect_loop_is_reverted(&shop);
+    one_address_reverts_nothing(&shop);
+    the_lockout_of_a_small_consumer_is_reverted(&shop);
+    drop(consumers);
+    an_outage_is_not_blamed_on_a_header(&shop);
+    a_slow_repair_of_the_outage_stays(&shop);
+}
+
+#[test]
+fn the_first_phase_holds_while_the_other_nodes_fail_alike() {
+    let shop = Shop::form();
+    let traffic = shop.start_traffic();
+    traffic.wait_for_responses(160);
+    let admin = shop.cluster.admin(0);
+    let revision = shop.open_change("route set orders --set-request-header x-step=1 --one-node-first=node3");
+    shop.v1.set_status(500);
+
+    let open_change = || {
+        assert_eq!(find_report(admin, revision), None);
+        rollouts(admin)["change"].clone()
+    };
+    until("the status says why the change stays", || open_change()["note"].is_string().then_some(()));
+    // The leader judges at least once more.
+    traffic.wait_for_responses(120);
+    assert_eq!(open_change()["phase"], "one_node");
+}
+
+/// Waits for a problem of this route's traffic whose texts contain all `names`.
+fn expect_problem(shop: &Shop, route: &str, names: [&str; 2]) -> Value {
+    let is_wanted = |found: &Value| {
+        let text = format!("{} {}", found["what"], found["clients"]);
+        found["impact"].is_object() && names.iter().all(|name| text.contains(*name))
+    };
+    try_until(|| shop.problems_of(route).into_iter().find(is_wanted))
+        .unwrap_or_else(|| panic!("no problem of {route} names {names:?}: {:?}", shop.problems_of(route)))
+}
+
+#[test]
+fn the_doctor_names_policies_and_consumers_until_a_problem_is_accepted() {
+    let mut shop = Shop::form_single();
+    let login = shop.add_upstream("login-server");
+    shop.document["policies"]["staff-sso"] = json!({"type": "forward-auth", "upstream": "login-server"});
+    shop.document["policies"]["free-plan"] =
+        json!({"type": "quota", "by": "consumer", "limit": {"requests": 200, "per": "month"}});
+    shop.document["consumers"] = json!({"acme": {}});
+    shop.add_route("wiki", json!({"policies": ["staff-sso"]}));
+    shop.add_route("reports", json!({"policies": ["keys", "free-plan"]}));
+    shop.apply();
+    let _wiki = shop.send(20, |proxy, user| fetch_with(proxy, user, "/wiki", &[]));
+    let reports = shop.send_as("acme", 20, "/reports");
+    reports.wait_for_responses(160);
+    login.set_status(500);
+    // This revision comes just before the quota is used up, but it can't cause a refusal.
+    let innocent = shop.json("route set reports --set-request-header x-step=1")["revision"].clone();
+
+    let outage = expect_problem(&shop, "wiki", ["staff-sso", "login-server"]);
+    assert_eq!(outage["revision"], Value::Null, "{outage}");
+    let quota = expect_problem(&shop, "reports", ["free-plan", "acme"]);
+    assert_ne!(quota["revision"], innocent, "{quota}");
+
+    shop.must("doctor --accept reports");
+    until("the accepted problem has ended", || shop.problems_of("reports").is_empty().then_some(()));
+    assert!(!shop.problems_of("wiki").is_empty(), "the problem of another route has ended");
+}
