@@ -123,6 +123,9 @@ export const cluster = () => get("cluster");
 /** @returns {Promise<Api.ProblemReport>} */
 export const problems = () => get("problems");
 
+/** @param {string} route */
+export const acceptTraffic = (route) => request("POST", `problems/${segment(route)}/accept`);
+
 /** @param {string} [upstream] @returns {Promise<Api.TargetHealthReport>} */
 export const targets = (upstream) => get("health/targets", { upstream });
 

@@ -156,15 +156,29 @@ def sees_the_problems_of_the_nodes(ana):
     ongoing = {"problem": "ErrorsUp", "severity": "critical", "what": "orders fails", "revision": 1, **texts,
                "routes": ["orders", "a", "b", "c", "d"], "impact": {"usual": 0, "share": 0.89, "peak": 1}}
     expiring = {"problem": "CertificateEnds", "severity": "warning", "subject": "www", "what": "www expires", **texts}
-    problems = [ongoing, expiring, {**ongoing, "ended_ms": 2}]
+    waiting = {"problem": "CanaryWaits", "severity": "warning", "subject": "pay", "what": "pay waits", **texts}
+    problems, accepted = [ongoing, expiring, waiting, {**ongoing, "ended_ms": 2}], []
+
+    def accept(route):
+        accepted.append(route.request.url.split("/")[-2])
+        if len(accepted) == len(ongoing["routes"]):
+            problems.remove(ongoing)
+        route.fulfill(status=204)
+
+    ana.page.route("**/v1/problems/*/accept", accept)
     ana.page.route("**/v1/problems", lambda route: route.fulfill(json={"problems": problems, "checks": 1, "nodes": []}))
     items = ana.page.locator(".problems li")
     ana.open("?page=route&name=orders", "orders")
     expect(items).to_contain_text([re.compile(r"89.0\s% .* and 2 other routes"), "recovered at"])
     ana.open("?", "Overview")
-    expect(items).to_contain_text([MARKUP, "www expires", "recovered at"])
+    expect(items).to_contain_text([MARKUP, "www expires", "pay waits", "recovered at"])
     expect(items.get_by_role("button", name="Revert")).to_have_count(1)
+    expect(items.get_by_role("button", name="Accept")).to_have_count(1)
+    expect(items.get_by_role("link", name="Canary", exact=True)).to_have_count(1)
     ana.check_barriers()
+    ana.press("Accept")
+    expect(items).to_have_count(3)
+    assert sorted(accepted) == sorted(ongoing["routes"])
     ana.press("Certificate", "link")
     expect(ana.page).to_have_title("Certificates – Phalanx")
     assert ana.parameter("q") == "name=www"
@@ -405,8 +419,9 @@ def guards_a_change_and_confirms_it(ana, key):
     with traffic("/orders", key):
         ana.open("?page=route&name=orders", "orders")
         ana.begin("Edit YAML")
-        ana.write("YAML", ana.dialog.get_by_role("textbox").input_value() + "\n    labels: {team: shop}")
+        ana.write("YAML", ana.dialog.get_by_role("textbox").input_value() + "\n    raw_path: true")
         ana.press("Review")
+        ana.write("Message", "Keep the path")
         ana.reach("combobox", "Guard")
         ana.page.keyboard.press("End")
         ana.press("One node first", "checkbox")
@@ -415,8 +430,12 @@ def guards_a_change_and_confirms_it(ana, key):
         ana.sees("The change is guarded")
         ana.close_dialog()
         ana.open("?page=cluster", "Cluster")
-        expect(change).to_contain_text(re.compile(r"by ana is guarded on \S+ only. This phase has \d+\smin left"))
-        expect(change.locator("tbody")).to_contain_text("orders")
+        expect(change).to_contain_text(re.compile(r"Keep the path by ana: guarded on \S+, \d+\smin left. orders: "))
+        expect(change.locator("table")).to_have_count(0)
+        ana.take_screenshot("open-change")
+        ana.press("Traffic")
+        expect(change.locator("tbody")).to_contain_text(re.compile(r"orders.*→ [\d.]+/s"))
+        ana.take_screenshot("open-change-table")
     ana.check_barriers()
     ana.press("Confirm")
     ana.sees("was confirmed by ana")
@@ -434,7 +453,7 @@ def sees_the_cluster_revert_a_change(ana, key):
     broken = {"version": 1, **pay(respond={"status": 500})}
     revision = json.loads(shell("gwctl apply -f - --guard 15m --detach -o json", json.dumps(broken)))["revision"]
     ana.refresh()
-    ana.sees("is guarded on all nodes")
+    ana.sees("guarded on all nodes")
     verdict = f"Revision {revision} was reverted after"
     with traffic("/pay", key):
         ana.sees(verdict)
@@ -469,12 +488,27 @@ def steers_a_canary(ana):
     expect(ana.page.get_by_role("group", name="Versions")).to_contain_text("shop-v2 (canary)")
     ana.check_barriers()
     steer("Promote", "running", 50)
+    expect(ana.page.locator(".heading")).to_contain_text("shop, shop-v2 canary 50 %")
+    for query, title, text in ("?page=routes", "Routes", "shop, shop-v2 canary 50 %"), ("?", "Overview", "pay canary 50 %"):
+        ana.open(query, title)
+        ana.sees(text)
+        ana.take_screenshot(f"canary-{title.lower()}")
+        ana.check_barriers()
+    ana.open("?page=route&name=pay", "pay")
     steer("Abort", "failed", 0)
     ana.sees("somebody has aborted it")
     ana.open("?", "Overview")
     ana.press("Canary", "link")
     expect(ana.page).to_have_title("pay – Phalanx")
     steer("Restart", "running", 10)
+    for state, percent in ("running", 50), ("running", 100), ("passed", 100):
+        steer("Promote", state, percent)
+    ana.take_screenshot("canary-passed")
+    ana.begin("Finish")
+    command = apply_reviewed(ana, "+ upstream: shop-v2", "- canary:")
+    assert command == "gwctl route set pay --upstream shop-v2 --remove canary -m 'by ana'"
+    ana.close_dialog()
+    expect(ana.page.get_by_role("group", name="Versions")).to_have_count(0)
     ana.open("?page=routes", "Routes")
     shell("gwctl route delete pay --wait all")
 
@@ -548,7 +582,7 @@ def is_logged_out_with_the_token(ana):
 
 
 def has_no_buttons(viewer):
-    expect(viewer.page.locator("main").get_by_role("button", name=re.compile(r"^(Add|Edit|Delete|Revert|Apply|Issue|Revoke)\b"))).to_have_count(0)
+    expect(viewer.page.locator("main").get_by_role("button", name=re.compile(r"^(Accept|Add|Edit|Delete|Revert|Apply|Issue|Revoke)\b"))).to_have_count(0)
 
 
 def survives_dead_nodes(viewer):

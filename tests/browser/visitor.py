@@ -112,6 +112,11 @@ class Visitor:
         self.page.keyboard.press("Escape")
         expect(self.page.locator("dialog")).to_have_count(0)
 
+    def take_screenshot(self, name):
+        """Saves the page for people to look at, if the variable SCREENSHOTS names a directory."""
+        if directory := os.environ.get("SCREENSHOTS"):
+            self.page.screenshot(path=Path(directory, f"{name}.png"))
+
     def check_barriers(self):
         """Runs axe in both colour schemes, and looks at the page with a zoom of 400 %."""
         if not self.page.evaluate("'axe' in window"):

@@ -7,6 +7,7 @@ import { errorShare, figures, nameColumn, NO_REQUESTS, objectsOf, trafficTable }
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, percent, plural, relative } from "../parts/format.js";
 import { isOpen, problemList, toneOf } from "../parts/problems.js";
+import { canaryBadge } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
 import { known, nodeName, timeOptions, timeRange } from "../state.js";
 
@@ -103,7 +104,10 @@ function busiest(rows) {
     key: (row) => row.keys[0],
     empty: NO_REQUESTS,
     columns: [
-      nameColumn("route", (row) => row.keys[0]),
+      {
+        ...nameColumn("route", (row) => row.keys[0]),
+        cell: (row) => [named("route", row.keys[0]), canaryBadge(row.keys[0])],
+      },
       {
         ...requests,
         cell: (row) =>

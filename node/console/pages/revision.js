@@ -1,7 +1,7 @@
 // One change of the config: its diff, the traffic before and after it, and how to undo it.
 
 import * as api from "../api.js";
-import { card, changeButton, heading, notice } from "../parts/blocks.js";
+import { badge, card, changeButton, heading, named, notice } from "../parts/blocks.js";
 import { nameColumn, REFUSED_BAD, shareCell } from "../parts/columns.js";
 import { diff } from "../parts/diff.js";
 import { h } from "../parts/dom.js";
@@ -64,7 +64,12 @@ export async function load() {
       key: (row) => row.route,
       empty: "There are no statistics for that period.",
       columns: [
-        nameColumn("route", (row) => row.route),
+        {
+          ...nameColumn("route", (row) => row.route),
+          cell: (
+            row,
+          ) => [named("route", row.route), row.worse?.redirects && [" ", badge("bad", "redirects")]],
+        },
         pair("Requests", (side) => side.requests, count),
         pair(
           "4xx",

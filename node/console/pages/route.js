@@ -52,7 +52,7 @@ export async function load() {
       [
         h("code", {}, `${hosts(spec).join(", ")} ${paths(spec).join(", ")}`),
         " → ",
-        destination(spec),
+        destination(route),
         policies.length > 0 && [", with ", joined(policies)],
       ],
       changeButton("Edit", (forms) => forms.editRoute(route)),

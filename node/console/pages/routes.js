@@ -64,7 +64,7 @@ export async function load() {
           style: "clipped",
           isMinor: true,
           cell: (route) => [
-            destination(route.spec),
+            destination(route),
             line(policiesOf(route).map(({ name, note }) => name + note), "quiet"),
           ],
         },

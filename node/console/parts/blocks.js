@@ -96,13 +96,13 @@ export function copyable(text) {
  * @param {string} label
  * @param {(forms: typeof import("./forms.js")) => unknown} begin
  * @param {string} style
- * @param {boolean} canEndAccess Such changes are also possible while the config is frozen.
+ * @param {boolean} ignoresFreeze True if the change is also possible while the config is frozen.
  */
-export function changeButton(label, begin, style = "", canEndAccess = false) {
+export function changeButton(label, begin, style = "", ignoresFreeze = false) {
   const { session, cluster } = known;
   const onclick = async () => begin(await import("./forms.js"));
   const disabled = Boolean(known.offlineSince) || !cluster?.quorum ||
-    (Boolean(cluster.freeze) && !canEndAccess);
+    (Boolean(cluster.freeze) && !ignoresFreeze);
   return session?.role !== "viewer" &&
     h("button", { type: "button", class: style, disabled, onclick }, label);
 }

@@ -11,7 +11,7 @@ import { checkIsNew, effects, planDocument } from "./plans.js";
 
 export { showFailure } from "./change.js";
 export { editYaml } from "./editor.js";
-export { addException, purge, renew, steerCanary } from "./operations.js";
+export { addException, finishCanary, purge, renew, steerCanary } from "./operations.js";
 
 /** @import * as Api from "../types.d.ts" */
 

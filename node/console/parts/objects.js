@@ -3,6 +3,7 @@
 import { card, changeButton, joined, named } from "./blocks.js";
 import { EVENT } from "./columns.js";
 import { h } from "./dom.js";
+import { canaryBadge } from "./rollouts.js";
 import { yaml } from "./yaml.js";
 import { tableCard } from "./table.js";
 
@@ -45,9 +46,10 @@ export function policiesOf({ spec, required_policies: required = [], partly_requ
   return [...required, ...own].map((name) => ({ name, note: required.includes(name) ? kind(name) : "" }));
 }
 
-/** What a route does with requests. @param {Api.Route} route */
-export function destination(route) {
-  if (route.upstream) return joined([named("upstream", route.upstream)]);
+/** What a route does with requests. @param {Api.Item<Api.Route>} item */
+export function destination({ name, spec: route }) {
+  const canary = route.canary && [", ", named("upstream", route.canary.upstream), canaryBadge(name)];
+  if (route.upstream) return [named("upstream", route.upstream), canary];
   if (route.upstreams) {
     return joined(
       route.upstreams.map((split) => [named("upstream", split.upstream), split.when ? " (conditional)" : ""]),

@@ -2,10 +2,10 @@
 
 import * as api from "../api.js";
 import { known } from "../state.js";
-import { copyable, field, notice } from "./blocks.js";
+import { copyable, field, notice, withCode } from "./blocks.js";
 import { checkbox, input, perform, propose, select, textOf } from "./change.js";
 import { h } from "./dom.js";
-import { gwctl } from "./format.js";
+import { gwctl, sentence } from "./format.js";
 import { planDocument } from "./plans.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -70,6 +70,14 @@ export function renew(name) {
   });
 }
 
+/** Makes the canary of a route its upstream. @param {Api.Item<Api.Route>} item @param {string} upstream */
+export function finishCanary(item, upstream) {
+  const routes = { [item.name]: { ...item.spec, upstream, canary: undefined } };
+  const document = JSON.stringify({ version: 1, routes });
+  const command = gwctl(["route", "set", item.name], { upstream, remove: "canary" });
+  propose(`Finish the canary of ${item.name}`, undefined, () => planDocument(document, command, item));
+}
+
 /** @param {"promote" | "abort" | "restart"} verb @param {string} route */
 export function steerCanary(verb, route) {
   const [label, text] = {
@@ -78,9 +86,10 @@ export function steerCanary(verb, route) {
     restart: ["Restart", "The canary begins again at its first step."],
   }[verb];
   perform(`${label} the canary of ${route}`, h("p", {}, text), label, async (_, message) => {
-    const { upstream, percent } = await api.steerCanary(verb, route, message);
+    const { upstream, percent, note } = await api.steerCanary(verb, route, message);
     return [
       notice("good", `${upstream} now gets ${percent}\u00a0% of the clients.`),
+      note && notice("warn", withCode(sentence(note))),
       copyable(gwctl(["rollout", verb, route])),
     ];
   });

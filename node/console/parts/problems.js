@@ -1,6 +1,7 @@
 // Shows the problems that the nodes report, in their order. The console looks for none itself.
 
-import { link, nodeName } from "../state.js";
+import * as api from "../api.js";
+import { link, nodeName, reload } from "../state.js";
 import { address, badge, changeButton, joined, named, revisionLink, withCode } from "./blocks.js";
 import { h } from "./dom.js";
 import { percent, plural, sentence, time } from "./format.js";
@@ -80,11 +81,12 @@ function extent(problem) {
 
 /** @param {Api.FoundProblem} problem @param {Api.Event[]} events @param {string} [route] */
 function item(problem, events, route = problem.routes?.[0]) {
-  const { revision, impact, subject } = problem;
+  const { revision, impact, subject, routes = [] } = problem;
   const event = revision ? events.find((event) => event.revision === revision) : undefined;
   const undo = event && undoOf(event, events)?.revision;
   /** @param {string} text @param {import("../state.js").Changes} changes */
   const button = (text, changes) => h("a", { class: "button", href: link(changes) }, text);
+  const accept = () => Promise.all(routes.map(api.acceptTraffic));
   return h(
     "li",
     { class: toneOf(problem) },
@@ -113,9 +115,11 @@ function item(problem, events, route = problem.routes?.[0]) {
       problem.problem === "TargetsOut" && button("Targets", { page: "upstreams", q: `upstream=${subject}` }),
       problem.problem === "CertificateEnds" && subject &&
         h("a", { class: "button", href: address("certificate", subject) }, "Certificate"),
-      problem.problem === "CanaryFailed" && button("Canary", { page: "route", name: subject }),
+      problem.problem.startsWith("Canary") && button("Canary", { page: "route", name: subject }),
       OF_CLUSTER.includes(problem.problem) && button("Cluster", { page: "cluster" }),
       impact && button("Example requests", { page: "requests", route }),
+      problem.problem === "ErrorsUp" && isOpen(problem) &&
+        changeButton("Accept", (forms) => accept().then(reload, forms.showFailure), "", true),
       revision && isOpen(problem) && !undo &&
         changeButton("Revert", (forms) => forms.undo("revert", revision), "primary"),
     ),

@@ -5,7 +5,7 @@ import { events, known, reload } from "../state.js";
 import { badge, card, changeButton, joined, named, notice, revisionLink, withCode } from "./blocks.js";
 import { shareCell } from "./columns.js";
 import { h } from "./dom.js";
-import { count, percent, sentence, span } from "./format.js";
+import { count, percent, rate, sentence, span } from "./format.js";
 import { table } from "./table.js";
 
 /** @import * as Api from "../types.d.ts" */
@@ -25,14 +25,22 @@ const TONES = {
 const REASONS = {
   errors: "it had more errors",
   client_errors: "it had more 4xx responses",
+  redirects: "it had more redirects",
   slow: "it had more slow responses",
   node: "a node has failed",
   person: "somebody has aborted it",
 };
 /** The admin API leaves out the steps of a canary if they are these. */
 const DEFAULT_STEPS = [5, 25, 50, 100];
-/** The names and fields of the counts of a comparison. @type {[string, keyof Api.ResponseCounts][]} */
-const COUNTS = [["Requests", "requests"], ["4xx", "client_errors"], ["Errors", "errors"], ["Slow", "slow"]];
+/** A share that has risen by this much is shown in red. */
+const RISE_MARKED = 0.05;
+/** The responses that can replace successes. @type {[string, keyof Api.ResponseCounts][]} */
+const HARMS = [["Errors", "errors"], ["4xx", "client_errors"], ["Redirects", "redirects"], ["Slow", "slow"]];
+/** The names and fields of the counts of a comparison. @type {typeof HARMS} */
+const COUNTS = [["Requests", "requests"], ...HARMS];
+
+/** True if the user has asked for the table of the open change. */
+let isTableShown = false;
 
 /** Loads the rollouts, and the verdict of the last guard that this page has seen. */
 export async function loadRollouts() {
@@ -57,17 +65,40 @@ function figure(counts, field) {
   return counts.requests ? percent(counts[field] / counts.requests) : "–";
 }
 
-/** True if a share has doubled, and risen by 5 points. @param {Api.GuardRow} row @param {keyof Api.ResponseCounts} field */
-function hasRisen({ before, after }, field) {
-  const [old, now] = [before, after].map((counts) => counts[field] / counts.requests);
-  return now >= Math.max(2 * old, old + 0.05);
+/** By how much a share has risen, from -1 to 1. @param {Api.GuardRow} row @param {keyof Api.ResponseCounts} field */
+const rise = ({ before, after }, field) =>
+  after[field] / after.requests - before[field] / before.requests || 0;
+
+/**
+ * As "0.1 % → 38.0 %". The two periods differ in length, so requests are shown as a rate.
+ * @param {Api.GuardRow} row
+ * @param {keyof Api.ResponseCounts} field
+ */
+function beforeAndAfter(row, field) {
+  const [before, after] = [row.before, row.after].map((counts) =>
+    field === "requests" && counts.seconds
+      ? `${rate(counts.requests / counts.seconds)}/s`
+      : figure(counts, field)
+  );
+  return [
+    h("span", { class: "quiet" }, before, "\u00a0→ "),
+    h("span", { class: rise(row, field) >= RISE_MARKED && "alarm" }, after),
+  ];
 }
 
-/** As "0.1 % → 38.0 %". @param {Api.GuardRow} row @param {keyof Api.ResponseCounts} field */
-const beforeAndAfter = (row, field) => [
-  h("span", { class: "quiet" }, figure(row.before, field), "\u00a0→ "),
-  h("span", { class: hasRisen(row, field) && "alarm" }, figure(row.after, field)),
-];
+/** The routes of a row, with the share that has risen most. @param {Api.GuardRow} row */
+function worstShare(row) {
+  const [[name, field]] = HARMS.toSorted(([, one], [, other]) => rise(row, other) - rise(row, one));
+  const more = row.routes.length > 1 && ` and ${row.routes.length - 1} more`;
+  return [
+    " ",
+    named("route", row.routes[0]),
+    more,
+    `: ${name.toLowerCase()} `,
+    beforeAndAfter(row, field),
+    ".",
+  ];
+}
 
 /** @param {string} label @param {Api.GuardRow[]} rows */
 const rowTable = (label, rows) =>
@@ -90,32 +121,40 @@ const rowTable = (label, rows) =>
 
 /** @param {Api.OpenChange} change */
 function progress({ phase, node, guard_ms, left_ms }) {
-  if (!guard_ms) return `is reverted in ${span(left_ms / 1000)}, unless somebody confirms it.`;
+  if (!guard_ms) return `reverted in ${span(left_ms / 1000)}, unless somebody confirms it.`;
   // A phase ends only when enough traffic has been judged.
-  const left = left_ms < 1000 ? "This phase ends soon" : `This phase has ${span(left_ms / 1000)} left`;
-  return `is guarded ${phase === "one_node" ? `on ${node} only` : "on all nodes"}. ${left}.`;
+  const left = left_ms < 1000 ? "ends soon" : `${span(left_ms / 1000)} left`;
+  return `guarded on ${phase === "one_node" ? node : "all nodes"}, ${left}.`;
 }
 
 /** The change that the cluster may still revert. */
 export function openChange() {
   const change = known.rollouts?.change;
   if (!change) return undefined;
-  const { revision, author, rows } = change;
+  const { revision, author, message, objects, note, rows } = change;
+  const onclick = () => {
+    isTableShown = !isTableShown;
+    events.dispatchEvent(new Event("draw"));
+  };
   return h(
     "section",
     { class: "card", "aria-label": "Open change" },
     notice(
       "warn",
-      revisionLink(revision, `Revision ${revision}`),
-      ` by ${author} ${progress(change)}`,
       h(
         "div",
         { class: "actions" },
+        rows.length > 0 &&
+          h("button", { class: "small", "aria-expanded": `${isTableShown}`, onclick }, "Traffic"),
         changeButton("Confirm", (forms) => api.confirm(revision).then(reload, forms.showFailure), "small"),
         changeButton("Revert", (forms) => forms.undo("revert", revision), "small"),
       ),
+      revisionLink(revision, message || objects.join(", ") || undefined),
+      ` by ${author}: ${progress(change)}`,
+      rows.slice(0, 1).map(worstShare),
+      note && [" ", withCode(sentence(note))],
     ),
-    rowTable("Before and since the change", rows),
+    isTableShown && rowTable("Before and since the change", rows),
   );
 }
 
@@ -173,11 +212,22 @@ export function verdictCell(event) {
   ];
 }
 
+/** @param {string} name of a route */
+const canaryOf = (name) => known.rollouts?.canaries.find(({ route }) => route === name);
+
+/** The share of a route's canary, if it has one. @param {string} name */
+export function canaryBadge(name) {
+  const status = canaryOf(name);
+  return status &&
+    [" ", badge(TONES[status.state], `canary ${status.reason ? "failed" : `${status.percent}\u00a0%`}`)];
+}
+
 /** The canary of a route, if it has one. @param {Api.Item<Api.Route>} route */
-export function canaryCard({ name, spec }) {
-  const status = known.rollouts?.canaries.find(({ route }) => route === name);
+export function canaryCard(route) {
+  const { name, spec } = route;
+  const status = canaryOf(name);
   if (!status || !spec.canary || !spec.upstream) return undefined;
-  const { state, reason, upstream } = status;
+  const { state, reason, upstream, left_ms, note } = status;
   const { steps = DEFAULT_STEPS, every = "10m" } = spec.canary;
   const step = (/** @type {number} */ share) =>
     share === status.percent ? h("strong", { "aria-current": "step" }, `${share}\u00a0%`) : `${share}\u00a0%`;
@@ -199,12 +249,15 @@ export function canaryCard({ name, spec }) {
         ` gets ${status.percent}\u00a0% of the clients`,
         reason && `, because ${REASONS[reason]}`,
         ".",
-        state === "passed" && withCode(" To finish, make it the route's `upstream`, and remove `canary`."),
+        left_ms ? ` This step has at least ${span(left_ms / 1000)} left.` : "",
+        note && [" ", withCode(sentence(note))],
       ),
       h("p", {}, "Steps: ", joined(steps.map(step)), `. Each needs ${every} and 100 requests.`),
       h(
         "div",
         { class: "actions" },
+        state === "passed" &&
+          changeButton("Finish", (forms) => forms.finishCanary(route, upstream), "primary"),
         state === "running" && changeButton("Promote", (forms) => forms.steerCanary("promote", name)),
         state !== "failed" && changeButton("Abort", (forms) => forms.steerCanary("abort", name), "", true),
         changeButton("Restart", (forms) => forms.steerCanary("restart", name)),
