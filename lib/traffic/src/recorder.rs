@@ -33,7 +33,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Returns the requests, except those of batches that were put back.
+    /// Returns the requests. Batches that were put back have only sums, so their requests are missing.
     pub(crate) fn requests(&self) -> &[Record] {
         &self.records.requests
     }

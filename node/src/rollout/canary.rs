@@ -172,7 +172,8 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
         );
         return Decision::Hold(note.or(Some(waits)));
     }
-    // An outage of both versions says nothing good about the canary, and one that has just begun is not judged yet.
+    // An outage of both versions says nothing good about the canary. The last slice shows an outage that is
+    // too new for the judge.
     if [1, 27].into_iter().any(|slices| tested.last(slices).is_failing()) {
         return Decision::Hold(Some("most requests to the canary fail".to_owned()));
     }

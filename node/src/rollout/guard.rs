@@ -167,7 +167,7 @@ impl PhaseWatch {
         found
     }
 
-    /// Returns what is wrong with the first node, as the end of a sentence.
+    /// Returns the fault of the first node, as the end of a sentence.
     fn find_fault(&mut self, member: &Member, first: NodeProcess, reports: &Reports) -> Option<String> {
         let is_serving = member.consensus.cluster().borrow().serving().any(|id| id == first.node);
         match reports.nodes.get(&first.node) {

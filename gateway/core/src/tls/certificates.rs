@@ -126,7 +126,7 @@ impl Certificates {
     }
 
     /// Returns the lost hosts that no certificate covers, and that a client has asked for since this
-    /// time. With 0, it also returns those that nobody has asked for.
+    /// time. With 0, it also returns the hosts that nobody has asked for.
     pub fn lost(&self, since_s: u64) -> impl Iterator<Item = (&String, &Arc<LostHost>)> {
         self.lost.iter().filter(move |(host, lost)| {
             lost.requested_s.load(Relaxed) >= since_s && self.for_host(host).is_none()
