@@ -128,7 +128,7 @@ pub struct WriteResult {
     /// In a dry run: recent requests that would get another route, the most frequent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reroutes: Vec<Reroute>,
-    /// In a dry run: requests that would lose a protection, the most frequent first.
+    /// Requests that lose a protection by this change, the most frequent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unprotected: Vec<Unprotected>,
     /// True if the change has a guard. `GET /v1/history/{revision}` has the verdict when it has ended.

@@ -36,7 +36,8 @@ pub(crate) fn report_plan(global: &Global, applied: &WriteResult) -> Result<(), 
 fn format_result(applied: &WriteResult) -> String {
     let counts = applied.counts;
     // Only updates list their fields. For created or deleted objects, they would be noise.
-    let steps = steps(&applied.steps, counts, |step| step.verb == Verb::Update);
+    let steps = steps(&applied.steps, counts, |step| step.verb == Verb::Update)
+        + &format_unprotected("lose", &applied.unprotected);
     let state = match applied.guarded {
         true => format!("Revision {} is guarded", applied.revision),
         false => format!("Done at revision {}", applied.revision),
@@ -55,28 +56,29 @@ fn format_plan(applied: &WriteResult) -> String {
         total => {
             let words = format_counts(counts, "to ", "");
             let steps = steps(&applied.steps, counts, |_| true);
-            let effects = format_unprotected(&applied.unprotected) + &format_reroutes(&applied.reroutes);
+            let effects =
+                format_unprotected("would lose", &applied.unprotected) + &format_reroutes(&applied.reroutes);
             format!("{steps}{effects}{total} to change at revision {}: {words}\n", applied.revision)
         }
     }
 }
 
-/// Lists the requests that would lose their protection.
-fn format_unprotected(unprotected: &[Unprotected]) -> String {
+/// Lists the requests that lose their protection. `verb` is the verb of the heading.
+fn format_unprotected(verb: &str, unprotected: &[Unprotected]) -> String {
     if unprotected.is_empty() {
         return String::new();
     }
-    let mut text = "Requests that would lose a protection:\n".to_owned();
-    for Unprotected { from, to, policies, share, examples } in unprotected {
-        let noun = if policies.len() == 1 { "policy" } else { "policies" };
-        let policies = join(policies.iter().map(Name::to_string), ", ");
-        let (share, example) = (format::share(*share), format_example(examples));
-        let routes = if from == to { from.to_string() } else { format!("{from} -> {to}") };
-        text.push_str(&format!(
-            "  {routes} loses the {noun} {policies}: {share} of recent requests{example}\n"
-        ));
-    }
-    text
+    let lines: Vec<String> = unprotected.iter().map(describe_loss).collect();
+    format!("Requests that {verb} a protection:\n  {}\n", lines.join("\n  "))
+}
+
+/// Says in one line which requests lose which policies.
+pub(super) fn describe_loss(Unprotected { from, to, policies, share, examples }: &Unprotected) -> String {
+    let noun = if policies.len() == 1 { "policy" } else { "policies" };
+    let policies = join(policies.iter().map(Name::to_string), ", ");
+    let (share, example) = (format::share(*share), format_example(examples));
+    let routes = if from == to { from.to_string() } else { format!("{from} -> {to}") };
+    format!("{routes} loses the {noun} {policies}: {share} of recent requests{example}")
 }
 
 /// Formats the most frequent request as the end of a line.

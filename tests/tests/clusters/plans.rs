@@ -65,3 +65,33 @@ fn plans_name_paths_that_lose_their_protection_before_anybody_calls_them() {
         assert_eq!(cluster.admin(0).must(method, path, &body)["unprotected"], expected, "{path}");
     }
 }
+
+#[test]
+fn every_write_names_the_requests_that_lose_a_protection() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_cluster, gwctl) = formed(dir.path());
+    let document = |policies: &[&str]| {
+        json!({
+            "version": 1,
+            "policies": {"keys": {"type": "api-key"}},
+            "requirements": {"staff": {"policies": ["keys"], "for": ["/admin"]}},
+            "routes": {"all": route("/", &[]), "pay": route("/pay", policies)},
+        })
+        .to_string()
+    };
+    for (command, input, routes) in [
+        ("apply -f -", document(&[]), "pay"),
+        ("route set pay -f -", route("/pay", &[]).to_string(), "pay"),
+        ("route add cards --path /pay/cards --respond 200", String::new(), "pay -> cards"),
+        ("route delete pay", String::new(), "pay -> all"),
+        ("policy set keys --set shadow=true", String::new(), "pay"),
+        ("requirement delete staff", String::new(), "all"),
+        ("route set pay --path /new --guard 1h --detach", String::new(), "pay -> all"),
+    ] {
+        let reset = gwctl.feed("apply --prune --wait all -f -", &document(&["keys"]));
+        assert!(reset.code == 0 && !reset.out.contains("protection"), "{reset:?}");
+        let ran = gwctl.feed(command, &input);
+        let line = format!("\n  {routes} loses the policy keys: ");
+        assert!(ran.code == 0 && ran.out.contains(&line), "{command}: {ran:?}");
+    }
+}

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use cluster_proto::{codec, command};
 use model::{
     Change, Config, Name, NodeId, Op, Violation,
-    api::{GuardChoice, Reroute},
+    api::{GuardChoice, Reroute, Unprotected},
     cluster::Cluster,
     duration,
     rollout::{DefaultGuard, Guard, NO_ROUTE, check_guard_duration},
@@ -51,6 +51,8 @@ pub(super) struct Prepared {
     pub(super) guard: Option<Guard>,
     /// With a first node: its warnings about rules that clients can bypass.
     pub(super) checked_warnings: Option<Vec<String>>,
+    /// With a guard: the requests that lose a protection.
+    pub(super) unprotected: Vec<Unprotected>,
 }
 
 /// Returns the guard for these operations, from the request or the cluster's default. With a first node,
@@ -70,10 +72,11 @@ pub(super) async fn prepare(
     let duration_ms = base::clock::millis(duration);
     let Some(first) = first else {
         // The leader reports violations, because its config is the newest.
-        let moves = find_moves(node, ops.to_vec()).await.unwrap_or_default();
+        let Preview { moves, unprotected } = preview(node, ops.to_vec()).await.unwrap_or_default();
         return Ok(Prepared {
             guard: Some(Guard { duration_ms, first_node: None, moves }),
             checked_warnings: None,
+            unprotected,
         });
     };
     let first = find_healthy(member, first).await?;
@@ -88,11 +91,12 @@ pub(super) async fn prepare(
     if status.leader == Some(first) && status.voters.len() > 1 && can_succeed() {
         member.consensus.transfer(None, timeout).await?;
     }
-    let Checked { process, moves, warnings } = ask_to_check(member, first, ops, timeout).await?;
-    let moves = moves.map_err(Refusal::violations)?;
+    let Checked { process, preview, warnings } = ask_to_check(member, first, ops, timeout).await?;
+    let Preview { moves, unprotected } = preview.map_err(Refusal::violations)?;
     Ok(Prepared {
         guard: Some(Guard { duration_ms, first_node: Some(process), moves }),
         checked_warnings: Some(warnings),
+        unprotected,
     })
 }
 
@@ -203,8 +207,16 @@ impl CheckChange {
 #[derive(Serialize, Deserialize)]
 struct Checked {
     process: NodeProcess,
-    moves: Result<Vec<Vec<String>>, Vec<Violation>>,
+    preview: Result<Preview, Vec<Violation>>,
     warnings: Vec<String>,
+}
+
+/// What a valid change does to requests.
+#[derive(Default, Serialize, Deserialize)]
+struct Preview {
+    /// The sets of routes among which the change moves recent requests.
+    moves: Vec<Vec<String>>,
+    unprotected: Vec<Unprotected>,
 }
 
 impl Question for CheckChange {
@@ -233,17 +245,16 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked,
     member.consensus.read_barrier(FETCH_TIMEOUT).await.map_err(|error| error.to_string())?;
     let (process, ops) = (member.process(), question.into_ops().map_err(|error| error.to_string())?);
     let routing_ops = warnings::routing_ops(&ops);
-    let moves = find_moves(&node, ops).await;
-    let mut checked = Checked { process, moves, warnings: Vec::new() };
-    if checked.moves.is_ok() {
+    let mut checked = Checked { process, preview: preview(&node, ops).await, warnings: Vec::new() };
+    if checked.preview.is_ok() {
         let config = node.config.borrow().clone();
         checked.warnings = warnings::bypasses(&node, &config, routing_ops).await;
     }
     Ok(checked)
 }
 
-/// Checks operations on this node. Returns the sets of routes among which they move recent requests.
-async fn find_moves(node: &Node, ops: Vec<Op>) -> Result<Vec<Vec<String>>, Vec<Violation>> {
+/// Checks operations on this node. Returns what they do to requests.
+async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
     let config = node.config.borrow().clone();
     let (catalog, base, change) =
         (node.catalog.clone(), config.clone(), Change { base: config.revision, ops: ops.clone() });
@@ -257,7 +268,8 @@ async fn find_moves(node: &Node, ops: Vec<Op>) -> Result<Vec<Vec<String>>, Vec<V
     if !violations.is_empty() {
         return Err(violations);
     }
-    Ok(group_moves(&reroutes::find(node, &config, ops).await.unwrap_or_default().reroutes))
+    let effects = reroutes::find(node, &config, ops).await.unwrap_or_default();
+    Ok(Preview { moves: group_moves(&effects.reroutes), unprotected: effects.unprotected })
 }
 
 /// Returns the sets of routes that these moves connect.

@@ -1,7 +1,7 @@
 //! Finds the requests, on all nodes, that would match another route after a planned change, or that
 //! would lose a protection.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use gateway::{Gateway, MatchedNames, RecentRequest};
 use model::{
@@ -29,7 +29,7 @@ pub(crate) struct Effects {
 /// Returns the effects on requests if `ops` were applied to `config`. Fails while another node serves
 /// a change first, because only that node may compile the change.
 pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<Effects, Refusal> {
-    if !ops.iter().any(|op| matches!(op.target().0, Kind::Route | Kind::Policy | Kind::Requirement)) {
+    if !ops.iter().any(affects_requests) {
         return Ok(Effects::default());
     }
     let mut after = config.clone();
@@ -48,4 +48,24 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
     }
     let (reroutes, unprotected) = plan.effects(config, &after, &requests);
     Ok(Effects { reroutes, unprotected })
+}
+
+/// Returns the requests that have lost a protection by `ops`, which were applied to `before`.
+pub(super) async fn find_unprotected(node: &Node, before: Arc<Config>, ops: Vec<Op>) -> Vec<Unprotected> {
+    let can_lose = !before.policies.is_empty() && ops.iter().any(affects_requests);
+    let Some(plan) = node.with_gateway(Gateway::plan).ok().filter(|_| can_lose) else { return Vec::new() };
+    let (old, mut new) = (before.clone(), Config::clone(&before));
+    new.apply(&Change { base: old.revision, ops: ops.clone() });
+    // Most writes lose nothing, and must not wait for other nodes. So this node looks first.
+    let requests = node.traffic.samples.recent_requests(&MatchedNames::new(&[&*old, &new]));
+    let finding = panics::spawn_blocking(move || plan.effects(&old, &new, &requests).1);
+    let found = finding.await.unwrap_or_default();
+    if found.is_empty() {
+        return found;
+    }
+    find(node, &before, ops).await.map_or(found, |effects| effects.unprotected)
+}
+
+fn affects_requests(op: &Op) -> bool {
+    matches!(op.target().0, Kind::Route | Kind::Policy | Kind::Requirement)
 }

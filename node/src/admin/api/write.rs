@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use gateway::Gateway;
 use http::{HeaderMap, StatusCode, header};
 use model::{
     Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
@@ -14,7 +15,7 @@ use raft::{Edit, Error, Expect};
 
 use super::{
     guard::{self, Prepared},
-    history, warnings,
+    history, reroutes, warnings,
 };
 use crate::{
     admin::server::{Context, Refusal},
@@ -145,6 +146,20 @@ pub(crate) async fn change(
 
 /// Like [`change`], but takes an edit and fills in its remaining fields from the request.
 pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
+    let (before, ops) =
+        (node.member()?.consensus.config().borrow().clone(), warnings::routing_ops(&edit.ops));
+    // Only the first node may compile a change that this node holds back, also after its revert.
+    let may_compile = node.with_gateway(Gateway::plan).is_ok_and(|plan| plan.config().held_back.is_none());
+    let mut result = Box::pin(propose(node, call, edit)).await?;
+    // The preparation of a guard has found these requests already.
+    if result.changed && !result.guarded && may_compile {
+        result.unprotected = Box::pin(reroutes::find_unprotected(node, before, ops)).await;
+    }
+    Ok(result)
+}
+
+/// Proposes an edit, and waits for its outcome and for the nodes that the client named.
+async fn propose(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
     let options = WriteOptions::read(call)?;
     let member = &*node.member()?;
     check_still_allowed(member, call)?;
@@ -153,7 +168,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     if options.confirm_within.is_some() {
         history::check_reversible("confirm_within", &edit.ops)?;
     }
-    let Prepared { guard, checked_warnings } =
+    let Prepared { guard, checked_warnings, unprotected } =
         Box::pin(guard::prepare(node, member, call, &edit.ops, options.timeout)).await?;
     let has_guard = guard.is_some();
     let mut warnings = warnings::missing_listeners(&node.settings, &edit.ops);
@@ -224,14 +239,8 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     }
     let config = member.consensus.config().borrow().clone();
     warnings.extend(warnings::bypasses(node, &config, routing_ops).await);
-    Ok(WriteResult {
-        revision,
-        changed,
-        lagging,
-        warnings,
-        guarded: has_guard && changed,
-        ..WriteResult::default()
-    })
+    let guarded = has_guard && changed;
+    Ok(WriteResult { revision, changed, lagging, warnings, unprotected, guarded, ..WriteResult::default() })
 }
 
 /// Fails if a reachable member lacks the type of a policy. That member could not install the config,
