@@ -248,6 +248,10 @@ Examples:
         Ok(())
     }
 
+    fn is_whole(&self) -> bool {
+        self.chain.is_some()
+    }
+
     fn check(spec: &Value) -> Result<(), Failure> {
         match spec["acme"].is_null() && (spec["chain"].is_null() || spec["key"].is_null()) {
             true => Err(Failure::usage("a new certificate needs --chain and --key, or --acme and --host")),

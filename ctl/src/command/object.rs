@@ -45,6 +45,11 @@ pub(crate) trait Spec: Args {
         Ok(false)
     }
 
+    /// True if the options describe a whole object, so that `set` may create it.
+    fn is_whole(&self) -> bool {
+        false
+    }
+
     /// Fails if a new object lacks a required field.
     fn check(_spec: &Value) -> Result<(), Failure> {
         Ok(())
@@ -71,8 +76,8 @@ pub(crate) enum Verbs<S: Spec> {
     /// Create an object. Fails if it already exists.
     #[command(before_help = S::ADD)]
     Add(Put<S>),
-    /// Change the fields that the options name, and keep the others. Creates the object if it does
-    /// not exist.
+    /// Change the fields that the options name, and keep the others. The object must exist,
+    /// unless it is given as a whole, as with --file.
     #[command(before_help = S::SET, after_help = SET_HELP)]
     Set(Put<S>),
     /// Open an object in your editor ($VISUAL or $EDITOR), and apply it when you save and close it.
@@ -202,10 +207,21 @@ pub(crate) async fn list_with(
     }
 }
 
+/// Fetches the latest version of an object that is to be changed. If it does not exist, the error
+/// suggests a similar name.
+async fn fetch_existing(client: &Client, kind: Kind, name: &str) -> Result<api::Object, Failure> {
+    let get = GetObject { kind, name: parse_name(name)? };
+    client.send(Call::new(&get, &NoBody, &linearizable())).await.map_err(|failure| match failure.exit {
+        NOT_FOUND if kind.is_in_documents() || kind == Kind::Certificate => {
+            failure.hint(format!("`gwctl {} add {name}` creates a new one", command_name(kind)))
+        }
+        _ => failure,
+    })
+}
+
 /// Fetches the latest version of an object. Returns `None` if it does not exist.
 async fn fetch_latest(client: &Client, kind: Kind, name: &str) -> Result<Option<api::Object>, Failure> {
-    let get = GetObject { kind, name: parse_name(name)? };
-    match client.send(Call::new(&get, &NoBody, &linearizable())).await {
+    match fetch_existing(client, kind, name).await {
         Ok(object) => Ok(Some(object)),
         Err(failure) if failure.exit == NOT_FOUND => Ok(None),
         Err(failure) => Err(failure),

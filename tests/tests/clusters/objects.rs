@@ -74,6 +74,41 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
 }
 
 #[test]
+fn a_mistyped_name_creates_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_cluster, gwctl) = formed(dir.path());
+    let kinds = [
+        ("consumer", "--disabled"),
+        ("group", "--add aliases=Staff"),
+        ("upstream", "--to 10.0.0.1:80"),
+        ("policy", "--type api-key"),
+        ("route", "--respond 200"),
+        ("tcp-route", "--host db.example --upstream contoso"),
+        ("requirement", "--policy contoso"),
+    ];
+    for (kind, options) in kinds {
+        gwctl.must(&format!("{kind} add contoso {options}"));
+        gwctl.fails(&format!("{kind} set contosso {options}"), 3, "did you mean contoso?");
+    }
+    let before = gwctl.json("export");
+    for (kind, options) in [
+        ("route", "--to http://10.0.0.1:80"),
+        ("tcp-route", "--to 10.0.0.1:80"),
+        ("sink", "--upstream contoso --traces 1"),
+        ("floating-ip", "--ip 192.0.2.100"),
+        ("certificate", "--acme --host a.example"),
+    ] {
+        gwctl.fails(&format!("{kind} set contosso {options}"), 3, &format!("gwctl {kind} add contosso"));
+    }
+    gwctl.fails("key create --consumer contosso", 3, "did you mean contoso?");
+    gwctl.fails("consumer set contoso --group contosso", 1, "did you mean contoso?");
+    assert_eq!(gwctl.json("export"), before);
+
+    let whole = gwctl.feed("consumer set acme -f -", "disabled: true");
+    assert!(whole.code == 0 && whole.out.contains("create consumer acme"), "{whole:?}");
+}
+
+#[test]
 fn the_examples_in_help_texts_work() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());

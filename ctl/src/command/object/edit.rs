@@ -9,7 +9,7 @@ use model::{
 };
 use tempfile::TempPath;
 
-use super::{command_name, fetch_latest, parse_name};
+use super::{command_name, fetch_existing, parse_name};
 use crate::{
     client::{Call, Client},
     command::{Confirm, Wait},
@@ -60,11 +60,7 @@ pub(super) async fn run(
     confirm: &Confirm,
 ) -> Result<(), Failure> {
     let put = PutObject { kind, name: parse_name(name)? };
-    let object = fetch_latest(client, kind, name).await?;
-    let object = object.ok_or_else(|| {
-        Failure::not_found(format!("there is no {} {name}", command_name(kind)))
-            .hint(format!("`gwctl {} list` shows all", command_name(kind)))
-    })?;
+    let object = fetch_existing(client, kind, name).await?;
     let revision = object.changed.0;
     let mut spec = object.spec;
     if kind == Kind::Certificate {

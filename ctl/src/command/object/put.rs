@@ -9,7 +9,7 @@ use model::{
 };
 use serde_json::{Value, json};
 
-use super::{Spec, command_name, fetch_latest, linearizable, parse_name};
+use super::{Spec, command_name, fetch_existing, fetch_latest, linearizable, parse_name};
 use crate::{
     client::{Call, Client},
     command::{Confirm, Wait},
@@ -150,6 +150,15 @@ impl<S: Spec> Put<S> {
         }
     }
 
+    /// Fetches the object. Options that change only a part need an existing object, so that a
+    /// mistyped name creates nothing.
+    async fn fetch(&self, client: &Client, name: &str, add: bool) -> Result<Option<Object>, Failure> {
+        match add || self.file.is_some() || self.spec.is_whole() {
+            true => fetch_latest(client, S::KIND, name).await,
+            false => fetch_existing(client, S::KIND, name).await.map(Some),
+        }
+    }
+
     /// Returns the fields of the object after the change.
     fn changed(&self, name: &str, before: Option<Value>) -> Result<Value, Failure> {
         let is_new = before.is_none();
@@ -176,7 +185,7 @@ impl<S: Spec> Put<S> {
         let before = match file {
             Some(file) => file,
             None if add => PreviousObject::default(),
-            None => fetch_latest(client, S::KIND, name).await?.into(),
+            None => self.fetch(client, name, add).await?.into(),
         };
         if !is_whole && let (Some(wanted), Some(changed)) = (self.if_match, before.changed) {
             check_unchanged_since(wanted, changed, S::KIND, name)?;
@@ -205,7 +214,7 @@ impl<S: Spec> Put<S> {
         // objects are unchanged.
         let list = ListObjects { limit: Some(1), ..ListObjects::new(S::KIND) };
         let base = client.send(Call::new(&list, &NoBody, &linearizable())).await?.revision;
-        let object = fetch_latest(client, S::KIND, name).await?;
+        let object = self.fetch(client, name, add).await?;
         let upstream = fetch_latest(client, Kind::Upstream, name).await?;
         for (kind, there) in [(S::KIND, &object), (Kind::Upstream, &upstream)] {
             if add && there.is_some() {
