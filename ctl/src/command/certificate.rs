@@ -184,8 +184,8 @@ pub(crate) struct CertificateSpec {
     /// Name of the secret with the TSIG key in Base64, or with the webhook's Authorization header.
     #[arg(long, value_name = "NAME", requires = "acme_dns")]
     acme_dns_secret: Option<String>,
-    /// Host to use the certificate for, such as `api.example` or `*.example`, instead of the hosts
-    /// that it names.
+    /// Replaces all hosts; `--add hosts=HOST` adds one. Host to use the certificate for, such as
+    /// `api.example` or `*.example`, instead of the hosts that it names.
     #[arg(long)]
     host: Vec<String>,
     /// Use the certificate for clients without SNI, and for hosts without a certificate.

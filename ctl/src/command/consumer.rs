@@ -14,7 +14,8 @@ use crate::{
 /// The options for a consumer.
 #[derive(Debug, Args)]
 pub(crate) struct ConsumerSpec {
-    /// Group that the consumer belongs to. Repeat it for several.
+    /// Replaces all groups; `--add groups=NAME` adds one. Group that the consumer belongs to.
+    /// Repeat it for several.
     #[arg(long)]
     group: Vec<String>,
     /// Label that `gwctl usage --month` shows, such as a customer number.

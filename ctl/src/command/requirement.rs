@@ -9,14 +9,17 @@ use crate::{command::object::Spec, failure::Failure, input::field, output::table
 /// The options for a requirement.
 #[derive(Debug, Args)]
 pub(crate) struct RequirementSpec {
-    /// Policy that the requests need. Repeat it for several.
+    /// Replaces all policies; `--add policies=NAME` adds one. Policy that the requests need. Repeat
+    /// it for several.
     #[arg(long)]
     policy: Vec<String>,
-    /// Requests that need the policies, as HOST, HOST/PREFIX, or /PREFIX for all hosts. Repeat it
-    /// for several. By default, all requests need them.
+    /// Replaces all shares; `--add for=SHARE` adds one. Requests that need the policies, as HOST,
+    /// HOST/PREFIX, or /PREFIX for all hosts. Repeat it for several. By default, all requests need
+    /// them.
     #[arg(long = "for", value_name = "SHARE")]
     shares: Vec<String>,
-    /// Requests that are exempt, as HOST, HOST/PREFIX or /PREFIX. Repeat it for several.
+    /// Replaces all exceptions; `--add except=SHARE` adds one. Requests that are exempt, as HOST,
+    /// HOST/PREFIX or /PREFIX. Repeat it for several.
     #[arg(long, value_name = "SHARE")]
     except: Vec<String>,
 }

@@ -47,8 +47,8 @@ impl Command {
 /// `--redirect` and `--respond`.
 #[derive(Debug, Args)]
 pub(crate) struct RouteSpec {
-    /// Host of the requests, such as `api.example` or `*.example`. Without it, the route matches
-    /// all hosts.
+    /// Replaces all hosts; `--add hosts=HOST` adds one. Host of the requests, such as `api.example`
+    /// or `*.example`. Without it, the route matches all hosts.
     #[arg(long)]
     host: Vec<String>,
     /// Path prefix of the requests: `/orders` also matches `/orders/7`.
@@ -63,7 +63,8 @@ pub(crate) struct RouteSpec {
     /// Path in which `{name}` stands for any one segment, such as `/users/{id}`.
     #[arg(long, group = "paths")]
     template: Option<String>,
-    /// Method of the requests. Without it, the route matches all methods.
+    /// Replaces all methods; `--add match.0.methods=METHOD` adds one. Method of the requests.
+    /// Without it, the route matches all methods.
     #[arg(long)]
     method: Vec<String>,
     /// Header that requests must have, with this value.
@@ -80,14 +81,16 @@ pub(crate) struct RouteSpec {
     /// Label by which `gwctl traffic --by label:NAME` groups routes.
     #[arg(long, value_name = "NAME=VALUE")]
     label: Vec<String>,
-    /// Policy to apply to the requests.
+    /// Replaces all policies; `--add policies=NAME` adds one. Policy to apply to the requests.
     #[arg(long)]
     policy: Vec<String>,
-    /// Forward to this server. Repeat it for several. Creates or changes the upstream that has the
-    /// same name as the route.
+    /// Replaces all targets; `upstream set NAME --add targets=HOST:PORT` adds one. Forward to this
+    /// server. Repeat it for several. Creates or changes the upstream that has the same name as the
+    /// route.
     #[arg(long, group = "action", value_name = "URL")]
     to: Vec<String>,
-    /// Forward to this upstream. With weights, repeat it to distribute the requests.
+    /// Replaces all upstreams, so name each one that stays. Forward to this upstream. With weights,
+    /// repeat it to distribute the requests.
     #[arg(long, group = "action", value_name = "NAME[:WEIGHT]")]
     upstream: Vec<String>,
     /// Protocol of the servers of --to. gRPC needs `http2`.

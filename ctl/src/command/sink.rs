@@ -73,7 +73,8 @@ pub(crate) struct SinkSpec {
     /// Body of a webhook's requests: `json` (the default) or `slack`.
     #[arg(long, value_parser = ["json", "slack"])]
     format: Option<String>,
-    /// Don't notify a webhook of these problems. Separate several with commas.
+    /// Replaces all ignored problems; `--add ignore=PROBLEM` adds one. Don't notify a webhook of
+    /// these problems. Separate several with commas.
     #[arg(long, value_name = "PROBLEM", value_delimiter = ',')]
     ignore: Vec<String>,
     /// Percentage of requests to trace. Errors are always traced.

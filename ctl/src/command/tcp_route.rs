@@ -46,20 +46,22 @@ impl Command {
 /// The options for a TCP route.
 #[derive(Debug, Args)]
 pub(crate) struct TcpRouteSpec {
-    /// Listener of the connections: a name from the nodes' setting `tcp`, or `proxy-tls` (the
-    /// default).
+    /// Replaces all listeners; `--add listeners=NAME` adds one. Listener of the connections: a name
+    /// from the nodes' setting `tcp`, or `proxy-tls` (the default).
     #[arg(long, value_name = "NAME")]
     listener: Vec<String>,
-    /// TLS server name (SNI) of the connections, such as `db.example` or `*.example`. By default,
-    /// the route matches all connections that no other route matches.
+    /// Replaces all hosts; `--add hosts=HOST` adds one. TLS server name (SNI) of the connections,
+    /// such as `db.example` or `*.example`. By default, the route matches all connections that no
+    /// other route matches.
     #[arg(long)]
     host: Vec<String>,
-    /// Forward to this target. Repeat it for several. Creates or changes the upstream that has the
-    /// same name as the route.
+    /// Replaces all targets; `upstream set NAME --add targets=HOST:PORT` adds one. Forward to this
+    /// target. Repeat it for several. Creates or changes the upstream that has the same name as the
+    /// route.
     #[arg(long, group = "where", value_name = "HOST:PORT")]
     to: Vec<String>,
-    /// Forward to this upstream. With weights, repeat it to distribute the connections: `--upstream
-    /// db:90 --upstream db2:10`.
+    /// Replaces all upstreams, so name each one that stays. Forward to this upstream. With weights,
+    /// repeat it to distribute the connections: `--upstream db:90 --upstream db2:10`.
     #[arg(long, group = "where", value_name = "NAME[:WEIGHT]")]
     upstream: Vec<String>,
 }

@@ -10,7 +10,10 @@ use model::{
 
 use crate::{
     client::Call,
-    command::{Confirm, Wait, changes::report_plan},
+    command::{
+        Confirm, Wait,
+        changes::{describe_loss, report_plan},
+    },
     failure::Failure,
     global::Global,
     output::{self, Format},
@@ -68,9 +71,15 @@ impl Undo {
 }
 
 /// Shows the planned changes and prompts for confirmation.
-fn ask_for_confirmation(global: &Global, planned: &WriteResult, verb: &str) -> Result<bool, Failure> {
+pub(super) fn ask_for_confirmation(
+    global: &Global,
+    planned: &WriteResult,
+    verb: &str,
+) -> Result<bool, Failure> {
     if global.output != Format::Table || !std::io::stdin().is_terminal() {
-        return Err(Failure::usage("can't ask for confirmation without a terminal").hint("add --yes"));
+        let failure = Failure::usage("can't ask for confirmation without a terminal; nothing was changed");
+        let lines = planned.unprotected.iter().map(describe_loss).collect();
+        return Err(Failure { lines, ..failure }.hint("add --yes"));
     }
     report_plan(global, planned)?;
     output::write(&format!("{verb}? [y/N] "))?;

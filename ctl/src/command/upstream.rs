@@ -51,8 +51,8 @@ impl Command {
 /// The most common options for an upstream. Other fields can be set with `--set` or a file.
 #[derive(Debug, Default, Args)]
 pub(crate) struct UpstreamSpec {
-    /// Server to send requests to, such as `http://10.0.1.11:8080` or `https://orders.internal`.
-    /// Repeat it for several.
+    /// Replaces all targets; `--add targets=HOST:PORT` adds one. Server to send requests to, such
+    /// as `http://10.0.1.11:8080` or `https://orders.internal`. Repeat it for several.
     #[arg(long, value_name = "URL")]
     to: Vec<String>,
     /// Load balancing algorithm, which chooses a target for each request.

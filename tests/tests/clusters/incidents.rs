@@ -106,7 +106,7 @@ fn simultaneous_incidents_each_have_their_own_cause() {
     problem_of(&cluster, "half", |found| found["what"].as_str().unwrap().contains(&outlier));
     assert!(gwctl.must("traffic").contains("shop: refusals"));
 
-    change("route set shop --remove policies");
+    change("route set shop --remove policies --yes");
     let ended = problem_of(&cluster, "shop", |found| found["ended_ms"].is_u64());
     assert!(
         ended["impact"]["peak"].as_f64() > Some(0.9) && ended["impact"]["share"].as_f64() < Some(0.5),

@@ -74,6 +74,36 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
 }
 
 #[test]
+fn options_that_drop_a_protection_need_a_confirmation() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_cluster, gwctl) = formed(dir.path());
+    gwctl.must("policy add keys --type api-key");
+    gwctl.must("policy add small --type body-limit --set max=1MiB");
+    gwctl.must("route add all --respond 200");
+    gwctl.must("route add books --host books.example --policy keys --respond 200");
+    gwctl.must("requirement add staff --policy keys --for www.example/admin");
+    let before = gwctl.json("export");
+    for command in [
+        "route set books --policy small",
+        "route set books --policy small --to http://10.0.0.1:80",
+        "route set books --set policies=[small]",
+        "route set books --remove policies",
+        "route set books --host other.example",
+        "requirement set staff --policy small",
+        "requirement set staff --for www.example/staff",
+    ] {
+        gwctl.fails(command, 2, "loses the policy keys");
+    }
+    assert_eq!(gwctl.json("export"), before);
+
+    gwctl.must("route set books --add policies=small");
+    let harmless = gwctl.run("route set books --policy keys");
+    assert!(harmless.code == 0 && harmless.err.contains("dropped policies=small"), "{harmless:?}");
+    let confirmed = gwctl.must("route set books --policy small --yes");
+    assert!(confirmed.contains("books loses the policy keys"), "{confirmed}");
+}
+
+#[test]
 fn a_mistyped_name_creates_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());

@@ -12,10 +12,11 @@ use serde_json::{Value, json};
 use super::{Spec, command_name, fetch_existing, fetch_latest, linearizable, parse_name};
 use crate::{
     client::{Call, Client},
-    command::{Confirm, Wait},
-    failure::Failure,
+    command::{Confirm, Wait, undo::ask_for_confirmation},
+    failure::{CONFLICT, Failure, REFUSED},
     global::Global,
     input::{self, Source, field},
+    output::{self, diff},
 };
 
 /// The maximum number of attempts when concurrent changes conflict.
@@ -37,6 +38,9 @@ pub(crate) struct Put<S: Spec> {
     /// Change the object only if this revision was the last to change it.
     #[arg(long, value_name = "REVISION", help_heading = "Writing")]
     if_match: Option<u64>,
+    /// Do not ask if requests lose a protection because a list is replaced or a field is removed.
+    #[arg(short, long, help_heading = "Writing")]
+    yes: bool,
     #[command(flatten, next_help_heading = "Writing")]
     wait: Wait,
     #[command(flatten, next_help_heading = "Writing")]
@@ -78,6 +82,12 @@ impl Fields {
         Ok(())
     }
 
+    /// True if `--remove` names the value of this `FIELD=VALUE`. A field has several spellings.
+    fn removes(&self, pair: &str) -> bool {
+        let mut named = self.remove.iter().filter_map(|text| text.split_once('='));
+        named.any(|(_, value)| pair.split_once('=').is_some_and(|(_, dropped)| dropped == value))
+    }
+
     /// Adds a hint if a field was refused because it has the name of a file instead of its content.
     fn suggest_file(&self, failure: Failure) -> Failure {
         let mut pairs = self.set.iter().chain(&self.add).filter_map(|text| text.split_once('='));
@@ -112,6 +122,29 @@ impl From<Option<Object>> for PreviousObject {
     }
 }
 
+/// A write request, and what its options take away from the object.
+struct Write {
+    call: Call<WriteResult>,
+    /// The objects of the request, as a document.
+    document: Value,
+    dropped: Dropped,
+}
+
+/// What the options take away from an object, without the values that `--remove` names.
+struct Dropped {
+    /// The values that replaced lists lose, each as `FIELD=VALUE`.
+    values: Vec<String>,
+    /// True if a whole field is removed.
+    has_field: bool,
+}
+
+impl Dropped {
+    fn warning(&self) -> Option<String> {
+        let (first, all) = (self.values.first()?, self.values.join(", "));
+        Some(format!("a list was replaced, which has dropped {all}. To add a value to a list: --add {first}"))
+    }
+}
+
 impl<S: Spec> Put<S> {
     /// Applies the change. With `add`, fails if the object exists.
     pub(super) async fn run(self, global: &Global, client: &Client, add: bool) -> Result<(), Failure> {
@@ -129,10 +162,13 @@ impl<S: Spec> Put<S> {
             || with_upstream || !add && self.if_match.is_none() && file.is_none() && !input::is_stdin_read();
         let mut attempts = 1;
         loop {
-            let call = match with_upstream {
+            let Write { call, document, dropped } = match with_upstream {
                 true => self.request_with_upstream(global, client, name, file.clone(), add).await?,
                 false => self.request(global, client, name, file.clone(), add).await?,
             };
+            if !Box::pin(self.is_accepted(global, client, &document, &dropped)).await? {
+                return output::write("Nothing was changed.\n");
+            }
             match client.send(call).await {
                 Err(failure) if failure.is_collision() && is_repeatable() && attempts < ATTEMPTS_MAX => {
                     attempts += 1
@@ -145,8 +181,38 @@ impl<S: Spec> Put<S> {
                     let Some(source) = &source else { return Err(failure) };
                     return Err(source.locate_object_errors(&format!("{}.{name}", S::KIND.plural()), failure));
                 }
-                Ok(applied) => return self.confirm.report(global, &applied).await,
+                Ok(applied) => {
+                    output::warn(&Vec::from_iter(dropped.warning()));
+                    return self.confirm.report(global, &applied).await;
+                }
             }
+        }
+    }
+
+    /// Asks the user if requests lose a protection by what the options drop. Returns false if the
+    /// user declines.
+    async fn is_accepted(
+        &self,
+        global: &Global,
+        client: &Client,
+        document: &Value,
+        dropped: &Dropped,
+    ) -> Result<bool, Failure> {
+        let protects = matches!(S::KIND, Kind::Route | Kind::Policy | Kind::Requirement);
+        if self.yes || !protects || dropped.values.is_empty() && !dropped.has_field {
+            return Ok(true);
+        }
+        let request = ApplyRequest { document: document.to_string(), prune: false, dry_run: true };
+        match client.send(Call::new(&Apply {}, &request, &self.wait.parameters(global))).await {
+            Ok(planned) if planned.unprotected.is_empty() => Ok(true),
+            Ok(planned) => {
+                ask_for_confirmation(global, &planned, "Remove this protection").map_err(|failure| {
+                    failure.hint("to keep the values of a list, use --add FIELD=VALUE; otherwise add --yes")
+                })
+            }
+            // The write itself reports an invalid object or an open change.
+            Err(failure) if matches!(failure.exit, REFUSED | CONFLICT) => Ok(true),
+            Err(failure) => Err(failure),
         }
     }
 
@@ -159,16 +225,21 @@ impl<S: Spec> Put<S> {
         }
     }
 
-    /// Returns the fields of the object after the change.
-    fn changed(&self, name: &str, before: Option<Value>) -> Result<Value, Failure> {
-        let is_new = before.is_none();
-        let mut spec = before.unwrap_or_else(|| json!({}));
+    /// Returns the fields of the object after the change, and what the options have dropped.
+    fn changed(&self, name: &str, before: Option<&Value>) -> Result<(Value, Dropped), Failure> {
+        let mut spec = before.cloned().unwrap_or_else(|| json!({}));
         self.spec.change(name, &mut spec)?;
         self.fields.change::<S>(&mut spec)?;
-        if is_new {
+        if before.is_none() {
             S::check(&spec)?;
         }
-        Ok(spec)
+        let changes = diff::changes(before, Some(&spec));
+        let values = changes.iter().flat_map(diff::Change::dropped_values);
+        let dropped = Dropped {
+            values: values.filter(|value| !self.fields.removes(value)).collect(),
+            has_field: changes.iter().any(diff::Change::is_removal),
+        };
+        Ok((spec, dropped))
     }
 
     /// Returns the request that changes only this object. It fails if the object has been changed
@@ -180,7 +251,7 @@ impl<S: Spec> Put<S> {
         name: &str,
         file: Option<PreviousObject>,
         add: bool,
-    ) -> Result<Call<WriteResult>, Failure> {
+    ) -> Result<Write, Failure> {
         let is_whole = file.is_some();
         let before = match file {
             Some(file) => file,
@@ -190,14 +261,16 @@ impl<S: Spec> Put<S> {
         if !is_whole && let (Some(wanted), Some(changed)) = (self.if_match, before.changed) {
             check_unchanged_since(wanted, changed, S::KIND, name)?;
         }
-        let spec = self.changed(name, before.spec)?;
+        let (spec, dropped) = self.changed(name, before.spec.as_ref())?;
+        let document = json!({"version": 1, S::KIND.plural(): {name: spec}});
         let put = PutObject { kind: S::KIND, name: parse_name(name)? };
         let call = Call::new(&put, &ObjectSpec(spec), &self.confirm.parameters(&self.wait, global));
-        Ok(match self.if_match.or(before.changed) {
+        let call = match self.if_match.or(before.changed) {
             _ if add => call.if_missing(),
             None if !is_whole => call.if_missing(),
             revision => call.if_match(revision),
-        })
+        };
+        Ok(Write { call, document, dropped })
     }
 
     /// Returns the request that changes this object and the upstream of the same name together. It
@@ -209,7 +282,7 @@ impl<S: Spec> Put<S> {
         name: &str,
         file: Option<PreviousObject>,
         add: bool,
-    ) -> Result<Call<WriteResult>, Failure> {
+    ) -> Result<Write, Failure> {
         // Fetch the revision first. If it is still current when the document is applied, both
         // objects are unchanged.
         let list = ListObjects { limit: Some(1), ..ListObjects::new(S::KIND) };
@@ -224,14 +297,13 @@ impl<S: Spec> Put<S> {
         if let (Some(wanted), Some(object)) = (file.as_ref().and_then(|file| file.changed), &object) {
             check_unchanged_since(wanted, object.changed.0, S::KIND, name)?;
         }
-        let spec = self.changed(name, file.unwrap_or_else(|| object.into()).spec)?;
+        let (spec, dropped) = self.changed(name, file.unwrap_or_else(|| object.into()).spec.as_ref())?;
         let mut pool = upstream.map_or_else(|| json!({}), |upstream| upstream.spec);
         self.spec.change_upstream(&mut pool)?;
-        let document =
-            json!({"version": 1, "upstreams": {name: pool}, S::KIND.plural(): {name: spec}}).to_string();
-        let request = ApplyRequest { document, prune: false, dry_run: false };
-        Ok(Call::new(&Apply {}, &request, &self.confirm.parameters(&self.wait, global))
-            .if_match(Some(base.0)))
+        let document = json!({"version": 1, "upstreams": {name: pool}, S::KIND.plural(): {name: spec}});
+        let request = ApplyRequest { document: document.to_string(), prune: false, dry_run: false };
+        let call = Call::new(&Apply {}, &request, &self.confirm.parameters(&self.wait, global));
+        Ok(Write { call: call.if_match(Some(base.0)), document, dropped })
     }
 }
 
