@@ -73,6 +73,9 @@ pub struct Declaration {
     /// True for a limit that runs before authentication, and not at the position of its type. It must
     /// not need the caller, and no client may use up the limit of others (docs/adr/0083).
     pub is_early_limit: bool,
+    /// True for a limit that counts the requests of all clients together. `apply` warns if it seems
+    /// to be meant for each caller.
+    pub is_shared_limit: bool,
     /// True for a limit whose refusal refunds the charges of earlier limits.
     pub refunds_earlier_limits: bool,
 }

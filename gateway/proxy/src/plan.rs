@@ -21,6 +21,7 @@ mod revocations;
 pub(crate) mod route;
 pub(crate) mod router;
 mod shared_keys;
+mod shared_limits;
 pub(crate) mod sinks;
 pub(crate) mod tcp;
 mod underscores;

@@ -183,6 +183,7 @@ impl Policy for RateLimit {
         let declaration = partition::declare(&self.by, self.cost.declare());
         Declaration {
             response_headers: names.collect(),
+            is_shared_limit: self.by.is_empty(),
             // Tokens are estimated from the body.
             is_early_limit: declaration.is_early_limit && !matches!(self.cost, Cost::Tokens),
             ..declaration

@@ -16,7 +16,7 @@ use policy::{Operations, Stage};
 
 use crate::plan::{
     Matched, Plan, affected::Affected, idle_caches, needs, required::bypasses, route::PolicyKinds,
-    shared_keys,
+    shared_keys, shared_limits,
 };
 
 /// At most this many routes are examined for each policy.
@@ -33,6 +33,7 @@ impl Plan {
         warnings.extend(idle_caches::warnings(&affected).into_iter().take(ROUTES_MAX));
         warnings.extend(needs::missing_facts(&affected).into_iter().take(ROUTES_MAX));
         warnings.extend(needs::missing_http2(&affected, ops).into_iter().take(ROUTES_MAX));
+        warnings.extend(shared_limits::warnings(&affected, &changed).into_iter().take(ROUTES_MAX));
         let routed = LazyCell::new(|| self.with_routes_of(after));
         // Only a policy that changes messages can offer operations.
         let transforms =
