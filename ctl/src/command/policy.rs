@@ -27,11 +27,11 @@ impl Spec for PolicySpec {
     const ADD: &'static str = "\
 Examples:
   gwctl policy add keys --type api-key --set in.header=x-api-key
-  gwctl policy add per-client --type rate-limit --set limit.requests=100 --set limit.per=1s";
+  gwctl policy add plan --type rate-limit --set by=consumer --set \"limit={requests: 100, per: 1s}\"";
     const SET: &'static str = "\
 Examples:
-  gwctl policy set per-client --set limit.requests=200
-  gwctl policy set per-client --set by=consumer";
+  gwctl policy set plan --set limit.requests=200
+  gwctl policy set plan --set limit.requests=6000 --set limit.per=1m";
     const COLUMNS: &'static [&'static str] = &["TYPE", "SETTINGS"];
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {

@@ -32,7 +32,7 @@ Examples:
   gwctl requirement add internal --policy staff --for '*.corp.example' --for /admin";
     const SET: &'static str = "\
 Examples:
-  gwctl requirement set internal --except status.corp.example
+  gwctl requirement set internal --add policies=shield
   gwctl requirement set internal --add for=shop.example/admin";
     const COLUMNS: &'static [&'static str] = &["POLICIES", "FOR", "EXCEPT"];
 

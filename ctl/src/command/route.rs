@@ -133,7 +133,7 @@ Examples:
   gwctl route add old --host old.example --redirect https://new.example";
     const SET: &'static str = "\
 Examples:
-  gwctl route set orders --path /v2/orders --method GET
+  gwctl route set orders --path /v2/orders
   gwctl route set orders --add policies=keys --set timeout.request=5s
   gwctl route get orders -o yaml | gwctl route set orders -f -";
     const COLUMNS: &'static [&'static str] = &["HOSTS", "PATHS", "METHODS", "POLICIES", "GOES TO"];

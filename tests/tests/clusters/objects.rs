@@ -2,7 +2,10 @@
 
 use std::{path::Path, process::Command};
 
-use phalanx_tests::gwctl::formed;
+use phalanx_tests::{
+    gwctl::{Gwctl, formed},
+    http, until,
+};
 use serde_json::json;
 
 /// An editor that runs this `sed` command on the file it is given.
@@ -139,38 +142,63 @@ fn a_mistyped_name_creates_nothing() {
 }
 
 #[test]
-fn the_examples_in_help_texts_work() {
+fn the_examples_in_help_texts_work_and_do_no_harm() {
     let dir = tempfile::tempdir().unwrap();
     let (_cluster, gwctl) = formed(dir.path());
     let pool = "{targets: [{address: '10.0.0.1:80'}]}";
-    let limit = "{type: rate-limit, limit: {requests: 1, per: 1s}}";
+    let limit = "{type: rate-limit, by: consumer, limit: {requests: 1, per: 1s}}";
+    let auth = "{type: api-key}";
     // The objects to which the examples refer.
     for (kind, others) in [
-        ("route", format!("upstreams: {{shop: {pool}, shop-v2: {pool}}}\npolicies: {{keys: {limit}}}")),
+        ("route", format!("upstreams: {{shop: {pool}, shop-v2: {pool}}}\npolicies: {{keys: {auth}}}")),
         ("tcp-route", format!("upstreams: {{db-new: {pool}}}")),
         ("upstream", String::new()),
         ("policy", String::new()),
         ("group", format!("policies: {{per-client: {limit}}}")),
         ("consumer", "groups: {gold: {}, beta: {}}".to_owned()),
-        ("requirement", format!("policies: {{shield: {limit}, staff: {limit}}}")),
+        ("requirement", format!("policies: {{shield: {{type: body-limit, max: 1MiB}}, staff: {auth}}}")),
         ("floating-ip", String::new()),
     ] {
         let applied = gwctl.feed("apply --prune -f -", &format!("version: 1\n{others}\n"));
         assert_eq!(applied.code, 0, "{}", applied.err);
         for verb in ["add", "set"] {
-            let help = gwctl.must(&format!("{kind} {verb} --help"));
-            let examples: Vec<&str> = help.lines().skip(1).take_while(|line| !line.is_empty()).collect();
-            assert!(!examples.is_empty(), "{help}");
-            for example in examples {
-                let mut shell = Command::new("sh");
-                let program = gwctl.command("");
-                let path =
-                    Path::new(program.get_program()).parent().expect("the program is in a folder").display();
-                shell.args(["-c", &format!("PATH={path}:$PATH; {example}")]);
-                let ran = shell.env("PHALANX_CONTEXT", &gwctl.contexts).output().expect("sh runs");
-                assert!(ran.status.success(), "{example}: {}", String::from_utf8_lossy(&ran.stderr));
-            }
+            run_examples(&gwctl, &format!("{kind} {verb}"));
         }
+    }
+}
+
+/// Runs the examples in the help of a command. None may drop a value or a protection, or share a limit.
+fn run_examples(gwctl: &Gwctl, command: &str) {
+    let help = gwctl.must(&format!("{command} --help"));
+    let examples: Vec<&str> = help.lines().skip(1).take_while(|line| !line.is_empty()).collect();
+    assert!(!examples.is_empty(), "{help}");
+    let program = gwctl.command("");
+    let path = Path::new(program.get_program()).parent().expect("the program is in a folder").display();
+    for example in examples {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("PATH={path}:$PATH; {example}")]);
+        let ran = shell.env("PHALANX_CONTEXT", &gwctl.contexts).output().expect("sh runs");
+        let text = String::from_utf8([ran.stdout, ran.stderr].concat()).expect("the output is UTF-8");
+        let is_harmful =
+            ["a protection", "has dropped", "has no `by`"].iter().any(|harm| text.contains(harm));
+        assert!(ran.status.success() && !is_harmful, "{example}: {text}");
+    }
+}
+
+#[test]
+fn the_limit_in_the_help_counts_each_consumer_separately() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, gwctl) = formed(dir.path());
+    run_examples(&gwctl, "policy add");
+    gwctl.must("policy set plan --set limit.requests=1 --set limit.per=1h");
+    gwctl.must("route add api --policy keys --policy plan --respond 200");
+    for consumer in ["acme", "contoso"] {
+        gwctl.must(&format!("consumer add {consumer}"));
+        let issued = gwctl.json(&format!("key create --consumer {consumer} --wait all"));
+        let headers = [("x-api-key", issued["key"].as_str().unwrap())];
+        let status = || http::get(cluster.nodes[0].proxy, "/", &headers).unwrap().status;
+        assert_eq!(status(), 200, "{consumer}");
+        until("the limit is used up", || (status() == 429).then_some(()));
     }
 }
 
