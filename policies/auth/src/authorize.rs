@@ -27,7 +27,8 @@ const ENTRIES_MAX: usize = 1_000;
 /// The maximum number of methods in a request, including method overrides.
 const METHODS_MAX: usize = 4;
 
-/// Allows or denies requests by rules about the caller and the request.
+/// Allows or denies requests, or calls of MCP tools, by rules. They can use the caller and the
+/// request.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {

@@ -105,7 +105,7 @@ fn zone_default() -> String {
 }
 
 impl CompileLimit for Quota {
-    const SUMMARY: &str = "Limits requests per day, week or month, and remembers them after a restart. Needs either `limit` or `limits`.";
+    const SUMMARY: &str = "Limits requests or LLM tokens per day, week or month. Remembers them after a restart. Needs either `limit` or `limits`.";
 
     fn amounts(&self) -> (Option<u32>, Option<u32>) {
         (self.requests, self.tokens)
@@ -363,7 +363,8 @@ fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Viol
 }
 
 impl CompileLimit for Rate {
-    const SUMMARY: &str = "Limits requests per second, minute or hour. Needs either `limit` or `limits`.";
+    const SUMMARY: &str =
+        "Limits requests or LLM tokens per second, minute or hour. Needs either `limit` or `limits`.";
 
     fn amounts(&self) -> (Option<u32>, Option<u32>) {
         (self.requests, self.tokens)
