@@ -21,7 +21,7 @@ pub(crate) struct ConsumerSpec {
     /// Label that `gwctl usage --month` shows, such as a customer number.
     #[arg(long, value_name = "NAME=VALUE")]
     label: Vec<String>,
-    /// Refuse all requests of the consumer. `--disabled=false` accepts them again.
+    /// Block the consumer: refuse all its requests. `--disabled=false` accepts them again.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     disabled: Option<bool>,
 }
@@ -30,7 +30,8 @@ impl Spec for ConsumerSpec {
     const KIND: Kind = Kind::Consumer;
     const ADD: &'static str = "\
 Examples:
-  gwctl consumer add acme --group gold --label customer=4711";
+  gwctl consumer add acme --group gold --label customer=4711
+  gwctl key create --consumer acme";
     const SET: &'static str = "\
 Examples:
   gwctl consumer set acme --disabled

@@ -18,9 +18,12 @@ use crate::{client::Call, failure::Failure, global::Global, output};
 /// The examples in the help of `gwctl rollout`.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
+  gwctl route set orders --canary orders-v2
+  gwctl route set orders --canary orders-v2 --set canary.steps=10,50,100 --set canary.every=5m
   gwctl rollout status
   gwctl rollout promote orders
-  gwctl rollout abort orders -m \"wrong prices\"";
+  gwctl rollout abort orders -m \"wrong prices\"
+  gwctl route set orders --upstream orders-v2 --remove canary";
 
 /// The commands for rollouts.
 #[derive(Debug, Subcommand)]

@@ -86,13 +86,17 @@ pub(crate) struct RouteSpec {
     policy: Vec<String>,
     /// Replaces all targets; `upstream set NAME --add targets=HOST:PORT` adds one. Forward to this
     /// server. Repeat it for several. Creates or changes the upstream that has the same name as the
-    /// route.
+    /// route. `gwctl upstream set` gives it health checks, retries and timeouts.
     #[arg(long, group = "action", value_name = "URL")]
     to: Vec<String>,
     /// Replaces all upstreams, so name each one that stays. Forward to this upstream. With weights,
     /// repeat it to distribute the requests.
     #[arg(long, group = "action", value_name = "NAME[:WEIGHT]")]
     upstream: Vec<String>,
+    /// Start a canary: move the requests to this upstream in steps, while it is no worse than the
+    /// route's upstream. See `gwctl rollout`.
+    #[arg(long, value_name = "UPSTREAM")]
+    canary: Option<String>,
     /// Protocol of the servers of --to. gRPC needs `http2`.
     #[arg(long, requires = "to", value_parser = PROTOCOLS)]
     protocol: Option<String>,
@@ -105,7 +109,7 @@ pub(crate) struct RouteSpec {
     /// Respond with this status and body instead of forwarding the request.
     #[arg(long, group = "action", value_name = "STATUS[:BODY]")]
     respond: Option<String>,
-    /// Replace the path prefix of --path by this prefix before forwarding.
+    /// Replace the path prefix of --path by this prefix before forwarding. `/` strips the prefix.
     #[arg(long, value_name = "PREFIX", conflicts_with = "rewrite_path")]
     rewrite_prefix: Option<String>,
     /// Replace the whole path by this path before forwarding.
@@ -130,6 +134,7 @@ impl Spec for RouteSpec {
 Examples:
   gwctl route add orders --host api.example --path /orders --to http://10.0.1.11:8080
   gwctl route add shop --host shop.example --upstream shop:90 --upstream shop-v2:10
+  gwctl route add api --host api.example --path /v1 --rewrite-prefix / --upstream api
   gwctl route add old --host old.example --redirect https://new.example";
     const SET: &'static str = "\
 Examples:
@@ -143,6 +148,7 @@ Examples:
         field::put_option(spec, &["hosts"], &self.host);
         self.change_match(name, spec)?;
         field::put_option(spec, &["policies"], &self.policy);
+        field::put_option(spec, &["canary", "upstream"], &self.canary);
         field::put_option(spec, &["https_redirect"], self.https_redirect);
         field::put_option(spec, &["access_log"], &self.access_log);
         field::put_option(spec, &["request", "host"], &self.host_rewrite);
