@@ -69,7 +69,8 @@ enum Command {
     /// Consumers: clients that have API keys.
     #[command(subcommand)]
     Consumer(Verbs<ConsumerSpec>),
-    /// Policies: rules for requests, such as authentication and rate limits.
+    /// Policies: authentication, rate limits, quotas, CORS, IP allowlists, caching, token budgets
+    /// for LLMs, and rules for MCP tools.
     #[command(subcommand)]
     Policy(Verbs<PolicySpec>),
     /// Groups of consumers, with their own limits.
@@ -209,13 +210,13 @@ impl Cli {
         words: impl IntoIterator<Item = impl Into<OsString>>,
     ) -> Result<Self, clap::Error> {
         let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
-        let mut root = base::command_line::without_empty_variables(Self::command());
+        let mut root = base::command_line::without_empty_variables(help::with_aliases(Self::command()));
         if words.iter().any(|word| matches!(word.to_str(), Some("-h" | "--help" | "help"))) {
-            root = help::with_policy_types(root);
+            root = help::with_types(root, help::chosen_type(&words));
         }
         let arguments = help::with_groups(root)
             .try_get_matches_from(&words)
-            .map_err(|error| help::suggest(&Self::command(), &words, error))?;
+            .map_err(|error| help::suggest(&help::with_aliases(Self::command()), &words, error))?;
         let is_wide = arguments.get_raw("output").into_iter().flatten().any(|format| format == "wide");
         let levels =
             std::iter::successors(Some(&arguments), |level| level.subcommand().map(|(_, next)| next));
@@ -300,7 +301,7 @@ impl Command {
             Command::Context(command) => command.run(global),
             Command::Completions { shell } => output::write(&complete::script(shell)?),
             Command::Manual { folder } => {
-                clap_mangen::generate_to(help::with_policy_types(Cli::command()), &folder)
+                clap_mangen::generate_to(help::with_types(Cli::command(), None), &folder)
                     .map_err(|error| Failure::usage(format!("{}: {error}", folder.display())))
             }
             Command::Version => output::write(concat!("gwctl ", env!("CARGO_PKG_VERSION"), "\n")),
@@ -359,7 +360,7 @@ mod tests {
 
     #[test]
     fn help_texts_fit_into_100_columns() {
-        let mut root = help::with_policy_types(Cli::command());
+        let mut root = help::with_types(Cli::command(), None);
         root.build();
         for command in commands(&root) {
             let help = format!("{}{}", command.clone().render_help(), command.clone().render_long_help());
@@ -395,6 +396,7 @@ mod tests {
             "route add orders --host api.example --path /orders --to http://10.0.1.11:8080 --to http://10.0.1.12:8080",
             "route explain GET https://api.example/x -H a:b -H c:d",
             "route try POST https://api.example/x -H a:b -d {} --response a.json --response user=b.json --write -f -",
+            "route set a --canary b",
             "route set a --respond 404:no",
             "doctor --accept orders",
             "upstream delete a --if-match 3",

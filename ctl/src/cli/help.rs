@@ -4,10 +4,11 @@ use std::ffi::OsString;
 
 use clap::{
     Command, Error,
-    error::{ContextKind, ContextValue},
+    error::{ContextKind, ContextValue, ErrorKind},
 };
+use model::Kind;
 
-use crate::{command::policy, text::wrap};
+use crate::{command::schema::guide, text::wrap};
 
 /// The headings of the help, each with its commands. All other commands follow at the end.
 const GROUPS: [(&str, &str); 5] = [
@@ -24,6 +25,19 @@ const SYNONYMS: [(&str, &[&str]); 4] = [
     ("node nodes", &["cluster members"]),
     ("stats metrics", &["traffic", "top"]),
 ];
+/// The verbs of other tools, each with the verb that it stands for.
+const ALIASES: &[(&str, &str)] = &[
+    ("create", "add"),
+    ("add", "create"),
+    ("update", "set"),
+    ("show", "get"),
+    ("ls", "list"),
+    ("rm", "delete"),
+];
+/// The end of the help for one policy type.
+const POLICY_FOOTER: &str = "\
+To apply a policy to a route: gwctl route set ROUTE --add policies=POLICY
+Without --type, --help shows all types and options.";
 /// The width of the column with the names of commands.
 const NAME_WIDTH: usize = 13;
 /// The width of the descriptions, so that a line has at most 80 columns.
@@ -45,11 +59,40 @@ pub(super) fn with_groups(root: Command) -> Command {
     root.help_template(format!("{head}\n\n{groups}Global options:\n{{options}}{{after-help}}"))
 }
 
-/// Lists the policy types in the help of `policy add`. This parses the config's schema, so call it
-/// only if the help may be shown.
-pub(super) fn with_policy_types(root: Command) -> Command {
-    let types = policy::list_types().unwrap_or_default();
-    root.mut_subcommand("policy", |policy| policy.mut_subcommand("add", |add| add.after_help(types)))
+/// Adds the types to the help of `add` and `set` of policies and sinks, or only the `chosen` type.
+/// This parses the config's schema, so call it only if the help may be shown.
+pub(super) fn with_types(mut root: Command, chosen: Option<&str>) -> Command {
+    for (kind, verb) in [Kind::Policy, Kind::Sink].into_iter().flat_map(|kind| [(kind, "add"), (kind, "set")])
+    {
+        let extend = |command: Command| match chosen.and_then(|name| guide::describe_type(kind, name)) {
+            // Unlike sinks, policies have no options for their fields.
+            Some(text) if kind == Kind::Policy => command.override_help(format!("{text}\n{POLICY_FOOTER}")),
+            text => {
+                let own = command.get_after_help().map(|own| format!("{own}\n\n")).unwrap_or_default();
+                command.after_help(format!("{own}{}", text.unwrap_or_else(|| guide::list_types(kind))))
+            }
+        };
+        root = root.mut_subcommand(kind.singular(), |parent| parent.mut_subcommand(verb, extend));
+    }
+    root
+}
+
+/// Returns the value of `--type`. clap stops at `--help`, and returns no values.
+pub(super) fn chosen_type(words: &[OsString]) -> Option<&str> {
+    let mut words = words.iter().filter_map(|word| word.to_str());
+    let option = words.find(|word| word.starts_with("--type"))?;
+    option.strip_prefix("--type=").or_else(|| words.next())
+}
+
+/// Adds [`ALIASES`] to all subcommands, except for words that another subcommand has.
+pub(super) fn with_aliases(parent: Command) -> Command {
+    let mut free = ALIASES.to_vec();
+    free.retain(|(alias, _)| parent.find_subcommand(alias).is_none());
+    parent.mut_subcommands(|command| {
+        let aliases: Vec<&str> =
+            free.iter().filter(|(_, verb)| *verb == command.get_name()).map(|(alias, _)| *alias).collect();
+        with_aliases(command.aliases(aliases))
+    })
 }
 
 fn format_group<'c>(heading: &str, commands: impl Iterator<Item = &'c Command>) -> String {
@@ -67,6 +110,9 @@ fn format_group<'c>(heading: &str, commands: impl Iterator<Item = &'c Command>) 
 /// If the first command in `words` is unknown, suggests the commands with that meaning or with a
 /// subcommand of that name. Otherwise clap's suggestions of similar words remain.
 pub(super) fn suggest(root: &Command, words: &[OsString], mut error: Error) -> Error {
+    if error.kind() == ErrorKind::UnknownArgument {
+        return suggest_field(root, words, error);
+    }
     let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand).cloned() else {
         return error;
     };
@@ -85,6 +131,22 @@ pub(super) fn suggest(root: &Command, words: &[OsString], mut error: Error) -> E
         };
     if !meant.is_empty() {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(meant));
+    }
+    error
+}
+
+/// Suggests `--set` for an unknown option of a command that changes an object. A similar global
+/// option, such as `--ca` for `--cache`, is not suggested.
+fn suggest_field(root: &Command, words: &[OsString], mut error: Error) -> Error {
+    let command = words.iter().fold(root, |command, word| command.find_subcommand(word).unwrap_or(command));
+    let has = |option: &str| command.get_arguments().any(|own| own.get_long() == option.strip_prefix("--"));
+    let is_own = error.get(ContextKind::SuggestedArg).is_some_and(|similar| has(&similar.to_string()));
+    if has("--set") && !is_own {
+        error.remove(ContextKind::SuggestedArg);
+        // The usage line repeats the similar option.
+        error.remove(ContextKind::Usage);
+        let tip = "a field without an option of its own is set with '--set FIELD=VALUE'";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
 }
@@ -110,8 +172,45 @@ mod tests {
     #[test]
     fn the_help_of_policy_add_lists_the_types() {
         for line in ["gwctl policy add --help", "gwctl policy add -h", "gwctl help policy add"] {
-            assert!(output(line).contains("\n  api-key\n"), "{line}");
+            assert!(output(line).contains("\n  api-key  "), "{line}");
         }
+        assert!(output("gwctl policy set --type nonsense --help").contains("\n  api-key  "));
+        assert!(output("gwctl sink add --help").contains("\n  syslog  "));
+    }
+
+    #[test]
+    fn the_help_with_a_type_shows_only_that_type() {
+        for line in ["gwctl policy add --type jwt --help", "gwctl policy set a -h --type=jwt"] {
+            let help = output(line);
+            for part in ["gwctl policy add my-jwt --type jwt", "      type: jwt\n", "  audience (list"] {
+                assert!(help.contains(part), "{part} is missing in:\n{help}");
+            }
+            assert!(!help.contains("rate-limit"), "{help}");
+        }
+        assert!(output("gwctl sink add --type syslog --help").contains("  upstream (text; required)"));
+    }
+
+    #[test]
+    fn the_help_leads_to_canaries_llms_and_mcp() {
+        assert!(output("gwctl rollout --help").starts_with("Examples:\n  gwctl route set orders --canary "));
+        assert!(["LLM", "MCP"].iter().all(|word| output("gwctl --help").contains(word)));
+    }
+
+    #[test]
+    fn the_verbs_of_other_tools_work() {
+        super::with_aliases(<Cli as clap::CommandFactory>::command()).debug_assert();
+        for line in
+            ["route ls", "policy create a", "upstream show a", "consumer rm a", "key add --consumer a"]
+        {
+            assert!(Cli::from_line(format!("gwctl {line}").split(' ')).is_ok(), "{line}");
+        }
+    }
+
+    #[test]
+    fn unknown_options_lead_to_fields_and_not_to_global_options() {
+        let error = output("gwctl policy add a --cache 1");
+        assert!(error.contains("--set FIELD=VALUE") && !error.contains("'--ca'"), "{error}");
+        assert!(output("gwctl route add a --hosts b").contains("'--host'"));
     }
 
     #[test]

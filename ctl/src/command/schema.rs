@@ -1,14 +1,18 @@
 //! `gwctl schema`: API schemas, and the JSON Schema of the config.
 
+pub(crate) mod guide;
+mod shape;
+
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use model::Kind;
 
+pub(crate) use self::shape::Shape;
 use crate::{command::files, failure::Failure, global::Global, output};
 
 /// Generated from the config types by `cargo xtask generate`.
-pub(super) const CONFIG: &str = include_str!("../../config.schema.json");
+const CONFIG: &str = include_str!("../../config.schema.json");
 
 /// Commands for schemas.
 #[derive(Debug, Subcommand)]

@@ -71,7 +71,7 @@ pub(crate) fn pair(text: &str) -> Result<(&str, Value), Failure> {
     let (field, value) = text
         .split_once('=')
         .ok_or_else(|| Failure::usage(format!("{text:?} must have the form FIELD=VALUE")))?;
-    let read: Value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
+    let read = scalar(value);
     if read.is_object() || read.is_array() || is_yaml_map(value) || is_yaml_list(field, value) {
         // This parser also refuses duplicate keys.
         let strict = model::document::parse(value);
@@ -79,6 +79,14 @@ pub(crate) fn pair(text: &str) -> Result<(&str, Value), Failure> {
         return Ok((field, strict));
     }
     Ok((field, read))
+}
+
+/// Parses JSON, and returns any other text as a string. A number that would be written differently,
+/// such as `1.10`, also stays a string, because it may be a version or an id.
+pub(crate) fn scalar(text: &str) -> Value {
+    let is_exact =
+        |read: &Value| !read.is_number() || serde_json::to_string(read).is_ok_and(|own| own == text);
+    serde_json::from_str(text).ok().filter(is_exact).unwrap_or_else(|| json!(text))
 }
 
 /// True if a text is in braces and begins with a plain key, unlike a text with an expression.
@@ -156,9 +164,12 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
     };
     let before = items.len();
     let identifier = identifier(last_key(path));
-    items.retain(|item| item != value && identifier.is_none_or(|field| item[field] != *value));
+    // A list of texts has the number 7 as "7".
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    items.retain(|item| {
+        item != value && *item != text && identifier.is_none_or(|field| item[field] != *value)
+    });
     if items.len() == before {
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         return Err(Failure::not_found(format!("{path} does not contain {text}")));
     }
     check_not_empty(items, path)

@@ -1,6 +1,6 @@
 //! `add` and `set`: create an object, or change some of its fields.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use clap::Args;
 use model::{
@@ -12,7 +12,11 @@ use serde_json::{Value, json};
 use super::{Spec, command_name, fetch_existing, fetch_latest, linearizable, parse_name};
 use crate::{
     client::{Call, Client},
-    command::{Confirm, Wait, undo::ask_for_confirmation},
+    command::{
+        Confirm, Wait,
+        schema::{Shape, guide},
+        undo::ask_for_confirmation,
+    },
     failure::{CONFLICT, Failure, REFUSED},
     global::Global,
     input::{self, Source, field},
@@ -52,7 +56,8 @@ pub(crate) struct Put<S: Spec> {
 #[command(next_help_heading = "Any field, by its path")]
 struct Fields {
     /// Set a field, such as `timeout.request=5s` or `targets[0].weight=2`. The value is JSON, a
-    /// YAML map or list, or text. `tls.ca=@ca.pem` reads a file.
+    /// YAML map or list, or text. `methods=GET,PUT` replaces a whole list. `tls.ca=@ca.pem`
+    /// reads a file.
     #[arg(long, value_name = "FIELD=VALUE")]
     set: Vec<String>,
     /// Add a value to a list, such as `policies=keys`.
@@ -71,13 +76,20 @@ impl Fields {
                 Err(_) => field::remove(spec, &S::path(text), None)?,
             }
         }
+        let mut paths = BTreeSet::new();
         for text in &self.set {
             let (path, value) = field::pair_or_file(text)?;
+            if !paths.insert(path) {
+                let hint = format!("for a list, use --add {path}=VALUE for each value");
+                return Err(Failure::usage(format!("--set has the field {path} twice")).hint(hint));
+            }
             field::set(spec, &S::path(path), value)?;
+            Shape::for_object(S::KIND, spec).coerce("", spec);
         }
         for text in &self.add {
             let (path, value) = field::pair_or_file(text)?;
             field::add(spec, &S::path(path), value)?;
+            Shape::for_object(S::KIND, spec).coerce("", spec);
         }
         Ok(())
     }
@@ -178,7 +190,10 @@ impl<S: Spec> Put<S> {
                 }
                 Err(failure) => {
                     let failure = self.fields.suggest_file(failure);
-                    let Some(source) = &source else { return Err(failure) };
+                    let Some(source) = &source else {
+                        let spec = &document[S::KIND.plural()][name];
+                        return Err(guide::explain_errors(S::KIND, name, spec, failure));
+                    };
                     return Err(source.locate_object_errors(&format!("{}.{name}", S::KIND.plural()), failure));
                 }
                 Ok(applied) => {
@@ -342,6 +357,18 @@ fn from_file(source: &Source, kind: Kind, name: &str) -> Result<PreviousObject, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_takes_single_values_but_not_the_same_field_twice() {
+        let change = |set: &[&str]| {
+            let set = set.iter().map(|text| (*text).to_owned()).collect();
+            let fields = Fields { set, add: vec!["audience=7".to_owned()], remove: Vec::new() };
+            let mut spec = json!({"type": "jwt"});
+            fields.change::<crate::command::policy::PolicySpec>(&mut spec).map(|()| spec)
+        };
+        assert_eq!(change(&["audience=a"]).unwrap()["audience"], json!(["a", "7"]));
+        assert!(change(&["audience=a", "audience=b"]).unwrap_err().hint.unwrap().contains("--add audience="));
+    }
 
     #[test]
     fn the_name_of_a_file_without_an_at_sign_gets_a_hint() {

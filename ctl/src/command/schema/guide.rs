@@ -1,0 +1,201 @@
+//! Help texts and hints from the config's schema: types, their examples and their fields.
+
+use model::Kind;
+use serde_json::{Map, Value, json};
+
+use super::Shape;
+use crate::{
+    failure::Failure,
+    output,
+    text::{LINE_WIDTH, join, paragraph, shorten},
+};
+
+/// The width of the column with the names of types.
+const NAME_WIDTH: usize = 20;
+
+/// Returns the types of a kind, each with its description.
+fn types(kind: Kind) -> Vec<(&'static str, String)> {
+    let field = Shape::for_object(kind, &Value::Null).field("type");
+    let descriptions = field.list("markdownEnumDescriptions").map(one_line);
+    field.list("enum").filter_map(Value::as_str).zip(descriptions).collect()
+}
+
+/// Lists the types of a kind, one per line.
+pub(crate) fn list_types(kind: Kind) -> String {
+    let line = |(name, about): (&str, String)| {
+        let sentence = about.split(". ").next().unwrap_or_default().trim_end_matches('.');
+        format!("  {name:<NAME_WIDTH$}{}", shorten(sentence, LINE_WIDTH - NAME_WIDTH - 2))
+    };
+    let lines = join(types(kind).into_iter().map(line), "\n");
+    format!("Types (`--type TYPE --help` shows the fields of one):\n{lines}")
+}
+
+/// Describes a type: its purpose, the example of a policy, and its fields. Returns `None` for an
+/// unknown type.
+pub(crate) fn describe_type(kind: Kind, name: &str) -> Option<String> {
+    let (_, about) = types(kind).into_iter().find(|(known, _)| *known == name)?;
+    let mut text = paragraph("", &format!("{name}: {about}"), LINE_WIDTH);
+    if let Some(fields) = example(name) {
+        let yaml = output::yaml(&fields).ok().filter(|_| !fields.is_empty()).unwrap_or_default();
+        text.push_str(&format!(
+            "\nExample:\n  {}\n\nThe same in a file for `gwctl apply`:\n  version: 1\n  policies:\n    \
+             my-{name}:\n      type: {name}\n{}",
+            command(name, &fields).join(" \\\n    "),
+            join(yaml.lines().map(|line| format!("      {line}\n")), ""),
+        ));
+    }
+    let fields = describe_fields(&Shape::for_object(kind, &json!({"type": name})), "");
+    Some(format!("{text}\nFields, for --set FIELD=VALUE:\n{fields}"))
+}
+
+/// Returns the fields of the example of a policy type, without `type`.
+fn example(policy_type: &str) -> Option<Map<String, Value>> {
+    let policy = Shape::for_object(Kind::Policy, &Value::Null);
+    let snippet = policy.list("defaultSnippets").find(|snippet| snippet["label"] == policy_type)?;
+    let mut fields = snippet["body"].as_object()?.clone();
+    fields.remove("type");
+    Some(fields)
+}
+
+/// Returns the command that creates a policy, followed by each of its options.
+fn command(policy_type: &str, fields: &Map<String, Value>) -> Vec<String> {
+    let start = format!("gwctl policy add my-{policy_type} --type {policy_type}");
+    std::iter::once(start).chain(fields.iter().flat_map(|(name, value)| set_options(name, value))).collect()
+}
+
+/// Returns the `--set` options for a value, quoted for a shell.
+fn set_options(path: &str, value: &Value) -> Vec<String> {
+    let text = match value {
+        Value::Object(fields) if !fields.is_empty() => {
+            return fields
+                .iter()
+                .flat_map(|(name, value)| set_options(&format!("{path}.{name}"), value))
+                .collect();
+        }
+        Value::Array(items) if items.iter().all(Value::is_string) => join(items.iter().map(one_line), ","),
+        other => one_line(other),
+    };
+    let is_plain = text.chars().all(|char| char.is_ascii_alphanumeric() || "-_.,:/".contains(char));
+    let text = if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) };
+    vec![format!("--set {path}={text}")]
+}
+
+/// Describes the fields of a map and their own fields. `prefix` is the path of the map with a dot.
+fn describe_fields(shape: &Shape, prefix: &str) -> String {
+    let mut text = String::new();
+    for name in shape.values("properties").filter_map(Value::as_object).flat_map(Map::keys) {
+        let field = shape.field(name);
+        let Some(about) = field.values("description").next().map(one_line) else { continue };
+        let mut facts = vec![type_name(&field)];
+        facts.extend(
+            shape.list("required").any(|required| required == name.as_str()).then(|| "required".to_owned()),
+        );
+        facts.extend(field.values("default").next().map(|value| format!("default {}", one_line(value))));
+        // Some defaults are only in the description. That of `type` says which fields a type lacks.
+        let is_shown =
+            |(index, sentence): &(usize, &str)| *index == 0 || name == "type" || sentence.contains("default");
+        let sentences =
+            about.split_inclusive(". ").enumerate().filter(is_shown).map(|(_, sentence)| sentence);
+        text.push_str(&paragraph("  ", &format!("{prefix}{name} ({})", facts.join("; ")), LINE_WIDTH));
+        text.push_str(&paragraph("    ", sentences.collect::<String>().trim_end(), LINE_WIDTH));
+        // Deeper fields are rare, unless they are required.
+        if prefix.is_empty() || field.list("required").next().is_some() {
+            let is_map = field.values("properties").next().is_some();
+            let (inner, mark) = if is_map { (field, "") } else { (field.items(), "[]") };
+            text.push_str(&describe_fields(&inner, &format!("{prefix}{name}{mark}.")));
+        }
+    }
+    text
+}
+
+/// Returns the words and types that a field accepts, such as `bearer | map`.
+fn type_name(shape: &Shape) -> String {
+    let mut names: Vec<String> = shape.list("enum").map(one_line).collect();
+    let has_words = !names.is_empty();
+    names.extend(shape.list("type").filter_map(|json_type| match json_type.as_str()? {
+        "string" => (!has_words).then(|| "text".to_owned()),
+        "array" => Some("list".to_owned()),
+        "object" => Some("map".to_owned()),
+        other => Some(other.to_owned()),
+    }));
+    names.join(" | ")
+}
+
+/// Returns a text without line breaks, and any other value as JSON.
+fn one_line(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), |text| text.replace('\n', " "))
+}
+
+/// Adds the other missing fields and a hint to the errors of an object that was made from options.
+/// A node reports only the first missing field of each map.
+pub(crate) fn explain_errors(kind: Kind, name: &str, spec: &Value, mut failure: Failure) -> Failure {
+    let path = format!("{}.{name}", kind.plural());
+    let says = |text: &str| failure.lines.iter().any(|line| line.starts_with(&path) && line.contains(text));
+    let (is_invalid, needs_list, lacks_field) = (says(""), says("must be a list"), says("lacks the field"));
+    if lacks_field {
+        let mut missing = Shape::for_object(kind, spec).missing_fields(&path, spec);
+        missing.retain(|line| !failure.lines.contains(line));
+        failure.lines.extend(missing);
+    }
+    let policy_type = spec["type"].as_str().unwrap_or_default();
+    let hint = match example(policy_type) {
+        _ if needs_list => "use --add FIELD=VALUE for each value of a list".to_owned(),
+        Some(fields) if is_invalid => format!(
+            "`gwctl policy add --type {policy_type} --help` lists the fields. Example: {}",
+            command(policy_type, &fields).join(" ")
+        ),
+        _ => return failure,
+    };
+    failure.hint.get_or_insert(hint);
+    failure
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::input::field;
+
+    #[test]
+    fn the_example_command_of_each_policy_type_makes_its_example() {
+        assert!(types(Kind::Policy).len() > 20);
+        for (name, _) in types(Kind::Policy) {
+            let mut fields = example(name).unwrap();
+            let mut spec = json!({"type": name});
+            for option in &command(name, &fields)[1..] {
+                let option = option.strip_prefix("--set ").unwrap().replace('\'', "");
+                let (path, value) = field::pair(&option).unwrap();
+                field::set(&mut spec, path, value).unwrap();
+            }
+            Shape::for_object(Kind::Policy, &spec).coerce("", &mut spec);
+            fields.insert("type".to_owned(), json!(name));
+            assert_eq!(spec, Value::Object(fields));
+            let help = describe_type(Kind::Policy, name).unwrap();
+            assert_eq!(help.lines().find(|line| line.chars().count() > LINE_WIDTH), None);
+        }
+    }
+
+    #[test]
+    fn fields_have_their_type_and_default() {
+        let help = describe_type(Kind::Policy, "quota").unwrap();
+        for part in ["  limit.tokens (integer)\n", "; required)\n", "(boolean; default false)", "`share`."] {
+            assert!(help.contains(part), "{part} is missing in:\n{help}");
+        }
+    }
+
+    #[test]
+    fn errors_name_all_missing_fields_and_the_next_step() {
+        let explain = |spec: Value, line: &str| {
+            let failure = Failure { lines: vec![line.to_owned()], ..Failure::refused("invalid") };
+            explain_errors(Kind::Policy, "p", &spec, failure)
+        };
+        let spec = json!({"type": "quota", "cost": {"request_header": {}}});
+        let lacks = |name: &str| format!("policies.p.cost.request_header: lacks the field {name}");
+        let failure = explain(spec, &lacks("name"));
+        assert_eq!(failure.lines, [lacks("name"), lacks("max")]);
+        assert!(failure.hint.unwrap().contains("gwctl policy add my-quota --type quota --set "));
+        let failure =
+            explain(json!({"type": "ip"}), "policies.p.allow: is the text \"\", but must be a list");
+        assert!(failure.hint.unwrap().contains("--add"));
+        assert_eq!(explain(json!({"type": "ip"}), "routes.a.policies: no").hint, None);
+    }
+}

@@ -1,0 +1,190 @@
+//! Looks up fields in the config's schema, and converts typed values to the types of their fields.
+
+use std::sync::LazyLock;
+
+use model::Kind;
+use serde_json::{Map, Value, json};
+
+use crate::input::field;
+
+static SCHEMA: LazyLock<Value> = LazyLock::new(|| serde_json::from_str(super::CONFIG).unwrap_or_default());
+
+/// The schemas of a value: its own, followed by those it refers to and by its alternatives. Empty
+/// for a value that the schema does not describe.
+pub(crate) struct Shape(Vec<&'static Value>);
+
+impl Shape {
+    fn new(schemas: impl Iterator<Item = &'static Value>) -> Self {
+        Self(schemas.filter(|schema| schema.is_object()).flat_map(expand).collect())
+    }
+
+    /// Returns the shape of an object. The fields of a policy depend on the `type` in `spec`.
+    pub(crate) fn for_object(kind: Kind, spec: &Value) -> Self {
+        let any = Self::new(std::iter::once(&SCHEMA["properties"][kind.plural()]["additionalProperties"]));
+        let case = any.list("allOf").find(|case| case["if"]["properties"]["type"]["const"] == spec["type"]);
+        case.map_or(any, |case| Self::new(std::iter::once(&case["then"])))
+    }
+
+    /// Returns the values of a keyword in all schemas.
+    pub(super) fn values(&self, keyword: &'static str) -> impl Iterator<Item = &'static Value> {
+        self.0.iter().copied().filter_map(move |schema| schema.get(keyword))
+    }
+
+    /// Like [`Self::values`], but returns the items of the values that are lists.
+    pub(super) fn list(&self, keyword: &'static str) -> impl Iterator<Item = &'static Value> {
+        self.values(keyword).flat_map(as_slice)
+    }
+
+    /// Returns the shape of a field, or of an entry of a map.
+    pub(super) fn field(&self, name: &str) -> Self {
+        let named = self.values("properties").filter_map(|fields| fields.get(name));
+        let patterns = self.values("patternProperties").filter_map(Value::as_object).flat_map(Map::values);
+        Self::new(named.chain(patterns).chain(self.values("additionalProperties")))
+    }
+
+    pub(super) fn items(&self) -> Self {
+        Self::new(self.values("items"))
+    }
+
+    fn allows(&self, json_type: &str) -> bool {
+        self.list("type").any(|allowed| allowed == json_type)
+    }
+
+    /// True if an alternative has the type of the value, and has the value if it is an enum.
+    fn accepts(&self, value: &Value) -> bool {
+        let has_type = |allowed: &Value| match value {
+            Value::Null => true,
+            Value::Bool(_) => allowed == "boolean",
+            Value::Number(_) => allowed == "integer" || allowed == "number",
+            Value::String(_) => allowed == "string",
+            Value::Array(_) => allowed == "array",
+            Value::Object(_) => allowed == "object",
+        };
+        self.0.iter().any(|schema| {
+            as_slice(&schema["type"]).iter().any(has_type)
+                && schema["enum"].as_array().is_none_or(|words| words.contains(value))
+        })
+    }
+
+    /// Converts the parts of `value` that have a wrong type, if their meaning is clear. Valid parts
+    /// never change, and the node reports the other errors. `name` is the name of the field.
+    pub(crate) fn coerce(&self, name: &str, value: &mut Value) {
+        if !self.accepts(value)
+            && let Some(converted) = self.convert(name, value)
+        {
+            *value = converted;
+        }
+        match value {
+            Value::Object(fields) => {
+                fields.iter_mut().for_each(|(name, value)| self.field(name).coerce(name, value))
+            }
+            Value::Array(items) => items.iter_mut().for_each(|item| self.items().coerce(name, item)),
+            _ => {}
+        }
+    }
+
+    fn convert(&self, name: &str, value: &Value) -> Option<Value> {
+        match value {
+            Value::Null | Value::Array(_) => None,
+            Value::String(text) if self.allows("array") => split_list(text),
+            _ if self.allows("array") => Some(json!([value])),
+            Value::String(text) if self.allows("object") => {
+                field::identifier(name).map(|key| json!({key: text}))
+            }
+            Value::String(text) => serde_json::from_str(text)
+                .ok()
+                .filter(|number: &Value| number.is_number() && self.accepts(number)),
+            Value::Object(_) => None,
+            _ => self.allows("string").then(|| Value::from(value.to_string())),
+        }
+    }
+
+    /// Returns an error for each required field that `value` lacks, in the words of a node.
+    pub(super) fn missing_fields(&self, path: &str, value: &Value) -> Vec<String> {
+        let Some(fields) = value.as_object() else { return Vec::new() };
+        // Alternatives without fields of their own only say that one of several fields is needed.
+        let own = self.0.iter().filter(|schema| schema["properties"].is_object());
+        let required = own.flat_map(|schema| as_slice(&schema["required"])).filter_map(Value::as_str);
+        let missing = required.filter(|name| !fields.contains_key(*name));
+        let nested = fields
+            .iter()
+            .flat_map(|(name, value)| self.field(name).missing_fields(&format!("{path}.{name}"), value));
+        missing.map(|name| format!("{path}: lacks the field {name}")).chain(nested).collect()
+    }
+}
+
+/// Returns a schema, followed by the schema it refers to and by its alternatives.
+fn expand(schema: &'static Value) -> Vec<&'static Value> {
+    let target = schema["$ref"].as_str().and_then(|path| SCHEMA.pointer(path.strip_prefix('#')?));
+    let alternatives = schema["anyOf"].as_array().or(schema["oneOf"].as_array()).into_iter().flatten();
+    std::iter::once(schema).chain(target.into_iter().chain(alternatives).flat_map(expand)).collect()
+}
+
+/// Returns the items of a list, or else the value as the only item.
+fn as_slice(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+/// Splits a text at commas. Returns `None` if a comma may be part of a value, as in `CN=a,O=b`.
+fn split_list(text: &str) -> Option<Value> {
+    let is_ambiguous = text.contains(',') && text.contains([' ', '=', '(', '[', '{', '"', '\'']);
+    (!is_ambiguous && !text.split(',').any(str::is_empty))
+        .then(|| text.split(',').map(field::scalar).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the value of a field after `--set`.
+    fn set(kind: Kind, policy_type: &str, option: &str) -> Value {
+        let mut spec = json!({"type": policy_type});
+        let (path, value) = field::pair(option).unwrap();
+        field::set(&mut spec, path, value).unwrap();
+        Shape::for_object(kind, &spec).coerce("", &mut spec);
+        path.split('.').fold(&spec, |value, key| &value[key]).clone()
+    }
+
+    #[test]
+    fn typed_values_get_the_type_of_their_field() {
+        for (policy_type, option, expected) in [
+            ("jwt", "audience=books", json!(["books"])),
+            ("jwt", "audience=4711,1.10,true", json!(["4711", "1.10", "true"])),
+            ("jwt", "audience=123456789012345678901234", json!(["123456789012345678901234"])),
+            ("jwt", "headers.x-version=2", json!("2")),
+            ("cors", "origins=https://a.example", json!(["https://a.example"])),
+            ("cors", "origins={regex: a.*}", json!([{"regex": "a.*"}])),
+            ("quota", "cost.response_body.reserve=1000", json!("1000")),
+            ("quota", "by=consumer,route", json!(["consumer", "route"])),
+            ("authorize", "deny={when: true, methods: PUT}", json!([{"when": "true", "methods": ["PUT"]}])),
+        ] {
+            assert_eq!(set(Kind::Policy, policy_type, option), expected, "{option}");
+        }
+        for (kind, option, expected) in [
+            (Kind::Route, "canary.steps=10,100", json!([10, 100])),
+            (Kind::Route, "labels.team=7", json!("7")),
+            (Kind::Upstream, "targets=a:80,b:80", json!([{"address": "a:80"}, {"address": "b:80"}])),
+            (Kind::Upstream, "retry.on=503", json!([503])),
+            (Kind::Consumer, "groups=gold", json!(["gold"])),
+            (Kind::Sink, "traces.percent=0.50", json!(0.5)),
+        ] {
+            assert_eq!(set(kind, "", option), expected, "{option}");
+        }
+    }
+
+    #[test]
+    fn valid_unclear_and_unknown_values_stay() {
+        for (policy_type, option) in [
+            ("quota", "by=consumer"),
+            ("quota", "cost=5"),
+            ("quota", "limit=100"),
+            ("ip", "allow="),
+            ("ip", "allow=10.0.0.1,"),
+            ("ip", "unknown=a,b"),
+            ("client-certificate", "allow.subjects=CN=a,O=b"),
+            ("custom", "audience=1"),
+        ] {
+            assert_eq!(set(Kind::Policy, policy_type, option), field::pair(option).unwrap().1, "{option}");
+        }
+    }
+}
